@@ -4,7 +4,7 @@
 
 pub mod acl;
 pub mod agent;
-pub mod api;
+
 mod audit;
 mod bundle;
 pub mod ca;
@@ -223,7 +223,7 @@ pub fn run(
             // There is nowhere to report a failure of this write.
             let _ = if is_help {
                 output.write_all(text.as_bytes())
-            } else if asks_for_json(&given, environment) {
+            } else if selects_json(&given, environment) {
                 let what = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default().trim_end();
                 errors.write_all(CliError::usage(what, "see --help").json_report(redact).as_bytes())
             } else {
@@ -256,7 +256,7 @@ pub fn run(
 }
 
 /// Returns whether a command line that clap has rejected selects JSON output.
-fn asks_for_json(arguments: &[String], environment: &BTreeMap<String, String>) -> bool {
+fn selects_json(arguments: &[String], environment: &BTreeMap<String, String>) -> bool {
     let mut words = arguments.iter().flat_map(|argument| argument.splitn(2, '='));
     let flag = words.by_ref().find(|word| *word == "--format").and_then(|_| words.next());
     flag.or_else(|| environment.get("CARRACK_FORMAT").map(String::as_str)) == Some("json")

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -17,28 +18,25 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// A `service-intentions` config entry: one destination with its sources.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct EntryDraft {
     /// The config entry's kind, which is always `service-intentions`.
-    #[serde(alias = "kind")]
     pub kind: String,
     /// The destination: a service name or `*`.
-    #[serde(alias = "name")]
     pub name: String,
     /// The destination's namespace, or `*`. Empty means `default`.
-    #[serde(alias = "namespace", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub namespace: String,
     /// The destination's Consul admin partition. Must be `default` or empty.
-    #[serde(alias = "partition", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub partition: String,
-    #[serde(alias = "sources")]
     pub sources: Vec<SourceDraft>,
     /// The JWT requirement for every request.
-    #[serde(rename = "JWT", alias = "jwt", skip_serializing_if = "is_default")]
+    #[serde(rename = "JWT", skip_serializing_if = "is_default")]
     pub jwt: Option<JwtDraft>,
     /// Arbitrary user-defined metadata.
-    #[serde(alias = "meta", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub meta: BTreeMap<String, String>,
     /// The revision at which the config entry was created. Ignored on input.
     pub create_index: u64,
@@ -50,136 +48,129 @@ pub struct EntryDraft {
 }
 
 /// One source in a `service-intentions` config entry.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct SourceDraft {
     /// A service name or `*`.
-    #[serde(alias = "name")]
     pub name: String,
     /// `allow` or `deny`. Must be empty if `permissions` is set.
-    #[serde(alias = "action", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub action: String,
     /// The L7 rules for HTTP requests.
-    #[serde(alias = "permissions", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub permissions: Vec<PermissionDraft>,
     /// The intention's precedence, computed by the server. Ignored on input.
-    #[serde(alias = "precedence")]
     pub precedence: u8,
     /// The source's `Type` in Consul's format. Must be `consul` or empty.
-    #[serde(rename = "Type", alias = "type")]
+    #[serde(rename = "Type")]
     pub kind: String,
-    #[serde(alias = "description", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub description: String,
     /// The source's namespace, or `*`. Empty means the destination's namespace.
-    #[serde(alias = "namespace", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub namespace: String,
     /// The source's Consul admin partition. Must be `default` or empty.
-    #[serde(alias = "partition", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub partition: String,
     /// The source's Consul cluster peer. Not supported, so it must be empty.
-    #[serde(alias = "peer", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub peer: String,
     /// The source's Consul sameness group. Not supported, so it must be empty.
-    #[serde(alias = "sameness_group", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub sameness_group: String,
     /// The ID of an intention that was created through Consul's deprecated API.
-    #[serde(rename = "LegacyID", alias = "legacy_id", skip_serializing_if = "is_default")]
+    #[serde(rename = "LegacyID", skip_serializing_if = "is_default")]
+    #[schemars(with = "Option<String>")]
     pub legacy_id: Option<Uuid>,
     /// The `Meta` of an intention that was created through Consul's deprecated API.
-    #[serde(alias = "legacy_meta", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub legacy_meta: BTreeMap<String, String>,
 }
 
 /// An L7 permission in Consul's JSON format.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct PermissionDraft {
     /// `allow` or `deny`.
-    #[serde(alias = "action")]
     pub action: String,
     /// The HTTP requests that the permission matches.
-    #[serde(rename = "HTTP", alias = "http", skip_serializing_if = "is_default")]
+    #[serde(rename = "HTTP", skip_serializing_if = "is_default")]
     pub http: Option<HttpDraft>,
     /// The JWT requirement for those requests.
-    #[serde(rename = "JWT", alias = "jwt", skip_serializing_if = "is_default")]
+    #[serde(rename = "JWT", skip_serializing_if = "is_default")]
     pub jwt: Option<JwtDraft>,
 }
 
 /// The conditions under which a permission matches an HTTP request.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct HttpDraft {
-    #[serde(alias = "path_exact", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub path_exact: String,
-    #[serde(alias = "path_prefix", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub path_prefix: String,
     /// A regular expression that must match the whole path.
-    #[serde(alias = "path_regex", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub path_regex: String,
     /// Header matchers, all of which must match.
-    #[serde(alias = "header", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub header: Vec<HeaderDraft>,
     /// HTTP methods, one of which must match.
-    #[serde(alias = "methods", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub methods: Vec<String>,
 }
 
 /// A matcher for one HTTP header.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct HeaderDraft {
-    #[serde(alias = "name")]
     pub name: String,
     /// Matches if the header is present, with any value.
-    #[serde(alias = "present", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub present: bool,
-    #[serde(alias = "exact", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub exact: String,
-    #[serde(alias = "prefix", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub prefix: String,
-    #[serde(alias = "suffix", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub suffix: String,
-    #[serde(alias = "contains", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub contains: String,
     /// A regular expression that must match the whole value.
-    #[serde(alias = "regex", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub regex: String,
     /// Whether to negate the match.
-    #[serde(alias = "invert", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub invert: bool,
-    #[serde(alias = "ignore_case", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub ignore_case: bool,
 }
 
 /// A JWT requirement in Consul's JSON format.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct JwtDraft {
     /// The accepted providers. One of them must have verified the JWT.
-    #[serde(alias = "providers")]
     pub providers: Vec<JwtProviderDraft>,
 }
 
 /// A JWT provider that a requirement accepts.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct JwtProviderDraft {
-    #[serde(alias = "name")]
     pub name: String,
     /// The claims that the JWT must contain.
-    #[serde(alias = "verify_claims", skip_serializing_if = "is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub verify_claims: Vec<ClaimDraft>,
 }
 
 /// A claim that a JWT must contain.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct ClaimDraft {
     /// The keys that lead to the claim in the JWT's payload.
-    #[serde(alias = "path")]
     pub path: Vec<String>,
     /// The required value.
-    #[serde(alias = "value")]
     pub value: String,
 }
 

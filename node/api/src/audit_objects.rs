@@ -16,15 +16,15 @@ use carrack_daemon::audit::Description;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use crate::http::{
+use crate::service::{
     acl::{
-        json::{PolicyEntry, TokenEntry},
-        roles::RoleEntry,
+        entries::{policy_entry, token_entry},
+        namespaces::namespace_entry,
+        roles::role_entry,
     },
-    ca::exposure::RemovedDatacenterEntry,
-    intention::json::IntentionEntry,
-    login::{auth_methods::MethodEntry, binding_rules::RuleEntry},
-    namespaces::NamespaceEntry,
+    compromise::exposure::removed_datacenter_entry,
+    intention::entries::intention_entry,
+    login::{auth_methods::method_entry, binding_rules::rule_entry},
 };
 
 /// The target and the value of an object.
@@ -49,18 +49,16 @@ fn recipients(sealed: Option<&SealedKey>) -> Option<Value> {
 
 fn access_control(record: &StateRecord, state: &State) -> Option<Object> {
     Some(match record {
-        StateRecord::Token(it) => (format!("token/{}", it.accessor), json!(TokenEntry::new(it, state))),
-        StateRecord::Policy(it) => (format!("policy/{}", it.name), json!(PolicyEntry::new(it, state))),
+        StateRecord::Token(it) => (format!("token/{}", it.accessor), json!(token_entry(it, state))),
+        StateRecord::Policy(it) => (format!("policy/{}", it.name), json!(policy_entry(it, state))),
         StateRecord::Role(it) if it.of_namespace.is_some() => {
-            (format!("namespace/{}", it.namespace()), json!(NamespaceEntry::from_role(it, state)))
+            (format!("namespace/{}", it.namespace()), json!(namespace_entry(it, state)))
         }
-        StateRecord::Role(it) => (format!("role/{}", it.name), json!(RoleEntry::new(it, state))),
-        StateRecord::AuthMethod(it) => {
-            (format!("auth-method/{}", it.name), json!(MethodEntry::without_secrets(it, state)))
-        }
-        StateRecord::BindingRule(it) => (format!("binding-rule/{}", it.id), json!(RuleEntry::from_rule(it, state))),
+        StateRecord::Role(it) => (format!("role/{}", it.name), json!(role_entry(it, state))),
+        StateRecord::AuthMethod(it) => (format!("auth-method/{}", it.name), json!(method_entry(it, state))),
+        StateRecord::BindingRule(it) => (format!("binding-rule/{}", it.id), json!(rule_entry(it, state))),
         StateRecord::Intention(it) => {
-            (format!("intention/{} => {}", it.source, it.destination), json!(IntentionEntry::from_intention(it)))
+            (format!("intention/{} => {}", it.source, it.destination), json!(intention_entry(it)))
         }
         StateRecord::TokenSecretKey(it) => {
             ("token-secrets".into(), json!({ "Readable": true, "SealedTo": recipients(Some(&it.sealed)) }))
@@ -193,7 +191,7 @@ fn membership(record: &StateRecord, _: &State) -> Option<Object> {
             (format!("datacenter/{}", it.name), value)
         }
         StateRecord::RemovedDatacenter(it) => {
-            (format!("removed-datacenter/{}", it.name), json!(RemovedDatacenterEntry::new(it)))
+            (format!("removed-datacenter/{}", it.name), json!(removed_datacenter_entry(it)))
         }
         StateRecord::CompromisedServer(it) => {
             let value = json!({ "Server": it.name.as_ref().map(ToString::to_string), "Reason": it.reason });

@@ -12,6 +12,7 @@ mod import;
 pub(crate) mod intention;
 pub(crate) mod login;
 pub(crate) mod namespaces;
+pub mod openapi;
 pub(crate) mod operator;
 pub mod request;
 pub mod response;
@@ -25,12 +26,6 @@ mod vault;
 use std::sync::Arc;
 
 pub use self::{
-    login::extension::ExtendLoginsTask,
-    login::{
-        export::{ExportedMethod, export_auth_methods},
-        initial::InitialAuth,
-        unix,
-    },
     operator::agents::AGENTS_LISTED_MAX,
     state::{ApiState, Listener},
 };

@@ -8,5 +8,6 @@ pub mod http;
 pub mod mesh_ca;
 pub mod pod_signer;
 mod rpcs;
+pub mod service;
 pub mod socket;
 pub mod wan;

@@ -16,10 +16,7 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_daemon::server::{context::ServerContext, monitoring::reports::workers::WorkerProblem};
-use carrack_integrations::auth::{
-    kubernetes::{settings::Settings, signer::SignerClient},
-    selector_cache::SelectorCache,
-};
+use carrack_integrations::auth::kubernetes::{settings::Settings, signer::SignerClient};
 use carrack_raft::{AppliedState, Leadership};
 use tokio::{
     task::JoinSet,
@@ -37,7 +34,6 @@ struct PodSigner {
     context: Arc<ServerContext>,
     method: Arc<AuthMethod>,
     client: SignerClient,
-    selectors: SelectorCache,
 }
 
 /// Runs the signers whenever this server is the leader, until it stops.
@@ -97,7 +93,7 @@ async fn serve(context: Arc<ServerContext>, method: Arc<AuthMethod>) {
     };
     let Some(signer) = settings.signer.clone() else { return bundle::unregister(&context, &method).await };
     let client = SignerClient { kubernetes: context.kubernetes.clone(), method: method.name.clone(), settings, signer };
-    let signer = PodSigner { context, method, client, selectors: SelectorCache::default() };
+    let signer = PodSigner { context, method, client };
     tokio::join!(signer.publish_bundles(), signer.serve_requests());
 }
 

@@ -6,7 +6,6 @@
 
 pub mod agent;
 mod audit;
-pub mod duration;
 mod files;
 mod formation;
 mod https;
@@ -30,7 +29,7 @@ use std::{
     time::Duration,
 };
 
-pub use self::audit::AuditSettings;
+pub use carrack_authority::duration;
 use carrack_authority::{
     ca_config::CaConfig,
     intention::Action,
@@ -43,6 +42,8 @@ pub use https::{CertificateFiles, HttpsSettings};
 pub use layers::Layers;
 pub use problem::{ConfigError, Problem, Source};
 pub use validate::{AUTO, UNLIMITED, level as log_level};
+
+pub use self::audit::AuditSettings;
 
 /// A server's validated configuration.
 #[derive(Clone, Debug, PartialEq)]

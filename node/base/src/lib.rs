@@ -8,7 +8,7 @@ pub mod http_date;
 pub mod http_proxy;
 pub mod input_file;
 pub mod jitter;
-pub mod json_fields;
+pub mod json_body;
 pub mod jwt;
 pub mod keys;
 pub mod leaf_files;

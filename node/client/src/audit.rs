@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The response to `GET /v1/carrack/audit`.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct AuditServers {
     pub datacenter: String,
@@ -16,7 +17,7 @@ pub struct AuditServers {
 }
 
 /// The response to `GET /v1/carrack/audit/{server}`.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct AuditPage {
     /// The matching lines. They are strings, because a record's hash covers its exact text.

@@ -1,9 +1,10 @@
 //! Response bodies of the routes for backups and recovery keys.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The response of `PUT /v1/snapshot` and `POST /v1/carrack/snapshot/plan`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct RestoreResponse {
     pub datacenter: String,
@@ -22,7 +23,7 @@ pub struct RestoreResponse {
 }
 
 /// A record that differs between the datacenter and the backup.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct DifferenceEntry {
     /// `create`, `update`, `delete` or `skip`.
@@ -34,7 +35,7 @@ pub struct DifferenceEntry {
 }
 
 /// The response of `GET` and `PUT /v1/carrack/ca/recovery-key`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct RecoveryKeyResponse {
     /// The age public keys of the datacenter's recovery keys.
@@ -44,7 +45,7 @@ pub struct RecoveryKeyResponse {
 }
 
 /// The response of `PUT /v1/carrack/promotion`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct PromotionResponse {
     pub datacenter: String,
@@ -70,4 +71,20 @@ pub struct PromotionResponse {
     pub rotation: Option<u64>,
     /// The other secondaries, which must be reattached.
     pub reattach: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RecoveryKeyRequest {
+    /// The age public keys that replace all current recipients.
+    pub recipients: Vec<String>,
+}
+
+#[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PromotionRequest {
+    /// Only describes the promotion.
+    pub plan: bool,
+    /// The key of the active root in PEM format, if it is available.
+    pub private_key: Option<String>,
 }

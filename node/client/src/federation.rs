@@ -1,9 +1,12 @@
-//! The response body of `/v1/carrack/federation`.
+//! The bodies of the routes for datacenters.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::value::{GoDuration, Secret};
+
 /// The response to `GET /v1/carrack/federation`.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct FederationResponse {
     /// The responding datacenter.
@@ -24,7 +27,7 @@ pub struct FederationResponse {
 }
 
 /// Another datacenter of the federation.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Default, Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct DatacenterEntry {
     pub name: String,
@@ -55,7 +58,7 @@ pub struct DatacenterEntry {
 }
 
 /// The number of records that are not replicated to a datacenter, because its release would misinterpret them.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct WithheldCounts {
     pub policies: usize,
@@ -64,7 +67,7 @@ pub struct WithheldCounts {
 }
 
 /// The status of a secondary's replication from the primary.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct SecondaryEntry {
     /// The name of the primary datacenter.
@@ -106,7 +109,7 @@ pub struct SecondaryEntry {
 }
 
 /// A global token that is shadowed by a local token.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct HiddenTokenEntry {
     /// The accessor id of the global token.
@@ -118,7 +121,7 @@ pub struct HiddenTokenEntry {
 }
 
 /// The replication status of one table in a secondary.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct StreamEntry {
     pub table: String,
@@ -128,14 +131,16 @@ pub struct StreamEntry {
     #[serde(default)]
     pub reading: bool,
     /// The last contact with the primary, as recorded in the Raft log.
-    pub heard_at: Option<String>,
+    #[serde(rename = "HeardAt")]
+    pub last_contact: Option<String>,
     /// Whether the stream is open. Leader only.
     pub open: Option<bool>,
     /// The number of revisions that the primary was ahead at the last contact. Revisions are counted across all tables.
     /// Leader only.
     pub lag: Option<u64>,
     /// The time since the last contact with the primary. Leader only.
-    pub silent_seconds: Option<u64>,
+    #[serde(rename = "SilentSeconds")]
+    pub last_contact_seconds_ago: Option<u64>,
     /// The stream's current error.
     #[serde(rename = "Trouble")]
     pub error: Option<String>,
@@ -155,9 +160,48 @@ pub enum StreamErrorKind {
 }
 
 /// A server whose issuer the primary did not sign.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct UnsignedIssuer {
     pub node_name: String,
     pub reason: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct FederationTokenRequest {
+    /// Required: the only datacenter that can join with the token.
+    pub datacenter: Option<String>,
+    #[serde(rename = "TTL")]
+    pub ttl: GoDuration,
+    /// The gRPC addresses of this datacenter, if the new one reaches it through a load balancer.
+    pub external_addresses: Vec<String>,
+    /// The corresponding WAN addresses.
+    pub external_wan_addresses: Vec<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+pub struct FederationToken {
+    pub token: Secret,
+    pub datacenter: String,
+    pub expires_at: String,
+    /// The command that joins the new datacenter with the token.
+    pub command: Secret,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ConfirmationResponse {
+    pub confirmed: Vec<String>,
+    pub unconfirmed: Vec<UnconfirmedDatacenter>,
+    /// The datacenters that have confirmed and in which certificate issuance is halted.
+    pub halted: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct UnconfirmedDatacenter {
+    pub name: String,
+    pub last_contact: Option<String>,
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct ImportReport {
     /// Whether the changes were applied. False for a plan.
@@ -22,7 +23,7 @@ pub struct ImportReport {
 }
 
 /// The status of Consul's active root in carrack.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RootStatus {
     /// carrack does not trust the root, so services cannot move one at a time.
@@ -35,7 +36,7 @@ pub enum RootStatus {
     Retired,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct ImportCounts {
     pub create: u64,
@@ -45,7 +46,7 @@ pub struct ImportCounts {
     pub skip: u64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct Finding {
     pub kind: String,
@@ -65,4 +66,32 @@ impl Finding {
         let finding = Self::new(kind, name, format!("the import changes {}", fields.join(", ")));
         Self { fields, ..finding }
     }
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(default)]
+pub struct MigrationStatus {
+    /// Zero if this datacenter has not imported from Consul.
+    #[serde(rename = "LeafCertTTLSeconds")]
+    pub leaf_ttl_seconds: u64,
+}
+
+/// The result of finishing a migration.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct FinishedImport {
+    /// The time at which the last certificate that Consul has issued expires.
+    pub certificates_expire_at: String,
+    /// Whether Consul's root is in the trust bundle.
+    pub root_trusted: bool,
+    pub root_active: bool,
+    /// The secondaries whose `LeafCertTTL` in Consul is unknown.
+    pub unreached_datacenters: Vec<UnreachedSecondary>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct UnreachedSecondary {
+    pub datacenter: String,
+    pub reason: String,
 }

@@ -1,13 +1,34 @@
-//! The response bodies and error reasons of carrack's HTTP API. The server writes them and the CLI reads them, so this
-//! crate does not depend on the server. Fields that a client does not require have defaults,
-//! so that it can also read the responses of older and newer servers.
+//! The request and response types of carrack's HTTP API, and a client for it. The server uses the same types.
+//!
+//! Build a [`Request`] from one of the [`endpoints`], and pass it to [`Client::send`]. Most response fields have
+//! defaults, so that a client can also read the responses of older and newer servers.
+//!
+//! To run this example, start `carrack dev`, source its `env` file, and run `cargo run -p carrack-client --example roots`.
+#![doc = concat!("```no_run\n", include_str!("../examples/roots.rs"), "```")]
 
 pub mod acl;
 pub mod audit;
 pub mod backup;
 pub mod ca;
+mod client;
+pub mod cluster;
+mod endpoint;
+pub mod endpoints;
 pub mod error_reason;
 pub mod federation;
+pub mod header;
 pub mod import;
+pub mod intention;
+pub mod node;
+mod request;
 pub mod status;
 pub mod url;
+pub mod value;
+pub mod vault;
+pub mod warning;
+
+pub use self::{
+    client::{Client, ClientError, Refusal},
+    endpoint::{Endpoint, Operation, Parameter, ParameterType},
+    request::{Preserved, Request, Response},
+};

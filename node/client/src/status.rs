@@ -1,11 +1,12 @@
 //! Response bodies of `/v1/carrack/status` and `/v1/carrack/members`.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::federation::SecondaryEntry;
 
 /// The response to `GET /v1/carrack/status`.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct StatusResponse {
     pub datacenter: String,
@@ -79,7 +80,7 @@ pub struct StatusResponse {
     pub problem_details: Vec<ProblemEntry>,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct ProblemEntry {
     /// The stable code, which names a section of the troubleshooting page.
@@ -88,7 +89,7 @@ pub struct ProblemEntry {
 }
 
 /// The id and name of the Raft leader.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct LeaderEntry {
     pub node_id: u64,
@@ -96,7 +97,7 @@ pub struct LeaderEntry {
 }
 
 /// The progress of distributing the trust bundle to agents.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct BundleStatus {
     /// The revision of the newest trust bundle.
@@ -106,7 +107,7 @@ pub struct BundleStatus {
 }
 
 /// One server's report of which trust bundle its agents have.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct BundleAcknowledgementEntry {
     pub node_name: String,
@@ -123,7 +124,7 @@ pub struct BundleAcknowledgementEntry {
 }
 
 /// The summary of the CA in a status response.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct CaSummary {
     /// Whether there is an active root and an issuer.
@@ -139,7 +140,7 @@ pub struct CaSummary {
 }
 
 /// The summary of a root in a status response.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct RootSummary {
     pub id: String,
@@ -152,7 +153,7 @@ pub struct RootSummary {
 }
 
 /// The summary of an issuer in a status response.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct IssuerSummary {
     pub id: String,
@@ -172,7 +173,7 @@ pub struct IssuerSummary {
 }
 
 /// A server in a list of members.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct MemberEntry {
     pub node_id: u64,
@@ -205,7 +206,7 @@ pub struct MemberEntry {
 }
 
 /// A snapshot transfer in progress.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct SnapshotTransfer {
     /// The sending server.
@@ -223,7 +224,7 @@ pub struct SnapshotTransfer {
 }
 
 /// The progress of a rolling upgrade.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct UpgradeStatus {
     /// The cluster's current feature level.
@@ -238,7 +239,7 @@ pub struct UpgradeStatus {
 }
 
 /// A server that does not support the newest feature level in the cluster.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct OlderServer {
     pub node_name: String,

@@ -9,21 +9,31 @@ pub(crate) mod token_secrets;
 
 use std::path::{Path, PathBuf};
 
-use carrack_api::http::request::parameters::BOOTSTRAP_SECRET;
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
-use carrack_client::url::encode_path_segment;
-use carrack_client::{acl::expand_templates, error_reason::ErrorReason};
+use carrack_client::{
+    Response,
+    acl::{BootstrapRequest, CloneTokenRequest, PolicyEntry, PolicyRequest, TokenEntry, TokenRequest},
+    endpoints::{
+        BOOTSTRAP_ACL, CLONE_TOKEN, CREATE_POLICY, CREATE_TOKEN, DELETE_POLICY, DELETE_TOKEN, LIST_POLICIES,
+        LIST_TOKENS, READ_OWN_TOKEN, READ_POLICY, READ_POLICY_BY_NAME, READ_TOKEN, UPDATE_POLICY, UPDATE_TOKEN,
+    },
+    error_reason::ErrorReason,
+    header::BOOTSTRAP_SECRET,
+    value::Secret,
+};
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::{
     binding_rule::{MethodCommand, RuleCommand},
-    grants::{GrantArgs, format_node_identities, format_service_identities, link_names, links_by_name, update_record},
+    grants::{
+        GrantArgs, format_node_identities, format_service_identities, link_names, links_by_name, replace_if_set,
+        replace_unless_empty, require_change,
+    },
     role::RoleCommand,
     token_secrets::TokenSecretsCommand,
 };
 use super::{
-    api::{AclLink, AclPolicy, AclToken},
     client::Client,
     error::CliError,
     files::{self, STANDARD_INPUT},
@@ -202,9 +212,8 @@ impl AclCommand {
         match self {
             Self::Bootstrap { secret } => {
                 let secret = secret.as_deref().map(files::secret).transpose()?;
-                let answer =
-                    client.write_with_header("/v1/acl/bootstrap", &json!({}), BOOTSTRAP_SECRET, secret).await?;
-                print_new_token(&answer, client, output)
+                let request = BOOTSTRAP_ACL.with_body(&BootstrapRequest::default()).header(BOOTSTRAP_SECRET, secret);
+                print_new_token(&client.send(request).await?, client, output)
             }
             Self::Token(command) => command.run(client, output).await,
             Self::Policy(command) => command.run(client, output).await,
@@ -220,40 +229,22 @@ impl TokenCommand {
     async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Create(arguments) => {
-                let answer = client.write("/v1/acl/token", &arguments.body()).await?;
-                print_new_token(&answer, client, output)
+                print_new_token(&client.send(CREATE_TOKEN.with_body(&arguments.body())).await?, client, output)
             }
-            Self::Read { accessor } => {
-                let route = token_route(accessor);
-                let answer = client.read(&route, &[]).await?;
-                match output.format() {
-                    Format::Json => output.json(&answer),
-                    Format::Table => print_token(
-                        client.typed(&route, &expand_templates(&answer))?,
-                        ServiceNameFormat::for_user(client).await,
-                        output,
-                    ),
-                }
-            }
+            Self::Read { accessor } => show_token(&read_token(accessor, client).await?, client, output).await,
             Self::Update { accessor, description, grants, roles } => {
-                let route = token_route(accessor);
-                let mut changes = grants.changes();
-                changes.extend(description.as_ref().map(|text| ("Description", json!(text))));
-                changes.extend((!roles.is_empty()).then(|| ("Roles", links_by_name(roles))));
-                let answer = update_record(client, &route, changes).await?;
-                match output.format() {
-                    Format::Json => output.json(&answer),
-                    Format::Table => print_token(
-                        client.typed(&route, &expand_templates(&answer))?,
-                        ServiceNameFormat::for_user(client).await,
-                        output,
-                    ),
-                }
+                require_change(description.is_some() || !grants.is_empty() || !roles.is_empty())?;
+                let body = read_token(accessor, client).await?.edited(|token| {
+                    replace_if_set(&mut token.description, description.as_ref());
+                    grants.apply_to(&mut token.policies, &mut token.identities);
+                    replace_unless_empty(&mut token.roles, links_by_name(roles));
+                });
+                show_token(&client.send(UPDATE_TOKEN.with_json(&body).variable(accessor)).await?, client, output).await
             }
             Self::Clone { accessor, description } => {
-                let body = description.as_ref().map_or_else(|| json!({}), |text| json!({ "Description": text }));
-                let answer = client.write(&format!("{}/clone", token_route(accessor)), &body).await?;
-                print_new_token_as(&answer, ServiceNameFormat::for_user(client).await, client, output)
+                let body = CloneTokenRequest { description: description.clone(), ..CloneTokenRequest::default() };
+                let token = client.send(CLONE_TOKEN.with_body(&body).variable(accessor)).await?;
+                print_new_token_as(&token, ServiceNameFormat::for_user(client).await, output)
             }
             Self::List { stale } => list_tokens(*stale, client, output).await,
             Self::Delete { accessor } => delete_token(accessor, client, output).await,
@@ -261,8 +252,15 @@ impl TokenCommand {
     }
 }
 
-fn token_route(accessor: &str) -> String {
-    format!("/v1/acl/token/{}", encode_path_segment(accessor))
+async fn read_token(accessor: &str, client: &Client) -> Result<Response<TokenEntry>, CliError> {
+    client.send_as(READ_TOKEN.request().variable(accessor)).await
+}
+
+async fn show_token(token: &Response<TokenEntry>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    match output.format() {
+        Format::Json => output.json(token),
+        Format::Table => print_token(token, ServiceNameFormat::for_user(client).await, output),
+    }
 }
 
 /// Deletes a token by accessor ID or secret. The token is looked up first because the delete route, like Consul's, also
@@ -275,12 +273,12 @@ async fn delete_token(given: &str, client: &Client, output: &mut Output<'_>) -> 
         ));
     }
     let within = client.listed_namespace().map(|name| format!(" in the namespace `{name}`")).unwrap_or_default();
-    let found = match client.read(&token_route(given), &[]).await {
+    let found = match read_token(given, client).await {
         // Try the argument as a secret, which is often all that is known about a leaked token.
         Err(CliError::Refused { status: 404, .. }) => client
             .with_token(given.to_owned())
             .unscoped()
-            .read(&token_route("self"), &[])
+            .send(READ_OWN_TOKEN.request())
             .await
             .map_err(|error| match error {
                 CliError::Refused { reason: Some(ErrorReason::TokenNotFound), .. } => CliError::NothingToDelete {
@@ -293,86 +291,83 @@ async fn delete_token(given: &str, client: &Client, output: &mut Output<'_>) -> 
             })?,
         found => found?,
     };
-    let AclToken { accessor_id: accessor, namespace, .. } = client.typed("GET /v1/acl/token", &found)?;
-    let namespace = namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
+    let TokenEntry { accessor_id: accessor, tenancy, .. } = found.value;
+    let namespace = tenancy.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
     if client.listed_namespace().is_some_and(|named| named.as_str() != namespace) {
         return Err(outside_namespace("the token", client));
     }
-    client.delete(&token_route(&accessor)).await?;
+    client.send(DELETE_TOKEN.request().variable(&accessor)).await?;
     print_deleted("token", &accessor, output)
 }
 
 impl TokenCreateArgs {
-    fn body(&self) -> Value {
-        let mut body = json!({ "Description": self.description, "Local": self.local });
-        let roles = (!self.roles.is_empty()).then(|| ("Roles", links_by_name(&self.roles)));
-        for (field, value) in self.grants.changes().into_iter().chain(roles) {
-            body[field] = value;
+    fn body(&self) -> TokenRequest {
+        TokenRequest {
+            description: self.description.clone(),
+            local: Some(self.local),
+            policies: links_by_name(&self.grants.policies),
+            roles: links_by_name(&self.roles),
+            service_identities: self.grants.service_identities.clone(),
+            node_identities: self.grants.node_identities.clone(),
+            expiration_ttl: self.ttl.as_ref().into(),
+            ..TokenRequest::default()
         }
-        if let Some(ttl) = &self.ttl {
-            body["ExpirationTTL"] = json!(ttl);
-        }
-        body
     }
 }
 
 /// Prints a token that was created in the user's own namespace.
-pub(super) fn print_new_token(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    print_new_token_as(answer, ServiceNameFormat::for_selection(&client.selection()), client, output)
-}
-
-fn print_new_token_as(
-    answer: &Value,
-    spelling: ServiceNameFormat,
+pub(super) fn print_new_token(
+    token: &Response<TokenEntry>,
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
+    print_new_token_as(token, ServiceNameFormat::for_selection(&client.selection()), output)
+}
+
+fn print_new_token_as(
+    token: &Response<TokenEntry>,
+    spelling: ServiceNameFormat,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
     if output.format() == Format::Json {
-        return output.json(answer);
+        return output.json(token);
     }
-    print_token(client.typed("PUT /v1/acl", &expand_templates(answer))?, spelling, output)?;
+    print_token(token, spelling, output)?;
     output.line("\nThe secret is shown only once. To use the token: export CARRACK_TOKEN=<SecretID>")
 }
 
-fn print_token(token: AclToken, spelling: ServiceNameFormat, output: &mut Output<'_>) -> Result<(), CliError> {
+fn print_token(token: &TokenEntry, spelling: ServiceNameFormat, output: &mut Output<'_>) -> Result<(), CliError> {
     output.labeled_values([
-        LabeledValue::new("AccessorID", Some(token.accessor_id.clone())),
-        LabeledValue::new("SecretID", Some(token.secret_id.clone()).filter(|secret| !secret.is_empty())),
-        LabeledValue::new("Namespace", token.namespace.clone()),
-        LabeledValue::new("Description", Some(token.description.clone()).filter(|text| !text.is_empty())),
-        LabeledValue::list("Policies", link_names(token.policies.as_deref())),
-        LabeledValue::list("Roles", link_names(token.roles.as_deref())),
-        LabeledValue::list(
-            "Services",
-            format_service_identities(token.service_identities.as_deref(), token.namespace.as_deref(), spelling),
-        ),
-        LabeledValue::list("Nodes", format_node_identities(token.node_identities.as_deref())),
-        LabeledValue::new("Created", Some(token.create_time).filter(|time| !time.is_empty())),
-        LabeledValue::new("Valid until", token.expiration_time),
+        LabeledValue::text("AccessorID", &token.accessor_id),
+        LabeledValue::text("SecretID", token.secret_id.as_ref().map_or("", Secret::expose)),
+        LabeledValue::new("Namespace", token.tenancy.namespace.clone()),
+        LabeledValue::text("Description", &token.description),
+        LabeledValue::list("Policies", link_names(&token.policies)),
+        LabeledValue::list("Roles", link_names(&token.roles)),
+        LabeledValue::list("Services", format_service_identities(&token.identities, &token.tenancy, spelling)),
+        LabeledValue::list("Nodes", format_node_identities(&token.identities)),
+        LabeledValue::text("Created", &token.create_time),
+        LabeledValue::new("Valid until", token.expiration_time.clone()),
     ])
 }
 
 async fn list_tokens(stale: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.list(if stale { "/v1/acl/tokens?stale" } else { "/v1/acl/tokens" }).await?;
+    let tokens = client.list(LIST_TOKENS.request().flag("stale", stale)).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&tokens);
     }
-    let tokens: Vec<AclToken> = client.typed("/v1/acl/tokens", &expand_templates(&answer))?;
     let spelling = ServiceNameFormat::for_selection(&client.selection());
-    let rows = tokens.into_iter().map(|token| {
-        let links = |links: &Option<Vec<AclLink>>| or_dash(Some(link_names(links.as_deref()).join(", ")));
-        let (policies, roles) = (links(&token.policies), links(&token.roles));
-        let services = or_dash(Some(
-            format_service_identities(token.service_identities.as_deref(), token.namespace.as_deref(), spelling)
-                .join(", "),
-        ));
+    let rows = tokens.value.into_iter().map(|token| {
+        let services = format_service_identities(&token.identities, &token.tenancy, spelling);
+        let [policies, roles, services] = [link_names(&token.policies), link_names(&token.roles), services]
+            .map(|names| or_dash(Some(names.join(", "))));
         let row = [token.accessor_id, token.description, policies, roles, services, or_dash(token.expiration_time)];
-        (token.namespace, row)
+        (token.tenancy.namespace, row)
     });
     print_list(["AccessorID", "Description", "Policies", "Roles", "Services", "Valid until"], rows, client, output)
 }
 
-/// Prints a table, with an extra namespace column if the user asked for all namespaces.
+/// Prints a table, with an extra namespace column if the user selected all namespaces.
 pub(super) fn print_list<const COLUMNS: usize>(
     headings: [&str; COLUMNS],
     rows: impl Iterator<Item = (Option<String>, [String; COLUMNS])>,
@@ -389,32 +384,26 @@ impl PolicyCommand {
     async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Create(arguments) => {
-                let answer = client.write("/v1/acl/policy", &arguments.body()?).await?;
-                print_policy(&answer, client, output)
+                print_policy(&client.send(CREATE_POLICY.with_body(&arguments.body()?)).await?, output)
             }
-            Self::Read { policy } => {
-                let answer = client.read(&policy_route(policy), &[]).await?;
-                print_policy(&answer, client, output)
-            }
+            Self::Read { policy } => print_policy(&read_policy(policy, client).await?, output),
             Self::Update { policy, name, description, rules, rules_file, datacenters, all_datacenters } => {
-                let route = policy_route(policy);
-                let found: AclPolicy = client.typed(&route, &client.read(&route, &[]).await?)?;
+                let found = read_policy(policy, client).await?;
                 let rules = rules_text(rules.as_deref(), rules_file.as_deref())?;
-                let changes = [("Name", name.clone()), ("Description", description.clone()), ("Rules", rules)];
-                let changes = changes.into_iter().filter_map(|(field, text)| Some((field, json!(text?))));
-                let scope = (*all_datacenters || !datacenters.is_empty()).then(|| ("Datacenters", json!(datacenters)));
-                let changes = changes.chain(scope).collect();
-                let answer =
-                    update_record(client, &format!("/v1/acl/policy/{}", encode_path_segment(&found.id)), changes)
-                        .await?;
-                print_policy(&answer, client, output)
+                let scope = (*all_datacenters || !datacenters.is_empty()).then(|| Some(datacenters.clone()));
+                require_change(name.is_some() || description.is_some() || rules.is_some() || scope.is_some())?;
+                let body = found.edited(|policy| {
+                    replace_if_set(&mut policy.name, name.as_ref());
+                    replace_if_set(&mut policy.description, description.as_ref());
+                    policy.rules = rules.or(policy.rules.take());
+                    policy.datacenters = scope.or(policy.datacenters.take());
+                });
+                print_policy(&client.send(UPDATE_POLICY.with_json(&body).variable(&found.id)).await?, output)
             }
             Self::List => list_policies(client, output).await,
             Self::Delete { policy } => {
-                let route = policy_route(policy);
                 // The API, like Consul's, deletes policies only by ID.
-                let found: AclPolicy = client.typed(&route, &client.read(&route, &[]).await?)?;
-                client.delete(&format!("/v1/acl/policy/{}", encode_path_segment(&found.id))).await?;
+                client.send(DELETE_POLICY.request().variable(&read_policy(policy, client).await?.id)).await?;
                 print_deleted("policy", policy, output)
             }
         }
@@ -438,48 +427,42 @@ fn rules_text(rules: Option<&str>, file: Option<&Path>) -> Result<Option<String>
     }
 }
 
-fn policy_route(policy: &str) -> String {
-    match uuid::Uuid::try_parse(policy) {
-        Ok(id) => format!("/v1/acl/policy/{id}"),
-        Err(_) => format!("/v1/acl/policy/name/{}", encode_path_segment(policy)),
-    }
+async fn read_policy(policy: &str, client: &Client) -> Result<Response<PolicyEntry>, CliError> {
+    let by_id = uuid::Uuid::try_parse(policy).map(|id| READ_POLICY.request().variable(id));
+    client.send(by_id.unwrap_or_else(|_| READ_POLICY_BY_NAME.request().variable(policy))).await
 }
 
 impl PolicyCreateArgs {
-    fn body(&self) -> Result<Value, CliError> {
+    fn body(&self) -> Result<PolicyRequest, CliError> {
         let rules = rules_text(self.rules.as_deref(), self.rules_file.as_deref())?;
         let rules = rules.ok_or_else(|| CliError::usage("the policy has no rules", "pass --rules or --rules-file"))?;
-        let mut body = json!({ "Name": self.name, "Description": self.description, "Rules": rules });
-        if !self.datacenters.is_empty() {
-            body["Datacenters"] = json!(self.datacenters);
-        }
-        Ok(body)
+        let Self { name, description, datacenters, .. } = self.clone();
+        Ok(PolicyRequest { name, description, rules, datacenters, ..PolicyRequest::default() })
     }
 }
 
-fn print_policy(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+fn print_policy(policy: &Response<PolicyEntry>, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
-        return output.json(answer);
+        return output.json(policy);
     }
-    let policy: AclPolicy = client.typed("/v1/acl/policy", answer)?;
     output.labeled_values([
-        LabeledValue::new("ID", Some(policy.id)),
-        LabeledValue::new("Name", Some(policy.name)),
-        LabeledValue::new("Description", Some(policy.description).filter(|text| !text.is_empty())),
-        LabeledValue::list("Datacenters", policy.datacenters.unwrap_or_default()),
+        LabeledValue::text("ID", &policy.id),
+        LabeledValue::text("Name", &policy.name),
+        LabeledValue::text("Description", &policy.description),
+        LabeledValue::list("Datacenters", policy.datacenters.clone().flatten().unwrap_or_default()),
     ])?;
     output.line("")?;
-    output.indented(policy.rules.trim_end())?;
+    output.indented(policy.rules.as_deref().unwrap_or_default().trim_end())?;
     policy.warnings.iter().try_for_each(|warning| output.line(&format!("\nwarning: {}", visible(warning))))
 }
 
 async fn list_policies(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.list("/v1/acl/policies").await?;
+    let answer = client.list(LIST_POLICIES.request()).await?;
     if output.format() == Format::Json {
         return output.json(&answer);
     }
-    let policies: Vec<AclPolicy> = client.typed("/v1/acl/policies", &answer)?;
-    let rows = policies.into_iter().map(|policy| (policy.namespace, [policy.id, policy.name, policy.description]));
+    let rows =
+        answer.value.into_iter().map(|policy| (policy.tenancy.namespace, [policy.id, policy.name, policy.description]));
     print_list(["ID", "Name", "Description"], rows, client, output)
 }
 

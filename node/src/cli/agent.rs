@@ -10,15 +10,19 @@ use carrack_base::{
     config::{LoadedConfig, agent::AgentConfig, join_addresses},
     telemetry::hardening::harden_process,
 };
-use carrack_client::url::encode_path_segment;
+use carrack_client::{
+    Preserved,
+    cluster::{AgentEntry, JoinToken},
+    endpoints::{LIST_AGENTS, LOG_IN_AGENT, READ_AGENT_CACHE, REMOVE_AGENT},
+    node::AgentCacheStatus,
+};
 use carrack_daemon::{
     agent::data_directory::AGENT_FILE,
     server::enroll::{agent_token::AgentTokenText, token_format::BadToken},
 };
 use carrack_startup::{Agent, AgentOptions, AgentPorts};
 use clap::{Args, Subcommand};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     acl::binding_rule::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
@@ -32,10 +36,7 @@ use super::{
     },
 };
 
-const ROUTE: &str = "/v1/carrack/agents";
 const AGENTS_PER_PAGE: usize = 10_000;
-const LOGIN_ROUTE: &str = "/v1/carrack/agent-login";
-const CACHE_ROUTE: &str = "/v1/carrack/agent/cache";
 
 /// The arguments of `carrack agent`.
 #[derive(Clone, Debug, Args)]
@@ -90,15 +91,6 @@ pub(super) struct AgentLogin {
     pub(super) warnings: Vec<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct LoginResponse {
-    token: String,
-    node_name: String,
-    /// A warning from the server, present if another agent was already registered under the same node name.
-    warning: Option<String>,
-}
-
 impl AgentArgs {
     /// Obtains a join token by logging in with the auth method from `--login`. Skips the login if the agent has already
     /// joined and the servers do not reject it.
@@ -122,10 +114,11 @@ impl AgentArgs {
                 return Ok(None);
             }
         }
-        let shown = LoginCredentialArgs { method: method.clone(), bearer_token_file: self.bearer_token_file.clone() };
-        let (client, body) = (client()?, shown.body()?);
-        let response = runtime.block_on(client.post(LOGIN_ROUTE, &body))?;
-        let LoginResponse { token, node_name, warning } = client.typed(LOGIN_ROUTE, &response)?;
+        let credential =
+            LoginCredentialArgs { method: method.clone(), bearer_token_file: self.bearer_token_file.clone() };
+        let (client, body) = (client()?, credential.body()?);
+        let JoinToken { token, node_name, warning, .. } =
+            runtime.block_on(client.send(LOG_IN_AGENT.with_body(&body)))?.value;
         let mut warnings = Vec::new();
         if has_joined {
             Agent::reset(&config.data_dir, &ports)?;
@@ -140,7 +133,7 @@ impl AgentArgs {
                  method `{method}`, such as `${{pod.uid}}` for sidecars"
             ));
         }
-        Ok(Some(AgentLogin { token, warnings }))
+        Ok(Some(AgentLogin { token: token.expose().to_owned(), warnings }))
     }
 
     /// Returns the validated configuration and the agent's options. `token` is the join token obtained by `--login`, if
@@ -191,14 +184,14 @@ impl AgentCommand {
 }
 
 async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let mut answer = client.unscoped().read(CACHE_ROUTE, &[]).await?;
-    if let Some(leaves) = answer.get_mut("Leaves").and_then(Value::as_array_mut) {
-        leaves.retain(|leaf| is_in_selected_namespace(leaf["Service"].as_str().unwrap_or_default(), client));
-    }
+    let response = client.unscoped().send(READ_AGENT_CACHE.request()).await?;
+    let retain_selected =
+        |cache: &mut AgentCacheStatus| cache.leaves.retain(|leaf| is_in_selected_namespace(&leaf.service, client));
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&response.edited(retain_selected));
     }
-    let cache: AgentCache = client.typed(CACHE_ROUTE, &answer)?;
+    let mut cache = response.value;
+    retain_selected(&mut cache);
     // Only a server can look up the token's namespace, and this command must not wait for a server during an outage.
     let spelling = if cache.server.is_some() {
         ServiceNameFormat::for_user(client).await
@@ -211,9 +204,11 @@ async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
         ("Server", cache.server),
         (
             "Last contact",
-            cache.silent_seconds.map(|seconds| format!("{} ago", format_short_duration(Duration::from_secs(seconds)))),
+            cache
+                .last_contact_seconds_ago
+                .map(|seconds| format!("{} ago", format_short_duration(Duration::from_secs(seconds)))),
         ),
-        ("Error", cache.trouble),
+        ("Error", cache.error),
         ("Not serving", cache.not_serving),
         (
             "Max cache staleness",
@@ -240,25 +235,25 @@ async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read_pages(ROUTE, &[], "after", split_page(AGENTS_PER_PAGE, "NodeName"), output).await?;
+    let split = split_page(AGENTS_PER_PAGE, |agent: &Preserved<AgentEntry>| agent.node_name.clone());
+    let agents = client.read_pages(|after| LIST_AGENTS.request().optional("after", after), split, output).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&agents);
     }
-    let agents: Vec<AgentEntry> = client.typed(ROUTE, &answer)?;
-    let rows = agents.into_iter().map(|agent| {
+    let rows = agents.into_iter().map(|Preserved { value: agent, .. }| {
         [
             agent.node_name,
             agent.joined_at,
             yes_or_no(agent.connected_here),
             or_dash(agent.bundle_revision.map(|revision| revision.to_string())),
-            or_dash(agent.feature_level.map(|level| level.to_string())),
+            or_dash((agent.feature_level > 0).then(|| agent.feature_level.to_string())),
         ]
     });
     output.table(["Agent", "Joined", "Connected to this server", "Bundle", "Feature level"], rows)
 }
 
 async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.delete(&format!("{ROUTE}/{}", encode_path_segment(node))).await?;
+    client.send(REMOVE_AGENT.request().variable(node)).await?;
     if output.format() == Format::Json {
         return output.json(&json!({ "Removed": node }));
     }
@@ -267,59 +262,4 @@ async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<
         "Certificates that the agent holds stay valid until they expire. To revoke access, also delete the ACL \
          tokens that were used on its host.",
     )
-}
-
-/// The response of `GET /v1/carrack/agent/cache`: an agent's connection status and cache contents.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct AgentCache {
-    node_name: String,
-    datacenter: String,
-    /// The server that the agent is connected to.
-    server: Option<String>,
-    /// Seconds since the agent last received a message from a server.
-    silent_seconds: Option<u64>,
-    /// The agent's current or most recent connection error, or else an error with the files that it maintains.
-    trouble: Option<String>,
-    /// The reason why the agent is not serving requests, if it is not.
-    not_serving: Option<String>,
-    /// How long the agent serves from its cache while no server is reachable. `None` means no limit.
-    staleness_max_seconds: Option<u64>,
-    /// The revision of the cached trust bundle.
-    bundle_revision: Option<u64>,
-    /// The number of roots in the cached trust bundle.
-    roots: usize,
-    /// The number of ACL tokens that the agent watches.
-    tokens: usize,
-    leaves: Vec<CachedLeaf>,
-}
-
-/// A leaf certificate in an agent's cache.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct CachedLeaf {
-    service: String,
-    /// The accessor ID of the token that requested the certificate.
-    #[serde(rename = "AccessorID")]
-    accessor: String,
-    /// The certificate's expiry time.
-    valid_before: String,
-    /// The time of the next scheduled renewal.
-    renews_at: String,
-    /// The number of failed renewal attempts since the last success.
-    failed_renewals: u32,
-}
-
-/// An entry in the response of `GET /v1/carrack/agents`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct AgentEntry {
-    node_name: String,
-    joined_at: String,
-    /// Whether the agent has an open stream to the server that handled this request.
-    connected_here: bool,
-    /// The revision of the agent's trust bundle.
-    bundle_revision: Option<u64>,
-    /// The highest feature level that the agent supports.
-    feature_level: Option<u32>,
 }

@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 
 use carrack_authority::x509::pem;
 use carrack_base::jwt::document;
-use carrack_client::url::encode_path_segment;
+use carrack_client::{
+    ca::BundleRequest,
+    endpoints::{DELETE_BUNDLE, LIST_BUNDLES, READ_OWN_BUNDLE, WRITE_BUNDLE},
+};
 use clap::{Args, Subcommand};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
@@ -15,9 +17,6 @@ use super::{
     files,
     output::{Format, Output, or_dash},
 };
-
-const OWN_ROUTE: &str = "/v1/carrack/bundle";
-const ROUTE: &str = "/v1/carrack/bundles";
 
 /// The subcommands of `carrack bundle`.
 #[derive(Clone, Debug, Subcommand)]
@@ -70,32 +69,15 @@ pub struct FederateArgs {
     pub bundle: Option<PathBuf>,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct FederatedBundleEntry {
-    trust_domain: String,
-    #[serde(default)]
-    roots: usize,
-    #[serde(rename = "JWTKeys", default)]
-    jwt_keys: usize,
-    #[serde(rename = "URL")]
-    url: Option<String>,
-    #[serde(rename = "CameAt")]
-    stored_at: Option<String>,
-    trouble: Option<String>,
-    #[serde(default)]
-    ignored: Vec<String>,
-}
-
 impl BundleCommand {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
-            Self::Show { trust_domain: None, pem } => show(&client.read(OWN_ROUTE, &[]).await?, *pem, output),
+            Self::Show { trust_domain: None, pem } => {
+                show(&client.send(READ_OWN_BUNDLE.request()).await?.value, *pem, output)
+            }
             Self::Show { trust_domain: Some(wanted), pem } => {
-                let answer = client.read(ROUTE, &[]).await?;
-                let mut all = answer.as_array().into_iter().flatten();
-                let found = all.find(|entry| entry["TrustDomain"] == wanted.as_str()).map(|entry| &entry["Bundle"]);
-                match found.filter(|bundle| !bundle.is_null()) {
+                let all = client.send(LIST_BUNDLES.request()).await?;
+                match all.iter().find(|entry| entry.trust_domain == *wanted).and_then(|entry| entry.bundle.as_ref()) {
                     Some(bundle) => show(bundle, *pem, output),
                     None => Err(CliError::usage(
                         format!("there is no bundle of the trust domain `{wanted}` in this datacenter"),
@@ -104,12 +86,11 @@ impl BundleCommand {
                 }
             }
             Self::List => {
-                let answer = client.read(ROUTE, &[]).await?;
+                let answer = client.send(LIST_BUNDLES.request()).await?;
                 if output.format() == Format::Json {
                     return output.json(&answer);
                 }
-                let entries: Vec<FederatedBundleEntry> = client.typed(ROUTE, &answer)?;
-                let rows = entries.into_iter().map(|entry| {
+                let rows = answer.value.into_iter().map(|entry| {
                     let (roots, keys) = (entry.roots.to_string(), entry.jwt_keys.to_string());
                     [
                         entry.trust_domain,
@@ -117,22 +98,23 @@ impl BundleCommand {
                         keys,
                         or_dash(entry.stored_at),
                         or_dash(entry.url),
-                        or_dash(entry.trouble),
+                        or_dash(entry.fetch_error),
                     ]
                 });
                 output.table(["Trust domain", "Roots", "JWT keys", "Last changed", "Endpoint", "Error"], rows)
             }
             Self::Set { trust_domain, file } => {
-                let body = json!({ "Bundle": read_file(file)? });
+                let body = BundleRequest { bundle: read_file(file)?.into(), ..BundleRequest::default() };
                 put(client, trust_domain, &body, output).await
             }
             Self::Federate(FederateArgs { trust_domain, url, spiffe_id, bundle }) => {
                 let bundle = bundle.as_deref().map(read_file).transpose()?;
-                let body = json!({ "URL": url, "SpiffeID": spiffe_id, "Bundle": bundle });
+                let body =
+                    BundleRequest { bundle: bundle.into(), url: Some(url.clone()), spiffe_id: spiffe_id.clone() };
                 put(client, trust_domain, &body, output).await
             }
             Self::Delete { trust_domain } => {
-                client.delete(&format!("{ROUTE}/{}", encode_path_segment(trust_domain))).await?;
+                client.send(DELETE_BUNDLE.request().variable(trust_domain)).await?;
                 match output.format() {
                     Format::Json => output.json(&json!({ "Deleted": trust_domain })),
                     Format::Table => output.line(
@@ -168,13 +150,17 @@ fn read_file(path: &Path) -> Result<String, CliError> {
     converted.map_err(|why| CliError::Certificate { what: path.display().to_string(), why })
 }
 
-async fn put(client: &Client, trust_domain: &str, body: &Value, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.write(&format!("{ROUTE}/{}", encode_path_segment(trust_domain)), body).await?;
+async fn put(
+    client: &Client,
+    trust_domain: &str,
+    body: &BundleRequest,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let entry = client.send(WRITE_BUNDLE.with_body(body).variable(trust_domain)).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&entry);
     }
-    let entry: FederatedBundleEntry = client.typed(ROUTE, &answer)?;
-    if answer["Bundle"].is_null() {
+    if entry.bundle.is_none() {
         return output.line("carrack is fetching the bundle. `carrack bundle list` shows the result.");
     }
     entry.ignored.iter().for_each(|ignored| output.note(ignored));

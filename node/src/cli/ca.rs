@@ -19,14 +19,16 @@ pub(crate) mod rotation_watch;
 use std::path::PathBuf;
 
 use carrack_authority::x509::pem::CERTIFICATE;
-use carrack_client::ca::RootsResponse;
+use carrack_client::{
+    ca::{DismissalRequest, HaltRequest, IssuerRevocationRequest},
+    endpoints,
+};
 use clap::{ArgGroup, Subcommand};
-use serde::Deserialize;
 use serde_json::json;
 
 use self::{
     ceremony::{CsrArguments, ImportArguments},
-    config::{CONFIGURATION, change_configuration, parse_change, plan_changes, read_changes, show_configuration},
+    config::{change_configuration, parse_change, plan_changes, read_changes, show_configuration},
     confirm_mesh::ConfirmMeshArguments,
     confirmation::{Change, Confirmation},
     restore_key::RestoreKeyArguments,
@@ -40,23 +42,6 @@ use super::{
     leaf::inspect::Certificate,
     output::{Format, Output, visible, yes_or_no},
 };
-
-const ROOTS: &str = "/v1/connect/ca/roots";
-const HALT: &str = "/v1/carrack/halt";
-const ISSUER_REVOCATION: &str = "/v1/carrack/issuer-revocation";
-const ISSUER_REVOCATIONS: &str = "/v1/carrack/issuer-revocations";
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RevokedIssuer {
-    #[serde(rename = "IssuerID")]
-    issuer: String,
-    #[serde(rename = "RootID")]
-    root: String,
-    until: String,
-    reason: String,
-    revoked_at: String,
-}
 
 /// The subcommands of `carrack ca`.
 #[derive(Clone, Debug, Subcommand)]
@@ -207,7 +192,7 @@ impl CaCommand {
             Self::Roots { pem: true } => output.text(&pem(client).await?),
             Self::Roots { pem: false } => roots(client, output).await,
             Self::Config { changes, .. } if changes.is_empty() => {
-                show_configuration(&client.read(CONFIGURATION, &[]).await?, output)
+                show_configuration(&client.send(endpoints::READ_CA_CONFIG.request()).await?, output)
             }
             Self::Config { changes, yes, plan } => {
                 let changes = read_changes(changes, *yes)?;
@@ -228,7 +213,7 @@ impl CaCommand {
             }
             Self::Inspect { .. } => self.run_local(output),
             Self::DismissLostServers => {
-                client.delete("/v1/carrack/lost-servers").await?;
+                client.send(endpoints::DISMISS_LOST_SERVERS.request()).await?;
                 if output.format() == Format::Json {
                     return output.json(&json!({ "Dismissed": true }));
                 }
@@ -251,7 +236,8 @@ impl CaCommand {
                 revoke::revoke_datacenter(name, reason, client, output).await
             }
             Self::Dismiss { root, datacenter } => {
-                client.write("/v1/carrack/ca/dismissal", &json!({ "RootID": root, "Datacenter": datacenter })).await?;
+                let body = DismissalRequest { root_id: root.clone(), datacenter: datacenter.clone() };
+                client.send(endpoints::DISMISS_WARNING.with_body(&body)).await?;
                 if output.format() == Format::Json {
                     return output.json(&json!({ "Dismissed": true }));
                 }
@@ -280,30 +266,30 @@ impl CaCommand {
 }
 
 async fn pem(client: &Client) -> Result<String, CliError> {
-    client.read_text(ROOTS, &[("pem", "true".into())]).await
+    Ok(String::from_utf8_lossy(client.send_raw(endpoints::LIST_ROOTS.request().flag("pem", true)).await?.bytes())
+        .into())
 }
 
 async fn roots(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(ROOTS, &[]).await?;
+    let roots = client.send(endpoints::LIST_ROOTS.request()).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&roots);
     }
-    let roots: RootsResponse = client.typed(ROOTS, &answer)?;
     output.line(&format!("Trust domain {}\n", visible(&roots.trust_domain)))?;
-    let rows = roots.roots.into_iter().map(|root| {
-        let bridges = root.intermediate_certs.unwrap_or_default().len();
+    let rows = roots.value.roots.into_iter().map(|root| {
+        let cross_certs = root.intermediate_certs.unwrap_or_default().len();
         let key = format!("{} {}", root.private_key_type, root.private_key_bits);
-        [root.id, yes_or_no(root.active), key, root.not_before, root.not_after, bridges.to_string()]
+        [root.id, yes_or_no(root.active), key, root.not_before, root.not_after, cross_certs.to_string()]
     });
     output.table(["ID", "Active", "Key", "Valid from", "Valid until", "Cross-signed"], rows)
 }
 
 async fn halt(halted: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.write(HALT, &json!({ "Halted": halted })).await?;
+    client.send(endpoints::SET_HALT.with_body(&HaltRequest { halted: Some(halted) })).await?;
     // The change has succeeded, so a failure to read the status must not fail the command.
-    let status = rotation_status::fetch(client).await.ok().map(|(status, _)| status);
+    let status = rotation_status::fetch(client).await.ok();
     let primary = status.as_ref().map_or("", |status| &status.primary);
-    let is_secondary = status.as_ref().is_some_and(|status| status.datacenter != status.primary);
+    let is_secondary = status.as_ref().is_some_and(|status| !status.is_primary());
     let is_local = is_secondary || status.as_ref().is_some_and(|status| status.datacenters.len() < 2);
     let is_still_halted = status.as_ref().is_some_and(|status| status.halted);
     let change = if halted { Change::Halt } else { Change::Unhalt };
@@ -332,7 +318,8 @@ async fn revoke(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    client.write(ISSUER_REVOCATION, &json!({ "IssuerID": issuer, "Reason": reason, "Force": force })).await?;
+    let body = IssuerRevocationRequest { issuer_id: Some(issuer.into()), reason: reason.into(), force };
+    client.send(endpoints::REVOKE_ISSUER.with_body(&body)).await?;
     let confirmation = Confirmation::wait(Change::IssuerRevocation, client).await;
     match output.format() {
         Format::Json => output.json(&confirmation.added_to(json!({ "Revoked": issuer }))),
@@ -358,12 +345,11 @@ async fn revoke(
 }
 
 async fn revoked(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(ISSUER_REVOCATIONS, &[]).await?;
+    let issuers = client.send(endpoints::LIST_REVOKED_ISSUERS.request()).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&issuers);
     }
-    let all: Vec<RevokedIssuer> = client.typed(ISSUER_REVOCATIONS, &answer)?;
-    let rows = all.into_iter().map(|it| [it.issuer, it.root, it.revoked_at, it.until, it.reason]);
+    let rows = issuers.value.into_iter().map(|it| [it.issuer, it.root, it.revoked_at, it.until, it.reason]);
     output.table(["Issuer", "Root", "Revoked at", "Expires", "Reason"], rows)
 }
 

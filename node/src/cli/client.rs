@@ -1,5 +1,5 @@
-//! The CLI's JSON client for the HTTP API. It limits response sizes, trusts only the configured CAs, and names the
-//! failed request in its errors.
+//! The CLI's client for the HTTP API. It adds the user's connection settings and namespace to each request, and names
+//! the failed request in its errors.
 
 pub mod connection;
 mod server_name;
@@ -10,27 +10,16 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use carrack_api::http::{
-    error::ERROR_CODE,
-    response::{CONTENT_HASH, REQUEST_ID},
-};
 use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name},
     x509::pem::CERTIFICATE,
 };
 use carrack_base::system::SystemEntropy;
-use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
-use carrack_client::url::encode_path_segment;
-use carrack_daemon::backup::ARCHIVE_BYTES_MAX;
-use reqwest::{
-    Method, Response, StatusCode,
-    header::{HeaderMap, HeaderValue},
-    redirect::Policy,
+use carrack_client::{
+    ClientError, Endpoint, Refusal, Request, Response, endpoints::READ_NAMESPACE, header, value::Archive,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
-use serde::{Serialize, de::DeserializeOwned};
-use serde_json::Value;
-use zeroize::Zeroizing;
+use serde::de::DeserializeOwned;
 
 use self::connection::Connection;
 use super::{
@@ -41,25 +30,14 @@ use super::{
     output::Output,
 };
 
-/// Time limit for connecting, after which the server counts as unreachable.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit for a non-blocking request. A write may wait a few seconds for a leader, and a CA configuration change
-/// waits up to 30 s for its new root.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for transferring and processing a backup of the maximum size.
-const BACKUP_TIMEOUT: Duration = Duration::from_secs(900);
+pub(super) const BACKUP_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long to wait for the reason why an upload has failed.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait of a blocking query. Load balancers end a request without a response after 15 to 60 s by default.
 pub(super) const BLOCKING_WAIT: Duration = Duration::from_secs(12);
-/// Extra time allowed for a blocking query beyond its `wait`. Consul adds up to a sixteenth of the wait as jitter.
-const BLOCKING_SLACK: Duration = Duration::from_secs(60);
-/// Maximum size of a response body. A page of 10,000 issuance records is about 8 MiB.
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of entries that are collected from the pages of a list.
 const LIST_ENTRIES_MAX: usize = 1_000_000;
-/// Maximum number of bytes of an error response that are shown.
-const ERROR_TEXT_BYTES_MAX: usize = 2048;
 
 /// An HTTP API client for one server or agent.
 #[derive(Clone)]
@@ -69,11 +47,8 @@ pub struct Client {
     connection: Connection,
     /// The base URL of requests. Its host is the TLS server name.
     base_url: String,
-    header: Option<(&'static str, String)>,
+
     sends_namespace: bool,
-    /// The media type of request bodies.
-    media_type: &'static str,
-    response_bytes_max: usize,
 }
 
 impl Client {
@@ -81,15 +56,7 @@ impl Client {
     pub fn new(connection: Connection) -> Result<Self, CliError> {
         let modified = ca_modification_times(&connection);
         let (http, base_url) = http_client(&connection)?;
-        Ok(Self {
-            http: Arc::new(Mutex::new((http, modified))),
-            base_url,
-            connection,
-            header: None,
-            sends_namespace: true,
-            media_type: "application/json",
-            response_bytes_max: RESPONSE_BYTES_MAX,
-        })
+        Ok(Self { http: Arc::new(Mutex::new((http, modified))), base_url, connection, sends_namespace: true })
     }
 
     /// Returns an HTTP client that trusts the current CA files. If they are unusable, the previous ones stay trusted.
@@ -159,304 +126,141 @@ impl Client {
 
     /// Lists objects in the selected namespace. If the list is empty, checks that the namespace exists and fails if it
     /// does not.
-    pub async fn list(&self, path: &str) -> Result<Value, CliError> {
-        let answer = self.read(path, &[]).await?;
+    pub async fn list<T: DeserializeOwned>(&self, request: Request<Vec<T>>) -> Result<Response<Vec<T>>, CliError> {
+        let response = self.send(request).await?;
         let named = self.connection.namespace.as_deref().filter(|name| !matches!(*name, "*" | DEFAULT_NAMESPACE));
-        if let Some(name) = named.filter(|_| answer.as_array().is_some_and(Vec::is_empty)) {
-            let found = self.read(&format!("/v1/namespace/{}", encode_path_segment(name)), &[]).await;
+        if let Some(name) = named.filter(|_| response.is_empty()) {
+            let found = self.send_raw(READ_NAMESPACE.request().variable(name)).await;
             // Only a 404 is an error, so a token that cannot read the namespace learns nothing from this check.
             if let Err(error @ CliError::Refused { status: 404, .. }) = found {
                 return Err(error);
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Sends a GET request and parses the JSON response. The values in `query` are URL-encoded here.
-    pub async fn read(&self, path: &str, query: &[(&str, String)]) -> Result<Value, CliError> {
-        let body = self.send(Method::GET, path, query, None, REQUEST_TIMEOUT).await?;
-        self.parse_json(&format!("GET {path}"), &body)
+    /// Sends a request, and decodes its JSON response.
+    pub async fn send<R: DeserializeOwned>(&self, request: Request<R>) -> Result<Response<R>, CliError> {
+        self.send_as(request).await
     }
 
-    /// Reads every page of a list. `next` splits a response into its entries and, if more may follow, the value of the
-    /// query parameter `cursor` for the next page.
-    pub async fn read_pages(
+    /// Like [`Self::send`], but decodes the response as `T`, such as a list of [`Preserved`](carrack_client::Preserved).
+    pub async fn send_as<T: DeserializeOwned, R>(&self, request: Request<R>) -> Result<Response<T>, CliError> {
+        let described = request.describe();
+        self.send_raw(request).await?.decode().map_err(|error| self.error(described, error.into()))
+    }
+
+    /// Sends a request, and does not decode its response.
+    pub async fn send_raw<R>(&self, request: Request<R>) -> Result<Response<()>, CliError> {
+        let (described, namespace) =
+            (request.describe(), self.connection.namespace.clone().filter(|_| self.sends_namespace));
+        let client =
+            carrack_client::Client::from_http(self.http(), &self.base_url).with_token(self.connection.current_token());
+        client
+            .send_raw(request.header(header::NAMESPACE, namespace))
+            .await
+            .map_err(|error| self.error(described, error))
+    }
+
+    fn error(&self, request: String, error: ClientError) -> CliError {
+        let address = self.address().into();
+        match error {
+            ClientError::Tls(source) => CliError::Setup { what: "TLS", source: source.into() },
+            ClientError::Transport(source) => CliError::Unreachable { address, request, source },
+            ClientError::Refused(refusal) => {
+                let Refusal { status, code, reason, text, request_id } = *refusal;
+                CliError::Refused {
+                    address,
+                    request,
+                    status,
+                    reason,
+                    text,
+                    ids: Box::new(ResponseIds { code, request_id }),
+                }
+            }
+            ClientError::Pending(reason) => {
+                let advice = "run `carrack status` against the leader to see why";
+                let text = reason
+                    .unwrap_or_else(|| format!("{request} was accepted but has not been carried out yet; {advice}"));
+                CliError::Pending { text }
+            }
+            ClientError::ResponseTooLarge { bytes_max } => CliError::ResponseTooLarge { address, request, bytes_max },
+            ClientError::InvalidResponse(source) => CliError::InvalidResponse { address, request, source },
+        }
+    }
+
+    /// Reads every page of a list. `request` builds the request for a cursor. `split` returns a page's entries and, if
+    /// more may follow, the cursor of the next page.
+    pub async fn read_pages<R, Page: DeserializeOwned, T>(
         &self,
-        path: &str,
-        query: &[(&str, String)],
-        cursor: &str,
-        next: impl Fn(Value) -> (Value, Option<String>),
+        request: impl Fn(Option<&String>) -> Request<R>,
+        split: impl Fn(Page) -> (Vec<T>, Option<String>),
         output: &mut Output<'_>,
-    ) -> Result<Value, CliError> {
-        let (mut all, mut position) = (Vec::new(), None::<String>);
+    ) -> Result<Vec<T>, CliError> {
+        let (mut all, mut cursor) = (Vec::new(), None);
         loop {
-            let query = Vec::from_iter(query.iter().cloned().chain(position.clone().map(|value| (cursor, value))));
-            let (entries, after) = next(self.read(path, &query).await?);
-            let entries: Vec<Value> = self.typed(path, &entries)?;
+            let (entries, next) = split(self.send_as(request(cursor.as_ref())).await?.value);
             // An older server ignores the cursor, and returns the first page again.
-            if (after.is_some() && after == position) || all.len() >= LIST_ENTRIES_MAX {
+            if (next.is_some() && next == cursor) || all.len() >= LIST_ENTRIES_MAX {
                 output.note(&format!(
                     "the list is truncated after {} entries; filter it, or upgrade the servers",
                     all.len()
                 ));
-                return Ok(all.into());
+                return Ok(all);
             }
             all.extend(entries);
-            position = after;
-            if position.is_none() {
-                return Ok(all.into());
+            cursor = next;
+            if cursor.is_none() {
+                return Ok(all);
             }
         }
     }
 
-    /// Sends a blocking query, which the server may hold for up to `wait`.
-    pub async fn read_blocking(&self, path: &str, query: &[(&str, String)], wait: Duration) -> Result<Value, CliError> {
-        let body = self.send(Method::GET, path, query, None, wait + BLOCKING_SLACK).await?;
-        self.parse_json(&format!("GET {path}"), &body)
-    }
-
-    /// Sends a blocking query that returns when the content hash differs from `hash`, or after `wait`.
-    ///
-    /// Returns the response and its content hash, if it has one. The response may contain a private key, so the raw
-    /// body is zeroized.
-    pub async fn read_changed<T: DeserializeOwned>(
+    /// Sends a blocking query that returns when the content hash differs from `hash`, or after `wait`. Also returns the
+    /// response's content hash.
+    pub async fn read_changed<R: DeserializeOwned>(
         &self,
-        path: &str,
+        request: Request<R>,
         hash: Option<&str>,
         wait: Duration,
-    ) -> Result<(T, Option<String>), CliError> {
-        let wanted = hash.map(|hash| ("hash", hash.to_owned()));
-        let query: Vec<_> = wanted.into_iter().chain([("wait", format!("{}s", wait.as_secs()))]).collect();
-        let (headers, body) = self.request_with_headers(Method::GET, path, &query, None, wait + BLOCKING_SLACK).await?;
-        let body = Zeroizing::new(body);
-        let read = serde_json::from_slice(&body);
-        let read = read.map_err(|source| self.invalid_response(&format!("GET {path}"), source))?;
-        let hash = headers.get(CONTENT_HASH).and_then(|hash| hash.to_str().ok()).map(str::to_owned);
-        Ok((read, hash))
+    ) -> Result<(R, Option<String>), CliError> {
+        let response = self.send(request.optional("hash", hash).wait(wait)).await?;
+        let hash = response.header(header::CONTENT_HASH);
+        Ok((response.value, hash))
     }
 
-    /// Sends a GET request and returns the response as text.
-    pub async fn read_text(&self, path: &str, query: &[(&str, String)]) -> Result<String, CliError> {
-        let body = self.send(Method::GET, path, query, None, REQUEST_TIMEOUT).await?;
-        Ok(String::from_utf8_lossy(&body).into_owned())
-    }
-
-    /// Sends a PUT request and parses the JSON response. An empty response becomes null.
-    pub async fn write(&self, path: &str, body: &(impl Serialize + Sync)) -> Result<Value, CliError> {
-        self.write_with_method(Method::PUT, path, body).await
-    }
-
-    /// Like [`Self::write`], but sends a POST request.
-    pub async fn post(&self, path: &str, body: &(impl Serialize + Sync)) -> Result<Value, CliError> {
-        self.write_with_method(Method::POST, path, body).await
-    }
-
-    /// Like [`Self::post`], and also returns the server's note for the user, if there is one.
-    pub async fn post_with_note(&self, path: &str, body: &Value) -> Result<(Value, Option<String>), CliError> {
-        let body = Some(body.to_string().into_bytes());
-        let (headers, response) = self.request_with_headers(Method::POST, path, &[], body, REQUEST_TIMEOUT).await?;
-        let note = headers.get("x-carrack-note").map(|note| String::from_utf8_lossy(note.as_bytes()).into_owned());
-        Ok((self.parse_json(&format!("POST {path}"), &response)?, note))
-    }
-
-    async fn write_with_method(
+    /// Uploads a backup.
+    pub async fn upload_backup<R: DeserializeOwned>(
         &self,
-        method: Method,
-        path: &str,
-        body: &(impl Serialize + Sync),
-    ) -> Result<Value, CliError> {
-        let request = format!("{method} {path}");
-        let body = serde_json::to_vec(body).map_err(|source| self.invalid_response(&request, source))?;
-        let answer = self.send(method, path, &[], Some(body), REQUEST_TIMEOUT).await?;
-        if answer.is_empty() { Ok(Value::Null) } else { self.parse_json(&request, &answer) }
-    }
-
-    /// Like [`Self::write`], but also sends the header `name` if `value` is present.
-    pub async fn write_with_header(
-        &self,
-        path: &str,
-        body: &(impl Serialize + Sync),
-        name: &'static str,
-        value: Option<String>,
-    ) -> Result<Value, CliError> {
-        let header = value.map(|value| (name, value));
-        Self { header, ..self.clone() }.write(path, body).await
-    }
-
-    /// Downloads a backup.
-    pub async fn download_backup(&self, path: &str, query: &[(&str, String)]) -> Result<Vec<u8>, CliError> {
-        let client = Self { response_bytes_max: ARCHIVE_BYTES_MAX, ..self.clone() };
-        client.send(Method::GET, path, query, None, BACKUP_TIMEOUT).await
-    }
-
-    /// Uploads a backup and parses the JSON response.
-    pub async fn upload_backup(&self, method: Method, path: &str, archive: Vec<u8>) -> Result<Value, CliError> {
-        let (request, client) = (format!("{method} {path}"), Self { media_type: "application/x-gzip", ..self.clone() });
-        let header = Some(("Content-Length", archive.len().to_string()));
-        let mut sent = client.send(method.clone(), path, &[], Some(archive), BACKUP_TIMEOUT).await;
+        endpoint: &'static Endpoint<Archive, R>,
+        archive: Vec<u8>,
+    ) -> Result<Response<R>, CliError> {
+        let probe =
+            endpoint.request().header("Content-Length", Some(archive.len().to_string())).timeout(REFUSAL_TIMEOUT);
+        let upload = endpoint.with_encoded_body(archive).header("Content-Type", Some("application/x-gzip".into()));
+        let sent = self.send(upload.timeout(BACKUP_TIMEOUT)).await;
         // A server closes the connection when it refuses an upload, which can discard its response. It refuses the same
         // headers without a body for the same reason.
         if matches!(sent, Err(CliError::Unreachable { .. }))
-            && let refused @ Err(CliError::Refused { status: 403 | 413, .. }) =
-                (Self { header, ..client }).send(method, path, &[], None, REFUSAL_TIMEOUT).await
+            && let refused @ Err(CliError::Refused { status: 403 | 413, .. }) = self.send(probe).await
         {
-            sent = refused;
+            return refused;
         }
-        self.parse_json(&request, &sent?)
-    }
-
-    /// Sends a JSON body that takes as long to transfer and process as a backup, and parses the JSON response.
-    pub async fn upload_json(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Value, CliError> {
-        self.parse_json(&format!("{method} {path}"), &self.send(method, path, &[], Some(body), BACKUP_TIMEOUT).await?)
-    }
-
-    /// Reads a response of up to `bytes_max` bytes, and its `X-Consul-Index`, which is zero if it is absent.
-    pub async fn read_with_index(
-        &self,
-        path: &str,
-        query: &[(&str, String)],
-        bytes_max: usize,
-    ) -> Result<(Value, u64), CliError> {
-        let client = Self { response_bytes_max: bytes_max, ..self.clone() };
-        let (headers, body) = client.request_with_headers(Method::GET, path, query, None, REQUEST_TIMEOUT).await?;
-        let index = headers.get("x-consul-index").and_then(|index| index.to_str().ok()?.parse().ok());
-        Ok((self.parse_json(&format!("GET {path}"), &body)?, index.unwrap_or_default()))
-    }
-
-    /// Sends a DELETE request.
-    pub async fn delete(&self, path: &str) -> Result<(), CliError> {
-        self.send(Method::DELETE, path, &[], None, REQUEST_TIMEOUT).await.map(|_| ())
-    }
-
-    /// Deserializes a JSON response. `request` names the request in the error message.
-    pub fn typed<T: DeserializeOwned>(&self, request: &str, answer: &Value) -> Result<T, CliError> {
-        T::deserialize(answer).map_err(|source| self.invalid_response(request, source))
-    }
-
-    fn parse_json(&self, request: &str, body: &[u8]) -> Result<Value, CliError> {
-        serde_json::from_slice(body).map_err(|source| self.invalid_response(request, source))
-    }
-
-    fn invalid_response(&self, request: &str, source: serde_json::Error) -> CliError {
-        CliError::InvalidResponse { address: self.address().into(), request: request.into(), source }
-    }
-
-    async fn send(
-        &self,
-        method: Method,
-        path: &str,
-        query: &[(&str, String)],
-        body: Option<Vec<u8>>,
-        timeout: Duration,
-    ) -> Result<Vec<u8>, CliError> {
-        self.request_with_headers(method, path, query, body, timeout).await.map(|(_, body)| body)
-    }
-
-    async fn request_with_headers(
-        &self,
-        method: Method,
-        path: &str,
-        query: &[(&str, String)],
-        body: Option<Vec<u8>>,
-        timeout: Duration,
-    ) -> Result<(HeaderMap, Vec<u8>), CliError> {
-        let request = format!("{method} {path}");
-        let unreachable = |source: reqwest::Error| CliError::Unreachable {
-            address: self.address().into(),
-            request: request.clone(),
-            source: source.without_url(),
-        };
-        let mut builder = self.http().request(method, format!("{}{path}", self.base_url)).query(query).timeout(timeout);
-        if let Some(token) = self.connection.current_token() {
-            builder = builder.header("X-Consul-Token", token);
-        }
-        if let Some(namespace) = self.connection.namespace.as_ref().filter(|_| self.sends_namespace) {
-            builder = builder.header("X-Consul-Namespace", namespace);
-        }
-        if let Some((name, value)) = &self.header {
-            builder = builder.header(*name, value);
-        }
-        if let Some(body) = body {
-            builder = builder.header("Content-Type", self.media_type).body(body);
-        }
-        let response = builder.send().await.map_err(unreachable)?;
-        let (status, headers) = (response.status(), response.headers().clone());
-        let body = read_bounded_body(response, self.response_bytes_max).await.map_err(unreachable)?;
-        let body = body.ok_or_else(|| CliError::ResponseTooLarge {
-            address: self.address().into(),
-            request: request.clone(),
-            bytes_max: self.response_bytes_max,
-        })?;
-        match status {
-            // A 202 means that the request is recorded but not carried out yet, so it must not count as success.
-            StatusCode::ACCEPTED => Err(CliError::Pending { text: pending_message(&request, &body) }),
-            status if status.is_success() => Ok((headers, body)),
-            status => Err(self.error_from_response(request, status, &headers, &body)),
-        }
-    }
-
-    fn error_from_response(&self, request: String, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> CliError {
-        let text = String::from_utf8_lossy(&body[..body.len().min(ERROR_TEXT_BYTES_MAX)]);
-        let text = match text.trim() {
-            "" => status.canonical_reason().unwrap_or("no reason given").to_owned(),
-            text => replace_control_characters(text),
-        };
-        let status = status.as_u16();
-        let reason = ErrorReason::from_response(headers.get(ERROR_REASON).map(HeaderValue::as_bytes), status, &text);
-        let header = |name| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
-        let ids = Box::new(ResponseIds { code: header(ERROR_CODE), request_id: header(REQUEST_ID) });
-        CliError::Refused { address: self.address().into(), request, status, reason, text, ids }
+        sent
     }
 }
 
-/// Splits a page that is an array of at most `page_size` entries, whose field `key` is the cursor.
-pub(super) fn split_page(page_size: usize, key: &str) -> impl Fn(Value) -> (Value, Option<String>) {
+/// Splits a page of at most `page_size` entries. The cursor is a field of a full page's last entry.
+pub(super) fn split_page<T>(page_size: usize, cursor: fn(&T) -> String) -> impl Fn(Vec<T>) -> (Vec<T>, Option<String>) {
     move |page| {
-        let after = page.get(page_size - 1).and_then(|last| last[key].as_str()).map(str::to_owned);
-        (page, after)
+        let next = page.get(page_size - 1).map(cursor);
+        (page, next)
     }
-}
-
-/// Replaces control characters with spaces so that they cannot reach the terminal. Newlines are kept, because some
-/// error responses include YAML to apply.
-fn replace_control_characters(text: &str) -> String {
-    text.chars().map(|it| if it.is_control() && it != '\n' { ' ' } else { it }).collect()
-}
-
-/// Returns the message of a 202 response. Falls back to a generic message for older servers, which send none.
-fn pending_message(request: &str, body: &[u8]) -> String {
-    let text = serde_json::from_slice::<String>(&body[..body.len().min(ERROR_TEXT_BYTES_MAX)]);
-    text.map_or_else(
-        |_| {
-            format!(
-                "{request} was accepted but has not been carried out yet; run `carrack status` against the leader to \
-             see why"
-            )
-        },
-        |text| replace_control_characters(&text),
-    )
-}
-
-/// Reads the response body. Returns `None` if it exceeds the size limit.
-async fn read_bounded_body(mut response: Response, bytes_max: usize) -> Result<Option<Vec<u8>>, reqwest::Error> {
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
-        if body.len() + chunk.len() > bytes_max {
-            return Ok(None);
-        }
-        body.extend_from_slice(&chunk);
-    }
-    Ok(Some(body))
 }
 
 /// Builds the HTTP client, and returns it with the base URL of its requests.
 fn http_client(connection: &Connection) -> Result<(reqwest::Client, String), CliError> {
-    let builder = reqwest::Client::builder()
-        .tls_backend_preconfigured(tls(connection)?)
-        // A proxy would see the token, and a redirect would leak it to another host.
-        .no_proxy()
-        .redirect(Policy::none())
-        .connect_timeout(CONNECT_TIMEOUT);
+    let builder = carrack_client::Client::http_builder(tls(connection)?);
     let (base_url, builder) = match server_name::redirect(connection)? {
         Some((base_url, resolver)) => (base_url, builder.dns_resolver(Arc::new(resolver))),
         None => (connection.address.clone(), builder),
@@ -485,10 +289,8 @@ fn tls(connection: &Connection) -> Result<rustls::ClientConfig, CliError> {
         }
         None => rustls::RootCertStore::empty(),
     };
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let builder = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = carrack_client::Client::tls_builder(roots);
     let builder = builder.map_err(|source| CliError::Setup { what: "TLS", source: source.into() })?;
-    let builder = builder.with_root_certificates(roots);
     let Some(client) = connection.client_certificate.as_ref().filter(|_| is_https) else {
         return Ok(builder.with_no_client_auth());
     };

@@ -3,40 +3,17 @@
 use std::time::Duration;
 
 use carrack_base::config::duration;
+use carrack_client::{
+    cluster::ClockStatus,
+    endpoints::{READ_CLOCK, SET_CLOCK_BACK},
+};
 use clap::Subcommand;
-use serde::Deserialize;
 
 use super::{
     client::Client,
     error::CliError,
     output::{Format, Output},
 };
-
-const ROUTE: &str = "/v1/carrack/clock";
-
-/// The response of `GET /v1/carrack/clock`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ClockStatusResponse {
-    log_time: String,
-    servers_time: Option<String>,
-    ahead_seconds: u64,
-    measured_ahead_seconds: Option<u64>,
-    voters: usize,
-    answered: usize,
-    is_issuing_stopped: bool,
-    #[serde(default)]
-    servers: Vec<ServerClock>,
-}
-
-/// The clock of one server.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServerClock {
-    node_name: String,
-    time: String,
-    is_wrong: bool,
-}
 
 /// The subcommands of `carrack clock`.
 #[derive(Clone, Debug, Subcommand)]
@@ -50,26 +27,23 @@ pub enum ClockCommand {
 
 impl ClockCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let (route, answer) = match self {
-            Self::Status => (ROUTE.to_owned(), client.read(ROUTE, &[]).await?),
-            Self::SetBack => {
-                let route = format!("{ROUTE}/set-back");
-                let answer = client.write(&route, &serde_json::json!({})).await?;
-                (route, answer)
-            }
+        let request = match self {
+            Self::Status => READ_CLOCK.request(),
+            Self::SetBack => SET_CLOCK_BACK.request(),
         };
+        let clock = client.send(request).await?;
         if output.format() == Format::Json {
-            return output.json(&answer);
+            return output.json(&clock);
         }
-        print(&client.typed(&route, &answer)?, output)
+        print(&clock, output)
     }
 }
 
-fn print(clock: &ClockStatusResponse, output: &mut Output<'_>) -> Result<(), CliError> {
-    let ClockStatusResponse { voters, answered, .. } = clock;
+fn print(clock: &ClockStatus, output: &mut Output<'_>) -> Result<(), CliError> {
+    let ClockStatus { voters, responding, .. } = clock;
     let servers = clock.servers_time.clone();
     let servers = servers.unwrap_or_else(|| {
-        format!("no majority of the servers' clocks agree to within 5 s ({answered} of {voters} voters responded)")
+        format!("no majority of the servers' clocks agree to within 5 s ({responding} of {voters} voters responded)")
     });
     let measured = clock.measured_ahead_seconds.unwrap_or_default();
     let ahead = match (clock.ahead_seconds, clock.is_issuing_stopped) {

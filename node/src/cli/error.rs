@@ -10,7 +10,10 @@ use carrack_base::{
     keys::secret::KeyError,
     terminal_text::{escape_json, multi_line, single_line, with_indentation},
 };
-use carrack_client::error_reason::ErrorReason;
+use carrack_client::{
+    endpoints::{LOG_IN, READ_AGENT_CACHE, READ_STATUS},
+    error_reason::ErrorReason,
+};
 use carrack_daemon::{backup::error::BackupError, proxy::ProxyError};
 use carrack_raft::error_chain::{find_cause, format_chain, readable_message};
 use carrack_startup::{AgentStartError, RecoverError, StartError};
@@ -371,7 +374,7 @@ pub(super) fn is_scheme_mismatch(error: &(dyn Error + 'static)) -> bool {
 /// Returns advice for an error response. Most 5xx responses already include their own.
 fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Option<&'static str> {
     Some(match (reason, status) {
-        (Some(ErrorReason::UnknownRoute), _) if request.ends_with("/v1/carrack/agent/cache") => {
+        (Some(ErrorReason::UnknownRoute), _) if request.ends_with(READ_AGENT_CACHE.operation.path) => {
             "only an agent has a cache; pass the address of an agent with --http-addr or CARRACK_HTTP_ADDR"
         }
         // An agent does not have all the routes of a server.
@@ -393,7 +396,7 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
             "check that the servers can reach the identity provider of this auth method and have valid credentials \
              for it, or change the settings with `carrack acl auth-method update`; then try again"
         }
-        (_, 500..=599) if request.ends_with("/v1/carrack/status") => {
+        (_, 500..=599) if request.ends_with(READ_STATUS.operation.path) => {
             "try again, or query another server with --http-addr or CARRACK_HTTP_ADDR"
         }
         (Some(ErrorReason::AuthMethodNotFound), _) => {
@@ -406,7 +409,9 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
         (Some(ErrorReason::NoBindingRule), _) => {
             "run the suggested `carrack acl binding-rule test` command with a token that has `acl:read`"
         }
-        (_, 403) if request.ends_with("/v1/acl/login") => "pass a different bearer token with --bearer-token-file",
+        (_, 403) if request.ends_with(LOG_IN.operation.path) => {
+            "pass a different bearer token with --bearer-token-file"
+        }
         (Some(ErrorReason::Halted), _) => "`carrack ca status` shows in which datacenters issuance is halted",
         (Some(ErrorReason::NoLeader), _) => {
             "electing a leader requires a majority of the servers to be running and connected to each other; \

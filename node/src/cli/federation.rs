@@ -7,25 +7,22 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::error_text::counted;
-use carrack_authority::time::format_short_duration;
-use carrack_client::federation::{DatacenterEntry, FederationResponse, HiddenTokenEntry, SecondaryEntry};
-use carrack_client::url::encode_path_segment;
+use carrack_authority::{error_text::counted, time::format_short_duration};
+use carrack_client::{
+    endpoints::{CREATE_FEDERATION_TOKEN, READ_FEDERATION, REMOVE_DATACENTER},
+    federation::{DatacenterEntry, FederationTokenRequest, HiddenTokenEntry, SecondaryEntry},
+};
 use clap::Subcommand;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::promote::PromoteArguments;
 use super::{
-    api::FederationToken,
     client::Client,
     error::CliError,
     files,
     output::{Format, Output, or_dash, visible, yes_or_no},
     token::duration_text,
 };
-
-const ROUTE: &str = "/v1/carrack/federation";
-const TOKEN_ROUTE: &str = "/v1/carrack/federation/token";
 
 /// The subcommands of `carrack federation`.
 #[derive(Clone, Debug, Subcommand)]
@@ -72,18 +69,12 @@ impl FederationCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Token { datacenter, ttl, external_address, external_wan_address, out } => {
-                let mut body = json!({ "Datacenter": datacenter });
-                if let Some(ttl) = ttl {
-                    body["TTL"] = json!(ttl);
-                }
-                // Send these fields only if they are set, because older servers reject them.
-                for (field, addresses) in
-                    [("ExternalAddresses", external_address), ("ExternalWanAddresses", external_wan_address)]
-                {
-                    if !addresses.is_empty() {
-                        body[field] = json!(addresses);
-                    }
-                }
+                let body = FederationTokenRequest {
+                    datacenter: Some(datacenter.clone()),
+                    ttl: ttl.as_ref().into(),
+                    external_addresses: external_address.clone(),
+                    external_wan_addresses: external_wan_address.clone(),
+                };
                 match out {
                     Some(file) => save_token(&body, file, client, output).await,
                     None => token(&body, client, output).await,
@@ -97,27 +88,31 @@ impl FederationCommand {
     }
 }
 
-async fn token(body: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.write(TOKEN_ROUTE, body).await?;
+async fn token(body: &FederationTokenRequest, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let token = client.send(CREATE_FEDERATION_TOKEN.with_body(body)).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&token);
     }
-    let token: FederationToken = client.typed(TOKEN_ROUTE, &answer)?;
     let (name, end) = (&token.datacenter, &token.expires_at);
     output.line(&format!("A federation token for the datacenter {name}, valid for one use until {end}:"))?;
-    output.line(&format!("\n{}\n", visible(&token.token)))?;
+    output.line(&format!("\n{}\n", visible(token.token.expose())))?;
     output.line("Run this on the first server of the new datacenter, with its own data directory:")?;
-    output.line(&format!("\n{}", visible(&token.command)))?;
+    output.line(&format!("\n{}", visible(token.command.expose())))?;
     output.line("\nTo reattach an existing datacenter instead, restart one of its servers with `--join-primary TOKEN`.")
 }
 
-async fn save_token(body: &Value, file: &Path, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+async fn save_token(
+    body: &FederationTokenRequest,
+    file: &Path,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
     let is_new = !file.exists();
     if is_new {
-        let token: FederationToken = client.typed(TOKEN_ROUTE, &client.write(TOKEN_ROUTE, body).await?)?;
+        let token = client.send(CREATE_FEDERATION_TOKEN.with_body(body)).await?;
         let directory = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        files::write_all(directory, &[(name, format!("{}\n", token.token).as_bytes())])?;
+        files::write_all(directory, &[(name, format!("{}\n", token.token.expose()).as_bytes())])?;
     }
     let file = file.display().to_string();
     match (output.format(), is_new) {
@@ -130,23 +125,16 @@ async fn save_token(body: &Value, file: &Path, client: &Client, output: &mut Out
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(ROUTE, &[]).await?;
+    let federation = client.send(READ_FEDERATION.request()).await?;
     if output.format() == Format::Json {
-        return output.json(&answer["Datacenters"]);
+        return output.json(&json!(federation).get("Datacenters"));
     }
-    let federation: FederationResponse = client.typed(ROUTE, &answer)?;
     let own = DatacenterEntry {
         name: federation.datacenter.clone(),
         cluster_id: federation.cluster_id.clone(),
         primary: federation.primary == federation.datacenter,
         wan_addresses: federation.wan_addresses.clone(),
-        known_since: String::new(),
-        last_contact: None,
-        last_contact_seconds_ago: None,
-        issuers: None,
-        issuers_until: None,
-        feature_level: None,
-        withheld: None,
+        ..DatacenterEntry::default()
     };
     print_datacenters(&federation.datacenter, std::iter::once(&own).chain(&federation.datacenters), output)
 }
@@ -178,8 +166,7 @@ fn print_datacenters<'a>(
 }
 
 async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(ROUTE, &[]).await?;
-    let federation: FederationResponse = client.typed(ROUTE, &answer)?;
+    let federation = client.send(READ_FEDERATION.request()).await?;
     let found = federation.datacenters.iter().find(|other| Some(other.name.as_str()) == name);
     if let Some(name) = name.filter(|name| found.is_none() && *name != federation.datacenter) {
         return Err(CliError::usage(
@@ -188,7 +175,7 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
         ));
     }
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&federation);
     }
     let rows: Vec<&DatacenterEntry> =
         federation.datacenters.iter().filter(|other| found.is_none_or(|found| found.name == other.name)).collect();
@@ -238,14 +225,9 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
             or_dash(stream.lag.map(|lag| lag.to_string())),
             or_dash(
                 stream
-                    .silent_seconds
-                    .map(|seconds| {
-                        format!(
-                            "{} ago",
-                            carrack_authority::time::format_short_duration(std::time::Duration::from_secs(seconds))
-                        )
-                    })
-                    .or_else(|| stream.heard_at.clone()),
+                    .last_contact_seconds_ago
+                    .map(|seconds| format!("{} ago", format_short_duration(Duration::from_secs(seconds))))
+                    .or_else(|| stream.last_contact.clone()),
             ),
             or_dash(stream.error.clone()),
         ]
@@ -332,7 +314,7 @@ pub fn describe_halt_staleness_limit(secondary: &SecondaryEntry) -> String {
 }
 
 async fn remove(name: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.delete(&format!("{ROUTE}/{}", encode_path_segment(name))).await?;
+    client.send(REMOVE_DATACENTER.request().variable(name)).await?;
     if output.format() == Format::Json {
         return output.json(&json!({ "Removed": name }));
     }

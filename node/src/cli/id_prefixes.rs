@@ -2,7 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use carrack_client::{
+    Endpoint, Request,
+    ca::LeafEntry,
+    endpoints::{
+        LIST_BINDING_RULES, LIST_JWT_KEYS, LIST_LEAVES, LIST_POLICIES, LIST_REMOTE_LEAVES, LIST_ROLES, LIST_TOKENS,
+        READ_CA_STATUS, READ_FEDERATION, READ_REMOTE_STATUS, READ_STATUS,
+    },
+    federation::DatacenterEntry,
+};
+use serde::de::DeserializeOwned;
 
 use super::{
     Command,
@@ -83,39 +92,49 @@ pub(super) async fn expand(command: &mut Command, client: &Client, output: &mut 
     for (kind, argument) in id_arguments(command) {
         let Some(argument) = argument.filter(|text| is_prefix(text)) else { continue };
         let prefix = digits(argument);
-        let mut is_complete = true;
-        let mut search = async |route, query, pointer| {
-            let (rows, all_responded) = in_every_datacenter(route, query, pointer, client, output).await?;
-            is_complete = all_responded;
-            Ok::<_, CliError>(rows)
-        };
-        let (rows, field) = match kind {
+        let (ids, is_complete) = match kind {
             // The token may have been deleted, but its certificates still name it.
             Kind::Token if is_about_leaves => {
-                (search(LEAVES, ("accessor-prefix", &*prefix), "/Leaves").await?, "Grant")
+                let accessor = |leaf: LeafEntry| leaf.grant.trim_start_matches("token ").to_owned();
+                search_leaves(("accessor-prefix", &prefix), accessor, client, output).await?
             }
-            Kind::Token => (vec![client.list("/v1/acl/tokens").await?], "AccessorID"),
-            Kind::Policy => (vec![client.list("/v1/acl/policies").await?], "ID"),
-            Kind::Role => (vec![client.list("/v1/acl/roles").await?], "ID"),
-            Kind::BindingRule => (vec![client.unscoped().read("/v1/acl/binding-rules", &[]).await?], "ID"),
-            Kind::JwtKey => (vec![client.read("/v1/carrack/jwt-keys", &[]).await?], "ID"),
-            Kind::Root => (vec![client.unscoped().read("/v1/carrack/ca", &[]).await?["Roots"].take()], "ID"),
-            Kind::Issuer => (search("status", ("stale", ""), "/Ca/Issuers").await?, "Id"),
-            Kind::Serial => (search(LEAVES, ("serial-prefix", &*prefix), "/Leaves").await?, "SerialNumber"),
+            Kind::Serial => {
+                search_leaves(("serial-prefix", &prefix), |leaf| leaf.serial_number, client, output).await?
+            }
+            Kind::Issuer => {
+                let request = |endpoint: &'static Endpoint<_, _>| endpoint.request().flag("stale", true);
+                let (all, is_complete) =
+                    in_every_datacenter([&READ_STATUS, &READ_REMOTE_STATUS], request, client, output).await?;
+                (
+                    all.into_iter().filter_map(|it| it.ca).flat_map(|ca| ca.issuers).map(|it| it.id).collect(),
+                    is_complete,
+                )
+            }
+            Kind::Token => (ids(client.list(LIST_TOKENS.request()).await?.value, |it| it.accessor_id), true),
+            Kind::Policy | Kind::Role => {
+                let named = match kind {
+                    Kind::Policy => ids(client.list(LIST_POLICIES.request()).await?.value, |it| (it.name, it.id)),
+                    _ => ids(client.list(LIST_ROLES.request()).await?.value, |it| (it.name, it.id)),
+                };
+                // The name of a policy or role may look like an ID.
+                if named.iter().any(|(name, _)| name == argument) {
+                    continue;
+                }
+                (ids(named, |(_, id)| id), true)
+            }
+            Kind::BindingRule => {
+                (ids(client.unscoped().send(LIST_BINDING_RULES.request()).await?.value, |it| it.id), true)
+            }
+            Kind::JwtKey => (ids(client.send(LIST_JWT_KEYS.request()).await?.value, |it| it.id), true),
+            Kind::Root => (ids(client.unscoped().send(READ_CA_STATUS.request()).await?.value.roots, |it| it.id), true),
         };
-        let rows = || rows.iter().filter_map(Value::as_array).flatten();
-        // The name of a policy or role may look like an ID.
-        if rows().any(|row| row["Name"] == **argument) {
-            continue;
-        }
-        let ids = rows().filter_map(|row| row[field].as_str()).map(|id| id.trim_start_matches("token "));
-        let mut found = BTreeSet::from_iter(ids.filter(|id| digits(id).starts_with(&prefix)));
+        let mut found = BTreeSet::from_iter(ids.into_iter().filter(|id| digits(id).starts_with(&prefix)));
         if found.len() > 1 {
             let what = format!("{} IDs start with this prefix", found.len());
             return Err(CliError::usage(what, "pass more digits; with --wide, tables show complete IDs"));
         }
         match found.pop_first() {
-            Some(id) => *argument = id.to_owned(),
+            Some(id) => *argument = id,
             // Revoking the prefix itself would succeed, and leave the certificate valid.
             None if kind == Kind::Serial && !is_complete => {
                 let what = "no serial number in the datacenters that responded has this prefix";
@@ -128,27 +147,40 @@ pub(super) async fn expand(command: &mut Command, client: &Client, output: &mut 
     Ok(())
 }
 
-const LEAVES: &str = "leaves";
+fn ids<T, Id>(rows: Vec<T>, id: fn(T) -> Id) -> Vec<Id> {
+    rows.into_iter().map(id).collect()
+}
 
-/// Returns the part of a response at `pointer` from each datacenter that responds, and whether all have responded.
-/// `route` is relative to `/v1/carrack`. No secondary receives the user's token.
-async fn in_every_datacenter(
-    route: &str,
-    (name, value): (&str, &str),
-    pointer: &str,
+/// Returns an ID from each certificate that a filter selects, and whether all datacenters have responded.
+async fn search_leaves(
+    (filter, prefix): (&'static str, &str),
+    id: fn(LeafEntry) -> String,
     client: &Client,
     output: &mut Output<'_>,
-) -> Result<(Vec<Value>, bool), CliError> {
-    let (client, query) = (client.unscoped(), (name, value.to_owned()));
-    let mut responses = vec![client.read(&format!("/v1/carrack/{route}"), std::slice::from_ref(&query)).await?];
-    let federation = client.read("/v1/carrack/federation", &[]).await?;
-    let others = federation["Datacenters"].as_array().into_iter().flatten().filter_map(|it| it["Name"].as_str());
-    for other in others.clone() {
-        match client.read(&format!("/v1/carrack/remote/{route}"), &[query.clone(), ("dc", other.into())]).await {
-            Ok(response) => responses.push(response),
-            Err(error) => output.note(&format!("cannot look up the shortened ID in datacenter {other}: {error}")),
+) -> Result<(Vec<String>, bool), CliError> {
+    let request = |endpoint: &'static Endpoint<_, _>| endpoint.request().query(filter, prefix);
+    let (pages, is_complete) =
+        in_every_datacenter([&LIST_LEAVES, &LIST_REMOTE_LEAVES], request, client, output).await?;
+    Ok((pages.into_iter().flat_map(|page| page.leaves).map(id).collect(), is_complete))
+}
+
+/// Returns the response of each datacenter that responds, and whether all have responded. The `remote` endpoint sends
+/// the user's token to no secondary.
+async fn in_every_datacenter<R: DeserializeOwned>(
+    [local, remote]: [&'static Endpoint<(), R>; 2],
+    request: impl Fn(&'static Endpoint<(), R>) -> Request<R>,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(Vec<R>, bool), CliError> {
+    let client = client.unscoped();
+    let mut responses = vec![client.send(request(local)).await?.value];
+    let others = client.send(READ_FEDERATION.request()).await?.value.datacenters;
+    for DatacenterEntry { name, .. } in &others {
+        match client.send(request(remote).query("dc", name)).await {
+            Ok(response) => responses.push(response.value),
+            Err(error) => output.note(&format!("cannot look up the shortened ID in datacenter {name}: {error}")),
         }
     }
-    let parts = responses.iter_mut().filter_map(|response| Some(response.pointer_mut(pointer)?.take())).collect();
-    Ok((parts, responses.len() > others.count()))
+    let is_complete = responses.len() > others.len();
+    Ok((responses, is_complete))
 }

@@ -11,23 +11,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_authority::error_text::counted;
+use carrack_authority::{error_text::counted, spiffe::Name};
 use carrack_base::config::CertificateFiles;
-use carrack_client::import::ImportReport;
-use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, ImportOptions, list, snapshot, text};
+use carrack_client::endpoints::{
+    APPLY_IMPORT, FINISH_IMPORT, LIST_ROOTS, PLAN_IMPORT, READ_AGENT_SELF, READ_TOKEN_SECRETS,
+};
+use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, ImportOptions, snapshot};
 use clap::{Args, Subcommand, ValueEnum};
-use reqwest::Method;
-use serde_json::json;
 
 use super::{
-    client::{Client, connection::ConnectionArgs},
+    client::{BACKUP_TIMEOUT, Client, connection::ConnectionArgs},
     error::CliError,
     files::STANDARD_INPUT,
     output::{Format, Output},
 };
-
-const IMPORT: &str = "/v1/carrack/import/consul";
-const PLAN: &str = "/v1/carrack/import/consul/plan";
 
 /// The subcommands of `carrack import`.
 #[derive(Subcommand)]
@@ -111,26 +108,25 @@ impl ImportCommand {
         if let Self::Consul(arguments) = self {
             return arguments.run(client, output).await;
         }
-        let finished = client.write("/v1/carrack/import/finish", &json!({})).await?;
+        let finished = client.send(FINISH_IMPORT.request()).await?;
         if output.format() == Format::Json {
             return output.json(&finished);
         }
-        for unreached in list(&finished, "UnreachedDatacenters") {
+        for unreached in &finished.unreached_datacenters {
             output.note(&format!(
                 "cannot read Consul's LeafCertTTL from datacenter {}: {}. If it is longer there, repeat this command \
                  once that datacenter is reachable",
-                text(unreached, "Datacenter"),
-                text(unreached, "Reason")
+                unreached.datacenter, unreached.reason
             ));
         }
-        if finished["RootTrusted"] == false {
+        if !finished.root_trusted {
             return output.line(
                 "The migration is finished. Consul's root is not in the trust bundle, so its certificates are rejected.",
             );
         }
-        let expiry = text(&finished, "CertificatesExpireAt");
+        let expiry = &finished.certificates_expire_at;
         output.line(&format!("The migration is finished. Consul's root stays trusted at least until {expiry}."))?;
-        if finished["RootActive"] == false {
+        if !finished.root_active {
             return Ok(());
         }
         output.line("Consul's snapshots give access to that root's key, so replace it with `carrack ca rotate`.")
@@ -151,14 +147,12 @@ impl ConsulArgs {
         if body.len() > EXPORT_BYTES_MAX {
             return Err(refusal(format!("Consul's objects exceed {EXPORT_BYTES_MAX} bytes; delete its unused tokens")));
         }
-        let mut report: ImportReport =
-            client.typed(PLAN, &client.upload_json(Method::POST, PLAN, body.clone()).await?)?;
+        let mut report = client.send(PLAN_IMPORT.with_encoded_body(body.clone()).timeout(BACKUP_TIMEOUT)).await?;
         if !self.plan && report.conflicts.is_empty() {
-            let applied = client.upload_json(Method::PUT, IMPORT, body).await;
-            let applied = applied.map_err(|error| {
+            let applied = client.send(APPLY_IMPORT.with_encoded_body(body).timeout(BACKUP_TIMEOUT)).await;
+            report = applied.map_err(|error| {
                 failure("the import did not complete", error, "run the same command again to resume it")
             })?;
-            report = client.typed(IMPORT, &applied)?;
         }
         report::print(&report, output)?;
         output.flush()?;
@@ -239,13 +233,13 @@ fn read_snapshot(path: &Path) -> Result<ConsulExport, CliError> {
 /// Checks the destination before any secret is sent to it. The server checks again.
 async fn check_target(export: &ConsulExport, client: &Client) -> Result<(), CliError> {
     // `CONSUL_HTTP_ADDR` and the default port can both lead to Consul itself.
-    if let Err(error) = client.read("/v1/carrack/acl/token-secrets", &[]).await {
+    if let Err(error) = client.send(READ_TOKEN_SECRETS.request()).await {
         let next =
             "set CARRACK_HTTP_ADDR to a carrack server of this version, and CARRACK_TOKEN to its management token";
         return Err(failure(format!("cannot import into {}", client.address()), error, next));
     }
-    let (node, roots) = ("/v1/agent/self", "/v1/connect/ca/roots");
-    let datacenter = client.typed(node, &client.read(node, &[]).await?["Config"]["Datacenter"])?;
-    let trust_domain = client.typed(roots, &client.read(roots, &[]).await?["TrustDomain"])?;
+    let datacenter =
+        Name::parse("datacenter", &client.send(READ_AGENT_SELF.request()).await?.config.datacenter).map_err(refusal)?;
+    let trust_domain = client.send(LIST_ROOTS.request()).await?.trust_domain.parse().map_err(refusal)?;
     export.check_target(&datacenter, &trust_domain).map_err(refusal)
 }

@@ -4,13 +4,19 @@
 pub(crate) mod config_entry;
 pub(crate) mod traffic;
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
-use carrack_client::error_reason::ErrorReason;
-use carrack_client::url::encode_path_segment;
+use carrack_client::{
+    Preserved, Request,
+    endpoints::{
+        CHECK_INTENTION, DELETE_INTENTION, EXPLAIN_INTENTION, LIST_INTENTIONS, MATCH_INTENTIONS, READ_INTENTION,
+        WRITE_INTENTION,
+    },
+    error_reason::ErrorReason,
+    intention::{IntentionEntry, IntentionRequest},
+};
 use clap::{ArgGroup, Args, Subcommand};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::{config_entry::apply, traffic::SuggestArgs};
 use super::{
@@ -20,9 +26,6 @@ use super::{
     namespace::scope::ServiceNameFormat,
     output::{Format, Output, or_dash, visible},
 };
-
-const ROUTE: &str = "/v1/connect/intentions";
-const EXPLAIN_ROUTE: &str = "/v1/carrack/intention/explain";
 
 /// The subcommands of `carrack intention`.
 #[derive(Clone, Debug, Subcommand)]
@@ -106,47 +109,6 @@ pub struct ExplainArgs {
     pub headers: Vec<String>,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Intention {
-    #[serde(rename = "SourceNS", default)]
-    source_namespace: String,
-    source_name: String,
-    #[serde(rename = "DestinationNS", default)]
-    destination_namespace: String,
-    destination_name: String,
-    #[serde(default)]
-    action: String,
-    #[serde(default)]
-    permissions: Vec<Value>,
-    #[serde(default)]
-    description: String,
-    #[serde(default)]
-    precedence: u8,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct CheckResponse {
-    allowed: bool,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ExplainResponse {
-    allowed: bool,
-    reason: String,
-    #[serde(default)]
-    detail: String,
-    intention: Option<Intention>,
-    #[serde(default)]
-    #[serde(rename = "Beaten")]
-    overridden: Vec<Intention>,
-    default: String,
-    default_from: String,
-    similar_source: Option<String>,
-}
-
 impl IntentionCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
@@ -154,10 +116,10 @@ impl IntentionCommand {
             Self::Check(pair) => pair.check(client, output).await,
             Self::Match { service, source } => list_matching(service, *source, client, output).await,
             Self::List => {
-                let answer = client.list(ROUTE).await?;
+                let answer = client.list(LIST_INTENTIONS.request()).await?;
                 match output.format() {
                     Format::Json => output.json(&answer),
-                    Format::Table => print(client.typed(ROUTE, &answer)?, client, output).await,
+                    Format::Table => print(answer.value, client, output).await,
                 }
             }
             Self::Delete(pair) => pair.delete(client, output).await,
@@ -173,39 +135,28 @@ impl PairArgs {
         format!("{} => {}", self.source, self.destination)
     }
 
-    fn exact_route(&self) -> String {
-        format!(
-            "{ROUTE}/exact?source={}&destination={}",
-            encode_path_segment(&self.source),
-            encode_path_segment(&self.destination)
-        )
-    }
-
-    fn query(&self) -> Vec<(&'static str, String)> {
-        vec![("source", self.source.clone()), ("destination", self.destination.clone())]
+    fn select<R>(&self, request: Request<R>) -> Request<R> {
+        request.query("source", &self.source).query("destination", &self.destination)
     }
 
     async fn check(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let route = format!("{ROUTE}/check");
-        let answer = client.read(&route, &self.query()).await?;
+        let answer = client.send(self.select(CHECK_INTENTION.request())).await?;
         if output.format() == Format::Json {
             return output.json(&answer);
         }
-        let CheckResponse { allowed } = client.typed(&route, &answer)?;
-        output.line(&format!("{}: {}", visible(&self.describe()), decision_label(allowed)))
-    }
-}
 
-impl PairArgs {
+        output.line(&format!("{}: {}", visible(&self.describe()), decision_label(answer.allowed)))
+    }
+
     /// Deletes the intention. It is read first because the delete route also succeeds if it does not exist.
     async fn delete(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        match client.read(&format!("{ROUTE}/exact"), &self.query()).await {
+        match client.send(self.select(READ_INTENTION.request())).await {
             Err(CliError::Refused { reason: Some(ErrorReason::IntentionNotFound), .. }) => {
                 return Err(self.not_found_error(client).await);
             }
             read => drop(read?),
         }
-        client.delete(&self.exact_route()).await?;
+        client.send(self.select(DELETE_INTENTION.request())).await?;
         match output.format() {
             Format::Json => output.json(&json!({ "Deleted": self.describe() })),
             Format::Table => output.line(&format!("The intention {} was deleted.", visible(&self.describe()))),
@@ -214,8 +165,8 @@ impl PairArgs {
 
     /// Builds the error for a missing intention. Suggests a source that differs only in case, if the server knows one.
     async fn not_found_error(&self, client: &Client) -> CliError {
-        let explained = client.read(EXPLAIN_ROUTE, &self.query()).await.ok();
-        let similar = explained.as_ref().and_then(|explained| explained["SimilarSource"].as_str());
+        let explained = client.send(self.select(EXPLAIN_INTENTION.request())).await.ok();
+        let similar = explained.as_ref().and_then(|explained| explained.similar_source.as_deref());
         let next = match similar {
             Some(similar) => {
                 let similar = visible(&ServiceNameFormat::for_user(client).await.format(similar));
@@ -233,19 +184,18 @@ const fn decision_label(is_allowed: bool) -> &'static str {
 
 impl CreateArgs {
     async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        client.write(&self.pair.exact_route(), &self.body()?).await?;
-        let route = format!("{ROUTE}/exact");
-        let answer = client.read(&route, &self.pair.query()).await?;
+        client.send(self.pair.select(WRITE_INTENTION.with_body(&self.body()?))).await?;
+        let answer = client.send(self.pair.select(READ_INTENTION.request())).await?;
         match output.format() {
             Format::Json => output.json(&answer),
-            Format::Table => print(vec![client.typed(&route, &answer)?], client, output).await,
+            Format::Table => print(vec![answer.value], client, output).await,
         }
     }
 
-    fn body(&self) -> Result<Value, CliError> {
-        let mut body = json!({ "Description": self.description });
+    fn body(&self) -> Result<IntentionRequest, CliError> {
+        let mut body = IntentionRequest { description: self.description.clone(), ..IntentionRequest::default() };
         match &self.permissions {
-            None => body["Action"] = json!(if self.allow { "allow" } else { "deny" }),
+            None => body.action = if self.allow { "allow" } else { "deny" }.into(),
             Some(path) => {
                 let unusable = |error: serde_json::Error| {
                     let what = format!("the permissions in {} cannot be read: {error}", path.display());
@@ -254,7 +204,7 @@ impl CreateArgs {
                         "use a JSON list such as [{\"Action\":\"allow\",\"HTTP\":{\"PathPrefix\":\"/\"}}]",
                     )
                 };
-                body["Permissions"] = serde_json::from_str(&files::text(path)?).map_err(unusable)?;
+                body.permissions = serde_json::from_str(&files::text(path)?).map_err(unusable)?;
             }
         }
         Ok(body)
@@ -263,15 +213,17 @@ impl CreateArgs {
 
 impl ExplainArgs {
     async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let mut query = self.pair.query();
-        query.extend(self.path.iter().map(|path| ("path", path.clone())));
-        query.extend(self.method.iter().map(|method| ("method", method.clone())));
-        query.extend(self.headers.iter().map(|header| ("header", header.clone())));
-        let answer = client.read(EXPLAIN_ROUTE, &query).await?;
+        let request = self
+            .pair
+            .select(EXPLAIN_INTENTION.request())
+            .optional("path", self.path.as_ref())
+            .optional("method", self.method.as_ref());
+        let answer =
+            client.send(self.headers.iter().fold(request, |request, header| request.query("header", header))).await?;
         if output.format() == Format::Json {
             return output.json(&answer);
         }
-        let explained: ExplainResponse = client.typed(EXPLAIN_ROUTE, &answer)?;
+        let explained = answer.value;
         output.line(&format!("{}: {}", visible(&self.pair.describe()), decision_label(explained.allowed)))?;
         output.line(&visible(&explained.reason))?;
         if !explained.detail.is_empty() {
@@ -308,21 +260,21 @@ async fn list_matching(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let route = format!("{ROUTE}/match");
     let by = if is_by_source { "source" } else { "destination" };
-    let mut answer = client.read(&route, &[("by", by.to_owned()), ("name", service.to_owned())]).await?;
-    let found = answer.get_mut(service).map(Value::take).unwrap_or_else(|| json!([]));
+    let request = MATCH_INTENTIONS.request().query("by", by).query("name", service);
+    let mut matches: BTreeMap<String, Vec<Preserved<IntentionEntry>>> = client.send_as(request).await?.value;
+    let found = matches.remove(service).unwrap_or_default();
     match output.format() {
         Format::Json => output.json(&found),
-        Format::Table => print(client.typed(&route, &found)?, client, output).await,
+        Format::Table => print(found.into_iter().map(|row| row.value).collect(), client, output).await,
     }
 }
 
-async fn print(intentions: Vec<Intention>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+async fn print(intentions: Vec<IntentionEntry>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let spelling = ServiceNameFormat::for_user(client).await;
     let rows = intentions.into_iter().map(|row| {
         let says = match row.permissions.len() {
-            0 => row.action,
+            0 => row.action.unwrap_or_default(),
             1 => "1 permission".into(),
             count => format!("{count} permissions"),
         };

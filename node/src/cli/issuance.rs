@@ -11,21 +11,22 @@ use carrack_authority::{
     x509::dns_name::DnsNameError,
 };
 use carrack_base::system::SystemClock;
-use carrack_client::ca::IssuanceEntry;
+use carrack_client::{
+    Preserved, Request,
+    ca::{IssuanceEntry, IssuanceLogPage},
+    endpoints::READ_ISSUANCE_LOG,
+};
 use carrack_raft::ports::WallClock;
 use clap::{Args, Subcommand};
-use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    api::IssuancePage,
     client::{BLOCKING_WAIT, Client},
     error::CliError,
     namespace::scope::is_identity_in_selected_namespace,
     output::{Format, Output, visible},
 };
 
-const ROUTE: &str = "/v1/carrack/issuance";
 /// Number of records per request. A full page is about a megabyte.
 const PAGE_RECORDS: u64 = 1000;
 /// How long `--follow` retries during an outage, such as a server's restart behind a load balancer.
@@ -76,14 +77,12 @@ pub(super) async fn find(
 ) -> Result<Vec<IssuanceEntry>, CliError> {
     let (mut found, mut after) = (Vec::new(), 0);
     loop {
-        let query = [("after", after.to_string()), ("limit", PAGE_RECORDS.to_string())];
-        let page: IssuancePage = client.typed(ROUTE, &client.read(ROUTE, &query).await?)?;
+        let page = client.send(page_request(after)).await?.value;
         let last = after;
-        for record in &page.records {
-            let record: IssuanceEntry = client.typed(ROUTE, record)?;
+        for record in page.records {
             after = after.max(record.sequence);
-            let has_ended = timestamp(&record.not_after).is_ok_and(|end| end < SystemClock.now());
-            if fits(&record) && !has_ended {
+            let has_expired = timestamp(&record.not_after).is_ok_and(|end| end < SystemClock.now());
+            if fits(&record) && !has_expired {
                 found.push(record);
             }
             if found.len() == most {
@@ -95,6 +94,10 @@ pub(super) async fn find(
             return Ok(found);
         }
     }
+}
+
+fn page_request(after: u64) -> Request<IssuanceLogPage> {
+    READ_ISSUANCE_LOG.request().query("after", after).query("limit", PAGE_RECORDS)
 }
 
 struct Export<'a> {
@@ -131,23 +134,15 @@ impl Export<'_> {
         }
     }
 
-    async fn page(&self) -> Result<IssuancePage, CliError> {
-        let mut query = vec![("after", self.after.to_string()), ("limit", PAGE_RECORDS.to_string())];
-        if self.arguments.stale {
-            query.push(("stale", String::new()));
-        }
-        if self.arguments.follow {
-            // With any nonzero index, the query blocks until there is a record after the cursor.
-            query.push(("index", "1".into()));
-            query.push(("wait", format!("{}s", BLOCKING_WAIT.as_secs())));
-            return self.client.typed(ROUTE, &self.client.read_blocking(ROUTE, &query, BLOCKING_WAIT).await?);
-        }
-        self.client.typed(ROUTE, &self.client.read(ROUTE, &query).await?)
+    async fn page(&self) -> Result<IssuanceLogPage<Preserved<IssuanceEntry>>, CliError> {
+        let request = page_request(self.after).flag("stale", self.arguments.stale);
+        // With any nonzero index, the query blocks until there is a record after the cursor.
+        let request = if self.arguments.follow { request.query("index", 1).wait(BLOCKING_WAIT) } else { request };
+        Ok(self.client.send_as(request).await?.value)
     }
 
-    fn print(&mut self, answer: &Value, output: &mut Output<'_>) -> Result<(), CliError> {
-        let record: IssuanceEntry = self.client.typed(ROUTE, answer)?;
-        let hash = self.check(&record)?;
+    fn print(&mut self, record: &Preserved<IssuanceEntry>, output: &mut Output<'_>) -> Result<(), CliError> {
+        let hash = self.check(record)?;
         self.last = Some((record.sequence, hash));
         // Never move the cursor backwards, so that a faulty server cannot cause an infinite loop.
         self.after = self.after.max(record.sequence);
@@ -155,7 +150,7 @@ impl Export<'_> {
             return Ok(());
         }
         match output.format() {
-            Format::Json => output.json_line(answer),
+            Format::Json => output.json_line(record),
             Format::Table => output.line(&visible(&format!(
                 "{:>10}  {}  {}  {}  {}",
                 record.sequence, record.recorded_at, record.serial, record.identity, record.grant

@@ -3,9 +3,11 @@
 
 use carrack_authority::trust::JWT_SVID_TTL_MAX;
 use carrack_base::config::duration;
-use carrack_client::url::encode_path_segment;
+use carrack_client::{
+    ca::JwtSvidRequest,
+    endpoints::{LIST_JWT_KEYS, REVOKE_JWT_KEY, SIGN_JWT_SVID},
+};
 use clap::{Args, Subcommand};
-use serde::Deserialize;
 use serde_json::json;
 
 use super::{
@@ -14,9 +16,6 @@ use super::{
     namespace::scope::ServiceArg,
     output::{Format, Output, or_dash},
 };
-
-const ROUTE: &str = "/v1/carrack/jwt-svid";
-const KEYS_ROUTE: &str = "/v1/carrack/jwt-keys";
 
 /// The subcommands of `carrack jwt`.
 #[derive(Clone, Debug, Subcommand)]
@@ -47,48 +46,30 @@ pub struct GetArgs {
     pub ttl: String,
 }
 
-#[derive(Debug, Deserialize)]
-struct JwtSvidResponse {
-    #[serde(rename = "SVID")]
-    svid: String,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct JwtKeyEntry {
-    #[serde(rename = "ID")]
-    id: String,
-    datacenter: String,
-    #[serde(rename = "ServerID")]
-    server_id: u64,
-    algorithm: String,
-    signs_until: String,
-    #[serde(default)]
-    unconfirmed: Vec<String>,
-}
-
 impl JwtCommand {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Get(GetArgs { service, audience, ttl }) => {
-                let body = json!({ "Service": service.to_string(), "Audience": audience, "TTL": ttl });
-                let answer = client.write(ROUTE, &body).await?;
+                let body = JwtSvidRequest {
+                    service: Some(service.to_string()),
+                    audience: audience.clone(),
+                    ttl: Some(ttl).into(),
+                };
+                let answer = client.send(SIGN_JWT_SVID.with_body(&body)).await?;
                 if duration::parse(ttl).is_ok_and(|ttl| ttl > JWT_SVID_TTL_MAX) {
                     output.note(&format!("a JWT-SVID is valid for at most {}", duration::format(JWT_SVID_TTL_MAX)));
                 }
                 if output.format() == Format::Json {
                     return output.json(&answer);
                 }
-                let JwtSvidResponse { svid } = client.typed(ROUTE, &answer)?;
-                output.line(&svid)
+                output.line(&answer.svid)
             }
             Self::Keys => {
-                let answer = client.read(KEYS_ROUTE, &[]).await?;
+                let answer = client.send(LIST_JWT_KEYS.request()).await?;
                 if output.format() == Format::Json {
                     return output.json(&answer);
                 }
-                let keys: Vec<JwtKeyEntry> = client.typed(KEYS_ROUTE, &answer)?;
-                let rows = keys.into_iter().map(|key| {
+                let rows = answer.value.into_iter().map(|key| {
                     let waits = Some(key.unconfirmed.join(", ")).filter(|text| !text.is_empty());
                     let server = format!("{} in {}", key.server_id, key.datacenter);
                     [key.id, server, key.algorithm, key.signs_until, or_dash(waits)]
@@ -96,7 +77,7 @@ impl JwtCommand {
                 output.table(["ID", "Server", "Algorithm", "Signs until", "Not yet published by"], rows)
             }
             Self::Revoke { id } => {
-                client.delete(&format!("{KEYS_ROUTE}/{}", encode_path_segment(id))).await?;
+                client.send(REVOKE_JWT_KEY.request().variable(id)).await?;
                 match output.format() {
                     Format::Json => output.json(&json!({ "Revoked": id })),
                     Format::Table => output.line(

@@ -28,10 +28,14 @@ use carrack_base::{
     },
     leaf_files::{CHAIN as CHAIN_FILE, ROOTS as ROOTS_FILE, key_file, leaf_file, lock_if_unmanaged},
 };
-use carrack_client::ca::{RootsResponse, SignedCertificate};
+use carrack_client::{
+    Response,
+    ca::{SignRequest, SignedCertificate},
+    endpoints::{LIST_ROOTS, LOG_OUT, READ_AGENT_SELF, SIGN_CSR},
+};
 use clap::{Args, Subcommand};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
-use serde_json::{Value, json};
+use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -42,20 +46,13 @@ use self::{
 };
 use super::{
     acl::binding_rule::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
-    api::AgentSelfResponse,
     client::Client,
     error::CliError,
     files,
     namespace::scope::ServiceArg,
-    output::{Format, Output, shell_quote, visible},
+    output::{Format, Merged, Output, shell_quote, visible},
     token::duration_text,
 };
-
-const SIGN: &str = "/v1/carrack/sign";
-const ROOTS: &str = "/v1/connect/ca/roots";
-/// The route that provides the datacenter's name. Any token may read it, so a service's token needs no permission to
-/// read the status.
-const AGENT_SELF: &str = "/v1/agent/self";
 
 /// The subcommands of `carrack leaf`.
 #[derive(Clone, Debug, Subcommand)]
@@ -145,7 +142,7 @@ impl LeafGetArgs {
         let issued = async { self.sign(&self.identity(client).await?, client).await }.await;
         if issued.is_err() && self.login.is_some() {
             // Nothing else can use the token. If its deletion fails too, it expires on its own.
-            drop(client.unscoped().post("/v1/acl/logout", &json!({})).await);
+            drop(client.unscoped().send(LOG_OUT.request()).await);
         }
         let (key, signed, served) = issued?;
         let downgraded = self.existing_key_kind().filter(|kind| kind.is_post_quantum() && !self.key.is_post_quantum());
@@ -164,9 +161,8 @@ impl LeafGetArgs {
     async fn log_in(&self, client: &Client, output: &mut Output<'_>) -> Result<Client, CliError> {
         let Some(method) = self.login.clone() else { return Ok(client.clone()) };
         let body = LoginCredentialArgs { method, bearer_token_file: self.bearer_token_file.clone() }.body()?;
-        let (token, note) = client.unscoped().post_with_note("/v1/acl/login", &body).await?;
-        note.iter().for_each(|note| output.note(note));
-        Ok(client.with_token(token["SecretID"].as_str().unwrap_or_default().to_owned()))
+        let token = super::login::log_in(&body, &client.unscoped(), output).await?.value;
+        Ok(client.with_token(token.secret_id.unwrap_or_default().expose().to_owned()))
     }
 
     /// Returns the key type of the service's certificate in the output directory, if there is a readable one.
@@ -188,8 +184,7 @@ impl LeafGetArgs {
         let slot = self.request.slot.clone().or_else(|| default_slot(&self.out));
         let request = RequestArgs { slot, ttl: self.request.ttl.clone() };
         // The identity is already resolved, and a qualified name may be outside the selected namespace.
-        let answer = request.sign(&csr.pem, &client.unscoped()).await?;
-        let signed: SignedCertificate = client.typed(SIGN, &answer)?;
+        let signed = request.sign(&csr.pem, &client.unscoped()).await?.value;
         let served = csr.check(&signed, identity)?;
         Ok((key, signed, served))
     }
@@ -226,10 +221,11 @@ impl LeafGetArgs {
 
 /// Returns the trust domain, and `datacenter` or else the server's datacenter.
 async fn location(datacenter: Option<&String>, client: &Client) -> Result<(TrustDomain, Name), CliError> {
-    let roots: RootsResponse = client.typed(ROOTS, &client.read(ROOTS, &[]).await?)?;
+    let roots = client.send(LIST_ROOTS.request()).await?;
     let datacenter = match datacenter {
         Some(datacenter) => datacenter.clone(),
-        None => client.typed::<AgentSelfResponse>(AGENT_SELF, &client.read(AGENT_SELF, &[]).await?)?.config.datacenter,
+        // Any token may read this route, so a service's token needs no permission to read the status.
+        None => client.send(READ_AGENT_SELF.request()).await?.value.config.datacenter,
     };
     let unusable = |error: carrack_authority::spiffe::SpiffeError| {
         CliError::usage(error.to_string(), "check --datacenter against `carrack status`")
@@ -244,9 +240,9 @@ async fn location(datacenter: Option<&String>, client: &Client) -> Result<(Trust
 fn default_slot(directory: &Path) -> Option<String> {
     let directory = std::fs::canonicalize(directory).or_else(|_| std::path::absolute(directory)).ok()?;
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let place = format!("{host}:{}", directory.display());
-    let is_short = place.len() <= SLOT_BYTES_MAX && place.bytes().all(|byte| byte.is_ascii_graphic());
-    Some(if is_short { place } else { format!("{:x}", Sha256::digest(place))[..32].to_owned() })
+    let location = format!("{host}:{}", directory.display());
+    let is_short = location.len() <= SLOT_BYTES_MAX && location.bytes().all(|byte| byte.is_ascii_graphic());
+    Some(if is_short { location } else { format!("{:x}", Sha256::digest(location))[..32].to_owned() })
 }
 
 impl RequestArgs {
@@ -267,15 +263,9 @@ impl RequestArgs {
         }
     }
 
-    async fn sign(&self, csr: &str, client: &Client) -> Result<Value, CliError> {
-        let mut body = json!({ "Csr": csr });
-        if let Some(slot) = &self.slot {
-            body["Slot"] = json!(slot);
-        }
-        if let Some(ttl) = &self.ttl {
-            body["TTL"] = json!(ttl);
-        }
-        client.write(SIGN, &body).await
+    async fn sign(&self, csr: &str, client: &Client) -> Result<Response<SignedCertificate>, CliError> {
+        let body = SignRequest { csr: Some(csr.into()), slot: self.slot.clone(), ttl: self.ttl.as_ref().into() };
+        client.send(SIGN_CSR.with_body(&body)).await
     }
 }
 
@@ -296,15 +286,12 @@ impl SignArgs {
                  subjectAltName=URI:spiffe://{trust_domain}/ns/{namespace}/dc/{datacenter}/svc/SERVICE"
             ));
         }
-        let mut answer = answer?;
-        let signed: SignedCertificate = client.typed(SIGN, &answer)?;
+        let signed = answer?;
         self.request.note_shortened_ttl(&signed, output);
         let left_out = omitted_key_usages(&csr, &signed.cert_pem);
         if output.format() == Format::Json {
-            if !left_out.is_empty() {
-                answer["LeftOut"] = json!(left_out);
-            }
-            return output.json(&answer);
+            let added = (!left_out.is_empty()).then(|| json!({ "LeftOut": left_out }));
+            return output.json(&Merged { base: &signed, added });
         }
         output.text(&leaf_with_chain(&what(), &signed)?)?;
         if !left_out.is_empty() {
@@ -435,10 +422,10 @@ mod tests {
 
     #[test]
     fn a_directory_has_one_slot_however_it_is_written() {
-        let place = tempfile::tempdir().expect("a directory");
-        let slot = default_slot(place.path()).expect("a slot");
-        assert_eq!(default_slot(&place.path().join(".")), Some(slot.clone()));
-        assert_ne!(default_slot(&place.path().join("other")), Some(slot));
+        let location = tempfile::tempdir().expect("a directory");
+        let slot = default_slot(location.path()).expect("a slot");
+        assert_eq!(default_slot(&location.path().join(".")), Some(slot.clone()));
+        assert_ne!(default_slot(&location.path().join("other")), Some(slot));
         let long = default_slot(Path::new(&"/\u{e9}".repeat(200))).expect("a slot");
         assert!(long.len() <= SLOT_BYTES_MAX && long.is_ascii(), "{long}");
     }

@@ -3,8 +3,15 @@
 
 use std::path::{Path, PathBuf};
 
+use carrack_client::{
+    Response,
+    acl::{LoginRequest, TokenEntry},
+    endpoints::{LOG_IN, LOG_OUT},
+    header,
+    value::Secret,
+};
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     acl::{binding_rule::LoginCredentialArgs, print_new_token},
@@ -19,7 +26,7 @@ use super::{
 pub struct LoginArgs {
     /// Auth method and bearer token of the workload
     #[command(flatten)]
-    shown: LoginCredentialArgs,
+    credential: LoginCredentialArgs,
     /// File to write the token's secret to, for use with CONSUL_HTTP_TOKEN_FILE; default: print the secret
     #[arg(long, value_name = "FILE")]
     token_sink_file: Option<PathBuf>,
@@ -36,28 +43,35 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 impl LoginArgs {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let sink = self.token_sink_file.as_deref().map(TokenSinkFile::check).transpose()?;
-        let mut body = self.shown.body()?;
-        body["Meta"] = self.meta.iter().map(|(name, text)| (name.clone(), json!(text))).collect::<Value>();
-        let (answer, note) = client.post_with_note("/v1/acl/login", &body).await?;
-        if let Some(note) = note {
-            output.note(&note);
-        }
-        let Some(sink) = sink else { return print_new_token(&answer, client, output) };
-        let secret = answer["SecretID"].as_str().unwrap_or_default();
+        let body = LoginRequest { meta: self.meta.iter().cloned().collect(), ..self.credential.body()? };
+        let token = log_in(&body, client, output).await?;
+        let Some(sink) = sink else { return print_new_token(&token, client, output) };
+        let secret = token.secret_id.as_ref().map_or("", Secret::expose);
         if let Err(error) = sink.write(secret) {
             // The secret could not be saved, so delete the token. If that also fails, the token expires on its own.
-            drop(client.with_token(secret.to_owned()).unscoped().post("/v1/acl/logout", &json!({})).await);
+            drop(client.with_token(secret.to_owned()).unscoped().send(LOG_OUT.request()).await);
             return Err(error);
         }
-        let until = answer["ExpirationTime"].as_str().unwrap_or_default();
+        let until = token.expiration_time.as_deref().unwrap_or_default();
         match output.format() {
-            Format::Json => output.json(&json!({ "AccessorID": answer["AccessorID"], "ExpirationTime": until })),
+            Format::Json => output.json(&json!({ "AccessorID": token.accessor_id, "ExpirationTime": until })),
             Format::Table => output.line(&format!(
                 "Logged in. The token expires {until}, and its secret was written to {}.",
                 sink.path.display()
             )),
         }
     }
+}
+
+/// Logs in, and prints the server's note for the user.
+pub(super) async fn log_in(
+    body: &LoginRequest,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<Response<TokenEntry>, CliError> {
+    let token = client.send(LOG_IN.with_body(body)).await?;
+    token.header(header::NOTE).iter().for_each(|note| output.note(note));
+    Ok(token)
 }
 
 /// The file to which the token's secret is written.
@@ -91,7 +105,7 @@ impl<'a> TokenSinkFile<'a> {
 
 /// Runs `carrack logout`, which deletes the ACL token that `carrack login` created.
 pub(super) async fn logout(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.post("/v1/acl/logout", &json!({})).await?;
+    client.send(LOG_OUT.request()).await?;
     match output.format() {
         Format::Json => output.json(&json!({ "LoggedOut": true })),
         Format::Table => output.line("Logged out. The token is no longer valid."),

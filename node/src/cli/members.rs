@@ -1,7 +1,9 @@
 //! `carrack members`: lists and removes the datacenter's servers, transfers leadership, and disables the join secret.
 
-use carrack_client::status::MemberEntry;
-use carrack_client::url::encode_path_segment;
+use carrack_client::{
+    endpoints::{DISABLE_JOIN_SECRET, LIST_MEMBERS, REMOVE_MEMBER, TRANSFER_LEADERSHIP},
+    status::MemberEntry,
+};
 use clap::Subcommand;
 
 use super::{
@@ -9,8 +11,6 @@ use super::{
     error::CliError,
     output::{Format, Output, or_dash, yes_or_no},
 };
-
-const ROUTE: &str = "/v1/carrack/members";
 
 /// The subcommands of `carrack members`.
 #[derive(Clone, Debug, Subcommand)]
@@ -45,19 +45,15 @@ impl MembersCommand {
 }
 
 async fn transfer_leader(node: Option<&str>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let query = node.map(|node| format!("?id={}", encode_path_segment(node))).unwrap_or_default();
-    let response = client.post(&format!("/v1/operator/raft/transfer-leader{query}"), &serde_json::json!({})).await?;
+    let response = client.send(TRANSFER_LEADERSHIP.request().optional("id", node)).await?;
     match output.format() {
         Format::Json => output.json(&response),
-        Format::Table => {
-            let leader: String = client.typed("the leadership transfer", &response["Leader"])?;
-            output.line(&format!("Server {leader} is the leader."))
-        }
+        Format::Table => output.line(&format!("Server {} is the leader.", response.leader)),
     }
 }
 
 async fn disable_join_secret(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.delete("/v1/carrack/join-secret").await?;
+    client.send(DISABLE_JOIN_SECRET.request()).await?;
     match output.format() {
         Format::Json => output.json(&serde_json::json!({ "Disabled": true })),
         Format::Table => output.line(
@@ -68,15 +64,15 @@ async fn disable_join_secret(client: &Client, output: &mut Output<'_>) -> Result
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(ROUTE, &[]).await?;
+    let answer = client.send(LIST_MEMBERS.request()).await?;
     match output.format() {
         Format::Json => output.json(&answer),
-        Format::Table => print(&client.typed::<Vec<MemberEntry>>(ROUTE, &answer)?, output),
+        Format::Table => print(&answer, output),
     }
 }
 
 async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.delete(&format!("{ROUTE}/{}", encode_path_segment(node))).await?;
+    client.send(REMOVE_MEMBER.request().variable(node)).await?;
     if output.format() == Format::Json {
         return output.json(&serde_json::json!({ "Removed": node }));
     }

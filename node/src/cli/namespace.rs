@@ -4,20 +4,22 @@ pub(crate) mod class;
 pub mod scope;
 
 use carrack_authority::error_text::counted;
-use carrack_client::url::encode_path_segment;
+use carrack_client::{
+    Response,
+    acl::{AclDefaults, NamespaceContents, NamespaceEntry, NamespaceRequest},
+    endpoints::{
+        CREATE_NAMESPACE, DELETE_NAMESPACE, LIST_NAMESPACES, READ_NAMESPACE, READ_NAMESPACE_CONTENTS, UPDATE_NAMESPACE,
+    },
+};
 use clap::{Args, Subcommand};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
-    acl::grants::{link_names, links_by_name},
-    api::AclLink,
+    acl::grants::{link_names, links_by_name, replace_if_set, replace_unless_empty, require_change},
     client::Client,
     error::CliError,
     output::{Format, LabeledValue, Output, or_dash},
 };
-
-const NAMESPACES: &str = "/v1/namespaces";
 
 /// The subcommands of `carrack namespace`.
 #[derive(Clone, Debug, Subcommand)]
@@ -75,71 +77,28 @@ pub struct SettingArgs {
     pub roles: Vec<String>,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Namespace {
-    name: String,
-    #[serde(default)]
-    description: String,
-    #[serde(rename = "ACLs")]
-    acls: Option<NamespaceAclDefaults>,
-    deleted_at: Option<String>,
-    warning: Option<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct NamespaceAclDefaults {
-    policy_defaults: Option<Vec<AclLink>>,
-    role_defaults: Option<Vec<AclLink>>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct NamespaceContents {
-    tokens: usize,
-    policies: usize,
-    roles: usize,
-    intentions: usize,
-    #[serde(default)]
-    login_references: Vec<String>,
-    #[serde(default)]
-    unconfirmed: Vec<String>,
-    free_at: Option<String>,
-}
-
-impl NamespaceContents {
-    const fn is_empty(&self) -> bool {
-        self.tokens + self.policies + self.roles + self.intentions == 0
-    }
-
-    fn text(&self) -> String {
-        let Self { tokens, policies, roles, intentions, .. } = self;
-        let counts = [(tokens, "token"), (policies, "policy"), (roles, "role"), (intentions, "intention")];
-        let [tokens, policies, roles, intentions] = counts.map(|(count, noun)| counted(*count as u64, noun));
-        format!("{tokens}, {policies}, {roles} and {intentions}")
-    }
+fn describe_contents(NamespaceContents { tokens, policies, roles, intentions, .. }: &NamespaceContents) -> String {
+    let counts = [(tokens, "token"), (policies, "policy"), (roles, "role"), (intentions, "intention")];
+    let [tokens, policies, roles, intentions] = counts.map(|(count, noun)| counted(*count as u64, noun));
+    format!("{tokens}, {policies}, {roles} and {intentions}")
 }
 
 impl NamespaceCommand {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Create { name, settings } => {
-                let mut body = json!({ "Name": name });
-                settings.apply_to(&mut body);
-                print(&client.write("/v1/namespace", &body).await?, client, output)
+                let mut body = NamespaceRequest { name: Some(name.clone()), ..NamespaceRequest::default() };
+                settings.apply_to(&mut body.description, &mut body.acls);
+                print(&client.send(CREATE_NAMESPACE.with_body(&body)).await?, output)
             }
             Self::Read { name } => read(name, client, output).await,
             Self::Update { name, settings } => {
-                let route = route(name);
-                let mut body = client.read(&route, &[]).await?;
-                if !settings.apply_to(&mut body) {
-                    return Err(CliError::usage(
-                        "there is nothing to change",
-                        "pass at least one flag to update; `--help` lists them",
-                    ));
-                }
-                print(&client.write(&route, &body).await?, client, output)
+                let found = client.send(READ_NAMESPACE.request().variable(name)).await?;
+                require_change(
+                    settings.description.is_some() || !settings.policies.is_empty() || !settings.roles.is_empty(),
+                )?;
+                let body = found.edited(|namespace| settings.apply_to(&mut namespace.description, &mut namespace.acls));
+                print(&client.send(UPDATE_NAMESPACE.with_json(&body).variable(name)).await?, output)
             }
             Self::List => list(client, output).await,
             Self::Delete { name, force } => delete(name, *force, client, output).await,
@@ -148,57 +107,36 @@ impl NamespaceCommand {
 }
 
 impl SettingArgs {
-    /// Writes the flags that the user passed into a namespace's JSON `body`. Returns whether the user passed any.
-    fn apply_to(&self, body: &mut Value) -> bool {
-        if let Some(description) = &self.description {
-            body["Description"] = json!(description);
-        }
-        let lists = [("PolicyDefaults", &self.policies), ("RoleDefaults", &self.roles)];
-        for (field, names) in lists.into_iter().filter(|(_, names)| !names.is_empty()) {
-            body["ACLs"][field] = links_by_name(names);
-        }
-        self.description.is_some() || !self.policies.is_empty() || !self.roles.is_empty()
+    /// Replaces the fields for which the user has passed flags.
+    fn apply_to(&self, description: &mut String, defaults: &mut AclDefaults) {
+        replace_if_set(description, self.description.as_ref());
+        replace_unless_empty(&mut defaults.policy_defaults, links_by_name(&self.policies));
+        replace_unless_empty(&mut defaults.role_defaults, links_by_name(&self.roles));
     }
-}
-
-fn route(name: &str) -> String {
-    format!("/v1/namespace/{}", encode_path_segment(name))
 }
 
 async fn content(name: &str, client: &Client) -> Result<NamespaceContents, CliError> {
-    let route = format!("/v1/carrack/namespace/{}", encode_path_segment(name));
-    client.typed(&route, &client.read(&route, &[]).await?)
+    Ok(client.send(READ_NAMESPACE_CONTENTS.request().variable(name)).await?.value)
 }
 
-fn print(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+fn print(namespace: &Response<NamespaceEntry>, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
-        return output.json(answer);
+        return output.json(namespace);
     }
-    let namespace: Namespace = client.typed("/v1/namespace", answer)?;
-    output.labeled_values(facts(namespace))
-}
-
-fn facts(namespace: Namespace) -> [LabeledValue; 6] {
-    let defaults = namespace.acls.unwrap_or_default();
-    [
-        LabeledValue::new("Name", Some(namespace.name)),
-        LabeledValue::new("Description", Some(namespace.description).filter(|text| !text.is_empty())),
-        LabeledValue::list("Default policies", link_names(defaults.policy_defaults.as_deref())),
-        LabeledValue::list("Default roles", link_names(defaults.role_defaults.as_deref())),
-        LabeledValue::new("Deleted", namespace.deleted_at),
-        LabeledValue::new("Warning", namespace.warning),
-    ]
+    output.labeled_values([
+        LabeledValue::text("Name", &namespace.name),
+        LabeledValue::text("Description", &namespace.description),
+        LabeledValue::list("Default policies", link_names(&namespace.acls.policy_defaults)),
+        LabeledValue::list("Default roles", link_names(&namespace.acls.role_defaults)),
+        LabeledValue::new("Deleted", namespace.deleted_at.clone()),
+        LabeledValue::new("Warning", namespace.warning.clone()),
+    ])
 }
 
 async fn read(name: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(&route(name), &[]).await?;
-    if output.format() == Format::Json {
-        return output.json(&answer);
-    }
-    let namespace: Namespace = client.typed("/v1/namespace", &answer)?;
-    let is_deleted = namespace.deleted_at.is_some();
-    output.labeled_values(facts(namespace))?;
-    if is_deleted {
+    let namespace = client.send(READ_NAMESPACE.request().variable(name)).await?;
+    print(&namespace, output)?;
+    if namespace.deleted_at.is_some() && output.format() == Format::Table {
         let waits = content(name, client).await?;
         let unconfirmed = Some(waits.unconfirmed.join(", ")).filter(|text| !text.is_empty());
         output.labeled_values([("Deletion not yet confirmed by", unconfirmed), ("Name reusable at", waits.free_at)])?;
@@ -207,25 +145,27 @@ async fn read(name: &str, client: &Client, output: &mut Output<'_>) -> Result<()
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(NAMESPACES, &[]).await?;
+    let answer = client.send(LIST_NAMESPACES.request()).await?;
     if output.format() == Format::Json {
         return output.json(&answer);
     }
-    let namespaces: Vec<Namespace> = client.typed(NAMESPACES, &answer)?;
-    let rows = namespaces.into_iter().map(|it| [it.name, or_dash(it.deleted_at), it.description]);
+    let rows = answer.value.into_iter().map(|it| [it.name, or_dash(it.deleted_at), it.description]);
     output.table(["Name", "Deleted", "Description"], rows)
 }
 
 async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let content = content(name, client).await?;
-    if !is_forced && !content.is_empty() {
+    if !is_forced && content.tokens + content.policies + content.roles + content.intentions > 0 {
         for reference in &content.login_references {
             output.note(&format!("{reference} refers to the namespace `{name}`"));
         }
-        let what = format!("the namespace `{name}` is not empty: deleting it would also delete {}", content.text());
+        let what = format!(
+            "the namespace `{name}` is not empty: deleting it would also delete {}",
+            describe_contents(&content)
+        );
         return Err(CliError::usage(what, "add --force to delete the namespace and its contents"));
     }
-    client.delete(&route(name)).await?;
+    client.send(DELETE_NAMESPACE.request().variable(name)).await?;
     if !content.login_references.is_empty() {
         let remaining = self::content(name, client).await?.login_references;
         for reference in &content.login_references {
@@ -245,6 +185,6 @@ async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Outpu
     output.line(&format!(
         "The namespace `{name}` is deleted, along with {}. Authorization now denies service identities in that \
          namespace. `carrack namespace read {name}` shows when the name can be reused.",
-        content.text()
+        describe_contents(&content)
     ))
 }

@@ -45,6 +45,11 @@ impl LabeledValue {
         Self::list(name, Vec::from_iter(value))
     }
 
+    /// Creates a single-line value. Empty text is omitted from the output.
+    pub fn text(name: &'static str, text: &str) -> Self {
+        Self::new(name, (!text.is_empty()).then(|| text.to_owned()))
+    }
+
     /// Creates a list with one item per line. An empty list is omitted from the output.
     pub fn list(name: &'static str, items: Vec<String>) -> Self {
         Self { name, lines: items }
@@ -55,6 +60,15 @@ impl From<(&'static str, Option<String>)> for LabeledValue {
     fn from((name, value): (&'static str, Option<String>)) -> Self {
         Self::new(name, value)
     }
+}
+
+/// Serializes as one JSON object with the fields of both values.
+#[derive(Serialize)]
+pub struct Merged<A, B> {
+    #[serde(flatten)]
+    pub base: A,
+    #[serde(flatten)]
+    pub added: B,
 }
 
 /// The destination and format of a command's output.

@@ -1,8 +1,11 @@
 //! `carrack service names`: manages the DNS names in a service's certificates, for clients that verify host names.
 
+use carrack_client::{
+    Preserved,
+    ca::{ReleasedDnsName, ServiceNamesEntry, ServiceNamesRequest},
+    endpoints::{CHANGE_SERVICE_NAMES, LIST_SERVICE_NAMES},
+};
 use clap::{Args, Subcommand};
-use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::{
     client::Client,
@@ -10,8 +13,6 @@ use super::{
     namespace::scope::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
     output::{Format, Output, or_dash, visible},
 };
-
-const ROUTE: &str = "/v1/carrack/service-names";
 
 /// The subcommands of `carrack service`.
 #[derive(Clone, Debug, Subcommand)]
@@ -37,24 +38,6 @@ pub struct NamesArgs {
     pub take_over: bool,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServiceNamesEntry {
-    service: String,
-    #[serde(rename = "DNSNames")]
-    dns_names: Vec<String>,
-    #[serde(default)]
-    released: Vec<ReleasedDnsName>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ReleasedDnsName {
-    #[serde(rename = "DNSName")]
-    dns_name: String,
-    until: String,
-}
-
 impl ServiceCommand {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let Self::Names(NamesArgs { service, add, remove, take_over }) = self;
@@ -64,18 +47,15 @@ impl ServiceCommand {
         };
         // A qualified service may be outside the selected namespace, and the server would filter it out.
         let client = &if service.is_some() { client.unscoped() } else { client.clone() };
-        let mut answer = client.read(ROUTE, &[]).await?;
-        let is_meant = |entry: &Value| match &service {
-            Some(service) => entry["Service"] == service.as_str(),
-            None => is_in_selected_namespace(entry["Service"].as_str().unwrap_or_default(), client),
-        };
-        if let Some(entries) = answer.as_array_mut() {
-            entries.retain(is_meant);
-        }
+        let mut entries: Vec<Preserved<ServiceNamesEntry>> = client.send_as(LIST_SERVICE_NAMES.request()).await?.value;
+        entries.retain(|entry| match &service {
+            Some(service) => entry.service == service.as_str(),
+            None => is_in_selected_namespace(&entry.service, client),
+        });
         if let Some(service) = service.as_ref().filter(|_| !add.is_empty() || !remove.is_empty()) {
-            let had: Vec<ServiceNamesEntry> = client.typed(ROUTE, &answer)?;
-            let has =
-                |name: &String| had.iter().flat_map(|it| &it.dns_names).any(|it| it.eq_ignore_ascii_case(name.trim()));
+            let has = |name: &String| {
+                entries.iter().flat_map(|it| &it.dns_names).any(|it| it.eq_ignore_ascii_case(name.trim()))
+            };
             if add.is_empty() && !remove.iter().any(has) {
                 let service = ServiceNameFormat::for_user(client).await.format(service.as_str());
                 let names = visible(&remove.join(", "));
@@ -86,17 +66,22 @@ impl ServiceCommand {
                     ),
                 });
             }
-            let body = json!({ "Service": service.as_str(), "Add": add, "Remove": remove, "TakeOver": take_over });
-            answer = json!([client.write(ROUTE, &body).await?]);
+            let body = ServiceNamesRequest {
+                service: Some(service.to_string()),
+                add: add.clone(),
+                remove: remove.clone(),
+                take_over: *take_over,
+            };
+            entries = vec![client.send_as(CHANGE_SERVICE_NAMES.with_body(&body)).await?.value];
         }
         if output.format() == Format::Json {
-            return output.json(&answer);
+            return output.json(&entries);
         }
-        let entries: Vec<ServiceNamesEntry> = client.typed(ROUTE, &answer)?;
+
         let spelling = ServiceNameFormat::for_user(client).await;
         let released = |it: &ReleasedDnsName| format!("{} until {}", it.dns_name, it.until);
         let lines = |list: Vec<String>| or_dash(Some(list.join(", ")).filter(|text| !text.is_empty()));
-        let rows = entries.into_iter().map(|entry| {
+        let rows = entries.into_iter().map(|Preserved { value: entry, .. }| {
             let left = entry.released.iter().map(released).collect();
             [spelling.format(&entry.service), lines(entry.dns_names), lines(left)]
         });

@@ -10,23 +10,22 @@ use std::{
 
 use carrack_authority::error_text::counted;
 use carrack_base::input_file::read_bytes_from;
-use carrack_client::backup::RestoreResponse;
+use carrack_client::{
+    backup::RestoreResponse,
+    endpoints::{PLAN_RESTORE, READ_LEADER, RESTORE_BACKUP, SAVE_BACKUP},
+};
 use carrack_daemon::backup::{ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, file::Backup, may_be_archive};
 use clap::Subcommand;
-use reqwest::Method;
 use serde_json::json;
 
 pub(super) use self::recover::unlock;
 use self::{inspect::InspectArguments, recover::RecoverArguments};
 use super::{
-    client::Client,
+    client::{BACKUP_TIMEOUT, Client},
     error::CliError,
     files,
     output::{Format, Output},
 };
-
-const SNAPSHOT: &str = "/v1/snapshot";
-const PLAN: &str = "/v1/carrack/snapshot/plan";
 
 /// The subcommands of `carrack snapshot`.
 #[derive(Clone, Debug, Subcommand)]
@@ -91,8 +90,8 @@ async fn save(path: &Path, is_stale: bool, client: &Client, output: &mut Output<
         let what = format!("{} is not the name of a regular file", path.display());
         return Err(CliError::usage(what, "name the backup file, for example `carrack snapshot save backup.snap`"));
     };
-    let query = Vec::from_iter(is_stale.then(|| ("stale", "true".to_owned())));
-    let archive = client.download_backup(SNAPSHOT, &query).await?;
+    let request = SAVE_BACKUP.request().flag("stale", is_stale).timeout(BACKUP_TIMEOUT);
+    let archive = client.send_raw(request.response_limit(ARCHIVE_BYTES_MAX)).await?.into_bytes();
     let what = format!("the response of the server at {}", client.address());
     let head = Backup::verify(&archive).map_err(|source| CliError::Backup { what, source: Box::new(source) })?.head;
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -118,11 +117,10 @@ async fn save(path: &Path, is_stale: bool, client: &Client, output: &mut Output<
 async fn restore(path: &Path, is_plan: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let archive = read_archive(path)?;
     Backup::verify(&archive).map_err(unusable(path))?;
-    let (method, route) = if is_plan { (Method::POST, PLAN) } else { (Method::PUT, SNAPSHOT) };
-    let mut answer = client.upload_backup(method, route, archive).await;
+    let mut answer = client.upload_backup(if is_plan { &PLAN_RESTORE } else { &RESTORE_BACKUP }, archive).await;
     if let Err(CliError::Refused { status: 413, text, .. }) = &mut answer {
-        let leader = client.read("/v1/status/leader", &[]).await.ok();
-        let host = leader.as_ref().and_then(|leader| leader.as_str()?.rsplit_once(':')).map_or("SERVER", |it| it.0);
+        let leader = client.send(READ_LEADER.request()).await.ok();
+        let host = leader.as_ref().and_then(|leader| leader.rsplit_once(':')).map_or("SERVER", |it| it.0);
         text.push_str(&format!(
             ". An agent forwards only small backups, so send this one to a server, for example with `--http-addr \
              https://{host}:8501`"
@@ -133,7 +131,7 @@ async fn restore(path: &Path, is_plan: bool, client: &Client, output: &mut Outpu
         return output.json(&answer);
     }
     let RestoreResponse { datacenter, taken_at, secondary, created, updated, deleted, skipped, differences, .. } =
-        client.typed(route, &answer)?;
+        answer.value;
     let unlisted = (created + updated + deleted + skipped).saturating_sub(differences.len());
     if !differences.is_empty() {
         let rows = differences.into_iter().map(|it| [it.action, it.kind, it.name, it.note.unwrap_or_default()]);

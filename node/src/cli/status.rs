@@ -1,7 +1,10 @@
 //! `carrack status`: shows the leader, the Raft log's progress, the servers, the CA and current problems.
 
 use carrack_base::telemetry::problems::ProblemCode;
-use carrack_client::status::{BundleStatus, CaSummary, SnapshotTransfer, StatusResponse};
+use carrack_client::{
+    endpoints::READ_STATUS,
+    status::{BundleStatus, CaSummary, SnapshotTransfer, StatusResponse},
+};
 
 use super::{
     client::Client,
@@ -11,24 +14,21 @@ use super::{
     upgrade,
 };
 
-const ROUTE: &str = "/v1/carrack/status";
-
 /// Fetches the server's status and prints it.
 pub async fn run(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(ROUTE, &[]).await?;
+    let answer = client.send(READ_STATUS.request()).await?;
     if output.format() == Format::Json {
         return output.json(&answer);
     }
-    print(&client.typed(ROUTE, &answer)?, output)
+    print(&answer, output)
 }
 
 /// Prints only the problems. Returns [`CliError::Problems`] if there are any.
 pub async fn problems(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(ROUTE, &[]).await?;
-    let status: StatusResponse = client.typed(ROUTE, &answer)?;
+    let status = client.send(READ_STATUS.request()).await?;
     let problems = &status.problems;
     match output.format() {
-        Format::Json => output.json(&serde_json::json!(problems))?,
+        Format::Json => output.json(problems)?,
         Format::Table => with_codes(&status).try_for_each(|problem| output.line(&visible(&problem)))?,
     }
     output.flush()?;

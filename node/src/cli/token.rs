@@ -2,21 +2,18 @@
 //! datacenter.
 
 use carrack_base::config::duration;
-use carrack_client::url::encode_path_segment;
+use carrack_client::{
+    cluster::JoinTokenRequest,
+    endpoints::{CREATE_AGENT_TOKEN, CREATE_JOIN_TOKEN, DELETE_UNUSED_TOKEN, LIST_UNUSED_TOKENS},
+};
 use clap::Subcommand;
-use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    api::JoinToken,
     client::Client,
     error::CliError,
     output::{Format, Output, visible},
 };
-
-const JOIN_ROUTE: &str = "/v1/carrack/join-token";
-const AGENT_ROUTE: &str = "/v1/carrack/agent-token";
-const UNUSED_ROUTE: &str = "/v1/carrack/unused-tokens";
 
 /// The subcommands of `carrack token`.
 #[derive(Clone, Debug, Subcommand)]
@@ -49,17 +46,6 @@ pub enum TokenCommand {
     },
 }
 
-/// A join token that has not been used yet.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct UnusedToken {
-    #[serde(rename = "ID")]
-    id: String,
-    kind: String,
-    name: String,
-    expires_at: String,
-}
-
 /// Validates a duration and returns it as text, which is the form that the Consul-compatible API expects.
 pub fn duration_text(text: &str) -> Result<String, duration::ParseDurationError> {
     duration::parse(text).map(|_| text.to_owned())
@@ -68,8 +54,8 @@ pub fn duration_text(text: &str) -> Result<String, duration::ParseDurationError>
 impl TokenCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
-            Self::Join { node, ttl } => create_token(JOIN_ROUTE, node, ttl.as_ref(), client, output).await,
-            Self::Agent { node, ttl } => create_token(AGENT_ROUTE, node, ttl.as_ref(), client, output).await,
+            Self::Join { node, ttl } => create_token(false, node, ttl.as_ref(), client, output).await,
+            Self::Agent { node, ttl } => create_token(true, node, ttl.as_ref(), client, output).await,
             Self::List => list(client, output).await,
             Self::Delete { id } => delete(id, client, output).await,
         }
@@ -77,17 +63,16 @@ impl TokenCommand {
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(UNUSED_ROUTE, &[]).await?;
+    let answer = client.send(LIST_UNUSED_TOKENS.request()).await?;
     if output.format() == Format::Json {
         return output.json(&answer);
     }
-    let tokens: Vec<UnusedToken> = client.typed(UNUSED_ROUTE, &answer)?;
-    let rows = tokens.into_iter().map(|token| [token.id, token.kind, token.name, token.expires_at]);
+    let rows = answer.value.into_iter().map(|token| [token.id, token.kind, token.name, token.expires_at]);
     output.table(["ID", "Kind", "Name", "Valid until"], rows)
 }
 
 async fn delete(id: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.delete(&format!("{UNUSED_ROUTE}/{}", encode_path_segment(id))).await?;
+    client.send(DELETE_UNUSED_TOKEN.request().variable(id)).await?;
     match output.format() {
         Format::Json => output.json(&json!({ "ID": id })),
         Format::Table => output.line("The token is deleted and can no longer be used to join."),
@@ -95,28 +80,24 @@ async fn delete(id: &str, client: &Client, output: &mut Output<'_>) -> Result<()
 }
 
 async fn create_token(
-    route: &str,
+    is_for_agent: bool,
     node: &str,
     ttl: Option<&String>,
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let mut body = json!({ "NodeName": node });
-    if let Some(ttl) = ttl {
-        body["TTL"] = json!(ttl);
-    }
-    let answer = client.write(route, &body).await?;
-    if output.format() == Format::Json {
-        return output.json(&answer);
-    }
-    let token: JoinToken = client.typed(route, &answer)?;
-    let (what, place) = match route {
-        JOIN_ROUTE => ("A join token", "Run this on the new server"),
-        _ => ("An agent token", "Run this on the agent's host"),
+    let (endpoint, what, instruction) = match is_for_agent {
+        false => (&CREATE_JOIN_TOKEN, "A join token", "Run this on the new server"),
+        true => (&CREATE_AGENT_TOKEN, "An agent token", "Run this on the agent's host"),
     };
+    let token =
+        client.send(endpoint.with_body(&JoinTokenRequest { node_name: Some(node.into()), ttl: ttl.into() })).await?;
+    if output.format() == Format::Json {
+        return output.json(&token);
+    }
     output.line(&format!("{what} for {}, valid for one use until {}:", token.node_name, token.expires_at))?;
-    output.line(&format!("\n{}\n", visible(&token.token)))?;
-    output.line(&format!("{place}, with its own data directory:"))?;
-    output.line(&format!("\n{}", visible(&token.command)))?;
+    output.line(&format!("\n{}\n", visible(token.token.expose())))?;
+    output.line(&format!("{instruction}, with its own data directory:"))?;
+    output.line(&format!("\n{}", visible(token.command.expose())))?;
     token.warning.iter().try_for_each(|warning| output.line(&format!("\nWarning: {}.", visible(warning))))
 }

@@ -1,8 +1,7 @@
 //! `carrack ui`: prints a one-time link that signs in to the web UI.
 
-use carrack_ui::LINK_PATH;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use carrack_client::{cluster::UiLink, endpoints::CREATE_UI_LINK};
+use serde::Serialize;
 
 use super::{
     client::Client,
@@ -10,20 +9,21 @@ use super::{
     output::{Format, Output},
 };
 
-#[derive(Deserialize, Serialize)]
+#[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct SignInLink {
-    /// The server sends only the path, because it does not know the address at which the user reaches it.
-    #[serde(rename(deserialize = "Path", serialize = "URL"))]
+    #[serde(rename = "URL")]
     pub(crate) url: String,
     expires_at: String,
 }
 
 impl SignInLink {
     pub(crate) async fn create(client: &Client) -> Result<Self, CliError> {
-        let link: Self = client.typed(LINK_PATH, &client.post(LINK_PATH, &json!({})).await?)?;
-        let (address, path) = (client.address().trim_end_matches('/'), link.url.trim_start_matches('/'));
-        Ok(Self { url: format!("{address}/{path}"), ..link })
+        let UiLink { path, expires_at } = client.send(CREATE_UI_LINK.request()).await?.value;
+        Ok(Self {
+            url: format!("{}/{}", client.address().trim_end_matches('/'), path.trim_start_matches('/')),
+            expires_at,
+        })
     }
 }
 

@@ -1,6 +1,9 @@
 //! `carrack upgrade status|finish`: shows and raises the datacenter's feature level after a rolling upgrade.
 
-use carrack_client::status::UpgradeStatus;
+use carrack_client::{
+    endpoints::{FINISH_UPGRADE, READ_UPGRADE},
+    status::UpgradeStatus,
+};
 use clap::Subcommand;
 
 use super::{
@@ -8,8 +11,6 @@ use super::{
     error::CliError,
     output::{Format, Output},
 };
-
-const ROUTE: &str = "/v1/carrack/upgrade";
 
 /// The subcommands of `carrack upgrade`.
 #[derive(Clone, Debug, Subcommand)]
@@ -22,18 +23,14 @@ pub enum UpgradeCommand {
 
 impl UpgradeCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let (route, answer) = match self {
-            Self::Status => (ROUTE.to_owned(), client.read(ROUTE, &[]).await?),
-            Self::Finish => {
-                let route = format!("{ROUTE}/finish");
-                let answer = client.write(&route, &serde_json::json!({})).await?;
-                (route, answer)
-            }
+        let request = match self {
+            Self::Status => READ_UPGRADE.request(),
+            Self::Finish => FINISH_UPGRADE.request(),
         };
+        let upgrade = client.send(request).await?;
         if output.format() == Format::Json {
-            return output.json(&answer);
+            return output.json(&upgrade);
         }
-        let upgrade: UpgradeStatus = client.typed(&route, &answer)?;
         output.line(&describe(&upgrade))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_api::http::ca::rotation::will_cross_sign;
+use carrack_api::service::rotation::cross_signing::will_cross_sign;
 use carrack_authority::{
     Command, State,
     id::{FeatureLevel, Revision},
@@ -102,22 +102,26 @@ async fn a_provider_is_wanted_by_its_name_and_one_that_signs_no_bridge_is_left_o
     let bridged = |root: &Root, now, may_be_without| {
         will_cross_sign(&found, root, providers, (now, hour), may_be_without, "FLAG")
     };
-    assert_eq!(bridged(&root, now, false), Ok(true));
+    assert_eq!(bridged(&root, now, false).ok(), Some(true));
     let late = root.made.not_after.minus(hour / 2);
     let refused = bridged(&root, late, false).unwrap_err().to_string();
     assert!(
         refused.contains("no cross-signed certificate could be served") && refused.contains("LeafCertTTL is 1h"),
         "{refused}"
     );
-    assert_eq!(bridged(&root, late, true), Ok(false));
+    assert_eq!(bridged(&root, late, true).ok(), Some(false));
     root.made.provider = "elsewhere".into();
     let refused = bridged(&root, now, false).unwrap_err().to_string();
     assert!(
         refused.contains("the CA provider `elsewhere`") && refused.contains("use FLAG to rotate anyway"),
         "{refused}"
     );
-    assert_eq!(bridged(&root, now, true), Ok(false));
-    assert_eq!(bridged(&root, root.made.not_after, false), Ok(false), "nothing leads from a root that has ended");
+    assert_eq!(bridged(&root, now, true).ok(), Some(false));
+    assert_eq!(
+        bridged(&root, root.made.not_after, false).ok(),
+        Some(false),
+        "nothing leads from a root that has ended"
+    );
 }
 
 async fn wait_until_over(datacenter: &Datacenter) {

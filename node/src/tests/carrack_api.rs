@@ -11,7 +11,6 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::datacenter::Datacenter;
-use crate::cli::api;
 
 fn typed<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
@@ -107,10 +106,10 @@ async fn a_join_token_names_one_server_and_where_to_go() {
     let path = "/v1/carrack/join-token";
     let made = datacenter.put(path).managed().json(&json!({ "NodeName": "b", "TTL": "30m" })).expect(200).await;
     assert_eq!(made.header("cache-control"), "no-store");
-    let made: api::JoinToken = typed(made.json());
-    let token: JoinTokenText = made.token.parse().unwrap();
+    let made: carrack_client::cluster::JoinToken = typed(made.json());
+    let token: JoinTokenText = made.token.expose().parse().unwrap();
     assert_eq!((token.node_name.as_str(), made.node_name.as_str(), token.addresses.len()), ("b", "b", 1));
-    assert_eq!(made.command, format!("carrack server --join {}", made.token));
+    assert_eq!(made.command.expose(), format!("carrack server --join {}", made.token.expose()));
     for body in
         [json!({}), json!({ "NodeName": "b c" }), json!({ "NodeName": "c", "TTL": "9999h" }), json!({ "Node": "c" })]
     {
@@ -163,7 +162,7 @@ async fn the_issuance_log_is_read_page_by_page_and_followed() {
         serials.push(sign().await["SerialNumber"].clone());
     }
     let answered = datacenter.get("/v1/carrack/issuance?limit=2").managed().expect(200).await;
-    let page: api::IssuancePage = typed(answered.json());
+    let page: carrack_client::ca::IssuanceLogPage<serde_json::Value> = typed(answered.json());
     assert_eq!((page.length, page.records.len()), (3, 2));
     let record = &page.records[0];
     assert_eq!((&record["Sequence"], &record["Serial"]), (&json!(1), &serials[0]));
@@ -190,7 +189,8 @@ async fn the_issuance_log_is_read_page_by_page_and_followed() {
     assert_eq!(typed_record.sequence, 1);
     // A reader who is behind gets the next page at once, though nothing has changed since his index.
     let path = format!("/v1/carrack/issuance?after=2&index={}&wait=50s", answered.index());
-    let page: api::IssuancePage = typed(datacenter.get(&path).managed().ok().await);
+    let page: carrack_client::ca::IssuanceLogPage<serde_json::Value> =
+        typed(datacenter.get(&path).managed().ok().await);
     assert_eq!((&page.records[0]["Serial"], &page.records[0]["Hash"]), (&serials[2], &json!(page.head)));
 
     let path = format!("/v1/carrack/issuance?after=3&index={}&wait=50s", answered.index());

@@ -17,7 +17,7 @@ use crate::{
 fn the_page_on_consuls_api_says_what_is_here_and_what_is_not() {
     let mut here = String::from("| route | on an agent | supports `?dc=` | `?filter=` fields |\n|---|---|---|---|\n");
     let is_consuls = |path: &str| path.starts_with("/v1/") && !path.starts_with("/v1/carrack/");
-    for route in ROUTES.iter().filter(|route| is_consuls(route.path) && !route.is_vaults) {
+    for route in ROUTES.iter().filter(|route| is_consuls(route.path) && !route.is_vault_api) {
         let is_known_to_agents = agent_api::ROUTES.iter().any(|(_, path, _)| *path == route.path);
         let by_agent = match (is_known_to_agents, routes::is_forwarded_to_server(route.path)) {
             (true, _) => "served from memory",

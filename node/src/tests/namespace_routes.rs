@@ -18,7 +18,7 @@ const REFUSAL: &str = "cannot apply to the namespace `team-a`";
 async fn every_route_treats_a_namespace_as_its_row_says() {
     let datacenter = Datacenter::begin().await;
     team(&datacenter, "team-a").await;
-    for route in ROUTES {
+    for route in ROUTES.iter() {
         let path = concrete(route);
         // Not JSON, so an accepted request changes nothing.
         let request = |query: &str| datacenter.ask(method(route), &format!("{path}{query}")).managed().body("[");

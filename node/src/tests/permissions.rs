@@ -31,11 +31,6 @@ const GRANTS: [(&str, &[&str]); 13] = [
 /// Only who has logged in can log out.
 pub(super) const ENDS_A_LOGIN: [&str; 2] = ["/v1/acl/logout", "/v1/auth/token/revoke-self"];
 
-/// What a route needs, of those that a token can have.
-fn needed(route: &Route) -> Vec<&'static str> {
-    route.right.permission().into_iter().chain(route.named.iter().copied()).collect()
-}
-
 /// The path and body with which a route comes as far as its rights, and does nothing after them where that would change
 /// what others ask.
 fn request(route: &Route) -> Option<(String, String)> {
@@ -72,11 +67,11 @@ async fn every_route_asks_for_the_rights_that_the_table_says_and_for_no_other() 
     let mut asked = 0;
     for (number, (rules, given)) in GRANTS.iter().enumerate() {
         let secret = datacenter.token_with_rules(&format!("grant-{number}"), rules).await;
-        for route in ROUTES.iter().filter(|route| route.right != RoutePermission::Public) {
+        for route in ROUTES.iter().filter(|route| route.permission != RoutePermission::Public) {
             let Some((path, body)) = request(route) else { continue };
             let method = ["GET", "PUT", "POST", "DELETE"].into_iter().find(|method| *method == route.method.as_str());
             let answered = datacenter.ask(method.unwrap(), &path).token(&secret).body(body).send().await;
-            let is_enough = needed(route).iter().all(|right| given.contains(right));
+            let is_enough = route.permissions().iter().all(|right| given.contains(right));
             let what = format!("{} {path} with {given:?}: {}", route.method, answered.text);
             assert_eq!(answered.status.as_u16() != 403, is_enough, "{what}");
             asked += 1;
@@ -100,9 +95,9 @@ fn the_page_on_rights_says_what_the_table_says() {
          - `refused`: the route responds with status 400 to a namespace other than `default` or `*`.\n\n\
          | route | required permission | applies to | namespace |\n|---|---|---|---|\n",
     );
-    for route in ROUTES {
-        let rights: Vec<String> = needed(route).iter().map(|right| format!("`{right}`")).collect();
-        let (rights, on) = match (route.right, route.named) {
+    for route in ROUTES.iter() {
+        let rights: Vec<String> = route.permissions().iter().map(|right| format!("`{right}`")).collect();
+        let (rights, on) = match (route.permission, route.named) {
             (RoutePermission::Public, _) => ("none".into(), ""),
             (RoutePermission::AnyToken, []) if ENDS_A_LOGIN.contains(&route.path) => {
                 ("any token".into(), "the caller's token, which must come from a login")

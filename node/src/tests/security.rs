@@ -41,12 +41,12 @@ async fn every_route_refuses_whoever_lacks_its_right() {
     let weak = datacenter.put("/v1/acl/token").managed().json(&json!({})).ok().await["SecretID"].clone();
     let weak = weak.as_str().unwrap();
     let unknown = "99999999-8888-7777-6666-555555555555";
-    for route in ROUTES {
+    for route in ROUTES.iter() {
         let ask = || datacenter.ask(method(route), &concrete(route));
         let (anonymous, weak, unknown) =
             (ask().send().await, ask().token(weak).send().await, ask().token(unknown).send().await);
         let what = format!("{} {}", route.method, route.path);
-        match route.right {
+        match route.permission {
             RoutePermission::Public => assert!(!unknown.sentence().starts_with("ACL not found"), "{what}"),
             right => {
                 assert_eq!((anonymous.status.as_u16(), unknown.status.as_u16()), (403, 403), "{what}");
@@ -59,7 +59,7 @@ async fn every_route_refuses_whoever_lacks_its_right() {
         }
     }
     let public: Vec<&str> =
-        ROUTES.iter().filter(|route| route.right == RoutePermission::Public).map(|route| route.path).collect();
+        ROUTES.iter().filter(|route| route.permission == RoutePermission::Public).map(|route| route.path).collect();
     let expected = [
         "/v1/connect/ca/roots",
         "/v1/agent/connect/ca/roots",
@@ -69,6 +69,7 @@ async fn every_route_refuses_whoever_lacks_its_right() {
         "/v1/status/leader",
         "/v1/status/peers",
         "/v1/catalog/datacenters",
+        "/v1/carrack/openapi.json",
         "/v1/carrack/agent-login",
         "/v1/carrack/bundle",
         "/v1/sys/health",
@@ -170,7 +171,7 @@ async fn no_answer_holds_a_secret_or_a_key_except_the_one_that_made_it() {
     };
     // Vault's command line keeps the token that this one repeats to its holder.
     let repeats_own = |route: &Route| route.path == "/v1/auth/token/lookup-self";
-    for route in ROUTES.iter().filter(|route| route.right != RoutePermission::ServiceWrite) {
+    for route in ROUTES.iter().filter(|route| route.permission != RoutePermission::ServiceWrite) {
         let path = concrete(route).replace("11111111-2222-3333-4444-555555555555", &accessor);
         if method(route) == "GET" && !repeats_own(route) {
             assert_clean(&path, &datacenter.get(&path).managed().send().await);

@@ -3,7 +3,7 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use carrack_api::http::{InitialAuth, request::parameters::parse_uuid};
+use carrack_api::service::{login::initial::InitialAuth, parse_uuid};
 use carrack_authority::{
     Command, State, WatchKey,
     acl::{AccessorId, Token},

@@ -22,29 +22,29 @@ use carrack_base::{
     telemetry::{metrics::Metrics, traffic::Traffic},
     tls::{clock::TlsClock, wan_dialer::WanDialer},
 };
-use carrack_daemon::server::{
-    agent_feed::{overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
-    cluster::{discovery::PeerDiscovery, peer_health::PeerHealth, transport::Transport},
-    context::{ServerContext, ServerIdentityInfo},
-    enroll::{bootstrap::FIRST_NODE, federation_token::FederationTokenText, join_token::JoinTokenText},
-    federation::{
-        forwarding::WanForwarder,
-        wan::{PrimaryWanClient, ProviderSigner, ReplicaLog, WanChannels},
-    },
-    https_certificate::HttpsCertificate,
-    issuance::{
-        halt_timer::HaltTimer,
-        jwt_keys::JwtKeys,
-        linkerd_identity::LinkerdListener,
-        listener_leaf::ListenerLeaf,
-        service::{IssuanceService, jwt_svid::JwtSvidIssuer},
-    },
-    ports::ServerPorts,
-    reconciler::TaskErrors,
-};
 use carrack_daemon::{
     audit::{AuditLog, AuditPorts},
     backup::Backups,
+    server::{
+        agent_feed::{overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
+        cluster::{discovery::PeerDiscovery, peer_health::PeerHealth, transport::Transport},
+        context::{ServerContext, ServerIdentityInfo},
+        enroll::{bootstrap::FIRST_NODE, federation_token::FederationTokenText, join_token::JoinTokenText},
+        federation::{
+            forwarding::WanForwarder,
+            wan::{PrimaryWanClient, ProviderSigner, ReplicaLog, WanChannels},
+        },
+        https_certificate::HttpsCertificate,
+        issuance::{
+            halt_timer::HaltTimer,
+            jwt_keys::JwtKeys,
+            linkerd_identity::LinkerdListener,
+            listener_leaf::ListenerLeaf,
+            service::{IssuanceService, jwt_svid::JwtSvidIssuer},
+        },
+        ports::ServerPorts,
+        reconciler::TaskErrors,
+    },
 };
 use carrack_federation::secondary::SecondaryStatus;
 use carrack_integrations::{
@@ -354,6 +354,8 @@ impl ServerBuilder {
                 istio: self.config.listen.istio.map(|_| Arc::new(Mesh::istio(self.config.istio_auth_method.clone()))),
             });
         Arc::new(ServerContext {
+            platform_keys: Default::default(),
+            selectors: Default::default(),
             replica,
             entropy: self.ports.entropy.clone(),
             key_maker: self.ports.key_maker.clone(),

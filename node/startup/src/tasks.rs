@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use carrack_api::http::ExtendLoginsTask;
+use carrack_api::service::login::extension::ExtendLoginsTask;
 use carrack_authority::federation::Datacenter;
 use carrack_base::{config::Recovery, tls::clock::TlsClock};
 use carrack_daemon::{

@@ -4,30 +4,28 @@ use std::{net::SocketAddr, time::Duration};
 
 use axum::{
     Router,
-    body::{Body, Bytes, to_bytes},
+    body::{Body, to_bytes},
     extract::ConnectInfo,
-    http::{Extensions, Method, Request, Response, StatusCode},
+    http::{self, Extensions, StatusCode},
 };
+use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use carrack_base::tls::peer::ConnectionSlot;
+use carrack_client::{Endpoint, Request, Response, acl::PermissionCheck, endpoints::CHECK_PERMISSIONS, header};
 use carrack_daemon::audit::trail::RequestSource;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tower::ServiceExt;
 use uuid::Uuid;
 
-use crate::{
-    Ui,
-    browser::{BrowserRequest, url},
-};
+use crate::{Ui, browser::BrowserRequest};
 
 /// A page shows an error for a server or datacenter that does not respond within this time, and renders the rest.
 const READ_TIMEOUT: Duration = Duration::from_millis(2500);
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// The limit of `POST /v1/acl/authorize`.
+/// The API's limit for one request.
 const CHECKS_PER_REQUEST: usize = 64;
 
-pub(crate) type Query<'a> = [(&'a str, &'a str)];
+pub(crate) type Query<'a> = [(&'static str, &'a str)];
 
 /// An error to show to the user.
 #[derive(Debug)]
@@ -69,11 +67,9 @@ impl<'a> Api<'a> {
         Self { router: &ui.api, extensions, token }
     }
 
-    /// Sends a request, and returns the response if it is successful. A null `body` is omitted.
-    pub(crate) async fn send(&self, method: Method, url: &str, body: &Value) -> Result<Response<Bytes>, Failure> {
-        let body = if body.is_null() { Body::empty() } else { body.to_string().into() };
-        let request = Request::builder().method(method).uri(url).header("x-consul-token", self.token.to_string());
-        let mut request = request.body(body).map_err(Failure::internal)?;
+    /// Sends a request, and returns the response if it is successful.
+    pub(crate) async fn send(&self, mut request: http::Request<Body>) -> Result<Response<()>, Failure> {
+        request.headers_mut().insert(header::TOKEN, self.token.to_string().try_into().map_err(Failure::internal)?);
         *request.extensions_mut() = self.extensions.clone();
         let Ok(response) = self.router.clone().oneshot(request).await;
         let (head, body) = response.into_parts();
@@ -81,45 +77,57 @@ impl<'a> Api<'a> {
         if !head.status.is_success() {
             return Err(Failure::new(head.status, String::from_utf8_lossy(&bytes)));
         }
-        Ok(Response::from_parts(head, bytes))
+        Ok(Response::new(head.headers, bytes.into()))
+    }
+
+    /// Sends a request, and decodes its response.
+    pub(crate) async fn call<R: DeserializeOwned>(&self, request: Request<R>) -> Result<R, Failure> {
+        Ok(self.send(encode(request, &[])?).await?.decode()?.value)
     }
 
     /// Reads the server's local state, so that pages also work without a quorum.
-    pub(crate) async fn read(&self, path: &str, query: &Query<'_>) -> Result<Response<Bytes>, Failure> {
-        let url = url(path, query.iter().copied().chain([("stale", "true")]));
-        let response = timeout(READ_TIMEOUT, self.send(Method::GET, &url, &Value::Null)).await;
+    pub(crate) async fn read<R>(&self, request: Request<R>, query: &Query<'_>) -> Result<Response<()>, Failure> {
+        let response = timeout(READ_TIMEOUT, self.send(encode(request.flag("stale", true), query)?)).await;
         response.map_err(|_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the request got no response in time"))?
     }
 
-    pub(crate) async fn bytes(&self, path: &str, query: &Query<'_>) -> Result<Bytes, Failure> {
-        Ok(self.read(path, query).await?.into_body())
+    /// Like [`Self::read`], and decodes the response.
+    pub(crate) async fn get<R: DeserializeOwned>(
+        &self,
+        endpoint: &'static Endpoint<(), R>,
+        query: &Query<'_>,
+    ) -> Result<R, Failure> {
+        Ok(self.read(endpoint.request(), query).await?.decode()?.value)
     }
 
-    pub(crate) async fn get(&self, path: &str, query: &Query<'_>) -> Result<Value, Failure> {
-        parse(&self.bytes(path, query).await?)
-    }
-
-    /// Returns whether the token passes each check. A check has the format of `POST /v1/acl/authorize`.
-    pub(crate) async fn check(&self, checks: impl IntoIterator<Item = Value>) -> Result<Vec<bool>, Failure> {
-        let (checks, mut allowed) = (Vec::from_iter(checks), Vec::new());
+    /// Returns whether the token passes each check.
+    pub(crate) async fn check(&self, checks: Vec<PermissionCheck>) -> Result<Vec<bool>, Failure> {
+        let mut allowed = Vec::new();
         for batch in checks.chunks(CHECKS_PER_REQUEST) {
-            let response = self.send(Method::POST, "/v1/acl/authorize?stale&ns=default", &json!(batch)).await?;
-            allowed.extend(parse::<Vec<Value>>(response.body())?.iter().map(|result| result["Allow"] == true));
+            let request =
+                CHECK_PERMISSIONS.with_body(&batch.to_vec()).flag("stale", true).query("ns", DEFAULT_NAMESPACE);
+            allowed.extend(self.call(request).await?.iter().map(|result| result.allow));
         }
         Ok(allowed)
     }
 }
 
-pub(crate) fn parse<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Failure> {
-    serde_json::from_slice(bytes).map_err(Failure::internal)
+/// Converts a request for the router, and adds the parameters in `query` that are not empty.
+pub(crate) fn encode<R>(mut request: Request<R>, query: &Query<'_>) -> Result<http::Request<Body>, Failure> {
+    request
+        .query
+        .extend(query.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| (*name, (*value).into())));
+    let builder = http::Request::builder().method(&request.operation.method).uri(request.target());
+    builder.body(request.body.map_or_else(Body::empty, Body::from)).map_err(Failure::internal)
 }
 
-/// Returns a JSON string, or an empty string for any other value.
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+pub(crate) fn permission(resource: &str, access: &str, namespace: Option<&str>) -> PermissionCheck {
+    let (resource, access, namespace) = (resource.into(), access.into(), namespace.map(str::to_owned));
+    PermissionCheck { resource, access, namespace, ..PermissionCheck::default() }
 }
 
-/// Returns the items of a JSON array, or nothing for any other value.
-pub(crate) fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
+impl From<serde_json::Error> for Failure {
+    fn from(error: serde_json::Error) -> Self {
+        Self::internal(error)
+    }
 }

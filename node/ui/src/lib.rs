@@ -29,7 +29,7 @@ use tokio::sync::Semaphore;
 use self::{api::Failure, browser::BrowserRequest, session::Sessions, visit::Visit};
 
 /// The path to which `carrack ui` sends its token, to get a sign-in link.
-pub const LINK_PATH: &str = "/ui/link";
+const LINK_PATH: &str = "/ui/link";
 /// Maximum number of pages that one listener renders concurrently.
 const PAGES_MAX: usize = 64;
 

@@ -7,14 +7,18 @@ use axum::{
     http::{Method, StatusCode, header},
     response::{AppendHeaders, IntoResponse, Redirect, Response},
 };
-use carrack_api::http::request::parameters::parse_uuid;
+use carrack_api::service::parse_uuid;
+use carrack_client::{
+    cluster::{SignInRequest, UiLink},
+    endpoints::{CREATE_SIGN_IN_LINK, SIGN_IN},
+};
 use carrack_daemon::audit::trail::new_request_id;
-use serde_json::{Value, json};
+use serde_json::json;
 use uuid::Uuid;
 
 use crate::{
     LINK_PATH, Ui,
-    api::{Api, Failure, parse, text},
+    api::{Api, Failure},
     browser::{BrowserRequest, url},
     session::{Link, SESSION_TTL},
     templates,
@@ -23,7 +27,6 @@ use crate::{
 
 const HOME: &str = "/ui/";
 const FORM: &str = "/ui/sign-in";
-const SIGN_IN: &str = "/v1/carrack/ui/sign-in";
 
 /// Browsers share cookies between the ports of a host, so each datacenter and listener has its own.
 pub(crate) fn cookie_name(ui: &Ui) -> String {
@@ -65,7 +68,7 @@ pub(crate) async fn submit(ui: &Ui, request: &BrowserRequest) -> Result<Response
     let Some(token) = parse_uuid(request.field("token")) else {
         return Ok(form(ui, request, Some(Failure::forbidden("this is not a token; enter its SecretID, a UUID"))));
     };
-    if let Err(mut failure) = Api::new(ui, request, token).send(Method::POST, SIGN_IN, &Value::Null).await {
+    if let Err(mut failure) = Api::new(ui, request, token).call(SIGN_IN.request()).await {
         if failure.status == StatusCode::FORBIDDEN {
             failure.message =
                 format!("this token is not valid here; enter a SecretID, not an AccessorID ({})", failure.message);
@@ -80,13 +83,12 @@ pub(crate) async fn submit(ui: &Ui, request: &BrowserRequest) -> Result<Response
 pub(crate) async fn create_link(ui: &Ui, request: &BrowserRequest) -> Response {
     let create = async {
         let bearer = || request.header("authorization")?.strip_prefix("Bearer ");
-        let token = request.header("x-consul-token").or_else(bearer).and_then(parse_uuid);
+        let token = request.header(carrack_client::header::TOKEN).or_else(bearer).and_then(parse_uuid);
         let token = token.ok_or_else(|| Failure::forbidden("a sign-in link needs a token"))?;
-        let created = Api::new(ui, request, token).send(Method::POST, "/v1/carrack/ui/link", &Value::Null).await?;
-        let created: Value = parse(created.body())?;
-        let id = text(&created["ID"]).parse().map_err(Failure::internal)?;
+        let created = Api::new(ui, request, token).call(CREATE_SIGN_IN_LINK.request()).await?;
+        let id = created.id.parse().map_err(Failure::internal)?;
         let sealed = ui.sessions.key()?.seal_link(&Link { token, id, server: ui.context.identity.name.to_string() });
-        Ok(Json(json!({ "Path": url(LINK_PATH, [("code", &*sealed)]), "ExpiresAt": created["ExpiresAt"] })))
+        Ok(Json(UiLink { path: url(LINK_PATH, [("code", &*sealed)]), expires_at: created.expires_at }))
     };
     create.await.map_err(|Failure { status, message }| (status, message)).into_response()
 }
@@ -96,8 +98,8 @@ pub(crate) async fn follow_link(ui: &Ui, request: &BrowserRequest) -> Result<Res
         let reason = "this sign-in link is incomplete, or belongs to another datacenter; `carrack ui` prints a new one";
         return Ok(form(ui, request, Some(Failure::forbidden(reason))));
     };
-    let (route, body) = (url(SIGN_IN, [("server", &*link.server)]), json!({ "Link": link.id.to_string() }));
-    if let Err(failure) = Api::new(ui, request, link.token).send(Method::POST, &route, &body).await {
+    let sign_in = SIGN_IN.with_body(&SignInRequest { link: Some(link.id.to_string()) }).query("server", &link.server);
+    if let Err(failure) = Api::new(ui, request, link.token).call(sign_in).await {
         return Ok(form(ui, request, Some(failure)));
     }
     // After a click on another site, a browser omits a SameSite=Strict cookie from a redirect, but not from a refresh.

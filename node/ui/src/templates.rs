@@ -8,6 +8,7 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::terminal_text::{multi_line, single_line};
+use carrack_client::ca::describe_phase;
 use carrack_daemon::audit::record::parse_time;
 use minijinja::{
     Environment, Error, UndefinedBehavior, Value,
@@ -45,7 +46,7 @@ const SOURCES: [(&str, &str); 19] = sources![
 
 static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
     let mut templates = Environment::new();
-    // The API omits empty fields, and older servers omit newer ones.
+    // The API omits empty fields, and older servers omit newer ones. A test therefore checks the names of the fields.
     templates.set_undefined_behavior(UndefinedBehavior::Chainable);
     templates.add_filter("relative", relative);
     templates.add_filter("percent_between", percent_between);
@@ -54,6 +55,7 @@ static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
     templates.add_filter("short_id", short_id);
     templates.add_filter("service", service);
     templates.add_filter("sentence", sentence);
+    templates.add_filter("phase", |phase: &str| describe_phase(phase).to_owned());
     templates.add_filter("printable", |text: String| single_line(&text));
     templates.add_function("url", url);
     for (name, source) in SOURCES {
@@ -151,6 +153,12 @@ fn url(path: &str, fields: Option<Serde<BTreeMap<String, String>>>, replaced: Kw
 
 #[cfg(test)]
 mod tests {
+    use std::path::{Path, PathBuf};
+
+    use carrack_base::json_body::is_name;
+    use carrack_client::{Operation, endpoints::*};
+    use regex::Regex;
+
     use super::*;
 
     #[test]
@@ -162,6 +170,75 @@ mod tests {
                 assert!(!source.contains(forbidden), "{name} has {forbidden}");
             }
         }
+    }
+
+    /// Returns the JSON schemas of the responses that a template shows.
+    fn schemas(template: &str) -> String {
+        let operations: &[&Operation] = match template {
+            "access.html" => &[
+                &LIST_TOKENS.operation,
+                &LIST_POLICIES.operation,
+                &LIST_ROLES.operation,
+                &LIST_AUTH_METHODS.operation,
+                &LIST_BINDING_RULES.operation,
+            ],
+            "agents.html" => &[&LIST_AGENTS.operation],
+            "certificate.html" => &[&LIST_LEAVES.operation, &READ_ISSUANCE_LOG.operation],
+            "certificates.html" | "rotation.html" => &[&LIST_LEAVES.operation, &READ_CA_STATUS.operation],
+            "confirm.html" => &[&LIST_LEAVES.operation, &READ_CA_STATUS.operation, &PLAN_ROTATION.operation],
+            "explain.html" | "intentions.html" => &[&EXPLAIN_INTENTION.operation, &LIST_EDGES.operation],
+            "overview.html" => &[&READ_STATUS.operation],
+            "parts.html" => &[&LIST_LEAVES.operation, &LIST_INTENTIONS.operation],
+            "policy.html" => &[&READ_POLICY.operation],
+            "trust.html" => &[&READ_CA_STATUS.operation, &READ_STATUS.operation, &LIST_BUNDLES.operation],
+            _ => &[],
+        };
+        let mut generator = schemars::SchemaGenerator::default();
+        operations.iter().for_each(|operation| drop((operation.response_schema)(&mut generator)));
+        json!(generator.definitions()).to_string()
+    }
+
+    /// Returns the text of the Rust files in a directory and its subdirectories, except this file.
+    fn rust_sources(directory: &Path) -> String {
+        let paths = directory.read_dir().unwrap().map(|entry| entry.unwrap().path());
+        let read =
+            |path: PathBuf| if path.is_dir() { rust_sources(&path) } else { std::fs::read_to_string(path).unwrap() };
+        paths.filter(|path| !path.ends_with("templates.rs")).map(read).collect()
+    }
+
+    /// Returns the fields that a template reads, and that neither its responses nor the pages' code define.
+    fn undefined_fields(name: &str, source: &str) -> Vec<String> {
+        let pattern = |text| Regex::new(text).unwrap();
+        let (block, field) = (
+            pattern(r"(?s)\{\{.*?\}\}|\{%.*?%\}"),
+            pattern(r#"(?:attribute=|attr\()"(\w+)"|"[^"]*"|'[^']*'|(?:query|loop|parts)\.\w+|\.([A-Za-z]\w*)"#),
+        );
+        let (schemas, code) = (schemas(name), rust_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")));
+        let shows_records = ["audit.html", "parts.html", "rotation.html"].contains(&name);
+        let record = if shows_records { include_str!("../../daemon/src/audit/record.rs") } else { "" };
+        let is_defined = |field: &&str| {
+            let is_in_record =
+                record.contains(&format!("\"{field}\"")) || record.split([' ', ':']).any(|word| is_name(word, field));
+            schemas.contains(&format!("\"{field}\":{{"))
+                || is_in_record
+                || [format!("\"{field}\""), format!(" {field}: ")].iter().any(|it| code.contains(it))
+        };
+        let fields = block.find_iter(source).flat_map(|block| field.captures_iter(block.as_str()));
+        fields
+            .filter_map(|it| Some(it.get(1).or(it.get(2))?.as_str()))
+            .filter(|it| !is_defined(it))
+            .map(str::to_owned)
+            .collect()
+    }
+
+    #[test]
+    fn every_field_that_a_template_reads_is_defined() {
+        for (name, source) in SOURCES {
+            assert_eq!(undefined_fields(name, source), [""; 0], "{name}");
+        }
+        let misspelled =
+            r#"{{ policy.Name ~ policy.Rule }} {% if user.may_oprate %}{{ all | map(attribute="Id") }}{% endif %}"#;
+        assert_eq!(undefined_fields("policy.html", misspelled), ["Rule", "may_oprate", "Id"]);
     }
 
     #[test]

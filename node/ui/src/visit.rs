@@ -5,12 +5,16 @@ use axum::{
     response::Response,
 };
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
+use carrack_client::{
+    acl::TokenEntry,
+    endpoints::{LIST_NAMESPACES, READ_OWN_TOKEN},
+};
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq;
 
 use crate::{
     Ui,
-    api::{Api, Failure, items},
+    api::{Api, Failure, permission},
     browser::BrowserRequest,
     templates,
 };
@@ -20,7 +24,7 @@ pub(crate) struct Visit<'a> {
     pub(crate) request: &'a BrowserRequest,
     pub(crate) api: Api<'a>,
     /// The user's token, without its secret.
-    pub(crate) token: Value,
+    pub(crate) token: TokenEntry,
     /// These permissions only select what a page offers. The API checks every request itself.
     pub(crate) may_operate: bool,
     pub(crate) may_inspect: bool,
@@ -42,12 +46,12 @@ impl<'a> Visit<'a> {
             );
         }
         let api = Api::new(ui, request, session.token);
-        let token = match api.get("/v1/acl/token/self", &[]).await {
+        let token = match api.get(&READ_OWN_TOKEN, &[]).await {
             Err(Failure { status: StatusCode::FORBIDDEN, .. }) => return Ok(None),
             token => token?,
         };
         let checks = [("operator", "write"), ("operator", "read"), ("audit", "read"), ("acl", "read")];
-        let allowed = api.check(checks.map(|(resource, access)| json!({ "Resource": resource, "Access": access })));
+        let allowed = api.check(checks.map(|(resource, access)| permission(resource, access, None)).into());
         let [may_operate, may_inspect, may_audit, may_read_logins] = allowed.await?.try_into().unwrap_or_default();
         let (may_read_acls, csrf_token) = (may_read_logins || may_read_any_acls(&api).await?, session.csrf_token);
         Ok(Some(Self {
@@ -66,7 +70,7 @@ impl<'a> Visit<'a> {
 
     /// Returns the token's namespace. As in the CLI, a name without a namespace belongs to it.
     pub(crate) fn namespace(&self) -> &str {
-        self.token["Namespace"].as_str().unwrap_or(DEFAULT_NAMESPACE)
+        self.token.tenancy.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE)
     }
 
     pub(crate) fn field(&self, name: &str) -> &str {
@@ -85,8 +89,8 @@ impl<'a> Visit<'a> {
         values["path"] = json!(self.request.path());
         values["csrf"] = json!(self.csrf_token);
         values["user"] = json!({
-            "accessor": self.token["AccessorID"],
-            "description": self.token["Description"],
+            "accessor": self.token.accessor_id,
+            "description": self.token.description,
             "may_operate": self.may_operate,
             "namespace": self.namespace(),
             "may_inspect": self.may_inspect,
@@ -112,8 +116,7 @@ impl<'a> Visit<'a> {
 }
 
 async fn may_read_any_acls(api: &Api<'_>) -> Result<bool, Failure> {
-    let namespaces = api.get("/v1/namespaces", &[]).await?;
-    let checks =
-        items(&namespaces).iter().map(|it| json!({ "Resource": "acl", "Access": "read", "Namespace": it["Name"] }));
+    let namespaces = api.get(&LIST_NAMESPACES, &[]).await?;
+    let checks = namespaces.iter().map(|it| permission("acl", "read", Some(&it.name)));
     Ok(api.check(Vec::from_iter(checks)).await?.contains(&true))
 }

@@ -8,11 +8,11 @@ mod token_lookups;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use axum::http::StatusCode;
-use carrack_authority::audit::Actor;
 use carrack_authority::{
     Command, Outcome, Rejection,
     acl::token::agent_secret_digest,
     agent::Agent,
+    audit::Actor,
     id::FeatureLevel,
     issuance::Keeper,
     levels::readers::{Reader, level_from_wire},
@@ -21,12 +21,14 @@ use carrack_authority::{
     x509::csr::{CsrLimits, VerifiedCsr},
 };
 use carrack_base::{http_date, log, tls::peer::PeerIdentity};
-use carrack_daemon::audit::trail::{AuditAction, RequestTrail};
-use carrack_daemon::server::{
-    agent_feed::shared_messages::bundle,
-    context::ServerContext,
-    issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject},
-    reconciler::PROPOSE_TIMEOUT,
+use carrack_daemon::{
+    audit::trail::{AuditAction, RequestTrail},
+    server::{
+        agent_feed::shared_messages::bundle,
+        context::ServerContext,
+        issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject},
+        reconciler::PROPOSE_TIMEOUT,
+    },
 };
 use carrack_proto::{
     agent::{
@@ -42,11 +44,9 @@ use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 use super::certificates::{TOKEN_LOOKUP_TIMEOUT, TOKEN_LOOKUPS_MAX, issue_error_status};
 use crate::{
     audited_rpc,
-    http::{
-        ApiState,
-        unix::{HostProgram, log_in_program},
-    },
+    http::{ApiState, error::HttpError, login::rpc_session},
     rpcs::{RpcStream, rpcs},
+    service::login::unix::{HostProgram, log_in_program},
 };
 
 /// How long opening an agent's stream waits for the agent's feature level to be committed.
@@ -267,7 +267,8 @@ impl AgentsService {
         let trail = audited_rpc::trail(&self.context, &request, AuditAction::Always("login"));
         let Caller { auth_method, uid, gid, user, group, path } = request.into_inner();
         let program = HostProgram { auth_method, uid, gid, user, group, path };
-        let secret = log_in_program(&self.api_state, &agent.node, &program, trail.clone()).await.map_err(|error| {
+        let session = rpc_session(self.api_state.clone(), trail.clone());
+        let secret = log_in_program(&session, &agent.node, &program).await.map_err(HttpError::from).map_err(|error| {
             let text = error.to_string();
             match error.status_and_code().0 {
                 StatusCode::FORBIDDEN => Status::permission_denied(text),

@@ -10,11 +10,14 @@ use carrack_authority::{
 };
 use carrack_base::tls::peer::PeerIdentity;
 use carrack_client::error_reason::ERROR_REASON;
-use carrack_daemon::audit::trail::RequestTrail;
-use carrack_daemon::server::{
-    context::ServerContext,
-    issuance::service::{
-        DnsNameSelection, ERROR_CODE, HALT_UNKNOWN, IssuanceCredential, IssueError, IssueRequest, LeafSubject, NO_ROOM,
+use carrack_daemon::{
+    audit::trail::RequestTrail,
+    server::{
+        context::ServerContext,
+        issuance::service::{
+            DnsNameSelection, ERROR_CODE, HALT_UNKNOWN, IssuanceCredential, IssueError, IssueRequest, LeafSubject,
+            NO_ROOM,
+        },
     },
 };
 use carrack_proto::server::{SignRequest, SignResponse, certificates_server};
@@ -26,7 +29,7 @@ use tonic::{
 };
 
 use super::agents::agent_process_id;
-use crate::{audited_rpc, http::request::parameters::parse_uuid, rpcs::rpcs};
+use crate::{audited_rpc, rpcs::rpcs, service::parse_uuid};
 
 /// The maximum number of concurrent token lookups at the leader. An unauthenticated client can cause a round trip with
 /// each random UUID.

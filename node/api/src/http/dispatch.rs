@@ -86,7 +86,7 @@ fn respond(
     health::accept_head(&mut request);
     let method = request.method().clone();
     let path = routes.as_ref().map_or("unknown", |routes| routes[0].path);
-    let is_vaults = routes.as_ref().is_some_and(|routes| routes[0].is_vaults);
+    let is_vault_api = routes.as_ref().is_some_and(|routes| routes[0].is_vault_api);
     let route = routes.iter().flat_map(|routes| routes.iter()).find(|route| route.method == method);
     let source = request.extensions_mut().remove().unwrap_or_else(|| RequestSource {
         id: new_request_id(&*api_state.context.entropy),
@@ -116,7 +116,7 @@ fn respond(
         let mut response = answered.unwrap_or_else(|error| {
             log(trail.source.id, &method, path, &error);
             trail.refuse(&api_state.context, refusal(&error), &error);
-            if is_vaults { vault::error_response(error) } else { error.into_response() }
+            if is_vault_api { vault::error_response(error) } else { error.into_response() }
         });
         response::add_default_policy(&mut response);
         response
@@ -186,7 +186,7 @@ async fn admit(
         return request.forward_to_peer(&api_state, &parameters, &server).await.map(AdmittedRequest::Forwarded);
     }
     // On the other routes, the handler authorizes the caller, and the request is admitted when it proposes a command.
-    if matches!(route.audit, AuditAction::Always(_)) && route.right.permission().is_some() {
+    if matches!(route.audit, AuditAction::Always(_)) && route.permission.permission().is_some() {
         trail.admit(&api_state.context).await.map_err(map_propose_error)?;
     }
     let call = RequestContext { api_state, route, peer, parameters, variable, body, trail };
@@ -211,8 +211,8 @@ async fn forward(
     request: ForwardableRequest,
     datacenter: &str,
 ) -> Result<Option<Response>, HttpError> {
-    // The route's filter for forwarded bodies (`passed_on`) parses the body, so the caller must be authorized first.
-    if route.passed_on.is_some()
+    // The route's filter for forwarded bodies (`forward_filter`) parses the body, so the caller must be authorized first.
+    if route.forward_filter.is_some()
         && let Err(refusal) = check_caller(api_state, &api_state.context.replica.state().state, route, parameters, None)
     {
         if parameters.secret.is_none() {
@@ -279,7 +279,7 @@ async fn check_head(
         trail.set_token(secret.digest());
     }
     let here = parameters.namespace.clone().unwrap_or_else(Name::default_namespace);
-    let mut variable = PathVariable::parse(route.right, text.as_deref(), &here)?;
+    let mut variable = PathVariable::parse(route.permission, text.as_deref(), &here)?;
     if matches!(variable, PathVariable::Service(_) | PathVariable::Destination(_)) {
         parameters.single_namespace()?;
     }
@@ -295,7 +295,7 @@ async fn check_head(
         Some(datacenter) => refuse_hops(listener, datacenter)?,
         None => {
             variable = admit_locally(api_state, route, &mut parameters, text.as_deref()).await?;
-            if parameters.secret.is_some() && route.right != RoutePermission::Public {
+            if parameters.secret.is_some() && route.permission != RoutePermission::Public {
                 request.extensions().get::<ConnectionSlot>().into_iter().for_each(ConnectionSlot::mark_authenticated);
             }
         }
@@ -391,7 +391,7 @@ fn local_token_error(primary: &Name, answered: Result<Response, HttpError>) -> H
 fn refuse_namespace(route: &Route, parameters: &Parameters) -> Result<(), HttpError> {
     let named = parameters.explicit_namespace.as_ref().filter(|named| !named.is_default());
     let Some(named) = named.filter(|_| route.namespace_use == NamespaceUse::Refused) else { return Ok(()) };
-    let reason = if matches!(route.right, RoutePermission::AclRead | RoutePermission::AclWrite) {
+    let reason = if matches!(route.permission, RoutePermission::AclRead | RoutePermission::AclWrite) {
         format!(
             "auth methods and binding rules exist only in the `default` namespace (to bind into the requested \
              namespace, set BindName to `{named}/NAME`)"
@@ -449,8 +449,8 @@ fn check_caller(
 ) -> Result<(Name, PathVariable), HttpError> {
     let moment = api_state.authorization_context(route);
     let namespace = request_namespace(parameters, state, moment.now);
-    let variable = PathVariable::parse(route.right, text, &namespace)?;
-    route.right.check(parameters, &namespace, &variable, state, moment)?;
+    let variable = PathVariable::parse(route.permission, text, &namespace)?;
+    route.permission.check(parameters, &namespace, &variable, state, moment)?;
     Ok((namespace, variable))
 }
 

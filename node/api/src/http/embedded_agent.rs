@@ -3,7 +3,6 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use axum::response::Response;
 use carrack_authority::{
     State,
     key::Der,
@@ -11,46 +10,25 @@ use carrack_authority::{
     stable_text::without_denied_prefix,
     x509::pem,
 };
-use carrack_client::error_reason::ErrorReason;
+use carrack_client::{ca::AgentLeaf, error_reason::ErrorReason, node::AgentSelf};
 use carrack_daemon::{agent::leaf_source::CachedLeaf, server::issuance::service::IssueError};
-use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{
     error::HttpError,
     operator::{
-        agent_self::{AgentSelf, AgentSelfConfig, GossipMember, MemberStatus, Stats, VERSION, datacenter_only},
+        agent_self::{MemberStatus, datacenter_only, describe, gossip_member},
         raft,
-        replica_status::ReplicaSummary,
     },
     request::{
         authorization::RequiredPermission, context::RequestContext, dns_rebinding::is_loopback, parameters::Parameters,
     },
     response::{ResponseBuilder, content_hash},
 };
-
-/// Consul's response body for a leaf certificate. This is the only API response that contains a private key.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Leaf<'a> {
-    serial_number: String,
-    #[serde(rename = "CertPEM")]
-    cert_pem: String,
-    #[serde(rename = "PrivateKeyPEM")]
-    private_key_pem: &'a str,
-    service: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    namespace: Option<&'a str>,
-    #[serde(rename = "ServiceURI")]
-    service_uri: String,
-    valid_after: String,
-    valid_before: String,
-    create_index: u64,
-    modify_index: u64,
-}
+use crate::{http::response::Reply, service::status::replica::ReplicaSummary};
 
 /// `GET /v1/agent/connect/ca/leaf/<service>`
-pub(crate) async fn leaf(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn leaf(call: RequestContext) -> Reply<AgentLeaf> {
     if !call.peer.is_some_and(is_loopback) {
         let text = "this route returns a private key, so it accepts only loopback clients; generate the key where it is \
              used, and request a certificate with `carrack leaf get` or PUT /v1/carrack/sign";
@@ -97,24 +75,25 @@ impl<'a> LeafResponse<'a> {
 
     /// Builds the response. `age` is the maximum staleness of a cached certificate, or `None` if the certificate was
     /// issued for this request.
-    pub(crate) fn respond(&self, parameters: &Parameters, age: Option<Duration>) -> Result<Response, HttpError> {
+    pub(crate) fn respond(&self, parameters: &Parameters, age: Option<Duration>) -> Reply<AgentLeaf> {
         let leaf = self.leaf;
         let certificates = std::iter::once(&leaf.certificate).chain(&leaf.chain);
-        let key = leaf.key.to_pem();
-        let body = Leaf {
+        let body = AgentLeaf {
             serial_number: leaf.serial.to_string(),
             cert_pem: pem::encode_certificates(certificates),
-            private_key_pem: &key,
+            private_key_pem: leaf.key.to_pem().into(),
             service: self.service.local().into(),
-            namespace: Some(self.service.namespace()).filter(|namespace| *namespace != DEFAULT_NAMESPACE),
+            namespace: Some(self.service.namespace())
+                .filter(|namespace| *namespace != DEFAULT_NAMESPACE)
+                .map(Into::into),
             service_uri: uri(&leaf.identity),
             valid_after: leaf.not_before.to_string(),
             valid_before: leaf.not_after.to_string(),
             create_index: leaf.index,
             modify_index: leaf.index,
         };
-        let answer = ResponseBuilder::json(&body, parameters.is_pretty)?;
-        Ok(answer.with_index(leaf.index).with_hash(&self.hash).with_cache(age).with_no_store().into_response())
+        let response = ResponseBuilder::json(&body, parameters.is_pretty)?;
+        Ok(response.with_index(leaf.index).with_hash(&self.hash).with_cache(age).with_no_store())
     }
 }
 
@@ -150,27 +129,20 @@ pub(crate) fn map_issue_error(error: IssueError) -> HttpError {
 
 /// `GET /v1/agent/self`: returns the datacenter to any authenticated caller. A caller with `agent:read` on this node
 /// also gets the node's details.
-pub(crate) async fn agent_self(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn agent_self(call: RequestContext) -> Reply<AgentSelf> {
     let view = call.local_view()?;
     let own = &call.api_state.context.identity;
     if view.caller.require(RequiredPermission::AgentRead(&own.name), view.state()).is_err() {
-        return Ok(call.json(&datacenter_only(&own.datacenter))?.into_response());
+        return call.json(&datacenter_only(&own.datacenter));
     }
     let (state, standing) = (view.state(), ReplicaSummary::capture(&call.api_state.context.replica));
     let member = match state.member(own.node) {
         Some(member) => raft::gossip_member(member, state, &standing, own.node),
-        None => GossipMember::new(&own.name, "", "consul", own.datacenter.as_str(), MemberStatus::Leaving),
+        None => gossip_member(&own.name, "", "consul", own.datacenter.as_str(), MemberStatus::Leaving),
     };
-    let config = AgentSelfConfig {
-        datacenter: own.datacenter.to_string(),
-        primary_datacenter: view.state().primary().unwrap_or(&own.datacenter).to_string(),
-        node_name: own.name.to_string(),
-        node_id: Some(own.node.to_string()),
-        server: true,
-        version: VERSION,
-    };
-    let stats = Stats::with([("consul", server_stats(&standing, state)), ("raft", raft_stats(&standing))]);
-    Ok(call.json(&AgentSelf { config, member, stats })?.into_response())
+    let primary = state.primary().unwrap_or(&own.datacenter).to_string();
+    let stats = [("consul", server_stats(&standing, state)), ("raft", raft_stats(&standing))];
+    call.json(&describe(&own.datacenter, primary, Some(own.node), member, stats))
 }
 
 fn server_stats(standing: &ReplicaSummary, state: &State) -> BTreeMap<&'static str, String> {

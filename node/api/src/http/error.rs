@@ -17,13 +17,12 @@ use carrack_authority::{
         NO_SERVER_REACHABLE, PERMISSION_DENIED, RATE_LIMITED, UNKNOWN_ROUTE,
     },
 };
-use carrack_base::json_fields::FieldError;
+use carrack_base::json_body::BodyError;
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
 use carrack_daemon::server::{enroll::one_time_token::CreateTokenError, issuance::service};
-use carrack_integrations::auth::jwt::ConfigError;
 
 /// The response header that carries an error's stable machine-readable code.
-pub const ERROR_CODE: HeaderName = HeaderName::from_static(service::ERROR_CODE);
+pub const ERROR_CODE: HeaderName = HeaderName::from_static(carrack_client::header::ERROR_CODE);
 /// Default `Retry-After` delay for a busy or temporarily unavailable server.
 pub const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// `Retry-After` delay when servers are low on disk space, which an operator must free first.
@@ -160,23 +159,12 @@ impl UnreadBody {
     }
 }
 
-impl From<FieldError> for HttpError {
-    fn from(error: FieldError) -> Self {
+impl From<BodyError> for HttpError {
+    fn from(error: BodyError) -> Self {
         match error {
-            FieldError::Malformed(text) => Self::BadBody(text),
-            FieldError::Unknown { ref name, .. } => {
-                Self::UnknownField { name: name.clone(), message: error.to_string() }
-            }
-            FieldError::Unsupported(text) => Self::NotImplemented(text),
-        }
-    }
-}
-
-impl From<ConfigError> for HttpError {
-    fn from(error: ConfigError) -> Self {
-        match error {
-            ConfigError::Field(error) => error.into(),
-            ConfigError::Invalid(_) => Self::BadRequest(error.to_string()),
+            BodyError::Malformed(text) => Self::BadBody(text),
+            BodyError::UnknownField { name, message } => Self::UnknownField { name, message },
+            BodyError::Unsupported(text) => Self::NotImplemented(text),
         }
     }
 }

@@ -2,10 +2,7 @@
 
 pub(crate) mod authorize;
 pub(crate) mod config_entries;
-pub(crate) mod json;
 pub(crate) mod parties;
 pub(crate) mod reads;
-pub(crate) mod request_body;
 pub(crate) mod traffic;
-pub(crate) mod weakly_typed;
 pub(crate) mod writes;

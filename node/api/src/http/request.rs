@@ -5,5 +5,5 @@ pub mod body;
 pub(crate) mod context;
 pub(crate) mod dns_rebinding;
 pub mod parameters;
-pub(crate) mod uuids;
+mod session;
 pub(crate) mod write_authorization;

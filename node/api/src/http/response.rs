@@ -1,6 +1,6 @@
 //! Builds HTTP responses with Consul's JSON formatting and the headers that Consul clients read.
 
-use std::time::Duration;
+use std::{marker::PhantomData, time::Duration};
 
 use axum::{
     body::Body,
@@ -8,35 +8,47 @@ use axum::{
     response::Response,
 };
 use carrack_authority::id::RequestId;
+use carrack_client::{header as names, warning::Warning};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use super::{error::HttpError, request::parameters::Consistency};
 
 /// The header with the index that the client passes to its next blocking query.
-pub const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
+pub const INDEX: HeaderName = HeaderName::from_static(names::INDEX);
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 const EFFECTIVE_CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
-const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
+const FILTERED: HeaderName = HeaderName::from_static(names::FILTERED);
 const DEFAULT_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
 const CACHE: HeaderName = HeaderName::from_static("x-cache");
+const WARNINGS: HeaderName = HeaderName::from_static(names::WARNINGS);
 const ROTATION: HeaderName = HeaderName::from_static("x-carrack-rotation");
 
 /// The header with the ID under which a request appears in the logs and in the audit log.
-pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-carrack-request-id");
+pub const REQUEST_ID: HeaderName = HeaderName::from_static(names::REQUEST_ID);
 
 /// The header with the content hash that the client passes to its next hash-based blocking query.
-pub const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
+pub const CONTENT_HASH: HeaderName = HeaderName::from_static(names::CONTENT_HASH);
 /// Number of hexadecimal digits in a content hash, the same as in Consul.
 const HASH_DIGITS: usize = 16;
 
 /// The indentation that Consul uses for pretty-printed JSON.
 const INDENT: &[u8] = b"    ";
 
-/// A builder for an HTTP response.
+/// A builder for an HTTP response whose body has the type `T`.
 #[derive(Debug)]
-pub struct ResponseBuilder(Response);
+pub struct ResponseBuilder<T>(Response, PhantomData<fn() -> T>);
+
+/// The result of a handler. `T` must be the response type of the handler's endpoint.
+pub type Reply<T> = Result<ResponseBuilder<T>, HttpError>;
+
+/// Wraps a response that another server has built for the same route.
+impl<T> From<Response> for ResponseBuilder<T> {
+    fn from(response: Response) -> Self {
+        Self(response, PhantomData)
+    }
+}
 
 /// The staleness information that Consul reports in response headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,9 +68,12 @@ impl Freshness {
     }
 }
 
-impl ResponseBuilder {
+impl<T> ResponseBuilder<T> {
     /// Creates a JSON response.
-    pub fn json<T: Serialize>(value: &T, is_pretty: bool) -> Result<Self, HttpError> {
+    pub fn json(value: &T, is_pretty: bool) -> Reply<T>
+    where
+        T: Serialize,
+    {
         Ok(Self::new("application/json", to_json(value, is_pretty)?))
     }
 
@@ -66,12 +81,12 @@ impl ResponseBuilder {
     pub fn new(media_type: &'static str, body: impl Into<Body>) -> Self {
         let mut response = Response::new(body.into());
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
-        Self(response)
+        response.into()
     }
 
     /// Creates a 200 response with an empty body.
     pub fn empty() -> Self {
-        Self(Response::new(Body::empty()))
+        Response::new(Body::empty()).into()
     }
 
     /// Sets the status code, which defaults to 200.
@@ -106,6 +121,21 @@ impl ResponseBuilder {
     /// Sets the header with the ID of the rotation that a CA configuration change started.
     pub fn with_rotation(self, id: u64) -> Self {
         self.with(ROTATION, HeaderValue::from(id))
+    }
+
+    /// Sets the header with a note for the user. A note that is not a valid header value is omitted.
+    pub fn with_note(self, note: Option<String>) -> Self {
+        let note = note.and_then(|note| HeaderValue::from_str(&note).ok());
+        note.into_iter().fold(self, |response, note| response.with(HeaderName::from_static(names::NOTE), note))
+    }
+
+    /// Sets the header with the warnings of a response that has no body.
+    pub fn with_warnings(self, warnings: &[Warning]) -> Reply<T> {
+        if warnings.is_empty() {
+            return Ok(self);
+        }
+        let value = HeaderValue::from_bytes(&to_json(&warnings, false)?);
+        Ok(self.with(WARNINGS, value.map_err(|error| HttpError::Internal(error.to_string()))?))
     }
 
     /// Sets the `X-Cache` and `Age` headers. `age` is `None` for a cache miss.
@@ -178,7 +208,7 @@ mod tests {
             is_leader_known: true,
             last_contact: Duration::from_millis(12),
         };
-        let response = ResponseBuilder::empty().with_index(0).with_freshness(freshness).into_response();
+        let response = ResponseBuilder::<()>::empty().with_index(0).with_freshness(freshness).into_response();
         let header = |name: &str| response.headers()[name].to_str().unwrap().to_owned();
         assert_eq!(header("x-consul-index"), "1");
         assert_eq!(header("x-consul-knownleader"), "true");

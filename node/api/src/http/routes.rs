@@ -2,25 +2,28 @@
 //! table, and a test checks the permission of every route.
 
 mod builder;
+mod handler;
+
+use std::sync::LazyLock;
 
 use axum::http::Method;
 use carrack_authority::federation::Table;
+use carrack_client::endpoints::*;
 use carrack_daemon::{backup::ARCHIVE_BYTES_MAX, consul::EXPORT_BYTES_MAX};
 
-use self::builder::{delete, get, post, put, put_policy};
+use self::{builder::route, handler::service};
 pub use super::request::context::{NamespaceUse, Route, ServerRead};
 use super::{
     acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, token_secrets, tokens},
     ca::{
-        compromise, configuration, dns_names, exposure, issuance_log, jwt_svids, leaf_revocations, leaves, lost_keys,
-        meshes, recovery_key, revoked_issuers, root_csr, root_export, roots, rotation, server_ca, sign,
-        status as ca_status, trust_bundles,
+        configuration, dns_names, issuance_log, jwt_svids, leaf_revocations, leaves, recovery_key, revoked_issuers,
+        root_export, roots, rotation, sign, trust_bundles,
     },
     embedded_agent, import,
     intention::{authorize, config_entries, reads, traffic, writes},
     login,
-    login::{auth_methods, binding_rules, dry_run, extension},
-    namespaces,
+    login::{auth_methods, binding_rules},
+    namespaces, openapi,
     operator::{
         activity, agents, audit, backup, clock, federation, health, members, one_time_tokens, raft, status, takeover,
         ui_sign_in, upgrade,
@@ -32,20 +35,32 @@ use super::{
             ServiceWrite,
         },
         body,
+        context::RequestContext,
     },
     vault,
 };
+use crate::service::{
+    ca_config::lost_keys,
+    compromise::{self, exposure},
+    import::finish::finish as finish_import,
+    login::dry_run,
+    rotation::{self as rotations, meshes, root_csr, server_ca},
+};
 
 /// The route that creates the first management token. It must be called on a server's own machine.
-pub const BOOTSTRAP: &str = "/v1/acl/bootstrap";
+pub const BOOTSTRAP: &str = BOOTSTRAP_ACL.operation.path;
 
 impl Route {
+    /// Returns the permissions that a request needs, such as `operator:read`.
+    pub fn permissions(&self) -> Vec<&'static str> {
+        self.permission.permission().into_iter().chain(self.named.iter().copied()).collect()
+    }
     fn matches_path(&self, path: &str) -> bool {
-        let (mut own, mut asked) = (self.path.split('/'), path.split('/'));
+        let (mut own, mut requested) = (self.path.split('/'), path.split('/'));
         loop {
-            match (own.next(), asked.next()) {
+            match (own.next(), requested.next()) {
                 (None, None) => return true,
-                (Some(own), Some(asked)) if own.starts_with('{') || own == asked => {}
+                (Some(own), Some(requested)) if own.starts_with('{') || own == requested => {}
                 _ => return false,
             }
         }
@@ -59,7 +74,7 @@ pub fn is_forwarded_to_server(path: &str) -> bool {
 
 /// Returns whether this path belongs to the Vault-compatible API.
 pub(crate) fn is_vault_path(path: &str) -> bool {
-    ROUTES.iter().any(|route| route.is_vaults && route.matches_path(path))
+    ROUTES.iter().any(|route| route.is_vault_api && route.matches_path(path))
 }
 
 /// Returns the replicated table, owned by the primary datacenter, that a request may write.
@@ -141,413 +156,319 @@ const INTENTIONS: &[&str] = &[
 const AUTHORIZE: &[&str] = &["service:write", "intention:read"];
 
 /// All HTTP routes.
-pub static ROUTES: &[Route] = &[
-    // Consul API: the CA.
-    get("/v1/connect/ca/roots", Public, |call| Box::pin(roots::read(call))).any_namespace(),
-    get("/v1/connect/ca/configuration", OperatorWrite, |call| Box::pin(configuration::read(call))).any_namespace(),
-    put("/v1/connect/ca/configuration", OperatorWrite, |call| Box::pin(configuration::write(call)))
-        .audited("ca-config.write")
-        .body_limit(body::CERTIFICATES_BODY_BYTES_MAX)
-        .writes(Table::Ca)
-        .forward_filter(configuration::forwardable_body),
-    get("/v1/agent/connect/ca/roots", Public, |call| Box::pin(roots::read_as_agent(call))).any_namespace().node_local(),
-    get("/v1/agent/connect/ca/leaf/{service}", ServiceWrite, |call| Box::pin(embedded_agent::leaf(call)))
-        .audited_if_denied("certificate.issue")
-        .node_local(),
-    post("/v1/agent/connect/authorize", AnyToken, |call| Box::pin(authorize::handle(call)))
-        .audited_if_denied("connection.authorize")
-        .scoped()
-        .node_local()
-        .needs(AUTHORIZE),
-    // py-consul calls this route with PUT.
-    put("/v1/agent/connect/authorize", AnyToken, |call| Box::pin(authorize::handle(call)))
-        .audited_if_denied("connection.authorize")
-        .scoped()
-        .node_local()
-        .needs(AUTHORIZE),
-    get("/v1/agent/self", AnyToken, |call| Box::pin(embedded_agent::agent_self(call))).any_namespace().node_local(),
-    get("/v1/agent/metrics", AgentRead, |call| Box::pin(health::agent_metrics(call))).any_namespace().node_local(),
-    // Consul API: tokens and policies.
-    put(BOOTSTRAP, Public, |call| Box::pin(bootstrap::bootstrap(call)))
-        .audited("token.bootstrap")
-        .writes(Table::Tokens),
-    get("/v1/acl/tokens", AclReadScoped, |call| Box::pin(tokens::list(call))).lists(TOKENS),
-    put("/v1/acl/token", AclWriteScoped, |call| Box::pin(tokens::create(call)))
-        .audited("token.create")
-        .writes(Table::Tokens),
-    get("/v1/acl/token/self", AnyToken, |call| Box::pin(tokens::read_own(call))).any_namespace(),
-    get("/v1/acl/token/{accessor}", AclReadScoped, |call| Box::pin(tokens::read(call))),
-    put("/v1/acl/token/{accessor}", AclWriteScoped, |call| Box::pin(tokens::update(call)))
-        .audited("token.update")
-        .writes(Table::Tokens),
-    delete("/v1/acl/token/{accessor}", AclWriteScoped, |call| Box::pin(tokens::delete(call)))
-        .audited("token.delete")
-        .writes(Table::Tokens),
-    put("/v1/acl/token/{accessor}/clone", AclWriteScoped, |call| Box::pin(tokens::clone(call)))
-        .audited("token.clone")
-        .writes(Table::Tokens),
-    get("/v1/acl/policies", AclReadScoped, |call| Box::pin(policies::list(call))).lists(POLICIES),
-    put_policy("/v1/acl/policy", |call| Box::pin(policies::create(call))).audited("policy.create"),
-    get("/v1/acl/policy/{id}", AclReadScoped, |call| Box::pin(policies::read(call))),
-    put_policy("/v1/acl/policy/{id}", |call| Box::pin(policies::update(call))).audited("policy.update"),
-    delete("/v1/acl/policy/{id}", AclWriteScoped, |call| Box::pin(policies::delete(call)))
-        .audited("policy.delete")
-        .writes(Table::Policies),
-    get("/v1/acl/policy/name/{name}", AclReadScoped, |call| Box::pin(policies::read_by_name(call))),
-    get("/v1/acl/policy/name/builtin/global-read-only", AclReadScoped, |call| {
-        Box::pin(policies::read_global_read_only(call))
-    }),
-    get("/v1/acl/roles", AclReadScoped, |call| Box::pin(roles::list(call))).lists(ROLES),
-    put("/v1/acl/role", AclWriteScoped, |call| Box::pin(roles::create(call)))
-        .audited("role.create")
-        .writes(Table::Policies),
-    get("/v1/acl/role/{id}", AclReadScoped, |call| Box::pin(roles::read(call))),
-    put("/v1/acl/role/{id}", AclWriteScoped, |call| Box::pin(roles::update(call)))
-        .audited("role.update")
-        .writes(Table::Policies),
-    delete("/v1/acl/role/{id}", AclWriteScoped, |call| Box::pin(roles::delete(call)))
-        .audited("role.delete")
-        .writes(Table::Policies),
-    get("/v1/acl/role/name/{name}", AclReadScoped, |call| Box::pin(roles::read_by_name(call))),
-    post("/v1/internal/acl/authorize", AnyToken, |call| Box::pin(permission_checks::check_permissions(call)))
-        .audited_if_denied("permission.check")
-        .scoped(),
-    post("/v1/acl/authorize", AnyToken, |call| Box::pin(permission_checks::check_permissions(call)))
-        .audited_if_denied("permission.check")
-        .scoped(),
-    get("/v1/acl/templated-policies", AclReadScoped, |call| Box::pin(templated_policies::list(call))),
-    get("/v1/acl/templated-policy/name/{name}", AclReadScoped, |call| Box::pin(templated_policies::read(call))),
-    get("/v1/acl/templated-policy/name/builtin/{name}", AclReadScoped, |call| Box::pin(templated_policies::read(call))),
-    post("/v1/acl/templated-policy/preview/{name}", AclReadScoped, |call| Box::pin(templated_policies::preview(call)))
-        .audited_if_denied("policy.preview"),
-    post("/v1/acl/templated-policy/preview/builtin/{name}", AclReadScoped, |call| {
-        Box::pin(templated_policies::preview(call))
-    })
-    .audited_if_denied("policy.preview"),
-    get("/v1/acl/replication", Public, |call| Box::pin(replication::read(call))).any_namespace(),
-    // Consul API: namespaces. The request names the namespace, and the handler checks the permission on it.
-    get("/v1/namespaces", AnyToken, |call| Box::pin(namespaces::list(call))).any_namespace(),
-    put("/v1/namespace", AnyToken, |call| Box::pin(namespaces::create(call)))
-        .audited("namespace.create")
-        .any_namespace()
-        .needs(&["namespace:write"])
-        .writes(Table::Policies),
-    get("/v1/namespace/{name}", NamespaceRead, |call| Box::pin(namespaces::read(call))),
-    put("/v1/namespace/{name}", NamespaceWrite, |call| Box::pin(namespaces::update(call)))
-        .audited("namespace.update")
-        .writes(Table::Policies),
-    delete("/v1/namespace/{name}", NamespaceWrite, |call| Box::pin(namespaces::delete(call)))
-        .audited("namespace.delete")
-        .writes(Table::Policies),
-    get("/v1/carrack/namespace/{name}", NamespaceWrite, |call| Box::pin(namespaces::content(call))),
-    // Consul API: login, which exchanges a platform credential for a token.
-    post("/v1/acl/login", Public, |call| Box::pin(login::login(call))).audited("login").scoped(),
-    post("/v1/acl/logout", AnyToken, |call| Box::pin(login::logout(call))).audited("logout").any_namespace(),
-    get("/v1/acl/auth-methods", AclRead, |call| Box::pin(auth_methods::list(call))).lists(METHODS),
-    put("/v1/acl/auth-method", AclWrite, |call| Box::pin(auth_methods::put(call)))
-        .audited("auth-method.write")
-        .body_limit(body::POLICY_BODY_BYTES_MAX),
-    get("/v1/acl/auth-method/{name}", AclRead, |call| Box::pin(auth_methods::read(call))),
-    put("/v1/acl/auth-method/{name}", AclWrite, |call| Box::pin(auth_methods::update(call)))
-        .audited("auth-method.write")
-        .body_limit(body::POLICY_BODY_BYTES_MAX),
-    delete("/v1/acl/auth-method/{name}", AclWrite, |call| Box::pin(auth_methods::delete(call)))
-        .audited("auth-method.delete"),
-    get("/v1/acl/binding-rules", AclRead, |call| Box::pin(binding_rules::list(call))).lists(RULES),
-    put("/v1/acl/binding-rule", AclWrite, |call| Box::pin(binding_rules::create(call))).audited("binding-rule.create"),
-    get("/v1/acl/binding-rule/{id}", AclRead, |call| Box::pin(binding_rules::read(call))),
-    put("/v1/acl/binding-rule/{id}", AclWrite, |call| Box::pin(binding_rules::update(call)))
-        .audited("binding-rule.update"),
-    delete("/v1/acl/binding-rule/{id}", AclWrite, |call| Box::pin(binding_rules::delete(call)))
-        .audited("binding-rule.delete"),
-    post("/v1/carrack/acl/binding-test", AclRead, |call| Box::pin(dry_run::test(call)))
-        .audited_if_denied("binding-rule.test"),
-    get("/v1/carrack/acl/unchecked-logins/{name}", AclRead, |call| Box::pin(extension::unchecked(call))),
-    // Consul API: intentions. The request names the services, and the handler checks the permission on them.
-    get("/v1/connect/intentions", AnyToken, |call| Box::pin(reads::list(call))).scoped().lists(INTENTIONS),
-    post("/v1/connect/intentions", AnyToken, |call| Box::pin(writes::create(call)))
-        .audited("intention.write")
-        .scoped()
-        .needs(&["intention:write"])
-        .writes(Table::Intentions)
-        .body_limit(body::INTENTION_BODY_BYTES_MAX),
-    get("/v1/connect/intentions/match", AnyToken, |call| Box::pin(reads::matching(call)))
-        .scoped()
-        .needs(&["intention:read"]),
-    get("/v1/connect/intentions/check", AnyToken, |call| Box::pin(reads::check(call)))
-        .scoped()
-        .needs(&["service:read"]),
-    get("/v1/connect/intentions/exact", AnyToken, |call| Box::pin(reads::read_exact(call)))
-        .scoped()
-        .needs(&["intention:read"]),
-    put("/v1/connect/intentions/exact", AnyToken, |call| Box::pin(writes::put_exact(call)))
-        .audited("intention.write")
-        .scoped()
-        .needs(&["intention:write"])
-        .writes(Table::Intentions)
-        .body_limit(body::INTENTION_BODY_BYTES_MAX),
-    delete("/v1/connect/intentions/exact", AnyToken, |call| Box::pin(writes::delete_exact(call)))
-        .audited("intention.delete")
-        .scoped()
-        .needs(&["intention:write"])
-        .writes(Table::Intentions),
-    get("/v1/connect/intentions/{id}", AnyToken, |call| Box::pin(reads::read(call)))
-        .scoped()
-        .needs(&["intention:read"]),
-    put("/v1/connect/intentions/{id}", AnyToken, |call| Box::pin(writes::update(call)))
-        .audited("intention.write")
-        .scoped()
-        .needs(&["intention:write"])
-        .writes(Table::Intentions)
-        .body_limit(body::INTENTION_BODY_BYTES_MAX),
-    delete("/v1/connect/intentions/{id}", AnyToken, |call| Box::pin(writes::delete(call)))
-        .audited("intention.delete")
-        .scoped()
-        .needs(&["intention:write"])
-        .writes(Table::Intentions),
-    put("/v1/config", AnyToken, |call| Box::pin(config_entries::apply(call)))
-        .audited("intention.write")
-        .scoped()
-        .needs(&["intention:write"])
-        .writes(Table::Intentions)
-        .body_limit(body::CONFIG_ENTRY_BODY_BYTES_MAX),
-    get("/v1/config/service-intentions", AnyToken, |call| Box::pin(config_entries::list(call))).scoped(),
-    get("/v1/config/service-intentions/{name}", IntentionRead, |call| Box::pin(config_entries::read(call))),
-    delete("/v1/config/service-intentions/{name}", IntentionWrite, |call| Box::pin(config_entries::delete(call)))
-        .audited("intention.delete")
-        .writes(Table::Intentions),
-    // Consul API: cluster status and membership.
-    get("/v1/status/leader", Public, |call| Box::pin(raft::leader(call))).any_namespace(),
-    get("/v1/status/peers", Public, |call| Box::pin(raft::peers(call))).any_namespace(),
-    get("/v1/catalog/datacenters", Public, |call| Box::pin(raft::datacenters(call))).any_namespace(),
-    get("/v1/agent/members", AnyToken, |call| Box::pin(raft::gossip_members(call))).any_namespace(),
-    post("/v1/operator/raft/transfer-leader", OperatorWrite, |call| Box::pin(members::transfer_leader(call)))
-        .audited("leadership.transfer"),
-    get("/v1/operator/raft/configuration", OperatorRead, |call| Box::pin(raft::raft_configuration(call)))
-        .any_namespace(),
-    // Consul API: backups.
-    get("/v1/snapshot", Management, |call| Box::pin(backup::save(call))).audited("backup.download").any_namespace(),
-    put("/v1/snapshot", Management, |call| Box::pin(backup::restore(call)))
-        .audited("backup.restore")
-        .body_limit(ARCHIVE_BYTES_MAX),
-    // carrack-specific API.
-    post("/v1/carrack/snapshot/plan", Management, |call| Box::pin(backup::plan(call)))
-        .audited_if_denied("backup.plan")
-        .any_namespace()
-        .body_limit(ARCHIVE_BYTES_MAX),
-    // An import can contain a root key, so it is never forwarded.
-    post("/v1/carrack/import/consul/plan", Management, |call| Box::pin(import::plan(call)))
-        .audited_if_denied("import.plan")
-        .node_local()
-        .body_limit(EXPORT_BYTES_MAX),
-    put("/v1/carrack/import/consul", Management, |call| Box::pin(import::apply(call)))
-        .audited("import.apply")
-        .node_local()
-        .body_limit(EXPORT_BYTES_MAX),
-    get(import::finish::STATUS, OperatorRead, |call| Box::pin(import::finish::status(call)))
-        .any_namespace()
-        .read_by(ServerRead::ByPrimary),
-    put("/v1/carrack/import/finish", Management, |call| Box::pin(import::finish::finish(call)))
-        .audited("import.finish"),
-    get("/v1/carrack/acl/token-secrets", AclRead, |call| Box::pin(token_secrets::read_setting(call))).any_namespace(),
-    put("/v1/carrack/acl/token-secrets", Management, |call| Box::pin(token_secrets::write_setting(call)))
-        .audited("token-secrets.write"),
-    get("/v1/carrack/ca/recovery-key", OperatorRead, |call| Box::pin(recovery_key::read(call))).any_namespace(),
-    put("/v1/carrack/ca/recovery-key", Management, |call| Box::pin(recovery_key::replace(call)))
-        .audited("recovery-key.write"),
-    get("/v1/carrack/status", OperatorRead, |call| Box::pin(status::read(call))).any_namespace().per_server(),
-    // These routes have their own paths, because an older release would forward the caller's token.
-    get("/v1/carrack/remote/status", OperatorRead, |call| Box::pin(status::read(call)))
-        .any_namespace()
-        .per_server()
-        .read_by(ServerRead::ByAnyDatacenter),
-    get("/v1/carrack/remote/ca", OperatorRead, |call| Box::pin(ca_status::read(call)))
-        .any_namespace()
-        .read_by(ServerRead::ByPrimary),
-    get("/v1/carrack/remote/leaves", OperatorRead, |call| Box::pin(leaves::list(call)))
-        .scoped()
-        .read_by(ServerRead::ByPrimary),
-    get("/v1/carrack/activity", OperatorRead, |call| Box::pin(activity::read(call))).any_namespace().per_server(),
-    post("/v1/carrack/ui/link", AnyToken, |call| Box::pin(ui_sign_in::create_link(call)))
-        .audited("ui.link")
-        .any_namespace()
-        .node_local(),
-    post("/v1/carrack/ui/sign-in", AnyToken, |call| Box::pin(ui_sign_in::sign_in(call)))
-        .audited("ui.login")
-        .any_namespace()
-        .node_local()
-        .per_server(),
-    get("/v1/carrack/upgrade", OperatorRead, |call| Box::pin(upgrade::read(call))).any_namespace(),
-    put("/v1/carrack/upgrade/finish", OperatorWrite, |call| Box::pin(upgrade::finish(call))).audited("cluster.upgrade"),
-    get("/v1/carrack/clock", OperatorRead, |call| Box::pin(clock::read(call))).any_namespace(),
-    put("/v1/carrack/clock/set-back", OperatorWrite, |call| Box::pin(clock::set_back(call))).audited("clock.set-back"),
-    get("/v1/carrack/ca", OperatorRead, |call| Box::pin(ca_status::read(call))).any_namespace().per_server(),
-    get("/v1/carrack/ca/rotation", OperatorRead, |call| Box::pin(rotation::plan(call)))
-        .any_namespace()
-        .primary_fallback(),
-    put("/v1/carrack/ca/rotation", OperatorWrite, |call| Box::pin(rotation::start(call)))
-        .audited("rotation.start")
-        .writes(Table::Ca),
-    put("/v1/carrack/ca/rotation/{id}", OperatorWrite, |call| Box::pin(rotation::control(call)))
-        .audited("rotation.control")
-        .writes(Table::Ca),
-    put("/v1/carrack/ca/rollback", OperatorWrite, |call| Box::pin(rotation::roll_back(call)))
-        .audited("rotation.roll-back")
-        .writes(Table::Ca),
-    get("/v1/carrack/ca/root-request", OperatorRead, |call| Box::pin(root_csr::read(call))).any_namespace(),
-    put("/v1/carrack/ca/root-request", OperatorWrite, |call| Box::pin(root_csr::request(call)))
-        .audited("root-request.write")
-        .writes(Table::Ca)
-        .forward_filter(root_csr::forwardable_body),
-    delete("/v1/carrack/ca/root-request", OperatorWrite, |call| Box::pin(root_csr::discard(call)))
-        .audited("root-request.delete")
-        .writes(Table::Ca),
-    get("/v1/carrack/ca/sealed-root", OperatorWrite, |call| Box::pin(root_export::read(call)))
-        .audited("root.export")
-        .any_namespace(),
-    put("/v1/carrack/ca/root-key", OperatorWrite, |call| Box::pin(lost_keys::restore(call)))
-        .audited("root.restore-key")
-        .forward_filter(lost_keys::refuse_forwarding)
-        .body_limit(body::CERTIFICATES_BODY_BYTES_MAX),
-    put("/v1/carrack/ca/root-certificate", OperatorWrite, |call| Box::pin(root_csr::import(call)))
-        .audited("root.import")
-        .body_limit(body::CERTIFICATES_BODY_BYTES_MAX)
-        .writes(Table::Ca),
-    put("/v1/carrack/ca/taint", OperatorWrite, |call| Box::pin(rotation::taint(call)))
-        .audited("root.taint")
-        .writes(Table::Ca),
-    put("/v1/carrack/ca/root-revocation", OperatorWrite, |call| Box::pin(rotation::revoke(call)))
-        .audited("root.revoke")
-        .writes(Table::Ca),
-    put("/v1/carrack/ca/server-revocation", OperatorWrite, |call| Box::pin(compromise::revoke_server(call)))
-        .audited("compromise.report")
-        .writes(Table::Ca),
-    put("/v1/carrack/ca/datacenter-revocation", OperatorWrite, |call| Box::pin(exposure::revoke_datacenter(call)))
-        .audited("datacenter.revoke")
-        .writes(Table::RevokedIssuers),
-    put("/v1/carrack/ca/dismissal", OperatorWrite, |call| Box::pin(exposure::dismiss(call)))
-        .audited("warning.dismiss")
-        .primary_fallback(),
-    put("/v1/carrack/ca/mesh-confirmation", OperatorWrite, |call| Box::pin(meshes::confirm(call)))
-        .audited("mesh.confirm")
-        .primary_fallback(),
-    put("/v1/carrack/ca/server-ca-rotation", OperatorWrite, |call| Box::pin(server_ca::rotate(call)))
-        .audited("root.rotate-server-ca"),
-    put("/v1/carrack/ca/schedule", OperatorWrite, |call| Box::pin(rotation::schedule(call)))
-        .audited("rotation.schedule")
-        .writes(Table::Ca),
-    get("/v1/carrack/members", OperatorRead, |call| Box::pin(members::list(call))).any_namespace(),
-    delete("/v1/carrack/members/{member}", OperatorWrite, |call| Box::pin(members::remove(call)))
-        .audited("server.remove"),
-    delete("/v1/carrack/join-secret", OperatorWrite, |call| Box::pin(members::disable_join_secret(call)))
-        .audited("join-secret.disable"),
-    put("/v1/carrack/join-token", OperatorWrite, |call| Box::pin(members::issue_join_token(call)))
-        .audited("join-token.create"),
-    get("/v1/carrack/federation", OperatorRead, |call| Box::pin(federation::list(call))).any_namespace(),
-    get("/v1/carrack/federation/confirmation/{name}", OperatorRead, |call| {
-        Box::pin(federation::confirmation::wait(call))
-    })
-    .any_namespace()
-    .primary_fallback(),
-    put("/v1/carrack/federation/token", OperatorWrite, |call| Box::pin(federation::create_token(call)))
-        .audited("federation-token.create"),
-    put("/v1/carrack/promotion", Management, |call| Box::pin(takeover::promote(call)))
-        .audited("primary.promote")
-        .without_primary(),
-    delete("/v1/carrack/lost-servers", OperatorWrite, |call| Box::pin(takeover::dismiss(call)))
-        .audited("takeover.dismiss"),
-    delete("/v1/carrack/federation/{datacenter}", OperatorWrite, |call| Box::pin(federation::remove(call)))
-        .audited("datacenter.remove"),
-    put("/v1/carrack/agent-token", OperatorWrite, |call| Box::pin(agents::create_token(call)))
-        .audited("agent-token.create"),
-    post("/v1/carrack/agent-login", Public, |call| Box::pin(login::agent::login(call)))
-        .audited("agent.login")
-        .any_namespace(),
-    get("/v1/carrack/agents", OperatorRead, |call| Box::pin(agents::list(call))).any_namespace().per_server(),
-    delete("/v1/carrack/agents/{node}", OperatorWrite, |call| Box::pin(agents::remove(call))).audited("agent.remove"),
-    get("/v1/carrack/unused-tokens", OperatorRead, |call| Box::pin(one_time_tokens::list(call))).any_namespace(),
-    delete("/v1/carrack/unused-tokens/{id}", OperatorWrite, |call| Box::pin(one_time_tokens::delete(call)))
-        .audited("one-time-token.delete"),
-    put("/v1/carrack/sign", AnyToken, |call| Box::pin(sign::sign(call)))
-        .audited_if_denied("certificate.issue")
-        .any_namespace()
-        .needs(&["service:write"]),
-    get("/v1/carrack/intention/explain", AnyToken, |call| Box::pin(reads::explain(call)))
-        .scoped()
-        .needs(&["intention:read"]),
-    put("/v1/carrack/halt", OperatorWrite, |call| Box::pin(sign::halt(call))).audited("issuance.halt"),
-    get("/v1/carrack/leaves", OperatorRead, |call| Box::pin(leaves::list(call))).scoped(),
-    get("/v1/carrack/revocations", OperatorRead, |call| Box::pin(leaves::revocations(call))).any_namespace(),
-    get("/v1/carrack/revocation", AnyToken, |call| Box::pin(leaves::revocation_status(call))).any_namespace(),
-    put("/v1/carrack/revocation", OperatorWrite, |call| Box::pin(leaf_revocations::revoke(call)))
-        .audited("certificate.revoke")
-        .writes(Table::Revocations),
-    put("/v1/carrack/revocations", OperatorWrite, |call| Box::pin(leaf_revocations::revoke_all(call)))
-        .audited("certificate.revoke")
-        .writes(Table::Revocations),
-    get("/v1/carrack/issuer-revocations", OperatorRead, |call| Box::pin(revoked_issuers::revocations(call)))
-        .any_namespace(),
-    put("/v1/carrack/issuer-revocation", OperatorWrite, |call| Box::pin(revoked_issuers::revoke(call)))
-        .audited("issuer.revoke")
-        .writes(Table::RevokedIssuers),
-    get("/v1/carrack/service-names", OperatorRead, |call| Box::pin(dns_names::list(call))).scoped(),
-    put("/v1/carrack/service-names", OperatorWrite, |call| Box::pin(dns_names::change(call)))
-        .audited("dns-names.write")
-        .scoped()
-        .writes(Table::Policies),
-    put("/v1/carrack/jwt-svid", AnyToken, |call| Box::pin(jwt_svids::sign(call)))
-        .audited_if_denied("jwt-svid.issue")
-        .scoped()
-        .needs(&["service:write"]),
-    get("/v1/carrack/jwt-keys", OperatorRead, |call| Box::pin(jwt_svids::list(call))).any_namespace(),
-    delete("/v1/carrack/jwt-keys/{id}", OperatorWrite, |call| Box::pin(jwt_svids::revoke(call)))
-        .audited("jwt-key.revoke")
-        .writes(Table::Policies),
-    get(trust_bundles::BUNDLE, Public, |call| Box::pin(trust_bundles::read_own(call))).any_namespace(),
-    get("/v1/carrack/bundles", OperatorRead, |call| Box::pin(trust_bundles::list(call))).any_namespace(),
-    put("/v1/carrack/bundles/{trust_domain}", OperatorWrite, |call| Box::pin(trust_bundles::put(call)))
-        .audited("bundle.write")
-        .writes(Table::Policies)
-        .body_limit(body::CERTIFICATES_BODY_BYTES_MAX),
-    delete("/v1/carrack/bundles/{trust_domain}", OperatorWrite, |call| Box::pin(trust_bundles::delete(call)))
-        .audited("bundle.delete")
-        .writes(Table::Policies),
-    get("/v1/carrack/edges", OperatorRead, |call| Box::pin(traffic::list(call))).scoped().lists(traffic::ROWS),
-    get("/v1/carrack/issuance", OperatorRead, |call| Box::pin(issuance_log::read(call))),
-    get("/v1/carrack/audit", AuditRead, |call| Box::pin(audit::servers(call))).any_namespace(),
-    get("/v1/carrack/audit/{server}", AuditRead, |call| Box::pin(audit::read(call))).any_namespace(),
-    // Vault API: the routes that cert-manager's Vault issuer and the Vault CLI use.
-    get("/v1/sys/health", Public, |call| Box::pin(vault::health::read(call))).any_namespace().node_local().vault_api(),
-    post("/v1/auth/{name}/login", Public, |call| Box::pin(login::vault::login(call)))
-        .audited("login")
-        .scoped()
-        .vault_api(),
-    put("/v1/auth/{name}/login", Public, |call| Box::pin(login::vault::login(call)))
-        .audited("login")
-        .scoped()
-        .vault_api(),
-    get("/v1/auth/token/lookup-self", AnyToken, |call| Box::pin(vault::token::look_up(call)))
-        .any_namespace()
-        .vault_api(),
-    post("/v1/auth/token/revoke-self", AnyToken, |call| Box::pin(vault::token::revoke(call)))
-        .audited("logout")
-        .any_namespace()
-        .vault_api(),
-    put("/v1/auth/token/revoke-self", AnyToken, |call| Box::pin(vault::token::revoke(call)))
-        .audited("logout")
-        .any_namespace()
-        .vault_api(),
-    post("/v1/{mount}/sign/{service}", ServiceWrite, |call| Box::pin(vault::sign::sign(call)))
-        .audited_if_denied("certificate.issue")
-        .vault_api(),
-    put("/v1/{mount}/sign/{service}", ServiceWrite, |call| Box::pin(vault::sign::sign(call)))
-        .audited_if_denied("certificate.issue")
-        .vault_api(),
-    // OpenID Connect discovery, for clients that verify JWT-SVIDs.
-    get(jwt_svids::OPENID_CONFIGURATION_PATH, Public, |call| Box::pin(jwt_svids::configuration(call))).any_namespace(),
-    get(jwt_svids::JWKS_PATH, Public, |call| Box::pin(jwt_svids::keys(call))).any_namespace(),
-    // Monitoring. These routes need neither a token nor a quorum.
-    get("/metrics", Public, |call| Box::pin(health::metrics(call))).any_namespace().node_local(),
-    get("/livez", Public, |call| Box::pin(health::live(call))).any_namespace().node_local(),
-    get("/readyz", Public, |call| Box::pin(health::ready(call))).any_namespace().node_local(),
-];
+pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
+    Vec::from([
+        // Consul API: the CA.
+        route(&LIST_ROOTS, Public, roots::read).any_namespace(),
+        route(&READ_CA_CONFIG, OperatorWrite, configuration::read).any_namespace(),
+        route(&WRITE_CA_CONFIG, OperatorWrite, configuration::write)
+            .audited("ca-config.write")
+            .body_limit(body::CERTIFICATES_BODY_BYTES_MAX)
+            .writes(Table::Ca)
+            .forward_filter(configuration::forwardable_body),
+        route(&LIST_AGENT_ROOTS, Public, roots::read_as_agent).any_namespace().node_local(),
+        route(&READ_AGENT_LEAF, ServiceWrite, embedded_agent::leaf).audited_if_denied("certificate.issue").node_local(),
+        route(&AUTHORIZE_CONNECTION, AnyToken, authorize::handle)
+            .audited_if_denied("connection.authorize")
+            .scoped()
+            .node_local()
+            .needs(AUTHORIZE),
+        // py-consul calls this route with PUT.
+        route(&AUTHORIZE_CONNECTION, AnyToken, authorize::handle)
+            .put_alias()
+            .audited_if_denied("connection.authorize")
+            .scoped()
+            .node_local()
+            .needs(AUTHORIZE),
+        route(&READ_AGENT_SELF, AnyToken, embedded_agent::agent_self).any_namespace().node_local(),
+        route(&READ_AGENT_METRICS, AgentRead, health::agent_metrics).any_namespace().node_local(),
+        // Consul API: tokens and policies.
+        route(&BOOTSTRAP_ACL, Public, bootstrap::bootstrap).audited("token.bootstrap").writes(Table::Tokens),
+        route(&LIST_TOKENS, AclReadScoped, tokens::list).lists(TOKENS),
+        route(&CREATE_TOKEN, AclWriteScoped, tokens::create).audited("token.create").writes(Table::Tokens),
+        route(&READ_OWN_TOKEN, AnyToken, tokens::read_own).any_namespace(),
+        route(&READ_TOKEN, AclReadScoped, tokens::read),
+        route(&UPDATE_TOKEN, AclWriteScoped, tokens::update).audited("token.update").writes(Table::Tokens),
+        route(&DELETE_TOKEN, AclWriteScoped, tokens::delete).audited("token.delete").writes(Table::Tokens),
+        route(&CLONE_TOKEN, AclWriteScoped, tokens::clone).audited("token.clone").writes(Table::Tokens),
+        route(&LIST_POLICIES, AclReadScoped, policies::list).lists(POLICIES),
+        route(&CREATE_POLICY, AclWriteScoped, policies::create)
+            .writes(Table::Policies)
+            .body_limit(body::POLICY_BODY_BYTES_MAX)
+            .audited("policy.create"),
+        route(&READ_POLICY, AclReadScoped, policies::read),
+        route(&UPDATE_POLICY, AclWriteScoped, policies::update)
+            .writes(Table::Policies)
+            .body_limit(body::POLICY_BODY_BYTES_MAX)
+            .audited("policy.update"),
+        route(&DELETE_POLICY, AclWriteScoped, policies::delete).audited("policy.delete").writes(Table::Policies),
+        route(&READ_POLICY_BY_NAME, AclReadScoped, policies::read_by_name),
+        route(&READ_GLOBAL_READ_ONLY, AclReadScoped, policies::read_global_read_only),
+        route(&LIST_ROLES, AclReadScoped, roles::list).lists(ROLES),
+        route(&CREATE_ROLE, AclWriteScoped, roles::create).audited("role.create").writes(Table::Policies),
+        route(&READ_ROLE, AclReadScoped, roles::read),
+        route(&UPDATE_ROLE, AclWriteScoped, roles::update).audited("role.update").writes(Table::Policies),
+        route(&DELETE_ROLE, AclWriteScoped, roles::delete).audited("role.delete").writes(Table::Policies),
+        route(&READ_ROLE_BY_NAME, AclReadScoped, roles::read_by_name),
+        route(&CHECK_PERMISSIONS_INTERNAL, AnyToken, permission_checks::check_permissions)
+            .audited_if_denied("permission.check")
+            .scoped(),
+        route(&CHECK_PERMISSIONS, AnyToken, permission_checks::check_permissions)
+            .audited_if_denied("permission.check")
+            .scoped(),
+        route(&LIST_TEMPLATES, AclReadScoped, templated_policies::list),
+        route(&READ_TEMPLATE, AclReadScoped, templated_policies::read),
+        route(&READ_BUILTIN_TEMPLATE, AclReadScoped, templated_policies::read),
+        route(&PREVIEW_TEMPLATE, AclReadScoped, templated_policies::preview).audited_if_denied("policy.preview"),
+        route(&PREVIEW_BUILTIN_TEMPLATE, AclReadScoped, templated_policies::preview)
+            .audited_if_denied("policy.preview"),
+        route(&READ_ACL_REPLICATION, Public, replication::read).any_namespace(),
+        // Consul API: namespaces. The request names the namespace, and the handler checks the permission on it.
+        route(&LIST_NAMESPACES, AnyToken, namespaces::list).any_namespace(),
+        route(&CREATE_NAMESPACE, AnyToken, namespaces::create)
+            .audited("namespace.create")
+            .any_namespace()
+            .needs(&["namespace:write"])
+            .writes(Table::Policies),
+        route(&READ_NAMESPACE, NamespaceRead, namespaces::read),
+        route(&UPDATE_NAMESPACE, NamespaceWrite, namespaces::update)
+            .audited("namespace.update")
+            .writes(Table::Policies),
+        route(&DELETE_NAMESPACE, NamespaceWrite, namespaces::delete)
+            .audited("namespace.delete")
+            .writes(Table::Policies),
+        route(&READ_NAMESPACE_CONTENTS, NamespaceWrite, namespaces::content),
+        // Consul API: login, which exchanges a platform credential for a token.
+        route(&LOG_IN, Public, login::login).audited("login").scoped(),
+        route(&LOG_OUT, AnyToken, login::logout).audited("logout").any_namespace(),
+        route(&LIST_AUTH_METHODS, AclRead, auth_methods::list).lists(METHODS),
+        route(&WRITE_AUTH_METHOD, AclWrite, auth_methods::put)
+            .audited("auth-method.write")
+            .body_limit(body::POLICY_BODY_BYTES_MAX),
+        route(&READ_AUTH_METHOD, AclRead, auth_methods::read),
+        route(&UPDATE_AUTH_METHOD, AclWrite, auth_methods::update)
+            .audited("auth-method.write")
+            .body_limit(body::POLICY_BODY_BYTES_MAX),
+        route(&DELETE_AUTH_METHOD, AclWrite, auth_methods::delete).audited("auth-method.delete"),
+        route(&LIST_BINDING_RULES, AclRead, binding_rules::list).lists(RULES),
+        route(&CREATE_BINDING_RULE, AclWrite, binding_rules::create).audited("binding-rule.create"),
+        route(&READ_BINDING_RULE, AclRead, binding_rules::read),
+        route(&UPDATE_BINDING_RULE, AclWrite, binding_rules::update).audited("binding-rule.update"),
+        route(&DELETE_BINDING_RULE, AclWrite, binding_rules::delete).audited("binding-rule.delete"),
+        route(&TEST_BINDING_RULES, AclRead, service!(dry_run::test)).audited_if_denied("binding-rule.test"),
+        route(&LIST_UNCHECKED_LOGINS, AclRead, login::unchecked),
+        // Consul API: intentions. The request names the services, and the handler checks the permission on them.
+        route(&LIST_INTENTIONS, AnyToken, reads::list).scoped().lists(INTENTIONS),
+        route(&CREATE_INTENTION, AnyToken, writes::create)
+            .audited("intention.write")
+            .scoped()
+            .needs(&["intention:write"])
+            .writes(Table::Intentions)
+            .body_limit(body::INTENTION_BODY_BYTES_MAX),
+        route(&MATCH_INTENTIONS, AnyToken, reads::matching).scoped().needs(&["intention:read"]),
+        route(&CHECK_INTENTION, AnyToken, reads::check).scoped().needs(&["service:read"]),
+        route(&READ_INTENTION, AnyToken, reads::read_exact).scoped().needs(&["intention:read"]),
+        route(&WRITE_INTENTION, AnyToken, writes::put_exact)
+            .audited("intention.write")
+            .scoped()
+            .needs(&["intention:write"])
+            .writes(Table::Intentions)
+            .body_limit(body::INTENTION_BODY_BYTES_MAX),
+        route(&DELETE_INTENTION, AnyToken, writes::delete_exact)
+            .audited("intention.delete")
+            .scoped()
+            .needs(&["intention:write"])
+            .writes(Table::Intentions),
+        route(&READ_INTENTION_BY_ID, AnyToken, reads::read).scoped().needs(&["intention:read"]),
+        route(&UPDATE_INTENTION_BY_ID, AnyToken, writes::update)
+            .audited("intention.write")
+            .scoped()
+            .needs(&["intention:write"])
+            .writes(Table::Intentions)
+            .body_limit(body::INTENTION_BODY_BYTES_MAX),
+        route(&DELETE_INTENTION_BY_ID, AnyToken, writes::delete)
+            .audited("intention.delete")
+            .scoped()
+            .needs(&["intention:write"])
+            .writes(Table::Intentions),
+        route(&WRITE_CONFIG_ENTRY, AnyToken, config_entries::apply)
+            .audited("intention.write")
+            .scoped()
+            .needs(&["intention:write"])
+            .writes(Table::Intentions)
+            .body_limit(body::CONFIG_ENTRY_BODY_BYTES_MAX),
+        route(&LIST_CONFIG_ENTRIES, AnyToken, config_entries::list).scoped(),
+        route(&READ_CONFIG_ENTRY, IntentionRead, config_entries::read),
+        route(&DELETE_CONFIG_ENTRY, IntentionWrite, config_entries::delete)
+            .audited("intention.delete")
+            .writes(Table::Intentions),
+        // Consul API: cluster status and membership.
+        route(&READ_LEADER, Public, raft::leader).any_namespace(),
+        route(&LIST_PEERS, Public, raft::peers).any_namespace(),
+        route(&LIST_DATACENTERS, Public, raft::datacenters).any_namespace(),
+        route(&LIST_GOSSIP_MEMBERS, AnyToken, raft::gossip_members).any_namespace(),
+        route(&TRANSFER_LEADERSHIP, OperatorWrite, members::transfer_leader).audited("leadership.transfer"),
+        route(&READ_RAFT_CONFIGURATION, OperatorRead, raft::raft_configuration).any_namespace(),
+        // Consul API: backups.
+        route(&SAVE_BACKUP, Management, backup::save).audited("backup.download").any_namespace(),
+        route(&RESTORE_BACKUP, Management, backup::restore).audited("backup.restore").body_limit(ARCHIVE_BYTES_MAX),
+        // carrack-specific API.
+        route(&PLAN_RESTORE, Management, backup::plan)
+            .audited_if_denied("backup.plan")
+            .any_namespace()
+            .body_limit(ARCHIVE_BYTES_MAX),
+        // An import can contain a root key, so it is never forwarded.
+        route(&PLAN_IMPORT, Management, import::plan)
+            .audited_if_denied("import.plan")
+            .node_local()
+            .body_limit(EXPORT_BYTES_MAX),
+        route(&APPLY_IMPORT, Management, import::apply)
+            .audited("import.apply")
+            .node_local()
+            .body_limit(EXPORT_BYTES_MAX),
+        route(&READ_IMPORT_STATUS, OperatorRead, import::status).any_namespace().read_by(ServerRead::ByPrimary),
+        route(&FINISH_IMPORT, Management, service!(finish_import)).audited("import.finish"),
+        route(&READ_TOKEN_SECRETS, AclRead, token_secrets::read_setting).any_namespace(),
+        route(&WRITE_TOKEN_SECRETS, Management, token_secrets::write_setting).audited("token-secrets.write"),
+        route(&READ_RECOVERY_KEY, OperatorRead, recovery_key::read).any_namespace(),
+        route(&REPLACE_RECOVERY_KEY, Management, recovery_key::replace).audited("recovery-key.write"),
+        route(&READ_STATUS, OperatorRead, status::read).any_namespace().per_server(),
+        // These routes have their own paths, because an older release would forward the caller's token.
+        route(&READ_REMOTE_STATUS, OperatorRead, status::read)
+            .any_namespace()
+            .per_server()
+            .read_by(ServerRead::ByAnyDatacenter),
+        route(&READ_REMOTE_CA_STATUS, OperatorRead, rotation::status).any_namespace().read_by(ServerRead::ByPrimary),
+        route(&LIST_REMOTE_LEAVES, OperatorRead, leaves::list).scoped().read_by(ServerRead::ByPrimary),
+        route(&READ_OPENAPI, Public, openapi::read).any_namespace(),
+        route(&READ_ACTIVITY, OperatorRead, activity::read).any_namespace().per_server(),
+        route(&CREATE_SIGN_IN_LINK, AnyToken, ui_sign_in::create_link).audited("ui.link").any_namespace().node_local(),
+        route(&SIGN_IN, AnyToken, ui_sign_in::sign_in).audited("ui.login").any_namespace().node_local().per_server(),
+        route(&READ_UPGRADE, OperatorRead, upgrade::read).any_namespace(),
+        route(&FINISH_UPGRADE, OperatorWrite, upgrade::finish).audited("cluster.upgrade"),
+        route(&READ_CLOCK, OperatorRead, clock::read).any_namespace(),
+        route(&SET_CLOCK_BACK, OperatorWrite, clock::set_back).audited("clock.set-back"),
+        route(&READ_CA_STATUS, OperatorRead, rotation::status).any_namespace().per_server(),
+        route(&PLAN_ROTATION, OperatorRead, rotation::plan).any_namespace().primary_fallback(),
+        route(&START_ROTATION, OperatorWrite, rotation::start).audited("rotation.start").writes(Table::Ca),
+        route(&CONTROL_ROTATION, OperatorWrite, rotation::control).audited("rotation.control").writes(Table::Ca),
+        route(&ROLL_BACK_ROTATION, OperatorWrite, service!(rotations::roll_back => true))
+            .audited("rotation.roll-back")
+            .writes(Table::Ca),
+        route(&READ_ROOT_CSR, OperatorRead, rotation::read_root_csr).any_namespace(),
+        route(&CREATE_ROOT_CSR, OperatorWrite, service!(root_csr::create))
+            .audited("root-request.write")
+            .writes(Table::Ca)
+            .forward_filter(rotation::forwardable_csr_request),
+        route(&DISCARD_ROOT_CSR, OperatorWrite, rotation::discard_root_csr)
+            .audited("root-request.delete")
+            .writes(Table::Ca),
+        route(&EXPORT_ROOT, OperatorWrite, root_export::read).audited("root.export").any_namespace(),
+        route(&RESTORE_ROOT_KEY, OperatorWrite, service!(lost_keys::restore => true))
+            .audited("root.restore-key")
+            .forward_filter(configuration::refuse_root_key)
+            .body_limit(body::CERTIFICATES_BODY_BYTES_MAX),
+        route(&IMPORT_ROOT, OperatorWrite, rotation::import_root)
+            .audited("root.import")
+            .body_limit(body::CERTIFICATES_BODY_BYTES_MAX)
+            .writes(Table::Ca),
+        route(&TAINT_ROOT, OperatorWrite, service!(rotations::taint => true)).audited("root.taint").writes(Table::Ca),
+        route(&REVOKE_ROOT, OperatorWrite, service!(rotations::revoke => true))
+            .audited("root.revoke")
+            .writes(Table::Ca),
+        route(&REVOKE_SERVER, OperatorWrite, service!(compromise::revoke_server))
+            .audited("compromise.report")
+            .writes(Table::Ca),
+        route(&REVOKE_DATACENTER, OperatorWrite, service!(exposure::revoke_datacenter))
+            .audited("datacenter.revoke")
+            .writes(Table::RevokedIssuers),
+        route(&DISMISS_WARNING, OperatorWrite, service!(exposure::dismiss => true))
+            .audited("warning.dismiss")
+            .primary_fallback(),
+        route(&CONFIRM_MESH, OperatorWrite, service!(meshes::confirm)).audited("mesh.confirm").primary_fallback(),
+        route(&ROTATE_SERVER_CA, OperatorWrite, service!(server_ca::rotate)).audited("root.rotate-server-ca"),
+        route(&SCHEDULE_ROTATION, OperatorWrite, service!(rotations::schedule => true))
+            .audited("rotation.schedule")
+            .writes(Table::Ca),
+        route(&LIST_MEMBERS, OperatorRead, members::list).any_namespace(),
+        route(&REMOVE_MEMBER, OperatorWrite, members::remove).audited("server.remove"),
+        route(&DISABLE_JOIN_SECRET, OperatorWrite, members::disable_join_secret).audited("join-secret.disable"),
+        route(&CREATE_JOIN_TOKEN, OperatorWrite, members::issue_join_token).audited("join-token.create"),
+        route(&READ_FEDERATION, OperatorRead, federation::list).any_namespace(),
+        route(&WAIT_FOR_CONFIRMATION, OperatorRead, federation::confirmation::wait).any_namespace().primary_fallback(),
+        route(&CREATE_FEDERATION_TOKEN, OperatorWrite, federation::create_token).audited("federation-token.create"),
+        route(&PROMOTE_DATACENTER, Management, takeover::promote).audited("primary.promote").without_primary(),
+        route(&DISMISS_LOST_SERVERS, OperatorWrite, takeover::dismiss).audited("takeover.dismiss"),
+        route(&REMOVE_DATACENTER, OperatorWrite, federation::remove).audited("datacenter.remove"),
+        route(&CREATE_AGENT_TOKEN, OperatorWrite, agents::create_token).audited("agent-token.create"),
+        route(&LOG_IN_AGENT, Public, login::agent_login).audited("agent.login").any_namespace(),
+        route(&LIST_AGENTS, OperatorRead, agents::list).any_namespace().per_server(),
+        route(&REMOVE_AGENT, OperatorWrite, agents::remove).audited("agent.remove"),
+        route(&LIST_UNUSED_TOKENS, OperatorRead, one_time_tokens::list).any_namespace(),
+        route(&DELETE_UNUSED_TOKEN, OperatorWrite, one_time_tokens::delete).audited("one-time-token.delete"),
+        route(&SIGN_CSR, AnyToken, sign::sign)
+            .audited_if_denied("certificate.issue")
+            .any_namespace()
+            .needs(&["service:write"]),
+        route(&EXPLAIN_INTENTION, AnyToken, reads::explain).scoped().needs(&["intention:read"]),
+        route(&SET_HALT, OperatorWrite, sign::halt).audited("issuance.halt"),
+        route(&LIST_LEAVES, OperatorRead, leaves::list).scoped(),
+        route(&LIST_REVOCATIONS, OperatorRead, leaves::revocations).any_namespace(),
+        route(&READ_REVOCATION, AnyToken, leaves::revocation_status).any_namespace(),
+        route(&REVOKE_LEAF, OperatorWrite, leaf_revocations::revoke)
+            .audited("certificate.revoke")
+            .writes(Table::Revocations),
+        route(&REVOKE_LEAVES, OperatorWrite, leaf_revocations::revoke_all)
+            .audited("certificate.revoke")
+            .writes(Table::Revocations),
+        route(&LIST_REVOKED_ISSUERS, OperatorRead, revoked_issuers::revocations).any_namespace(),
+        route(&REVOKE_ISSUER, OperatorWrite, revoked_issuers::revoke)
+            .audited("issuer.revoke")
+            .writes(Table::RevokedIssuers),
+        route(&LIST_SERVICE_NAMES, OperatorRead, dns_names::list).scoped(),
+        route(&CHANGE_SERVICE_NAMES, OperatorWrite, dns_names::change)
+            .audited("dns-names.write")
+            .scoped()
+            .writes(Table::Policies),
+        route(&SIGN_JWT_SVID, AnyToken, jwt_svids::sign)
+            .audited_if_denied("jwt-svid.issue")
+            .scoped()
+            .needs(&["service:write"]),
+        route(&LIST_JWT_KEYS, OperatorRead, jwt_svids::list).any_namespace(),
+        route(&REVOKE_JWT_KEY, OperatorWrite, jwt_svids::revoke).audited("jwt-key.revoke").writes(Table::Policies),
+        route(&READ_OWN_BUNDLE, Public, trust_bundles::read_own).any_namespace(),
+        route(&LIST_BUNDLES, OperatorRead, trust_bundles::list).any_namespace(),
+        route(&WRITE_BUNDLE, OperatorWrite, trust_bundles::put)
+            .audited("bundle.write")
+            .writes(Table::Policies)
+            .body_limit(body::CERTIFICATES_BODY_BYTES_MAX),
+        route(&DELETE_BUNDLE, OperatorWrite, trust_bundles::delete).audited("bundle.delete").writes(Table::Policies),
+        route(&LIST_EDGES, OperatorRead, traffic::list).scoped().lists(traffic::ROWS),
+        route(&READ_ISSUANCE_LOG, OperatorRead, issuance_log::read),
+        route(&LIST_AUDIT_SERVERS, AuditRead, audit::servers).any_namespace(),
+        route(&READ_AUDIT_LOG, AuditRead, audit::read).any_namespace(),
+        // Vault API: the routes that cert-manager's Vault issuer and the Vault CLI use.
+        route(&VAULT_HEALTH, Public, vault::health::read).any_namespace().node_local().vault_api(),
+        route(&VAULT_LOG_IN, Public, login::vault::login).audited("login").scoped().vault_api(),
+        route(&VAULT_LOG_IN, Public, login::vault::login).put_alias().audited("login").scoped().vault_api(),
+        route(&VAULT_LOOK_UP_TOKEN, AnyToken, vault::token::look_up).any_namespace().vault_api(),
+        route(&VAULT_REVOKE_TOKEN, AnyToken, vault::token::revoke).audited("logout").any_namespace().vault_api(),
+        route(&VAULT_REVOKE_TOKEN, AnyToken, vault::token::revoke)
+            .put_alias()
+            .audited("logout")
+            .any_namespace()
+            .vault_api(),
+        route(&VAULT_SIGN, ServiceWrite, vault::sign::sign).audited_if_denied("certificate.issue").vault_api(),
+        route(&VAULT_SIGN, ServiceWrite, vault::sign::sign)
+            .put_alias()
+            .audited_if_denied("certificate.issue")
+            .vault_api(),
+        // OpenID Connect discovery, for clients that verify JWT-SVIDs.
+        route(&READ_OPENID_CONFIGURATION, Public, jwt_svids::configuration).any_namespace(),
+        route(&READ_JWKS, Public, jwt_svids::keys).any_namespace(),
+        // Monitoring. These routes need neither a token nor a quorum.
+        route(&READ_METRICS, Public, health::metrics).any_namespace().node_local(),
+        route(&CHECK_LIVENESS, Public, health::live).any_namespace().node_local(),
+        route(&CHECK_READINESS, Public, health::ready).any_namespace().node_local(),
+    ])
+});

@@ -10,7 +10,6 @@ use carrack_daemon::{
     agent::{leaf_cache::LeafCache, leaf_source::LocalLeafSource},
     server::context::ServerContext,
 };
-use carrack_integrations::auth::{jwt::key_cache::JwksCache, selector_cache::SelectorCache};
 use carrack_raft::WATCHERS_MAX;
 use tokio::{
     sync::Semaphore,
@@ -61,8 +60,6 @@ pub struct ApiState {
     pub(crate) anonymous_reads: Semaphore,
     pub(crate) token_lists: TokenListCache,
     pub(crate) forwarding: ForwardingLimits,
-    pub(crate) platform_keys: JwksCache,
-    pub(crate) selectors: SelectorCache,
     pub(crate) problems_counted_at: Mutex<Option<Instant>>,
     pub(crate) sign_in_links: SignInLinks,
 }
@@ -77,12 +74,10 @@ impl ApiState {
             look_ups,
             anonymous_waiting: Semaphore::new(ANONYMOUS_WAITING_MAX),
             anonymous_reads: Semaphore::new(ANONYMOUS_READS_MAX),
-            selectors: SelectorCache::default(),
             problems_counted_at: Mutex::default(),
             sign_in_links: SignInLinks::default(),
             token_lists: TokenListCache::default(),
             forwarding: ForwardingLimits::default(),
-            platform_keys: JwksCache::default(),
         })
     }
 

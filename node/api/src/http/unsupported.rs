@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn what_is_here_is_not_told_to_be_missing() {
-        for route in ROUTES {
+        for route in ROUTES.iter() {
             assert!(UNSUPPORTED_PREFIXES.iter().all(|(beginning, _)| *beginning != route.path), "{}", route.path);
         }
     }

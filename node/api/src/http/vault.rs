@@ -13,14 +13,16 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use carrack_client::vault::VaultResponse;
 use serde::Serialize;
 use serde_json::json;
 
 use super::{
     error::HttpError,
-    request::{context::RequestContext, parameters::Parameters, uuids::random_uuid},
+    request::{context::RequestContext, parameters::Parameters},
     response::ResponseBuilder,
 };
+use crate::{http::response::Reply, service::random_uuid};
 
 /// The header in which Vault clients send their token.
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-vault-token");
@@ -29,54 +31,24 @@ const NAMESPACE: HeaderName = HeaderName::from_static("x-vault-namespace");
 /// The name of Vault's default namespace.
 const ROOT_NAMESPACE: &str = "root";
 
-/// The envelope of Vault's successful responses, except for the health check.
-#[derive(Serialize)]
-struct Envelope<Data, Auth> {
-    request_id: String,
-    lease_id: &'static str,
-    renewable: bool,
-    lease_duration: u64,
-    data: Option<Data>,
-    wrap_info: Option<()>,
-    warnings: Option<Vec<String>>,
-    auth: Option<Auth>,
-}
-
-/// Builds a Vault response whose payload is in `data`.
-pub(crate) fn data<Data: Serialize>(
+/// Builds a Vault response. A login has its payload in `auth`, and the other routes in `data`.
+pub(crate) fn respond<Data: Serialize, Auth: Serialize>(
     call: &RequestContext,
     data: Data,
-    warnings: Vec<String>,
-) -> Result<Response, HttpError> {
-    envelope_response::<_, ()>(call, Some(data), None, warnings)
-}
-
-/// Builds a Vault login response, whose new token is in `auth`.
-pub(crate) fn auth<Auth: Serialize>(
-    call: &RequestContext,
     auth: Auth,
     warnings: Vec<String>,
-) -> Result<Response, HttpError> {
-    envelope_response::<(), _>(call, None, Some(auth), warnings)
-}
-
-fn envelope_response<Data: Serialize, Auth: Serialize>(
-    call: &RequestContext,
-    data: Option<Data>,
-    auth: Option<Auth>,
-    warnings: Vec<String>,
-) -> Result<Response, HttpError> {
-    let envelope = Envelope {
-        request_id: random_uuid(call).to_string(),
-        lease_id: "",
+) -> Reply<VaultResponse<Data, Auth>> {
+    let response = VaultResponse {
+        request_id: random_uuid(&call.api_state.context).to_string(),
+        lease_id: String::new(),
         renewable: false,
         lease_duration: 0,
         data,
-        wrap_info: None,
+        wrap_info: (),
         warnings: (!warnings.is_empty()).then_some(warnings),
         auth,
     };
-    Ok(ResponseBuilder::json(&envelope, call.parameters.is_pretty)?.with_no_store().into_response())
+    Ok(ResponseBuilder::json(&response, call.parameters.is_pretty)?.with_no_store())
 }
 
 /// Converts an error to a response in Vault's format.
@@ -118,9 +90,9 @@ pub(crate) fn read_token(parameters: &mut Parameters, headers: &HeaderMap) -> Re
 /// Rejects a request that names a Vault namespace. Ignoring the header would let the client assume that the response
 /// came from that namespace.
 pub(crate) fn refuse_namespace(headers: &HeaderMap) -> Result<(), HttpError> {
-    let asked = headers.get(NAMESPACE).map(|value| value.as_bytes().trim_ascii());
+    let named = headers.get(NAMESPACE).map(|value| value.as_bytes().trim_ascii());
     let is_named = |name: &[u8]| !name.iter().all(|byte| *byte == b'/') && name != ROOT_NAMESPACE.as_bytes();
-    if asked.is_none_or(|name| !is_named(name)) {
+    if named.is_none_or(|name| !is_named(name)) {
         return Ok(());
     }
     let text = "X-Vault-Namespace is not supported, because carrack uses the token's namespace; leave `namespace` out of \

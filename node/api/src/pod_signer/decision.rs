@@ -21,7 +21,7 @@ use carrack_integrations::auth::kubernetes::{
 use tokio::time::{Instant, sleep};
 
 use super::{PodSigner, READ_TIMEOUT};
-use crate::http::login::pod::bound_service;
+use crate::service::login::pod::bound_service;
 
 /// How long the same certificate is offered to the API server, which refuses a `notBefore` older than five minutes.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(180);
@@ -69,8 +69,7 @@ impl PodSigner {
         if state.logins().method(&self.method.name) != Some(&self.method) {
             return Err("the auth method has changed".into());
         }
-        let id = match bound_service(&self.context, state, &self.selectors, (&self.method, &self.client.settings), pod)
-        {
+        let id = match bound_service(&self.context, state, (&self.method, &self.client.settings), pod) {
             Ok(id) => id,
             Err(denial) => return Ok(Decision::Denied(denial)),
         };

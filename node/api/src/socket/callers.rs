@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 use uuid::Uuid;
 
-use crate::http::{agent_api::forwarded_request::send_to_server, request::parameters::parse_uuid};
+use crate::{http::agent_api::forwarded_request::send_to_server, service::parse_uuid};
 
 /// Maximum number of programs whose tokens are cached. A host normally runs fewer.
 const CALLERS_MAX: usize = 1024;

@@ -22,7 +22,7 @@ use carrack_base::{
 };
 use carrack_federation::secondary::SecondaryStatus;
 use carrack_integrations::{
-    auth::kubernetes::Kubernetes,
+    auth::{jwt::key_cache::JwksCache, kubernetes::Kubernetes, selector_cache::SelectorCache},
     provider::{BuiltinProvider, Providers},
 };
 use carrack_raft::{ReadError, Replica, ports::Entropy};
@@ -68,6 +68,9 @@ pub struct ServerContext {
     pub builtin: Arc<BuiltinProvider>,
     /// The Kubernetes client that verifies logins of Kubernetes workloads.
     pub kubernetes: Arc<Kubernetes>,
+    /// The keys of identity providers, which verify JWT logins.
+    pub platform_keys: JwksCache,
+    pub selectors: SelectorCache,
     pub providers: Providers,
     /// The settings and certificate of the Linkerd identity listener. `None` if that listener is disabled.
     pub linkerd: Option<Arc<LinkerdListener>>,
@@ -145,6 +148,11 @@ pub struct ServerContext {
 }
 
 impl ServerContext {
+    /// Returns the current cluster time.
+    pub fn now(&self) -> Timestamp {
+        self.replica.cluster_time()
+    }
+
     /// Returns the reports that other servers and datacenters have sent to this server.
     pub fn reports(&self) -> &Reports {
         &self.search.peers.reports

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use carrack_authority::time::Timestamp;
 use carrack_base::{
-    json_fields::FieldError,
+    json_body::BodyError,
     jwt::{
         algorithm::Algorithm,
         token::{SignedToken, UnverifiedToken, VerifiedClaims, VerifiedPayload},
@@ -27,7 +27,7 @@ use self::{
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     #[error(transparent)]
-    Field(#[from] FieldError),
+    Field(#[from] BodyError),
     /// A setting of the auth method is invalid. The error message has the same prefix as Consul's.
     #[error("Invalid Auth Method: {0}")]
     Invalid(String),

@@ -30,13 +30,15 @@ use carrack_authority::{
         },
     },
 };
-use carrack_base::keys::{
-    sealing::{Recipient, Sealer},
-    secret::{KeyFactory, SecretKey},
-    serial::random_serial,
-    server_keys::ServerKeys,
+use carrack_base::{
+    keys::{
+        sealing::{Recipient, Sealer},
+        secret::{KeyFactory, SecretKey},
+        serial::random_serial,
+        server_keys::ServerKeys,
+    },
+    system::Entropy,
 };
-use carrack_base::system::Entropy;
 use futures::future::{BoxFuture, FutureExt};
 use uuid::Uuid;
 use zeroize::Zeroizing;

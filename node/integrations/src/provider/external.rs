@@ -7,8 +7,10 @@ use std::{
 };
 
 use carrack_authority::{external_ca::ExternalProvider, id::Revision, time::Timestamp};
-use carrack_base::keys::secret::KeyFactory;
-use carrack_base::system::{Entropy, Workers};
+use carrack_base::{
+    keys::secret::KeyFactory,
+    system::{Entropy, Workers},
+};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use zeroize::Zeroizing;

@@ -13,11 +13,9 @@ use carrack_authority::{
 };
 use carrack_base::{
     error_chain::format_chain,
-    system::{Entropy, Workers},
-};
-use carrack_base::{
     input_file::{read_text, trim_trailing_blank_lines},
     keys::serial::random_serial,
+    system::{Entropy, Workers},
 };
 use carrack_pkcs11::{Hsm, HsmError, HsmKey, HsmTokenConfig};
 use futures::future::{BoxFuture, FutureExt};

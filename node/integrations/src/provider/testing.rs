@@ -14,13 +14,12 @@ use carrack_authority::{
         facts::CertificateFacts, verify_chain,
     },
 };
-use carrack_base::system::Entropy as _;
 use carrack_base::{
     keys::{
         aws_lc::AwsLcKeyFactory, sealing::AgeSealer, secret::KeyFactory as _, server_keys::ServerKeys,
         store::MemoryKeyStore,
     },
-    system::SystemEntropy,
+    system::{Entropy as _, SystemEntropy},
 };
 use rustls::{
     pki_types::{CertificateDer, UnixTime},

@@ -30,9 +30,12 @@ use carrack_authority::{
         template::{anchor_template, cross_cert_template},
     },
 };
-use carrack_base::keys::serial::random_serial;
-use carrack_base::telemetry::{expiry::WatchedCertificate, labels::CertificateKind};
-use carrack_base::{error_chain::format_chain, system::Entropy};
+use carrack_base::{
+    error_chain::format_chain,
+    keys::serial::random_serial,
+    system::Entropy,
+    telemetry::{expiry::WatchedCertificate, labels::CertificateKind},
+};
 use futures::future::{BoxFuture, FutureExt};
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -4,14 +4,20 @@
 
 use std::path::{Path, PathBuf};
 
-use carrack_base::keys::public::blocks;
-use carrack_client::url::encode_path_segment;
+use carrack_base::{json_body, keys::public::blocks};
+use carrack_client::{
+    Response,
+    acl::{AuthMethodRequest, MethodEntry, NamespaceRuleEntry},
+    endpoints::{DELETE_AUTH_METHOD, LIST_AUTH_METHODS, READ_AUTH_METHOD, UPDATE_AUTH_METHOD, WRITE_AUTH_METHOD},
+};
 use clap::{Args, Subcommand};
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::cli::{
-    acl::print_deleted,
+    acl::{
+        grants::{replace_if_set, require_change},
+        print_deleted,
+    },
     client::Client,
     error::CliError,
     files,
@@ -22,7 +28,6 @@ use crate::cli::{
 const KUBERNETES: &str = "kubernetes";
 /// Maximum length of a setting that table output prints in full.
 const SETTING_BYTES_SHOWN: usize = 200;
-const METHODS: &str = "/v1/acl/auth-methods";
 /// The two mutually exclusive settings that supply the token for Kubernetes TokenReview requests.
 const REVIEWER_TOKEN_KEYS: [&str; 2] = ["ServiceAccountJWT", "ServiceAccountJWTFile"];
 
@@ -92,57 +97,43 @@ pub struct MethodArgs {
     max_token_ttl: Option<String>,
     /// Assign logins that match SELECTOR to NAMESPACE, such as 'billing=serviceaccount.namespace == billing'; can be
     /// repeated, and the first match wins. Replaces all existing namespace rules
-    #[arg(long, value_name = "NAMESPACE[=SELECTOR]", value_parser = NamespaceRule::from_flag)]
-    namespace_rule: Vec<NamespaceRule>,
+    #[arg(long, value_name = "NAMESPACE[=SELECTOR]", value_parser = parse_namespace_rule)]
+    namespace_rule: Vec<NamespaceRuleEntry>,
     /// Remove all namespace rules
     #[arg(long, conflicts_with = "namespace_rule")]
     no_namespace_rules: bool,
 }
 
 impl MethodArgs {
-    /// Converts the flags to the JSON fields of an auth method in the HTTP API. The `Config` field is always present.
-    fn to_fields(&self) -> Result<Value, CliError> {
+    /// Returns the settings that the flags put into the method's `Config`.
+    fn config(&self) -> Result<Value, CliError> {
         let mut config = self.config.as_deref().map_or_else(|| Ok(json!({})), read_settings)?;
         self.cluster.add_to(&mut config)?;
         if !self.keys.is_empty() {
             config["JWTValidationPubKeys"] = json!(public_keys(&self.keys)?);
         }
-        let mut fields = json!({ "Config": config });
-        for (name, text) in [("Description", &self.description), ("MaxTokenTTL", &self.max_token_ttl)] {
-            if let Some(text) = text {
-                fields[name] = json!(text);
-            }
-        }
-        if self.no_namespace_rules || !self.namespace_rule.is_empty() {
-            fields["NamespaceRules"] = json!(self.namespace_rule);
-        }
-        Ok(fields)
+        Ok(config)
+    }
+
+    const fn sets_namespace_rules(&self) -> bool {
+        self.no_namespace_rules || !self.namespace_rule.is_empty()
     }
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct NamespaceRule {
-    selector: String,
-    bind_namespace: String,
+fn parse_namespace_rule(text: &str) -> Result<NamespaceRuleEntry, &'static str> {
+    let (namespace, selector) = text.split_once('=').unwrap_or((text, ""));
+    // Reject a selector that was passed without a namespace. Its `==` or `!=` also contains `=`.
+    if namespace.trim().is_empty() || selector.starts_with('=') || namespace.trim().contains([' ', '!']) {
+        return Err(
+            "expected NAMESPACE or NAMESPACE=SELECTOR, for example 'billing=serviceaccount.namespace == billing'",
+        );
+    }
+    Ok(NamespaceRuleEntry { selector: selector.into(), bind_namespace: namespace.trim().into() })
 }
 
-impl NamespaceRule {
-    fn from_flag(text: &str) -> Result<Self, &'static str> {
-        let (namespace, selector) = text.split_once('=').unwrap_or((text, ""));
-        // Reject a selector that was passed without a namespace. Its `==` or `!=` also contains `=`.
-        if namespace.trim().is_empty() || selector.starts_with('=') || namespace.trim().contains([' ', '!']) {
-            return Err(
-                "expected NAMESPACE or NAMESPACE=SELECTOR, for example 'billing=serviceaccount.namespace == billing'",
-            );
-        }
-        Ok(Self { selector: selector.into(), bind_namespace: namespace.trim().into() })
-    }
-
-    fn describe(&self) -> String {
-        let logins = if self.selector.is_empty() { "all logins" } else { &self.selector };
-        format!("{} for {logins}", self.bind_namespace)
-    }
+fn describe_namespace_rule(rule: &NamespaceRuleEntry) -> String {
+    let logins = if rule.selector.is_empty() { "all logins" } else { &rule.selector };
+    format!("{} for {logins}", rule.bind_namespace)
 }
 
 /// Connection settings for the Kubernetes API server. None are needed if the carrack server runs in a pod of that
@@ -175,25 +166,8 @@ impl ClusterArgs {
     }
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct AuthMethodResponse {
-    name: String,
-    #[serde(rename = "Type")]
-    kind: String,
-    #[serde(default)]
-    description: String,
-    #[serde(rename = "MaxTokenTTL")]
-    max_token_ttl: Option<String>,
-    #[serde(default)]
-    namespace_rules: Vec<NamespaceRule>,
-    #[serde(default)]
-    config: Value,
-    warning: Option<String>,
-}
-
-fn method_route(name: &str) -> String {
-    format!("/v1/acl/auth-method/{}", encode_path_segment(name))
+async fn read(name: &str, client: &Client) -> Result<Response<MethodEntry>, CliError> {
+    client.send(READ_AUTH_METHOD.request().variable(name)).await
 }
 
 fn read_settings(path: &Path) -> Result<Value, CliError> {
@@ -232,21 +206,20 @@ impl MethodCommand {
                 let name = name.as_deref().or(name_flag.as_deref()).unwrap_or_default();
                 update(name, settings, client, output).await
             }
-            Self::Read { name } => print_method(&client.read(&method_route(name), &[]).await?, client, output),
+            Self::Read { name } => print_method(&read(name, client).await?, output),
             Self::List => {
-                let answer = client.read(METHODS, &[]).await?;
+                let answer = client.send(LIST_AUTH_METHODS.request()).await?;
                 if output.format() == Format::Json {
                     return output.json(&answer);
                 }
-                let methods: Vec<AuthMethodResponse> = client.typed(METHODS, &answer)?;
-                let rows = methods.into_iter().map(|it| [it.name, it.kind, or_dash(it.max_token_ttl), it.description]);
+                let rows =
+                    answer.value.into_iter().map(|it| [it.name, it.kind, or_dash(it.max_token_ttl), it.description]);
                 output.table(["Name", "Type", "MaxTokenTTL", "Description"], rows)
             }
             Self::Delete { name } => {
-                let route = method_route(name);
                 // Read first to report a missing method, because the delete route succeeds even if it does not exist.
-                client.read(&route, &[]).await?;
-                client.delete(&route).await?;
+                read(name, client).await?;
+                client.send(DELETE_AUTH_METHOD.request().variable(name)).await?;
                 print_deleted("auth method", name, output)
             }
         }
@@ -260,21 +233,29 @@ async fn create(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let mut body = settings.to_fields()?;
-    (body["Name"], body["Type"]) = (json!(name), json!(kind));
-    let former = match client.read(&method_route(name), &[]).await {
-        Ok(former) => former,
+    let mut body = AuthMethodRequest {
+        name: Some(name.into()),
+        kind: Some(kind.into()),
+        description: settings.description.clone().unwrap_or_default(),
+        max_token_ttl: settings.max_token_ttl.as_ref().into(),
+        config: settings.config()?,
+        namespace_rules: settings.namespace_rule.clone(),
+        ..AuthMethodRequest::default()
+    };
+    let former = match read(name, client).await {
+        Ok(former) => Some(former.value),
         // If the name or the token is invalid, the write below also fails and reports the more relevant error.
-        Err(CliError::Refused { status: 400 | 403 | 404, .. }) => Value::Null,
+        Err(CliError::Refused { status: 400 | 403 | 404, .. }) => None,
         Err(error) => return Err(error),
     };
-    let kept_rules = former.get("NamespaceRules").filter(|_| body.get("NamespaceRules").is_none());
-    if let Some(rules) = kept_rules {
-        body["NamespaceRules"] = rules.clone();
+    if let Some(former) =
+        former.as_ref().filter(|former| !former.namespace_rules.is_empty() && !settings.sets_namespace_rules())
+    {
+        body.namespace_rules.clone_from(&former.namespace_rules);
         output.note("keeping the namespace rules of the existing auth method; --no-namespace-rules removes them");
     }
-    let written = client.write("/v1/acl/auth-method", &body).await?;
-    let dropped = dropped_settings(&former, &body);
+    let written = client.send(WRITE_AUTH_METHOD.with_body(&body)).await?;
+    let dropped = former.as_ref().map(|former| dropped_settings(former, settings, &body.config)).unwrap_or_default();
     if !dropped.is_empty() {
         output.note(&format!(
             "replacing the auth method dropped these settings: {}; use `carrack acl auth-method update` to keep the \
@@ -282,8 +263,8 @@ async fn create(
             dropped.join(", ")
         ));
     }
-    print_method(&written, client, output)?;
-    if kind == KUBERNETES && former.is_null() && output.format() == Format::Table {
+    print_method(&written, output)?;
+    if kind == KUBERNETES && former.is_none() && output.format() == Format::Table {
         suggest_binding_rule(name, output)
     } else {
         Ok(())
@@ -291,33 +272,27 @@ async fn create(
 }
 
 async fn update(name: &str, settings: &MethodArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let mut changes = settings.to_fields()?;
-    if changes == json!({ "Config": {} }) {
-        return Err(CliError::usage(
-            "no settings to update were specified",
-            "pass at least one setting; `--help` lists them",
-        ));
-    }
-    let route = method_route(name);
-    let mut method = client.read(&route, &[]).await?;
-    changes["Config"] = merge_config(&method["Config"], &changes["Config"]);
-    for (field, value) in entries(&changes) {
-        method[field] = value.clone();
-    }
-    print_method(&client.write(&route, &method).await?, client, output)
+    let (config, MethodArgs { description, max_token_ttl, .. }) = (settings.config()?, settings);
+    require_change(
+        config != json!({}) || description.is_some() || max_token_ttl.is_some() || settings.sets_namespace_rules(),
+    )?;
+    let body = read(name, client).await?.edited(|method| {
+        method.config = Some(merge_config(&method.config.take().unwrap_or_default(), &config));
+        replace_if_set(&mut method.description, description.as_ref());
+        method.max_token_ttl = max_token_ttl.clone().or(method.max_token_ttl.take());
+        if settings.sets_namespace_rules() {
+            method.namespace_rules.clone_from(&settings.namespace_rule);
+        }
+    });
+    print_method(&client.send(UPDATE_AUTH_METHOD.with_json(&body).variable(name)).await?, output)
 }
 
 fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().into_iter().flatten()
 }
 
-/// Returns whether two keys name the same auth method setting. Like the server, this ignores case and underscores.
-fn is_same_key(one: &str, other: &str) -> bool {
-    one.replace('_', "").eq_ignore_ascii_case(&other.replace('_', ""))
-}
-
 fn has_key(object: &Value, key: &str) -> bool {
-    entries(object).any(|(other, _)| is_same_key(key, other))
+    entries(object).any(|(other, _)| json_body::is_name(key, other))
 }
 
 /// Returns whether a value differs from the zero values that Go clients send for absent settings.
@@ -328,7 +303,7 @@ fn is_set(value: &Value) -> bool {
 /// Merges `changes` into an auth method's existing settings, `former`, by key. A null removes its key. Setting one of
 /// the two mutually exclusive keys for the Kubernetes TokenReview token ([`REVIEWER_TOKEN_KEYS`]) removes the other.
 fn merge_config(former: &Value, changes: &Value) -> Value {
-    let is_token_key = |key: &str| REVIEWER_TOKEN_KEYS.iter().any(|name| is_same_key(key, name));
+    let is_token_key = |key: &str| REVIEWER_TOKEN_KEYS.iter().any(|name| json_body::is_name(key, name));
     let sets_token = entries(changes).any(|(key, value)| is_token_key(key) && is_set(value));
     let is_replaced = |key: &str| has_key(changes, key) || (sets_token && is_token_key(key));
     let kept = entries(former).filter(|(key, _)| !is_replaced(key));
@@ -336,22 +311,22 @@ fn merge_config(former: &Value, changes: &Value) -> Value {
     Value::Object(merged.map(|(key, value)| (key.clone(), value.clone())).collect::<Map<_, _>>())
 }
 
-/// Returns the names of the settings that would be lost if the auth method `former` were overwritten with
-/// `replacement`.
-fn dropped_settings<'a>(former: &'a Value, replacement: &Value) -> Vec<&'a str> {
-    let fields = ["DisplayName", "Description", "MaxTokenTTL"].into_iter();
-    let fields = fields.filter(|field| is_set(&former[*field]) && !has_key(replacement, field));
-    let config =
-        entries(&former["Config"]).filter(|(key, value)| is_set(value) && !has_key(&replacement["Config"], key));
-    fields.chain(config.map(|(key, _)| key.as_str())).collect()
+/// Returns the names of the settings that are lost when the auth method `former` is replaced.
+fn dropped_settings<'a>(former: &'a MethodEntry, flags: &MethodArgs, config: &Value) -> Vec<&'a str> {
+    let fields = [
+        (!former.display_name.is_empty()).then_some("DisplayName"),
+        (!former.description.is_empty() && flags.description.is_none()).then_some("Description"),
+        (former.max_token_ttl.is_some() && flags.max_token_ttl.is_none()).then_some("MaxTokenTTL"),
+    ];
+    let dropped = former.config.iter().flat_map(entries).filter(|(key, value)| is_set(value) && !has_key(config, key));
+    fields.into_iter().flatten().chain(dropped.map(|(key, _)| key.as_str())).collect()
 }
 
-fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+fn print_method(method: &Response<MethodEntry>, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
-        return output.json(answer);
+        return output.json(method);
     }
-    let method: AuthMethodResponse = client.typed("/v1/acl/auth-method", answer)?;
-    let settings = method.config.as_object().into_iter().flatten();
+    let settings = method.config.iter().flat_map(entries);
     // The reviewer token is hidden because it is a secret. Certificates and keys are hidden because they are long.
     let shown = |name: &str, value: &Value| match value.to_string() {
         text if text.len() > SETTING_BYTES_SHOWN || name == "ServiceAccountJWT" => {
@@ -360,12 +335,12 @@ fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Res
         text => text,
     };
     let settings: Vec<String> = settings.map(|(name, value)| format!("{name}: {}", shown(name, value))).collect();
-    let rules: Vec<String> = method.namespace_rules.iter().map(NamespaceRule::describe).collect();
+    let rules: Vec<String> = method.namespace_rules.iter().map(describe_namespace_rule).collect();
     output.labeled_values([
-        LabeledValue::new("Name", Some(method.name)),
-        LabeledValue::new("Type", Some(method.kind)),
-        LabeledValue::new("Description", Some(method.description).filter(|text| !text.is_empty())),
-        LabeledValue::new("MaxTokenTTL", method.max_token_ttl),
+        LabeledValue::text("Name", &method.name),
+        LabeledValue::text("Type", &method.kind),
+        LabeledValue::text("Description", &method.description),
+        LabeledValue::new("MaxTokenTTL", method.max_token_ttl.clone()),
         LabeledValue::list("NamespaceRules", rules),
         LabeledValue::list("Config", settings),
         LabeledValue::list(
@@ -403,7 +378,7 @@ mod tests {
 
     #[test]
     fn a_namespace_rule_needs_a_namespace() {
-        let parse = |text| NamespaceRule::from_flag(text).map(|rule| rule.describe());
+        let parse = |text| parse_namespace_rule(text).map(|rule| describe_namespace_rule(&rule));
         assert_eq!(parse("a=value.x == b").unwrap(), "a for value.x == b");
         assert_eq!(parse("${value.team}").unwrap(), "${value.team} for all logins");
         for text in ["", "=value.x == b", "value.x == b", "value.x != b", "b in list.x"] {

@@ -3,14 +3,22 @@
 use std::path::PathBuf;
 
 use carrack_authority::error_text::counted;
-use carrack_client::acl::expand_templates;
-use carrack_client::url::encode_path_segment;
+use carrack_client::{
+    Preserved, Response,
+    acl::{BindingRuleRequest, BindingTestRequest, LoginRequest, RuleEntry},
+    endpoints::{
+        CREATE_BINDING_RULE, DELETE_BINDING_RULE, LIST_BINDING_RULES, LIST_UNCHECKED_LOGINS, READ_BINDING_RULE,
+        TEST_BINDING_RULES, UPDATE_BINDING_RULE,
+    },
+};
 use clap::{Args, Subcommand};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 pub(crate) use super::auth_method::MethodCommand;
-use super::{grants::update_record, print_deleted};
+use super::{
+    grants::{replace_if_set, require_change},
+    print_deleted,
+};
 use crate::cli::{
     client::Client,
     error::CliError,
@@ -80,7 +88,7 @@ pub struct RuleArgs {
 pub struct TestArgs {
     /// Auth method and bearer token of the workload
     #[command(flatten)]
-    shown: LoginCredentialArgs,
+    credential: LoginCredentialArgs,
     /// Identity attributes to test instead of a bearer token, such as serviceaccount.namespace=shop
     /// serviceaccount.name=web
     #[arg(long, value_name = "NAME=TEXT", num_args = 1.., value_parser = attribute, conflicts_with = "bearer_token_file")]
@@ -93,22 +101,21 @@ fn attribute(text: &str) -> Result<(String, String), &'static str> {
 }
 
 impl TestArgs {
-    fn body(&self) -> Result<Value, CliError> {
+    fn body(&self) -> Result<BindingTestRequest, CliError> {
+        let request =
+            BindingTestRequest { auth_method: Some(self.credential.method.clone()), ..BindingTestRequest::default() };
         if self.attributes.is_empty() {
-            return self.shown.body();
+            return Ok(BindingTestRequest { bearer_token: self.credential.body()?.bearer_token, ..request });
         }
-        let mut attributes = json!({});
+        let mut attributes = Map::new();
         for (name, text) in &self.attributes {
-            match name.starts_with("list.") {
+            match attributes.entry(name).or_insert_with(|| json!(name.starts_with("list.").then_some([""; 0]))) {
                 // A list attribute is repeated once for each element.
-                true => match attributes[name].as_array_mut() {
-                    Some(texts) => texts.push(json!(text)),
-                    None => attributes[name] = json!([text]),
-                },
-                false => attributes[name] = json!(text),
+                Value::Array(texts) => texts.push(json!(text)),
+                value => *value = json!(text),
             }
         }
-        Ok(json!({ "AuthMethod": self.shown.method, "Attributes": attributes }))
+        Ok(BindingTestRequest { attributes: Some(attributes), ..request })
     }
 }
 
@@ -127,52 +134,15 @@ pub(crate) struct LoginCredentialArgs {
 pub(crate) const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
 impl LoginCredentialArgs {
-    pub(crate) fn body(&self) -> Result<Value, CliError> {
-        let token = files::text(&self.bearer_token_file)?;
-        Ok(json!({ "AuthMethod": self.method, "BearerToken": token.trim() }))
+    pub(crate) fn body(&self) -> Result<LoginRequest, CliError> {
+        let bearer_token = Some(files::text(&self.bearer_token_file)?.trim().to_owned().into());
+        Ok(LoginRequest { auth_method: Some(self.method.clone()), bearer_token, ..LoginRequest::default() })
     }
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct BindingRuleResponse {
-    #[serde(rename = "ID")]
-    id: String,
-    auth_method: String,
-    selector: String,
-    bind_type: String,
-    bind_name: String,
-    description: String,
-    warning: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct BindingTestResponse {
-    proven: Value,
-    rules: Vec<BindingRuleTestResult>,
-    note: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct BindingRuleTestResult {
-    #[serde(rename = "ID")]
-    id: String,
-    gives: Option<String>,
-    why_not: Option<String>,
-}
-
-const RULES: &str = "/v1/acl/binding-rules";
-
-fn rule_route(id: &str) -> String {
-    format!("/v1/acl/binding-rule/{}", encode_path_segment(id))
-}
-
 impl RuleArgs {
-    /// Returns the JSON fields to write. Binding rules are not namespaced, so the selected namespace becomes part of
-    /// the bind name.
-    fn changes(&self, selection: &NamespaceSelection) -> Result<Vec<(&'static str, Value)>, CliError> {
+    /// Returns the name to bind. Binding rules are not namespaced, so the selected namespace becomes part of it.
+    fn qualified_name(&self, selection: &NamespaceSelection) -> Result<Option<String>, CliError> {
         let is_node = self.bind_type.as_deref() == Some("node");
         if let Some(namespace) = selection.non_default().filter(|_| is_node) {
             return Err(CliError::usage(
@@ -180,7 +150,7 @@ impl RuleArgs {
                 "pass --namespace default",
             ));
         }
-        let bind_name = match &self.bind_name {
+        Ok(match &self.bind_name {
             Some(name) if !is_node && !name.is_empty() && !name.contains('/') => {
                 // In the `default` namespace the name stays unqualified, because the auth method may map each login to
                 // its own namespace.
@@ -188,29 +158,21 @@ impl RuleArgs {
                 Some(namespace.map_or_else(|| name.clone(), |namespace| format!("{namespace}/{name}")))
             }
             name => name.clone(),
-        };
-        let fields = [
-            ("BindType", &self.bind_type),
-            ("BindName", &bind_name),
-            ("Selector", &self.selector),
-            ("Description", &self.description),
-        ];
-        Ok(fields.into_iter().filter_map(|(field, text)| Some((field, json!(text.as_ref()?)))).collect())
+        })
     }
 }
 
 /// Returns whether a rule binds a name in the selected namespace. A rule that takes its namespace from a variable
 /// matches every namespace.
-fn is_rule_listed(rule: &Value, client: &Client) -> bool {
-    let rule = expand_templates(rule);
-    let name = rule["BindName"].as_str().unwrap_or_default();
+fn is_rule_listed(rule: &RuleEntry, client: &Client) -> bool {
+    let (_, name) = rule.binding();
     name.split_once('/').is_some_and(|(namespace, _)| namespace.contains("${"))
         || is_in_selected_namespace(name, client)
 }
 
 /// Fails if the rule does not exist or binds a name outside the selected namespace.
-async fn check_rule(route: &str, client: &Client) -> Result<Value, CliError> {
-    let rule = client.read(route, &[]).await?;
+async fn check_rule(id: &str, client: &Client) -> Result<Response<RuleEntry>, CliError> {
+    let rule = client.send(READ_BINDING_RULE.request().variable(id)).await?;
     if is_rule_listed(&rule, client) {
         Ok(rule)
     } else {
@@ -219,21 +181,20 @@ async fn check_rule(route: &str, client: &Client) -> Result<Value, CliError> {
 }
 
 /// Names the tokens that keep what a changed rule granted them. The change has succeeded, so a failure is only noted.
-async fn note_unchecked_logins(rule: &Value, client: &Client, output: &mut Output<'_>) {
-    let method = encode_path_segment(rule["AuthMethod"].as_str().unwrap_or_default());
-    let found = match client.read(&format!("/v1/carrack/acl/unchecked-logins/{method}"), &[]).await {
+async fn note_unchecked_logins(rule: &RuleEntry, client: &Client, output: &mut Output<'_>) {
+    let found = match client.send(LIST_UNCHECKED_LOGINS.request().variable(&rule.auth_method)).await {
+        Ok(found) if found.count == 0 => return,
         Ok(found) => found,
         Err(error) => return output.note(&format!("cannot list the tokens that keep this rule's grants: {error}")),
     };
-    let Some(count) = found["Count"].as_u64().filter(|count| *count > 0) else { return };
+
     output.note(&format!(
         "the binding rules are not evaluated again for {} of this auth method, because the logins' attributes are not \
          recorded. Each renewal extends them. Delete those that must lose access with `carrack acl token delete`:",
-        counted(count, "token")
+        counted(found.count as u64, "token")
     ));
-    for token in found["Tokens"].as_array().into_iter().flatten() {
-        let field = |name: &str| token[name].as_str().unwrap_or_default();
-        output.note(&format!("{} {}", field("AccessorID"), field("Description")));
+    for token in &found.tokens {
+        output.note(&format!("{} {}", token.accessor_id, token.description));
     }
 }
 
@@ -243,43 +204,52 @@ impl RuleCommand {
         let (selection, client) = (client.selection(), &client.unscoped());
         match self {
             Self::Create { method, rule } => {
-                let mut body = json!({ "AuthMethod": method });
-                for (field, value) in rule.changes(&selection)? {
-                    body[field] = value;
-                }
-                print_rule(&client.write("/v1/acl/binding-rule", &body).await?, client, output)
+                let body = BindingRuleRequest {
+                    auth_method: Some(method.clone()),
+                    bind_type: rule.bind_type.clone().unwrap_or_default(),
+                    bind_name: rule.qualified_name(&selection)?,
+                    selector: rule.selector.clone().unwrap_or_default(),
+                    description: rule.description.clone().unwrap_or_default(),
+                    ..BindingRuleRequest::default()
+                };
+                print_rule(&client.send(CREATE_BINDING_RULE.with_body(&body)).await?, output)
             }
-            Self::Update { id, rule } => {
-                let (route, changes) = (rule_route(id), rule.changes(&selection)?);
-                if client.listed_namespace().is_some() {
-                    check_rule(&route, client).await?;
-                }
-                let rule = update_record(client, &route, changes).await?;
+            Self::Update { id, rule: flags } => {
+                let name = flags.qualified_name(&selection)?;
+                let changes_binding = flags.bind_type.is_some() || name.is_some();
+                require_change(changes_binding || flags.selector.is_some() || flags.description.is_some())?;
+                let former = check_rule(id, client).await?;
+                let body = former.edited(|rule| {
+                    if changes_binding {
+                        let (former_type, former_name) = former.binding();
+                        rule.bind_type = flags.bind_type.clone().unwrap_or_else(|| former_type.into());
+                        (rule.bind_name, rule.bind_vars) = (name.unwrap_or_else(|| former_name.into()), None);
+                    }
+                    replace_if_set(&mut rule.selector, flags.selector.as_ref());
+                    replace_if_set(&mut rule.description, flags.description.as_ref());
+                });
+                let rule = client.send(UPDATE_BINDING_RULE.with_json(&body).variable(id)).await?;
                 note_unchecked_logins(&rule, client, output).await;
-                print_rule(&rule, client, output)
+                print_rule(&rule, output)
             }
-            Self::Test(asked) => test(asked, client, output).await,
+            Self::Test(arguments) => test(arguments, client, output).await,
             Self::List { method } => {
-                let query = Vec::from_iter(method.clone().map(|method| ("authmethod", method)));
-                let mut answer = client.read(RULES, &query).await?;
-                if let Some(rules) = answer.as_array_mut() {
-                    rules.retain(|rule| is_rule_listed(rule, client));
-                }
+                let request = LIST_BINDING_RULES.request().optional("authmethod", method.as_ref());
+                let mut rules: Vec<Preserved<RuleEntry>> = client.send_as(request).await?.value;
+                rules.retain(|rule| is_rule_listed(rule, client));
                 if output.format() == Format::Json {
-                    return output.json(&answer);
+                    return output.json(&rules);
                 }
-                let rules: Vec<BindingRuleResponse> = client.typed(RULES, &expand_templates(&answer))?;
-                let rows = rules.into_iter().map(|rule| {
-                    let gives = format!("{} {}", rule.bind_type, rule.bind_name);
-                    [rule.id, rule.auth_method, or_dash(Some(rule.selector)), gives, rule.description]
+                let rows = rules.into_iter().map(|Preserved { value: rule, .. }| {
+                    let binding = describe_binding(&rule);
+                    [rule.id, rule.auth_method, or_dash(Some(rule.selector)), binding, rule.description]
                 });
                 output.table(["ID", "Auth method", "Selector", "Binds", "Description"], rows)
             }
             Self::Delete { id } => {
-                let route = rule_route(id);
                 // Check that the rule exists, because the delete route succeeds even if it does not.
-                let rule = check_rule(&route, client).await?;
-                client.delete(&route).await?;
+                let rule = check_rule(id, client).await?;
+                client.send(DELETE_BINDING_RULE.request().variable(id)).await?;
                 note_unchecked_logins(&rule, client, output).await;
                 print_deleted("binding rule", id, output)
             }
@@ -287,35 +257,36 @@ impl RuleCommand {
     }
 }
 
-fn print_rule(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+fn describe_binding(rule: &RuleEntry) -> String {
+    <[&str; 2]>::from(rule.binding()).join(" ")
+}
+
+fn print_rule(rule: &Response<RuleEntry>, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
-        return output.json(answer);
+        return output.json(rule);
     }
-    let rule: BindingRuleResponse = client.typed("/v1/acl/binding-rule", &expand_templates(answer))?;
     output.labeled_values([
-        ("ID", Some(rule.id)),
-        ("Auth method", Some(rule.auth_method)),
-        ("Selector", Some(rule.selector).filter(|text| !text.is_empty())),
-        ("Binds", Some(format!("{} {}", rule.bind_type, rule.bind_name))),
-        ("Description", Some(rule.description).filter(|text| !text.is_empty())),
-        ("Warning", rule.warning),
+        LabeledValue::text("ID", &rule.id),
+        LabeledValue::text("Auth method", &rule.auth_method),
+        LabeledValue::text("Selector", &rule.selector),
+        LabeledValue::text("Binds", &describe_binding(rule)),
+        LabeledValue::text("Description", &rule.description),
+        LabeledValue::new("Warning", rule.warning.clone()),
     ])
 }
 
-async fn test(asked: &TestArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let route = "/v1/carrack/acl/binding-test";
-    let answer = client.post(route, &asked.body()?).await?;
+async fn test(arguments: &TestArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let response = client.send(TEST_BINDING_RULES.with_body(&arguments.body()?)).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&response);
     }
-    let tested: BindingTestResponse = client.typed(route, &answer)?;
-    let mut lines = Vec::new();
-    for (kind, fields) in tested.proven.as_object().into_iter().flatten() {
+    let (tested, mut lines) = (response.value, Vec::new());
+    for (kind, fields) in tested.attributes.as_object().into_iter().flatten() {
         let fields = fields.as_object().into_iter().flatten();
         lines.extend(fields.map(|(name, value)| format!("{kind}.{name} = {value}")));
     }
     output.labeled_values([LabeledValue::list("Attributes", lines), LabeledValue::new("Note", tested.note)])?;
     output.line("")?;
-    let rows = tested.rules.into_iter().map(|rule| [rule.id, or_dash(rule.gives), or_dash(rule.why_not)]);
+    let rows = tested.rules.into_iter().map(|rule| [rule.id, or_dash(rule.grant), or_dash(rule.why_not)]);
     output.table(["Rule", "Binds", "Reason not applied"], rows)
 }

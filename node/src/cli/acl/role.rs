@@ -1,16 +1,20 @@
 //! `carrack acl role`: manages roles, which are sets of policies and identities shared by many tokens.
 
-use carrack_client::acl::expand_templates;
-use carrack_client::url::encode_path_segment;
+use carrack_client::{
+    Response,
+    acl::{RoleEntry, RoleRequest},
+    endpoints::{CREATE_ROLE, DELETE_ROLE, LIST_ROLES, READ_ROLE, READ_ROLE_BY_NAME, UPDATE_ROLE},
+};
 use clap::Subcommand;
-use serde_json::{Value, json};
 
 use super::{
-    grants::{GrantArgs, format_node_identities, format_service_identities, link_names, update_record},
+    grants::{
+        GrantArgs, format_node_identities, format_service_identities, link_names, links_by_name, replace_if_set,
+        require_change,
+    },
     print_deleted, print_list,
 };
 use crate::cli::{
-    api::AclRole,
     client::Client,
     error::CliError,
     namespace::scope::ServiceNameFormat,
@@ -67,80 +71,67 @@ impl RoleCommand {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Create { name, description, grants } => {
-                let mut body = json!({ "Name": name, "Description": description });
-                for (field, value) in grants.changes() {
-                    body[field] = value;
-                }
-                print(&client.write("/v1/acl/role", &body).await?, client, output).await
+                let body = RoleRequest {
+                    name: name.clone(),
+                    description: description.clone(),
+                    policies: links_by_name(&grants.policies),
+                    service_identities: grants.service_identities.clone(),
+                    node_identities: grants.node_identities.clone(),
+                    ..RoleRequest::default()
+                };
+                print(&client.send(CREATE_ROLE.with_body(&body)).await?, client, output).await
             }
-            Self::Read { role } => print(&client.read(&role_route(role), &[]).await?, client, output).await,
+            Self::Read { role } => print(&read(role, client).await?, client, output).await,
             Self::Update { role, name, description, grants } => {
-                let route = resolve_id_route(role, client).await?;
-                let texts = [("Name", name), ("Description", description)];
-                let texts = texts.into_iter().filter_map(|(field, text)| Some((field, json!(text.as_ref()?))));
-                print(
-                    &update_record(client, &route, grants.changes().into_iter().chain(texts).collect()).await?,
-                    client,
-                    output,
-                )
-                .await
+                let found = read(role, client).await?;
+                require_change(name.is_some() || description.is_some() || !grants.is_empty())?;
+                let body = found.edited(|role| {
+                    replace_if_set(&mut role.name, name.as_ref());
+                    replace_if_set(&mut role.description, description.as_ref());
+                    grants.apply_to(&mut role.policies, &mut role.identities);
+                });
+                print(&client.send(UPDATE_ROLE.with_json(&body).variable(&found.id)).await?, client, output).await
             }
             Self::List => list(client, output).await,
             Self::Delete { role } => {
-                client.delete(&resolve_id_route(role, client).await?).await?;
+                // The API, like Consul's, deletes roles only by ID.
+                client.send(DELETE_ROLE.request().variable(&read(role, client).await?.id)).await?;
                 print_deleted("role", role, output)
             }
         }
     }
 }
 
-fn role_route(role: &str) -> String {
-    match uuid::Uuid::try_parse(role) {
-        Ok(id) => format!("/v1/acl/role/{id}"),
-        Err(_) => format!("/v1/acl/role/name/{}", encode_path_segment(role)),
-    }
+async fn read(role: &str, client: &Client) -> Result<Response<RoleEntry>, CliError> {
+    let by_id = uuid::Uuid::try_parse(role).map(|id| READ_ROLE.request().variable(id));
+    client.send(by_id.unwrap_or_else(|_| READ_ROLE_BY_NAME.request().variable(role))).await
 }
 
-/// Looks up a role and returns its route by ID. The API, like Consul's, updates and deletes roles only by ID.
-async fn resolve_id_route(role: &str, client: &Client) -> Result<String, CliError> {
-    let route = role_route(role);
-    let found: AclRole = client.typed(&route, &client.read(&route, &[]).await?)?;
-    Ok(format!("/v1/acl/role/{}", encode_path_segment(&found.id)))
-}
-
-async fn print(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+async fn print(role: &Response<RoleEntry>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
-        return output.json(answer);
+        return output.json(role);
     }
-    let role: AclRole = client.typed("/v1/acl/role", &expand_templates(answer))?;
     let spelling = ServiceNameFormat::for_user(client).await;
     output.labeled_values([
-        LabeledValue::new("ID", Some(role.id)),
-        LabeledValue::new("Name", Some(role.name)),
-        LabeledValue::new("Description", Some(role.description).filter(|text| !text.is_empty())),
-        LabeledValue::list("Policies", link_names(role.policies.as_deref())),
-        LabeledValue::list(
-            "Services",
-            format_service_identities(role.service_identities.as_deref(), role.namespace.as_deref(), spelling),
-        ),
-        LabeledValue::list("Nodes", format_node_identities(role.node_identities.as_deref())),
+        LabeledValue::text("ID", &role.id),
+        LabeledValue::text("Name", &role.name),
+        LabeledValue::text("Description", &role.description),
+        LabeledValue::list("Policies", link_names(&role.policies)),
+        LabeledValue::list("Services", format_service_identities(&role.identities, &role.tenancy, spelling)),
+        LabeledValue::list("Nodes", format_node_identities(&role.identities)),
     ])
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.list("/v1/acl/roles").await?;
+    let roles = client.list(LIST_ROLES.request()).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&roles);
     }
-    let roles: Vec<AclRole> = client.typed("/v1/acl/roles", &expand_templates(&answer))?;
     let spelling = ServiceNameFormat::for_selection(&client.selection());
-    let rows = roles.into_iter().map(|role| {
-        let policies = or_dash(Some(link_names(role.policies.as_deref()).join(", ")));
-        let services = or_dash(Some(
-            format_service_identities(role.service_identities.as_deref(), role.namespace.as_deref(), spelling)
-                .join(", "),
-        ));
-        (role.namespace, [role.id, role.name, policies, services, role.description])
+    let rows = roles.value.into_iter().map(|role| {
+        let policies = or_dash(Some(link_names(&role.policies).join(", ")));
+        let services = or_dash(Some(format_service_identities(&role.identities, &role.tenancy, spelling).join(", ")));
+        (role.tenancy.namespace, [role.id, role.name, policies, services, role.description])
     });
     print_list(["ID", "Name", "Policies", "Services", "Description"], rows, client, output)
 }

@@ -1,15 +1,16 @@
 //! `carrack acl token-secrets`: shows and changes whether a datacenter stores token secrets.
 
+use carrack_client::{
+    acl::TokenSecretsSetting,
+    endpoints::{READ_TOKEN_SECRETS, WRITE_TOKEN_SECRETS},
+};
 use clap::Subcommand;
-use serde_json::json;
 
 use crate::cli::{
     client::Client,
     error::CliError,
     output::{Format, Output},
 };
-
-const ROUTE: &str = "/v1/carrack/acl/token-secrets";
 
 /// The subcommands of `carrack acl token-secrets`.
 #[derive(Clone, Debug, Subcommand)]
@@ -25,15 +26,20 @@ pub enum TokenSecretsCommand {
 impl TokenSecretsCommand {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let setting = match self {
-            Self::Status => client.read(ROUTE, &[]).await?,
+            Self::Status => client.send(READ_TOKEN_SECRETS.request()).await?,
             Self::Enable | Self::Disable => {
-                client.write(ROUTE, &json!({ "Readable": matches!(self, Self::Enable) })).await?
+                client
+                    .send(
+                        WRITE_TOKEN_SECRETS
+                            .with_body(&TokenSecretsSetting { readable: Some(matches!(self, Self::Enable)) }),
+                    )
+                    .await?
             }
         };
         if output.format() == Format::Json {
             return output.json(&setting);
         }
-        output.line(if client.typed(ROUTE, &setting["Readable"])? {
+        output.line(if setting.readable == Some(true) {
             "Enabled: acl:write can read the secret of each token that is created or imported while this is enabled."
         } else {
             "Disabled: this datacenter stores only hashes, so a secret is returned only when its token is created."

@@ -7,7 +7,10 @@ use std::{
 };
 
 use carrack_base::data_directory::AUDIT;
-use carrack_client::audit::{AuditPage, AuditServers};
+use carrack_client::{
+    audit::AuditServers,
+    endpoints::{LIST_AUDIT_SERVERS, READ_AUDIT_LOG},
+};
 use carrack_daemon::audit::{
     query::Filter,
     record::{LogName, RECORD_START},
@@ -18,8 +21,6 @@ use crate::cli::{
     client::Client,
     error::{CliError, redaction::redact_secrets},
 };
-
-const ROUTE: &str = "/v1/carrack/audit";
 
 /// The logs that a command reads.
 pub(super) struct Sources<'a> {
@@ -76,7 +77,7 @@ pub(super) async fn open<'a>(
         let logs = files.into_iter().flatten().map(LocalFiles::new).map(Source::Local).collect();
         return Ok(Sources { logs, members: None, unread });
     };
-    let AuditServers { datacenter, mut servers, node_ids } = client.typed(ROUTE, &client.read(ROUTE, &[]).await?)?;
+    let AuditServers { datacenter, mut servers, node_ids } = client.send(LIST_AUDIT_SERVERS.request()).await?.value;
     logs.retain(|log| *log != LogName::Archive || node_ids.is_some());
     if let Some(only) = &selection.server {
         if !servers.contains(only) {
@@ -182,11 +183,10 @@ impl RemoteLog<'_> {
             if !std::mem::replace(&mut self.has_more, true) {
                 return Ok(None);
             }
-            let mut query = self.query.clone();
-            query.push(("log", self.log.to_string()));
-            query.extend(self.cursor.clone().map(|cursor| ("cursor", cursor)));
-            let route = format!("{ROUTE}/{}", self.server);
-            let page: AuditPage = self.client.typed(&route, &self.client.read(&route, &query).await?)?;
+            let mut request = READ_AUDIT_LOG.request().variable(&self.server);
+            request.query.clone_from(&self.query);
+            let page =
+                self.client.send(request.query("log", self.log).optional("cursor", self.cursor.as_ref())).await?.value;
             // A page without progress ends the log, so that a faulty server cannot cause an infinite loop.
             self.has_more = page.has_more && self.cursor.as_ref() != Some(&page.cursor);
             (self.cursor, self.lines) = (Some(page.cursor), page.lines.into());

@@ -3,22 +3,25 @@
 
 use std::path::{Path, PathBuf};
 
+use carrack_base::json_body::is_name;
+use carrack_client::{
+    ca::{RootCsrRequest, RootCsrResponse, RootImportRequest},
+    endpoints,
+};
 use carrack_integrations::provider::builtin::BUILTIN;
 use clap::Args;
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, json};
 
-use super::config::{is_key, key_value, refuse_secret, resolve_value};
-use super::rotation::{note_mesh_warnings, print_warnings, with_confirmation};
+use super::{
+    config::{key_value, refuse_secret, resolve_value},
+    rotation::{note_mesh_warnings, note_warnings, print_warnings},
+};
 use crate::cli::{
     client::Client,
     error::CliError,
     files,
     output::{Format, Output, visible},
 };
-
-const REQUEST: &str = "/v1/carrack/ca/root-request";
-const ROOT_CERTIFICATE: &str = "/v1/carrack/ca/root-certificate";
 
 /// The arguments of `carrack ca csr`.
 #[derive(Args, Clone, Debug)]
@@ -56,40 +59,22 @@ pub struct ImportArguments {
     yes: bool,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct PendingRootCsr {
-    #[serde(rename = "KeyID")]
-    key: String,
-    key_type: String,
-    #[serde(rename = "CSR")]
-    csr: String,
-    trust_domain: String,
-    needed_until: String,
-    requested_at: String,
-    /// The CA provider that holds the CSR's private key. Empty if the server runs an older release.
-    #[serde(default)]
-    provider: String,
-}
-
-impl PendingRootCsr {
-    fn is_on_servers(&self) -> bool {
-        matches!(self.provider.as_str(), "" | BUILTIN)
-    }
+/// Returns whether the servers hold the CSR's key. An older release does not name the provider.
+fn is_on_servers(csr: &RootCsrResponse) -> bool {
+    matches!(csr.provider.as_str(), "" | BUILTIN)
 }
 
 /// Runs `carrack ca csr --discard`, which discards the pending CSR for a new root.
 async fn discard(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     // Read the request first, because the servers forget the key ID when it is deleted.
-    let requested =
-        client.read(REQUEST, &[]).await.ok().and_then(|answer| client.typed::<PendingRootCsr>(REQUEST, &answer).ok());
-    client.delete(REQUEST).await?;
-    match (output.format(), requested.filter(|requested| !requested.is_on_servers())) {
+    let requested = client.send(endpoints::READ_ROOT_CSR.request()).await.ok().map(|csr| csr.value);
+    client.send(endpoints::DISCARD_ROOT_CSR.request()).await?;
+    match (output.format(), requested.filter(|requested| !is_on_servers(requested))) {
         (Format::Json, _) => output.json(&json!({ "Discarded": true })),
         (Format::Table, None) => {
             output.line("The CSR and its private key were discarded. Any certificate signed from that CSR is unusable.")
         }
-        (Format::Table, Some(PendingRootCsr { key, .. })) => output.line(&format!(
+        (Format::Table, Some(RootCsrResponse { key, .. })) => output.line(&format!(
             "The CSR was discarded, but its private key is still in the HSM with the CKA_ID {}. Delete the key with \
              the HSM's own tools.",
             visible(&key.replace(':', ""))
@@ -111,21 +96,17 @@ pub(crate) async fn request(
     for (key, value) in &arguments.settings {
         refuse_secret(key, value)?;
         let value = resolve_value(key, value)?;
-        match is_key(key, "Provider") {
+        match is_name(key, "Provider") {
             true => provider = Some(value),
             false => drop(config.insert(key.clone(), value.into())),
         }
     }
-    let mut body = Map::new();
-    let mut put = |key: &str, value: Option<Value>| value.map(|value| body.insert(key.into(), value));
-    put("KeyType", arguments.key_type.clone().map(Value::from));
-    put("Provider", provider.map(Value::from));
-    put("Config", (!config.is_empty()).then_some(Value::Object(config)));
-    let answer = client.write(REQUEST, &Value::Object(body)).await?;
-    let requested: PendingRootCsr = client.typed(REQUEST, &answer)?;
+    let config = (!config.is_empty()).then_some(config).into();
+    let body = RootCsrRequest { key_type: arguments.key_type.clone(), provider, config };
+    let requested = client.send(endpoints::CREATE_ROOT_CSR.with_body(&body)).await?;
     write(&arguments.out, &requested.csr)?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&requested);
     }
     let (path, key) = (arguments.out.display(), visible(&requested.key));
     output.line(&format!(
@@ -134,7 +115,7 @@ pub(crate) async fn request(
         visible(&requested.requested_at)
     ))?;
     let trust_domain = visible(&requested.trust_domain);
-    let keeper = if requested.is_on_servers() { "The servers keep" } else { "The HSM keeps" };
+    let holder = if is_on_servers(&requested) { "The servers keep" } else { "The HSM keeps" };
     for line in [
         "\nHave your company's CA sign the CSR as a CA certificate with:",
         "  basic constraints   CA:TRUE, critical; path length 2 or more, or none",
@@ -147,7 +128,7 @@ pub(crate) async fn request(
         ),
         "\nThen run: carrack ca import CERTIFICATE [CHAIN CERTIFICATES]",
         &format!(
-            "{keeper} the private key until you import the signed certificate. Running this command again writes the \
+            "{holder} the private key until you import the signed certificate. Running this command again writes the \
          same CSR."
         ),
     ] {
@@ -176,24 +157,27 @@ pub(crate) async fn import(
 ) -> Result<(), CliError> {
     let certificates: String =
         arguments.files.iter().map(|path| files::certificates(path)).collect::<Result<_, _>>()?;
-    let mut body = json!({ "Certificates": certificates, "ForceWithoutCrossSigning": arguments.without_cross_signing });
-    if arguments.plan {
-        body["Plan"] = true.into();
-    }
-    let answer = client.write(&with_confirmation(ROOT_CERTIFICATE, arguments.yes), &body).await?;
+    let body = RootImportRequest {
+        certificates: Some(certificates),
+        force_without_cross_signing: arguments.without_cross_signing,
+        plan: arguments.plan,
+    };
+    let imported =
+        client.send(endpoints::IMPORT_ROOT.with_body(&body).flag("allow-post-quantum", arguments.yes)).await?;
     if !arguments.plan {
+        note_warnings(&imported.warnings.details, output);
         note_mesh_warnings(client, output).await;
     }
     match output.format() {
-        Format::Json => output.json(&answer),
+        Format::Json => output.json(&imported),
         Format::Table if arguments.plan => output.line(&format!(
             "The certificates are valid. Importing them would start a rotation {} cross-signing. Nothing was changed.",
-            if answer["Bridged"] == true { "with" } else { "without" }
-        )).and_then(|()| print_warnings(&answer, output)),
+            if imported.is_cross_signed == Some(true) { "with" } else { "without" }
+        )).and_then(|()| print_warnings(&imported.warnings, output)),
         Format::Table => output.line(&format!(
             "Started rotation {} to the root that your company's CA signed. Monitor it with `carrack ca status \
              --watch`, or undo it with `carrack ca rollback`.",
-            answer["ID"]
+            imported.id.unwrap_or_default()
         )),
     }
 }

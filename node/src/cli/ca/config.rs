@@ -1,10 +1,14 @@
 //! `carrack ca config`: shows the CA configuration, or updates it with a read-modify-write of the whole configuration.
 
-use carrack_authority::x509::pem::CERTIFICATE;
-use carrack_base::config::key::closest_name;
-use carrack_client::error_reason::ErrorReason;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use carrack_authority::{key::KeyKind, x509::pem::CERTIFICATE};
+use carrack_base::{config::key::closest_name, json_body::is_name};
+use carrack_client::{
+    Response,
+    ca::{CaConfigPlan, CaConfigRequest, CaConfigResponse},
+    endpoints,
+    error_reason::ErrorReason,
+};
+use serde_json::{Map, Value, json};
 
 use super::{config_file, rotation};
 use crate::cli::{
@@ -13,8 +17,6 @@ use crate::cli::{
     files,
     output::{Format, Output, visible},
 };
-
-pub(crate) const CONFIGURATION: &str = "/v1/connect/ca/configuration";
 
 /// The pseudo-key for an `@FILE` argument, which supplies a whole file of settings.
 const FILE: &str = "@";
@@ -34,26 +36,20 @@ pub(crate) fn key_value(text: &str) -> Result<(String, String), String> {
     }
 }
 
-pub(crate) fn show_configuration(answer: &Value, output: &mut Output<'_>) -> Result<(), CliError> {
+pub(crate) fn show_configuration(config: &Response<CaConfigResponse>, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
-        return output.json(answer);
+        return output.json(config);
     }
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let provider = answer.get("Provider").map(|provider| ["Provider".to_owned(), text(provider)]);
-    let config = effective_config(answer).as_object().into_iter().flatten();
+
     // A multi-line PEM value continues in rows with an empty key column.
-    let rows = config.flat_map(|(key, value)| {
+    let rows = config.settings().iter().flat_map(|(key, value)| {
         let keys = std::iter::once(key.clone()).chain(std::iter::repeat(String::new()));
         keys.zip(text(value).trim_end().split('\n'))
             .map(|(key, line)| [key, line.trim_end().to_owned()])
             .collect::<Vec<_>>()
     });
-    output.table(["Key", "Value"], provider.into_iter().chain(rows))
-}
-
-/// Returns the effective configuration, including defaults. `Config` contains only the keys that were set explicitly.
-pub(crate) fn effective_config(answer: &Value) -> &Value {
-    answer.get("Effective").unwrap_or(&answer["Config"])
+    output.table(["Key", "Value"], [["Provider".into(), config.provider.clone()]].into_iter().chain(rows))
 }
 
 /// The settings that control the root. They are written only if the user changes them, because writing back the old
@@ -76,8 +72,8 @@ const TTL_CHANGE_NOTES: [(&str, &str); 3] = [
 ];
 
 /// Returns a note for each TTL setting that differs between two configurations.
-fn ttl_change_notes(before: &Value, after: &Value) -> Vec<String> {
-    let changed = TTL_CHANGE_NOTES.iter().filter(|(key, _)| before[key] != after[key]);
+fn ttl_change_notes(before: &Map<String, Value>, after: &Map<String, Value>) -> Vec<String> {
+    let changed = TTL_CHANGE_NOTES.iter().filter(|(key, _)| before.get(*key) != after.get(*key));
     changed.map(|(key, effect)| format!("\n{key}: {effect}")).collect()
 }
 
@@ -158,20 +154,17 @@ pub(crate) fn read_changes(given: &[(String, String)], yes: bool) -> Result<Vec<
         refuse_secret(key, value)?;
         changes.push((key.clone(), resolve_value(key, value)?.into()));
     }
-    let asks_for = |key: &str, wanted: &str| {
-        changes
-            .iter()
-            .any(|(found, value)| is_key(found, key) && value.as_str().is_some_and(|value| value.trim() == wanted))
-    };
-    if asks_for("LeafCertTTL", "0") {
+    let values =
+        |name| changes.iter().filter(move |(key, _)| is_name(key, name)).filter_map(|(_, value)| value.as_str());
+    if values("LeafCertTTL").any(|value| value.trim() == "0") {
         return Err(CliError::usage(
             "LeafCertTTL must be greater than 0",
             "use a duration, for example LeafCertTTL=24h",
         ));
     }
-    if asks_for("PrivateKeyType", "ed25519") && !yes {
-        return Err(rotation::ed25519_needs_yes());
-    }
+    // Consul's name of a key type omits the size, which does not affect the warning.
+    let kinds = |name: &str| KeyKind::ALL.into_iter().find(|kind| kind.consul_type() == name.trim());
+    values("PrivateKeyType").try_for_each(|name| rotation::require_confirmation(kinds(name), yes))?;
     Ok(changes)
 }
 
@@ -180,10 +173,10 @@ pub(crate) fn refuse_secret(key: &str, value: &str) -> Result<(), CliError> {
     if value.is_empty() || value.starts_with('@') {
         return Ok(());
     }
-    let named = SECRETS.iter().find(|(secret, _)| is_key(key, secret)).map(|(_, what)| *what);
+    let named = SECRETS.iter().find(|(secret, _)| is_name(key, secret)).map(|(_, what)| *what);
     let method =
-        Some(value).filter(|_| is_key(key, "AuthMethod")).and_then(|value| serde_json::from_str::<Value>(value).ok());
-    let parameters = method.iter().filter_map(Value::as_object).flatten().filter(|(name, _)| is_key(name, "Params"));
+        Some(value).filter(|_| is_name(key, "AuthMethod")).and_then(|value| serde_json::from_str::<Value>(value).ok());
+    let parameters = method.iter().filter_map(Value::as_object).flatten().filter(|(name, _)| is_name(name, "Params"));
     let mut names = parameters.filter_map(|(_, parameters)| parameters.as_object()).flat_map(|all| all.keys());
     let in_method = names.any(|name| SECRET_PARAMETERS.iter().any(|secret| name.eq_ignore_ascii_case(secret)));
     match named.or(in_method.then_some("an AuthMethod that contains a secret")) {
@@ -198,33 +191,25 @@ pub(crate) fn refuse_secret(key: &str, value: &str) -> Result<(), CliError> {
 /// The parameters of the CA provider's auth method (`AuthMethod.Params` in the CA configuration) that hold secrets.
 const SECRET_PARAMETERS: [&str; 4] = ["password", "secret_id", "jwt", "token"];
 
-/// The server's preview of how a configuration change would affect the root.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ConfigChangePreview {
-    rotates: bool,
-    bridged: bool,
-    next_root: Option<String>,
-}
-
 /// Runs `carrack ca config --plan`, a dry run that shows the effect of changes to the CA configuration.
 pub(crate) async fn plan_changes(
     changes: &[(String, Value)],
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let before = client.read(CONFIGURATION, &[]).await?;
-    let answer = client.write(&format!("{CONFIGURATION}?plan=true"), &apply_changes(&before, changes)?).await?;
+    let before = client.send(endpoints::READ_CA_CONFIG.request()).await?;
+    let request = endpoints::WRITE_CA_CONFIG.with_body(&apply_changes(&before, changes)).flag("plan", true);
+    let planned: Response<CaConfigPlan> = client.send_as(request).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&planned);
     }
-    let planned: ConfigChangePreview = client.typed(CONFIGURATION, &answer)?;
     if !planned.rotates {
-        return output.line("This change would not rotate the root. Nothing was changed.");
+        output.line("This change would not rotate the root. Nothing was changed.")?;
+        return rotation::print_warnings(&planned.warnings, output);
     }
     let next = planned.next_root.as_deref().map_or_else(|| "a new root".into(), visible);
     output.line(&format!("This change would start a rotation to {next}."))?;
-    output.line(match planned.bridged {
+    output.line(match planned.is_cross_signed {
         true => {
             "The active root would cross-sign the new root. Nothing was changed; run the command without --plan to \
              start the rotation."
@@ -234,7 +219,7 @@ pub(crate) async fn plan_changes(
              fetch the new trust bundle. Nothing was changed."
         }
     })?;
-    rotation::print_warnings(&answer, output)
+    rotation::print_warnings(&planned.warnings, output)
 }
 
 /// Reads the configuration, applies the changes and writes it back. The API replaces the whole configuration, so the
@@ -248,27 +233,28 @@ pub(crate) async fn change_configuration(
     // Read from the primary: its configuration is the one being changed, and secondaries do not know the rotation
     // schedule.
     let primary = rotation::primary(client).await?;
-    let of_primary: Vec<(&str, String)> = primary.map(|primary| ("dc", primary)).into_iter().collect();
-    let mut before = client.read(CONFIGURATION, &of_primary).await?;
+    let read = || client.send(endpoints::READ_CA_CONFIG.request().optional("dc", primary.as_ref()));
+    let mut before = read().await?;
     for tries_left in (0..=CAS_RETRIES_MAX).rev() {
-        let path = format!("{CONFIGURATION}?cas={}", before["ModifyIndex"].as_u64().unwrap_or_default());
-        match client.write(&rotation::with_confirmation(&path, yes), &apply_changes(&before, changes)?).await {
-            Ok(_) => break,
-            Err(error)
-                if tries_left > 0 && is_revision_mismatch(&error) && {
-                    let now = client.read(CONFIGURATION, &of_primary).await?;
-                    let is_other = now["ModifyIndex"] != before["ModifyIndex"];
-                    before = now;
-                    is_other
-                } => {}
+        let request = endpoints::WRITE_CA_CONFIG.with_body(&apply_changes(&before, changes));
+        match client.send(request.query("cas", before.modify_index).flag("allow-post-quantum", yes)).await {
+            Ok(response) => {
+                rotation::note_warnings(&response.header_warnings(), output);
+                break;
+            }
+            Err(error) if tries_left > 0 && is_revision_mismatch(&error) => {
+                let previous = std::mem::replace(&mut before, read().await?);
+                if previous.modify_index == before.modify_index {
+                    return Err(error);
+                }
+            }
             Err(error) => return Err(error),
         }
     }
-    let read = effective_config(&before).clone();
-    let written = client.read(CONFIGURATION, &of_primary).await?;
+    let written = read().await?;
     show_configuration(&written, output)?;
     if output.format() == Format::Table {
-        ttl_change_notes(&read, effective_config(&written)).iter().try_for_each(|line| output.line(line))?;
+        ttl_change_notes(before.settings(), written.settings()).iter().try_for_each(|line| output.line(line))?;
     }
     rotation::print_rotation_in_progress(client, output).await
 }
@@ -280,36 +266,31 @@ fn is_revision_mismatch(error: &CliError) -> bool {
 }
 
 /// Builds the request body: the configuration that was read, with the changes applied.
-fn apply_changes(before: &Value, changes: &[(String, Value)]) -> Result<Value, CliError> {
-    let (read, mut config) = (effective_config(before), effective_config(before).clone());
-    let provider = changes.iter().rev().find(|(key, _)| is_key(key, "Provider")).and_then(|(_, value)| value.as_str());
-    let provider =
-        provider.map_or_else(|| before["Provider"].clone(), |provider| provider.trim().to_lowercase().into());
-    if let Some(config) = config.as_object_mut() {
-        let stays = provider == before["Provider"];
-        config.retain(|key, _| {
-            !ROOT_SETTINGS.contains(&key.as_str()) && (stays || GENERAL_SETTINGS.contains(&key.as_str()))
-        });
-        // The ways to authenticate to a provider are mutually exclusive, so setting one removes the others.
-        if changes.iter().any(|(key, _)| PROVIDER_CREDENTIAL_SETTINGS.iter().any(|login| is_key(key, login))) {
-            config.retain(|key, _| !PROVIDER_CREDENTIAL_SETTINGS.contains(&key.as_str()));
-        }
+fn apply_changes(before: &CaConfigResponse, changes: &[(String, Value)]) -> CaConfigRequest {
+    let (read, mut config) = (before.settings(), before.settings().clone());
+    let provider = changes.iter().rev().find(|(key, _)| is_name(key, "Provider")).and_then(|(_, value)| value.as_str());
+    let provider = provider.map_or_else(|| before.provider.clone(), |provider| provider.trim().to_lowercase());
+    let stays = provider == before.provider;
+    config
+        .retain(|key, _| !ROOT_SETTINGS.contains(&key.as_str()) && (stays || GENERAL_SETTINGS.contains(&key.as_str())));
+    // The ways to authenticate to a provider are mutually exclusive, so setting one removes the others.
+    if changes.iter().any(|(key, _)| PROVIDER_CREDENTIAL_SETTINGS.iter().any(|login| is_name(key, login))) {
+        config.retain(|key, _| !PROVIDER_CREDENTIAL_SETTINGS.contains(&key.as_str()));
     }
-    for (key, value) in changes.iter().filter(|(key, _)| !is_key(key, "Provider")) {
+    for (key, value) in changes.iter().filter(|(key, _)| !is_name(key, "Provider")) {
         // Reuse the existing spelling of the key. Keys are case-insensitive, as in Consul, and the server rejects two
         // spellings of the same key.
-        let known = read.as_object().into_iter().flat_map(|read| read.keys()).find(|known| is_key(key, known));
-        let key = known.unwrap_or(key);
+        let key = read.keys().find(|known| is_name(key, known)).unwrap_or(key);
         let is_number = read.get(key).is_some_and(Value::is_number);
-        config[key.as_str()] =
-            match value.as_str().map(|text| (text.parse::<u64>(), serde_json::from_str::<Value>(text))) {
-                Some((Ok(number), _)) if is_number => json!(number),
-                // Send a JSON object as an object instead of a string, as the `AuthMethod` setting requires.
-                Some((_, Ok(object @ Value::Object(_)))) => object,
-                _ => value.clone(),
-            };
+        let value = match value.as_str().map(|text| (text.parse::<u64>(), serde_json::from_str::<Value>(text))) {
+            Some((Ok(number), _)) if is_number => json!(number),
+            // Send a JSON object as an object instead of a string, as the `AuthMethod` setting requires.
+            Some((_, Ok(object @ Value::Object(_)))) => object,
+            _ => value.clone(),
+        };
+        config.insert(key.clone(), value);
     }
-    Ok(json!({ "Provider": provider, "Config": config }))
+    CaConfigRequest { provider: Some(provider), config: config.into(), ..CaConfigRequest::default() }
 }
 
 /// Returns `value`, or the contents of the file if `value` has the form `@FILE`.
@@ -319,7 +300,7 @@ pub(crate) fn resolve_value(key: &str, value: &str) -> Result<String, CliError> 
 
 /// Reads the value of a setting from a file. Fails if the file is empty.
 fn read_value_file(key: &str, path: &str) -> Result<String, CliError> {
-    let text = match is_key(key, "RootCert") {
+    let text = match is_name(key, "RootCert") {
         true => files::pem(path.as_ref(), CERTIFICATE)?,
         false => files::text(path.as_ref())?,
     };
@@ -332,11 +313,6 @@ fn read_value_file(key: &str, path: &str) -> Result<String, CliError> {
     Ok(text)
 }
 
-/// Returns whether `text` names the setting `key`. Like the server, this ignores case and underscores.
-pub(crate) fn is_key(text: &str, key: &str) -> bool {
-    text.replace('_', "").eq_ignore_ascii_case(key)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -345,12 +321,13 @@ mod tests {
     fn a_changed_life_says_what_it_means_for_what_is_out() {
         let before = json!({ "LeafCertTTL": "72h", "RootCertTTL": "87600h", "CSRMaxPerSecond": 0 });
         let after = json!({ "LeafCertTTL": "24h", "RootCertTTL": "87600h", "CSRMaxPerSecond": 9 });
-        let said = ttl_change_notes(&before, &after);
+        let (before, after) = (before.as_object().unwrap(), after.as_object().unwrap());
+        let said = ttl_change_notes(before, after);
         assert!(
             said.len() == 1 && said[0].contains("LeafCertTTL: the new TTL applies to certificates issued from now on"),
             "{said:?}"
         );
-        assert_eq!(ttl_change_notes(&before, &before), Vec::<String>::new());
+        assert_eq!(ttl_change_notes(before, before), Vec::<String>::new());
     }
 
     #[test]
@@ -381,15 +358,16 @@ mod tests {
             ("csr_max_per_second", json!(9)),
             ("address", json!("https://v:8200")),
         ];
-        let written = apply_changes(&before, &file.map(|(key, value)| (key.to_owned(), value))).unwrap();
+        let written =
+            apply_changes(&serde_json::from_value(before).unwrap(), &file.map(|(key, value)| (key.to_owned(), value)));
         let config = json!({ "LeafCertTTL": "24h", "CSRMaxPerSecond": 9, "address": "https://v:8200" });
-        assert_eq!(written, json!({ "Provider": "vault", "Config": config }));
+        assert_eq!((written.provider.as_deref(), written.config), (Some("vault"), config));
     }
 
     #[test]
     fn a_change_is_tried_again_after_another_change_and_not_after_a_rollback() {
         let is_retried = |reason| {
-            let (address, request) = ("http://server".into(), format!("PUT {CONFIGURATION}"));
+            let (address, request) = ("http://server".into(), endpoints::WRITE_CA_CONFIG.request().describe());
             is_revision_mismatch(&CliError::Refused {
                 address,
                 request,

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use carrack_authority::acl::hcl;
+use carrack_base::json_body::is_name;
 use serde_json::{Map, Value};
 
 use crate::cli::{error::CliError, files, intention::config_entry::object};
@@ -29,7 +30,7 @@ fn parse(text: &str) -> Result<Vec<(String, Value)>, String> {
             // have block labels.
             let mut items = hcl::parse(text).map_err(|error| error.to_string())?;
             let is_of_ca = |item: &hcl::Item| {
-                item.keys.first().is_some_and(|key| TOP_LEVEL_KEYS.iter().any(|of| matches_key(&key.text, of)))
+                item.keys.first().is_some_and(|key| TOP_LEVEL_KEYS.iter().any(|of| is_name(&key.text, of)))
             };
             items.retain(is_of_ca);
             object(items)?
@@ -57,12 +58,8 @@ fn parse(text: &str) -> Result<Vec<(String, Value)>, String> {
 const TOP_LEVEL_KEYS: [&str; 6] =
     ["connect", "caprovider", "caconfig", "provider", "config", "forcewithoutcrosssigning"];
 
-fn matches_key(text: &str, name: &str) -> bool {
-    text.replace('_', "").eq_ignore_ascii_case(name)
-}
-
 fn field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
-    unwrap_block(value).as_object()?.iter().find(|(key, _)| matches_key(key, name)).map(|(_, value)| value)
+    unwrap_block(value).as_object()?.iter().find(|(key, _)| is_name(key, name)).map(|(_, value)| value)
 }
 
 /// Unwraps a one-element list, which is one way to write an HCL block in JSON.

@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
+use carrack_client::{ca::MeshConfirmationRequest, endpoints};
 use clap::Args;
-use serde::Deserialize;
-use serde_json::json;
 
 use super::rotation::required_actions;
 use crate::cli::{
@@ -13,8 +12,6 @@ use crate::cli::{
     files,
     output::{Format, Output, visible},
 };
-
-const CONFIRMATION: &str = "/v1/carrack/ca/mesh-confirmation";
 
 /// The arguments of `carrack ca confirm-mesh`.
 #[derive(Args, Clone, Debug)]
@@ -27,21 +24,15 @@ pub struct ConfirmMeshArguments {
     anchors: Option<PathBuf>,
 }
 
-#[derive(Debug, Deserialize)]
-struct ConfirmedRoots {
-    #[serde(rename = "RootIDs")]
-    roots: Vec<String>,
-}
-
 impl ConfirmMeshArguments {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let anchors = self.anchors.as_deref().map(files::certificates).transpose()?;
-        let response = client.write(CONFIRMATION, &json!({ "Mesh": self.mesh, "Anchors": anchors })).await?;
+        let body = MeshConfirmationRequest { mesh: Some(self.mesh.clone()), anchors };
+        let confirmed = client.send(endpoints::CONFIRM_MESH.with_body(&body)).await?;
         required_actions(client).await.iter().for_each(|line| output.note(line));
         if output.format() == Format::Json {
-            return output.json(&response);
+            return output.json(&confirmed);
         }
-        let confirmed: ConfirmedRoots = client.typed(CONFIRMATION, &response)?;
         let mesh = if self.mesh == "istio" { "Istio" } else { "Linkerd" };
         output.line(&format!("Confirmed that the {mesh} proxies trust these roots:"))?;
         confirmed.roots.iter().try_for_each(|root| output.line(&format!("  {}", visible(root))))

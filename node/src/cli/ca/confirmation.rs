@@ -1,15 +1,17 @@
 //! Waits until the other datacenters have applied a halt or a revocation, and names those that have not.
 
-use serde::Deserialize;
-use serde_json::{Value, json};
+use carrack_client::{
+    endpoints,
+    federation::{ConfirmationResponse, UnconfirmedDatacenter},
+};
+use serde::Serialize;
+use serde_json::json;
 
 use crate::cli::{
     client::Client,
     error::CliError,
-    output::{Output, visible},
+    output::{Merged, Output, visible},
 };
-
-const ROUTE: &str = "/v1/carrack/federation/confirmation";
 
 /// A change that the primary replicates to every datacenter.
 #[derive(Clone, Copy, Debug)]
@@ -51,20 +53,6 @@ impl Change {
     }
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ConfirmationResponse {
-    unconfirmed: Vec<UnconfirmedDatacenter>,
-    halted: Vec<String>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct UnconfirmedDatacenter {
-    name: String,
-    last_contact: Option<String>,
-}
-
 /// The result of waiting for other datacenters to confirm a change. The change itself has succeeded, so a failed wait
 /// is reported but does not fail the command.
 pub(crate) struct Confirmation {
@@ -75,9 +63,8 @@ pub(crate) struct Confirmation {
 impl Confirmation {
     /// Waits at most a few seconds for the other datacenters to confirm the change.
     pub(crate) async fn wait(change: Change, client: &Client) -> Self {
-        let path = format!("{ROUTE}/{}", change.subject());
-        let datacenters = client.read(&path, &[]).await.and_then(|response| client.typed(&path, &response));
-        Self { change, datacenters }
+        let response = client.send(endpoints::WAIT_FOR_CONFIRMATION.request().variable(change.subject())).await;
+        Self { change, datacenters: response.map(|response| response.value) }
     }
 
     /// Returns the result for a change that affects no other datacenter.
@@ -96,13 +83,10 @@ impl Confirmation {
     }
 
     /// Adds `UnconfirmedDatacenters` to a JSON object: a list of names, or null if they are unknown.
-    pub(crate) fn added_to(&self, mut object: Value) -> Value {
+    pub(crate) fn added_to(&self, object: impl Serialize) -> impl Serialize {
         let names =
             self.datacenters.as_ref().ok().map(|all| all.unconfirmed.iter().map(|it| &it.name).collect::<Vec<_>>());
-        if let Some(fields) = object.as_object_mut() {
-            fields.insert("UnconfirmedDatacenters".into(), json!(names));
-        }
-        object
+        Merged { base: object, added: json!({ "UnconfirmedDatacenters": names }) }
     }
 
     /// Prints one warning for each datacenter that has not confirmed.

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use serde::{Deserialize, Deserializer, de::Error};
+use carrack_client::endpoints;
 use serde_json::json;
 
 use crate::cli::{
@@ -14,29 +14,14 @@ use crate::cli::{
     output::{Format, Output, visible},
 };
 
-const SEALED_ROOT: &str = "/v1/carrack/ca/sealed-root";
 const CERTIFICATE: &str = "root.pem";
 const KEY: &str = "root.key.age";
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct SealedRoot {
-    #[serde(rename = "ID")]
-    id: String,
-    root_cert: String,
-    #[serde(deserialize_with = "deserialize_base64")]
-    sealed_key: Vec<u8>,
-    recipient: String,
-}
-
-fn deserialize_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-    STANDARD.decode(String::deserialize(deserializer)?).map_err(D::Error::custom)
-}
-
 pub(crate) async fn export(directory: &Path, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let sealed: SealedRoot = client.typed(SEALED_ROOT, &client.read(SEALED_ROOT, &[]).await?)?;
-    let written =
-        [(CERTIFICATE.to_owned(), sealed.root_cert.as_bytes()), (KEY.to_owned(), sealed.sealed_key.as_slice())];
+    let sealed = client.send(endpoints::EXPORT_ROOT.request()).await?;
+    let key = STANDARD.decode(&sealed.sealed_key);
+    let key = key.map_err(|error| CliError::Certificate { what: "the exported key".into(), why: error.to_string() })?;
+    let written = [(CERTIFICATE.to_owned(), sealed.root_cert.as_bytes()), (KEY.to_owned(), key.as_slice())];
     let written: Vec<PathBuf> = files::write_all(directory, &written)?;
     if output.format() == Format::Json {
         let files: Vec<String> = written.iter().map(|path| path.display().to_string()).collect();

@@ -1,8 +1,7 @@
 //! `carrack ca recovery-key`: shows or replaces the datacenter's recovery recipients.
 
 use carrack_base::keys::sealing::Recipient;
-use carrack_client::backup::RecoveryKeyResponse;
-use serde_json::json;
+use carrack_client::{backup::RecoveryKeyRequest, endpoints};
 
 use crate::cli::{
     client::Client,
@@ -10,22 +9,20 @@ use crate::cli::{
     output::{Format, Output},
 };
 
-const ROUTE: &str = "/v1/carrack/ca/recovery-key";
-
 pub(super) async fn run(recipients: &[String], client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     // The check is local, so that a secret key that is passed by mistake is not sent to the server.
     if let Some(error) = recipients.iter().find_map(|text| text.trim().parse::<Recipient>().err()) {
         return Err(CliError::usage(error.to_string(), "`age-keygen -y KEY_FILE` prints the public key of a key file"));
     }
     let is_replaced = !recipients.is_empty();
-    let answer = if is_replaced {
-        client.write(ROUTE, &json!({ "Recipients": recipients })).await?
+    let request = if is_replaced {
+        endpoints::REPLACE_RECOVERY_KEY.with_body(&RecoveryKeyRequest { recipients: recipients.into() })
     } else {
-        client.read(ROUTE, &[]).await?
+        endpoints::READ_RECOVERY_KEY.request()
     };
-    let response: RecoveryKeyResponse = client.typed(ROUTE, &answer)?;
+    let response = client.send(request).await?;
     if output.format() == Format::Json {
-        output.json(&answer)?;
+        output.json(&response)?;
     } else if response.recipients.is_empty() {
         output.line("This datacenter has no recovery key. Add one with `carrack ca recovery-key age1...`.")?;
     } else {

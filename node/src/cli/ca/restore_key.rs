@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 
 use carrack_authority::root::{Ca, LOST_PROVIDER, NewRoot};
+use carrack_client::{ca::RootKeyRequest, endpoints};
 use carrack_daemon::backup::recover::UnlockedBackup;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::rotation_status::STATUS;
 use crate::cli::{
     client::Client,
     error::CliError,
@@ -15,8 +14,6 @@ use crate::cli::{
     output::{Format, Output},
     snapshot::unlock,
 };
-
-const ROUTE: &str = "/v1/carrack/ca/root-key";
 
 /// The arguments of `carrack ca restore-key`.
 #[derive(Clone, Debug, clap::Args)]
@@ -35,27 +32,15 @@ pub struct RestoreKeyArguments {
     root: Option<String>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct CaStatus {
-    roots: Vec<RootStatus>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RootStatus {
-    #[serde(rename = "ID")]
-    id: String,
-    provider: String,
-}
-
 impl RestoreKeyArguments {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let backup = self.snapshot.as_deref().zip(self.recovery_key.as_deref());
         let backup = backup.map(|(file, recovery_key)| unlock(file, recovery_key)).transpose()?;
         let (mut lost, mut restored) = (roots_without_key(client).await?, Vec::new());
         if let Some((file, id)) = self.private_key.as_deref().zip(self.root.as_ref()) {
-            client.write(ROUTE, &json!({ "RootID": id, "PrivateKey": files::secret_text(file)?.as_str() })).await?;
+            let private_key = Some(files::secret_text(file)?.to_string());
+            let body = RootKeyRequest { root_id: Some(id.clone()), private_key, provider_settings: None };
+            client.send(endpoints::RESTORE_ROOT_KEY.with_body(&body)).await?;
             let remaining = roots_without_key(client).await?;
             lost.retain(|id| !remaining.contains(id));
         }
@@ -83,7 +68,7 @@ impl RestoreKeyArguments {
 }
 
 async fn roots_without_key(client: &Client) -> Result<Vec<String>, CliError> {
-    let status: CaStatus = client.typed(STATUS, &client.read(STATUS, &[]).await?)?;
+    let status = client.send(endpoints::READ_CA_STATUS.request()).await?.value;
     Ok(status.roots.into_iter().filter(|root| root.provider == LOST_PROVIDER).map(|root| root.id).collect())
 }
 
@@ -94,15 +79,16 @@ fn find_root(backup: &UnlockedBackup, id: &str) -> Option<NewRoot> {
 }
 
 /// Returns the request that restores the key of root `id`, or `None` if the backup does not show where that key is.
-pub(in crate::cli) fn request(backup: &UnlockedBackup, id: &str) -> Option<Value> {
+pub(in crate::cli) fn request(backup: &UnlockedBackup, id: &str) -> Option<RootKeyRequest> {
     let root = find_root(backup, id)?;
-    let key = backup.root_key(&root).map(|key| ("PrivateKey", key));
-    let (field, secret) = key.or_else(|| Some(("ProviderSettings", backup.provider_settings(&root)?)))?;
-    Some(json!({ "RootID": id, field: String::from_utf8_lossy(secret) }))
+    let text = |secret: &[u8]| String::from_utf8_lossy(secret).into_owned();
+    let private_key = backup.root_key(&root).map(text);
+    let provider_settings = if private_key.is_some() { None } else { Some(text(backup.provider_settings(&root)?)) };
+    Some(RootKeyRequest { root_id: Some(id.into()), private_key, provider_settings })
 }
 
 /// Restores the key of root `id`. Returns `false` if the backup does not show where that key is.
 pub(in crate::cli) async fn restore(client: &Client, backup: &UnlockedBackup, id: &str) -> Result<bool, CliError> {
     let Some(body) = request(backup, id) else { return Ok(false) };
-    client.write(ROUTE, &body).await.map(|_| true)
+    client.send(endpoints::RESTORE_ROOT_KEY.with_body(&body)).await.map(|_| true)
 }

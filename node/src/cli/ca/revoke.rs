@@ -2,29 +2,25 @@
 
 use std::time::Duration;
 
-use carrack_authority::error_text::counted;
-use carrack_authority::redacted::Redacted;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use carrack_authority::{error_text::counted, redacted::Redacted};
+use carrack_client::{
+    ca::{DatacenterRevocationRequest, RetiredRootRequest, ServerCaRotationRequest, ServerRevocationRequest},
+    endpoints,
+};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::confirmation::{Change, Confirmation};
 use crate::cli::{
     ca::{
         rotation::required_actions,
-        rotation_status::{fetch, fetch_from_primary},
+        rotation_status::{action_lines, fetch, fetch_from_primary},
     },
     client::Client,
     error::CliError,
     output::{Format, Output, visible},
 };
 
-const TAINT: &str = "/v1/carrack/ca/taint";
-const ROOT_REVOCATION: &str = "/v1/carrack/ca/root-revocation";
-const SERVER_REVOCATION: &str = "/v1/carrack/ca/server-revocation";
-const DATACENTER_REVOCATION: &str = "/v1/carrack/ca/datacenter-revocation";
-const MEMBERS: &str = "/v1/carrack/members";
-const SERVER_CA_ROTATION: &str = "/v1/carrack/ca/server-ca-rotation";
 /// Time after which a rotation is reported as blocked. If all servers and agents are reachable, a rotation activates
 /// its root sooner.
 const BLOCKED_AFTER: Duration = Duration::from_secs(15);
@@ -33,7 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs `carrack ca taint`, which marks a retired root so that agents immediately renew the certificates under it.
 pub(super) async fn taint(root: &str, reason: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.write(TAINT, &json!({ "RootID": root, "Reason": reason })).await?;
+    let body = RetiredRootRequest { root_id: Some(root.into()), reason: reason.into(), force: false };
+    client.send(endpoints::TAINT_ROOT.with_body(&body)).await?;
     let confirmation = Confirmation::wait(Change::Taint, client).await;
     if output.format() == Format::Json {
         return output.json(&confirmation.added_to(json!({ "Tainted": root })));
@@ -54,12 +51,11 @@ pub(super) async fn revoke_root(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    client.write(ROOT_REVOCATION, &json!({ "RootID": root, "Reason": reason, "Force": force })).await?;
+    let body = RetiredRootRequest { root_id: Some(root.into()), reason: reason.into(), force };
+    client.send(endpoints::REVOKE_ROOT.with_body(&body)).await?;
     let confirmation = Confirmation::wait(Change::RootRevocation, client).await;
     match fetch_from_primary(client).await {
-        Ok((status, _)) if status.trust_problems.is_some() => {
-            status.action_lines().iter().for_each(|it| output.note(it))
-        }
+        Ok(status) if status.trust_problems.is_some() => action_lines(&status).iter().for_each(|it| output.note(it)),
         _ => output.note(
             "the primary did not report whether a root in the trust bundle cross-signed the revoked root. Verifiers \
              accept the revoked root until you also revoke every older root that `carrack ca status` lists",
@@ -72,15 +68,6 @@ pub(super) async fn revoke_root(
     confirmation.print(output)
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RevokedDatacenter {
-    issuers: Vec<String>,
-    roots: Vec<String>,
-    waits: Vec<String>,
-    warnings: Vec<String>,
-}
-
 /// Runs `carrack ca revoke --datacenter`, which revokes a secondary's issuers, removes it, and replaces their roots.
 pub(super) async fn revoke_datacenter(
     name: &str,
@@ -88,14 +75,14 @@ pub(super) async fn revoke_datacenter(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let announced = fetch(client).await?.0.compromise_warning;
+    let announced = fetch(client).await?.value.compromise_warning;
     announced.iter().for_each(|warning| output.note(warning));
-    let answer = client.write(DATACENTER_REVOCATION, &json!({ "Datacenter": name, "Reason": reason })).await?;
-    let revoked: RevokedDatacenter = client.typed(DATACENTER_REVOCATION, &answer)?;
+    let body = DatacenterRevocationRequest { datacenter: Some(name.into()), reason: reason.into() };
+    let revoked = client.send(endpoints::REVOKE_DATACENTER.with_body(&body)).await?;
     revoked.warnings.iter().filter(|it| Some(*it) != announced.as_ref()).for_each(|warning| output.note(warning));
     let confirmation = Confirmation::wait(Change::IssuerRevocation, client).await;
     if output.format() == Format::Json {
-        return output.json(&confirmation.added_to(answer));
+        return output.json(&confirmation.added_to(&revoked));
     }
     let issuers = counted(revoked.issuers.len() as u64, "issuer");
     output.line(&format!(
@@ -111,25 +98,10 @@ pub(super) async fn revoke_datacenter(
         "Verifiers may accept the datacenter's certificates until the leader has removed these roots from the trust \
          bundle: {}. An active root is replaced without cross-signing, so TLS peers without an agent must fetch the \
          trust bundle. The response is complete when `carrack status` reports no problem.",
-        visible(&revoked.roots.join(", "))
+        visible(&Vec::from_iter(revoked.roots.iter().cloned()).join(", "))
     ))?;
     revoked.waits.iter().try_for_each(|wait| output.line(&format!("  {}", visible(wait))))?;
     required_actions(client).await.iter().try_for_each(|line| output.line(line))
-}
-
-/// The response to revoking a compromised server.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RevokedServer {
-    /// The node ID of the revoked server. Older releases omit it, and also do not accept a server name in the request.
-    #[serde(rename = "NodeID")]
-    node: Option<u64>,
-    issuers: Vec<String>,
-    is_member: bool,
-    rotation: Option<u64>,
-    /// The conditions that the root rotation is waiting for. Older releases do not send them.
-    #[serde(default)]
-    waits: Vec<String>,
 }
 
 /// `carrack ca revoke --server`: revokes the server's issuers, removes the server if it belongs to this datacenter, and
@@ -140,7 +112,7 @@ pub(super) async fn revoke_server(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let (status, _) = fetch(client).await?;
+    let status = fetch(client).await?;
     status.compromise_warning.iter().for_each(|warning| output.note(warning));
     let (datacenter, text) = server.split_once('/').unwrap_or((&status.datacenter, server));
     let is_own = datacenter == status.datacenter;
@@ -153,42 +125,45 @@ pub(super) async fn revoke_server(
         None if is_own => resolve_node_id(text, client).await?,
         None => text.parse().ok(),
     };
-    let body = match node {
-        Some(node) => json!({ "Datacenter": datacenter, "NodeID": node, "Reason": reason }),
-        None => json!({ "Datacenter": datacenter, "NodeName": text, "Reason": reason }),
+    let body = ServerRevocationRequest {
+        datacenter: Some(datacenter.into()),
+        node: node.unwrap_or_default(),
+        node_name: node.is_none().then(|| text.into()),
+        reason: reason.into(),
     };
-    let revoke = async || -> Result<(RevokedServer, Value), CliError> {
-        let answer = client.write(SERVER_REVOCATION, &body).await.map_err(|error| match error {
+    let revoke = async || {
+        client.send(endpoints::REVOKE_SERVER.with_body(&body)).await.map_err(|error| match error {
             CliError::Refused { status: 404, .. } if node.is_none() && is_own => unknown_server_error(datacenter),
             error => error,
-        })?;
-        Ok((client.typed(SERVER_REVOCATION, &answer)?, answer))
+        })
     };
-    let (mut revoked, mut answer) = revoke().await?;
-    let node = node.or(revoked.node).ok_or_else(|| unknown_server_error(datacenter))?;
-    let issuers = std::mem::take(&mut revoked.issuers);
-    let mut is_left = Ok(());
+    let mut revoked = revoke().await?;
+    // Older releases omit the node ID, and also do not accept a server name in the request.
+    let node = node.unwrap_or(revoked.node);
+    let (issuers, mut removal) = (revoked.issuers.len(), Ok(()));
     if revoked.is_member && is_own {
-        is_left = client.delete(&format!("{MEMBERS}/{node}")).await;
-        if is_left.is_ok() {
-            (revoked, answer) = revoke().await?;
+        removal = client.send_raw(endpoints::REMOVE_MEMBER.request().variable(node)).await.map(drop);
+        if removal.is_ok() {
+            revoked = revoke().await?;
         }
     }
     // The compromised server could also decrypt the server CA's key and impersonate any server, so rotate that CA too.
     let server_root = match is_own && !revoked.is_member {
-        true => Some(client.write(SERVER_CA_ROTATION, &json!({ "RemovedNodeID": node })).await),
+        true => Some(
+            client.send(endpoints::ROTATE_SERVER_CA.with_body(&ServerCaRotationRequest { removed_node: node })).await,
+        ),
         false => None,
     };
     let confirmation = Confirmation::wait(Change::IssuerRevocation, client).await;
     if output.format() == Format::Json {
-        output.json(&confirmation.added_to(answer))?;
-        is_left?;
+        output.json(&confirmation.added_to(&revoked))?;
+        removal?;
         return server_root.transpose().map(drop);
     }
     output.line(&format!(
         "Revoked {}: {} of server {node} in datacenter {}.",
         confirmation.scope(),
-        counted(issuers.len() as u64, "issuer"),
+        counted(issuers as u64, "issuer"),
         visible(datacenter)
     ))?;
     confirmation.print(output)?;
@@ -240,7 +215,7 @@ pub(super) async fn revoke_server(
         )),
     }?;
     required_actions(client).await.iter().try_for_each(|line| output.line(line))?;
-    is_left?;
+    removal?;
     server_root.transpose().map(drop)
 }
 
@@ -249,8 +224,8 @@ pub(super) async fn revoke_server(
 async fn print_rotation_blockers(id: u64, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let until = Instant::now() + BLOCKED_AFTER;
     let rotation = loop {
-        let (status, _) = fetch_from_primary(client).await?;
-        let waiting = status.rotation.filter(|it| it.id == id && it.activated_at.is_none());
+        let status = fetch_from_primary(client).await?;
+        let waiting = status.value.rotation.filter(|it| it.id == id && it.activated_at.is_none());
         match waiting {
             None => return Ok(()),
             Some(rotation) if Instant::now() >= until => break rotation,
@@ -275,9 +250,12 @@ async fn print_rotation_blockers(id: u64, client: &Client, output: &mut Output<'
 /// Resolves a server name or numeric ID to a node ID. Returns `None` if `text` is neither, although it may be the name
 /// of a removed server.
 async fn resolve_node_id(text: &str, client: &Client) -> Result<Option<u64>, CliError> {
-    let members = client.read(MEMBERS, &[]).await?;
-    let found = members.as_array().into_iter().flatten().find(|member| member["NodeName"] == text);
-    Ok(found.and_then(|member| member["NodeId"].as_u64()).or_else(|| text.parse().ok()))
+    let members = client.send(endpoints::LIST_MEMBERS.request()).await?;
+    Ok(members
+        .iter()
+        .find(|member| member.node_name == text)
+        .map(|member| member.node_id)
+        .or_else(|| text.parse().ok()))
 }
 
 fn unknown_server_error(datacenter: &str) -> CliError {

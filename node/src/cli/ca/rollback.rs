@@ -1,23 +1,22 @@
 //! `carrack ca rollback`: rolls back a root rotation. The command is idempotent.
 
+use carrack_client::{
+    ca::{CaStatus, RollbackRequest, RotationEntry},
+    endpoints,
+};
 use serde_json::json;
 
-use super::{
-    rotation::note_mesh_warnings,
-    rotation_status::{CaStatus, Rotation, fetch_from_primary},
-};
+use super::{rotation::note_mesh_warnings, rotation_status::fetch_from_primary};
 use crate::cli::{
     client::Client,
     error::CliError,
     output::{Format, Output, visible},
 };
 
-const ROLLBACK: &str = "/v1/carrack/ca/rollback";
-
 /// The action that `carrack ca rollback` takes.
 enum RollbackAction<'a> {
     /// Roll back this rotation.
-    RollBack(&'a Rotation),
+    RollBack(&'a RotationEntry),
     /// The rollback has already happened. Holds the number of the latest rotation and an explanation for the user.
     AlreadyRolledBack(u64, String),
     /// There is no rotation to roll back.
@@ -48,21 +47,21 @@ impl<'a> RollbackAction<'a> {
             };
             return Self::AlreadyRolledBack(id, text);
         }
-        match status.last_rolled_back.as_ref().filter(|taken| taken.id >= id && status.rotation.is_none()) {
-            Some(taken) if taken.id == id => {
+        match status.last_rolled_back.as_ref().filter(|canceled| canceled.id >= id && status.rotation.is_none()) {
+            Some(canceled) if canceled.id == id => {
                 let text = format!(
                     "Rotation {id} was already rolled back before it activated its new root. There is no other \
                      rotation to roll back."
                 );
                 Self::AlreadyRolledBack(id, text)
             }
-            Some(taken) => Self::AlreadyRolledBack(
+            Some(canceled) => Self::AlreadyRolledBack(
                 id,
                 format!(
                     "Rotation {} was rolled back at {}, before it activated its new root. Run `carrack ca rollback \
                      {id}` to also roll back rotation {id} and make {} active again.",
-                    taken.id,
-                    visible(taken.ended_at.as_deref().unwrap_or("-")),
+                    canceled.id,
+                    visible(canceled.ended_at.as_deref().unwrap_or("-")),
                     visible(&rotation.former_root)
                 ),
             ),
@@ -74,8 +73,8 @@ impl<'a> RollbackAction<'a> {
 /// `carrack ca rollback`: rolls back the rotation with the given number. Without a number, rolls back the current or
 /// most recent rotation, unless that has already been done.
 pub(crate) async fn run(number: Option<u64>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let (status, _) = fetch_from_primary(client).await?;
-    let wish = match number {
+    let status = fetch_from_primary(client).await?;
+    let action = match number {
         Some(id) => match status.rotation.iter().chain(&status.last_rotation).find(|rotation| rotation.id == id) {
             Some(rotation) => RollbackAction::RollBack(rotation),
             // Send the request anyway, so that the server explains why this rotation cannot be rolled back.
@@ -83,7 +82,7 @@ pub(crate) async fn run(number: Option<u64>, client: &Client, output: &mut Outpu
         },
         None => RollbackAction::from_status(&status),
     };
-    match wish {
+    match action {
         RollbackAction::NoRotation => Err(CliError::Usage {
             what: "there is no rotation to roll back".into(),
             next: "`carrack ca status` shows the roots".into(),
@@ -113,5 +112,8 @@ pub(crate) async fn run(number: Option<u64>, client: &Client, output: &mut Outpu
 }
 
 async fn request_rollback(id: u64, client: &Client) -> Result<(), CliError> {
-    client.write(ROLLBACK, &json!({ "ID": id, "GiveUp": true })).await.map(drop)
+    client
+        .send(endpoints::ROLL_BACK_ROTATION.with_body(&RollbackRequest { id, cancels_rollback: true }))
+        .await
+        .map(drop)
 }

@@ -1,13 +1,18 @@
 //! `carrack ca rotate|pause|resume|schedule`: starts, controls and schedules root rotations.
 
-use carrack_authority::stable_text::FORCE_ACTIVATE;
+use carrack_authority::key::KeyKind;
 use carrack_base::config::duration;
+use carrack_client::{
+    ca::{RotationControlRequest, RotationEntry, RotationOptions, ScheduleRequest, ServerCaRotationRequest, WaitKind},
+    endpoints,
+    warning::{Warning, WarningCode, Warnings},
+};
 use clap::Args;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 use super::{
     rotation_plan,
-    rotation_status::{Rotation, describe_schedule, fetch, fetch_from_primary},
+    rotation_status::{action_lines, describe_schedule, fetch, fetch_from_primary},
     rotation_watch::{ProbeArguments, RotationWatch},
 };
 use crate::cli::{
@@ -16,9 +21,6 @@ use crate::cli::{
     output::{Format, Output, visible},
 };
 
-pub(crate) const ROTATION: &str = "/v1/carrack/ca/rotation";
-const SERVER_CA_ROTATION: &str = "/v1/carrack/ca/server-ca-rotation";
-const SCHEDULE: &str = "/v1/carrack/ca/schedule";
 const SKIP_PARTNER_WAIT: &str = "skip-partner-wait";
 
 /// The arguments of `carrack ca rotate`.
@@ -84,39 +86,34 @@ pub(crate) async fn rotate(
             return Ok(());
         }
         // Omit the entries with advice that no longer applies.
-        let whom = rotation
-            .waits
-            .iter()
-            .filter(|wait| !wait.contains(FORCE_ACTIVATE) && !rotation.mesh_warnings.contains(wait));
-        let without = whom.map(|wait| format!("  not waited for: {}", visible(wait)));
+        let waits = rotation.typed_waits();
+        let skipped = waits.iter().filter(|wait| !matches!(wait.kind, WaitKind::OperatorDecision | WaitKind::Mesh));
+        let without = skipped.map(|wait| format!("  not waited for: {}", visible(&wait.message)));
         let cut_off = rotation.cut_off_if_forced.iter().map(|who| format!("  cut off: {}", visible(who)));
         return without.chain(cut_off).try_for_each(|line| output.line(&line));
     }
     if arguments.plan {
         return rotation_plan::show(arguments, client, output).await;
     }
-    if arguments.key_type.as_deref() == Some("ed25519") && !arguments.yes {
-        return Err(ed25519_needs_yes());
-    }
-    let mut body = Map::new();
-    let mut put = |key: &str, value: Option<Value>| value.map(|value| body.insert(key.into(), value));
-    put("KeyType", arguments.key_type.clone().map(Value::from));
-    put("PauseBefore", arguments.pause_before.clone().map(Value::from));
-    put("AckTimeout", arguments.ack_timeout.clone().map(Value::from));
-    put("ForceWithoutCrossSigning", arguments.without_cross_signing.then_some(Value::Bool(true)));
-    put("AllowSelfSigned", arguments.allow_self_signed.then_some(Value::Bool(true)));
-    let is_customized = !body.is_empty();
-    if arguments.skip_partner_wait {
-        body.insert("SkipPartnerWait".into(), Value::Bool(true));
-    }
+    require_confirmation(arguments.key_type.as_ref().and_then(|name| name.parse().ok()), arguments.yes)?;
+    let mut options = RotationOptions {
+        key_type: arguments.key_type.clone(),
+        pause_before: arguments.pause_before.clone(),
+        ack_timeout: arguments.ack_timeout.as_ref().into(),
+        force_without_cross_signing: arguments.without_cross_signing,
+        allow_self_signed: arguments.allow_self_signed,
+        ..RotationOptions::default()
+    };
+    let is_customized = options != RotationOptions::default();
+    options.skip_partner_wait = arguments.skip_partner_wait;
     // Start the probes before the rotation, so that their setup errors are reported first and they hold certificates
     // under the old root.
     let watch = if arguments.watch { Some(RotationWatch::start(&arguments.probes, client).await?) } else { None };
     // If the user passed options for a new rotation, do not silently drop them. Send the request, and let the server
     // reject a second concurrent rotation.
     if arguments.skip_partner_wait && !is_customized {
-        let (status, _) = fetch_from_primary(client).await?;
-        if let Some(waiting) = status.rotation.filter(|rotation| rotation.partner_wait_until.is_some()) {
+        let status = fetch_from_primary(client).await?;
+        if let Some(waiting) = status.value.rotation.filter(|rotation| rotation.partner_wait_until.is_some()) {
             send_action(waiting.id, SKIP_PARTNER_WAIT, client, output).await?;
             return match watch {
                 Some(watch) => watch.run(Some(waiting.id), output).await,
@@ -124,21 +121,20 @@ pub(crate) async fn rotate(
             };
         }
     }
-    let answer = client.write(&with_confirmation(ROTATION, arguments.yes), &Value::Object(body)).await?;
-    for warning in answer["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-        output.note(warning);
-    }
+    let started =
+        client.send(endpoints::START_ROTATION.with_body(&options).flag("allow-post-quantum", arguments.yes)).await?;
+    started.warnings.messages.iter().for_each(|warning| output.note(warning));
     if let Some(watch) = watch {
-        return watch.run(answer["ID"].as_u64(), output).await;
+        return watch.run(Some(started.id), output).await;
     }
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&started);
     }
     output.line(&format!(
         "Started rotation {}. Monitor it with `carrack ca status --watch`, or undo it with `carrack ca rollback`.",
-        answer["ID"]
+        started.id
     ))?;
-    answer["PartnerWait"].as_str().map_or(Ok(()), |wait| {
+    started.partner_wait.as_ref().map_or(Ok(()), |wait| {
         output.line(&format!(
             "The new root is published for {} before it is activated, so that federated trust domains can fetch it.",
             visible(wait)
@@ -148,54 +144,53 @@ pub(crate) async fn rotate(
 
 /// Runs `carrack ca rotate --server-ca`, which rotates the CA that signs this datacenter's server certificates.
 async fn rotate_server_ca(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.write(SERVER_CA_ROTATION, &json!({})).await?;
+    let rotated = client.send(endpoints::ROTATE_SERVER_CA.with_body(&ServerCaRotationRequest::default())).await?;
     match output.format() {
-        Format::Json => output.json(&answer),
-        Format::Table if answer["Warning"].is_string() => output.line(&format!(
+        Format::Json => output.json(&rotated),
+        Format::Table if let Some(warning) = &rotated.warning => output.line(&format!(
             "The server CA of this datacenter has the root {}.\nwarning: {}",
-            visible(answer["RootID"].as_str().unwrap_or_default()),
-            visible(answer["Warning"].as_str().unwrap_or_default())
+            visible(&rotated.root),
+            visible(warning)
         )),
-        Format::Table if answer["IsNew"] == false => output.line(&format!(
+        Format::Table if !rotated.is_new => output.line(&format!(
             "The server CA of this datacenter was not rotated, because its root {} is less than ten minutes old. \
              Rotations are rate limited because a client's copy of server-ca.pem stays usable for only two of \
              them.",
-            visible(answer["RootID"].as_str().unwrap_or_default())
+            visible(&rotated.root)
         )),
         Format::Table => output.line(&format!(
             "The server CA of this datacenter has the root {} now. Servers renew their certificates under it and \
              also present a certificate cross-signed by the retired root. Existing copies of server-ca.pem and join \
              tokens keep working until the retired root's original expiry.",
-            visible(answer["RootID"].as_str().unwrap_or_default())
+            visible(&rotated.root)
         )),
     }
 }
 
-/// Adds the query parameter that confirms an ML-DSA root if the user passed `--yes`.
-pub(super) fn with_confirmation(path: &str, yes: bool) -> String {
-    let separator = if path.contains('?') { '&' } else { '?' };
-    if yes { format!("{path}{separator}allow-post-quantum=true") } else { path.into() }
-}
-
-/// Prints the warnings in the server's plan of a rotation.
-pub(super) fn print_warnings(plan: &Value, output: &mut Output<'_>) -> Result<(), CliError> {
-    let Some(warnings) = plan["Warnings"].as_array() else { return Ok(()) };
-    output.line("\nWarnings:")?;
-    warnings.iter().filter_map(Value::as_str).try_for_each(|warning| output.line(&format!("  {}", visible(warning))))
-}
-
-/// Returns the error that asks the user to confirm an ed25519 root with `--yes`.
-pub(crate) fn ed25519_needs_yes() -> CliError {
-    CliError::Usage {
-        what: "some TLS peers do not accept an ed25519 root: Envoy refuses it".into(),
-        next: "pass --yes if all of your proxies and clients support ed25519, or choose another key type".into(),
+/// Prints the warnings in the server's plan of a change.
+pub(super) fn print_warnings(warnings: &Warnings, output: &mut Output<'_>) -> Result<(), CliError> {
+    if !warnings.messages.is_empty() {
+        output.line("\nWarnings:")?;
     }
+    warnings.messages.iter().try_for_each(|warning| output.line(&format!("  {}", visible(warning))))
+}
+
+/// Prints the warnings about a change that was applied. Those about meshes are printed from the CA status.
+pub(super) fn note_warnings(warnings: &[Warning], output: &mut Output<'_>) {
+    warnings.iter().filter(|it| it.code != WarningCode::MeshTrustAnchors).for_each(|it| output.note(&it.message));
+}
+
+/// Fails if a root with this key type needs confirmation, and the user did not pass `--yes`.
+pub(super) fn require_confirmation(kind: Option<KeyKind>, yes: bool) -> Result<(), CliError> {
+    let Some(warning) = kind.and_then(Warning::for_root_key).filter(|_| !yes) else { return Ok(()) };
+    let advice = "pass --yes if all of your proxies and clients support this key type, or choose another one";
+    Err(CliError::usage(warning.message, advice))
 }
 
 /// Returns the name of the primary datacenter, or `None` if the client is connected to the primary.
 pub(crate) async fn primary(client: &Client) -> Result<Option<String>, CliError> {
-    let (status, _) = fetch(client).await?;
-    Ok((status.datacenter != status.primary).then_some(status.primary))
+    let status = fetch(client).await?;
+    Ok((!status.is_primary()).then_some(status.value.primary))
 }
 
 /// Prints a note if a rotation is in progress. Called after a change that may have started one.
@@ -203,8 +198,8 @@ pub(crate) async fn print_rotation_in_progress(client: &Client, output: &mut Out
     if output.format() == Format::Json {
         return Ok(());
     }
-    let (status, _) = fetch_from_primary(client).await?;
-    let Some(rotation) = status.rotation else { return Ok(()) };
+    let status = fetch_from_primary(client).await?;
+    let Some(rotation) = status.value.rotation else { return Ok(()) };
     rotation.mesh_warnings.iter().for_each(|warning| output.note(warning));
     output.line(&format!(
         "\nRotation {} is in progress ({}). Monitor it with `carrack ca status --watch`.",
@@ -213,16 +208,21 @@ pub(crate) async fn print_rotation_in_progress(client: &Client, output: &mut Out
     ))
 }
 
-async fn fetch_current_rotation(client: &Client) -> Result<Rotation, CliError> {
-    let (status, _) = fetch_from_primary(client).await?;
-    status.rotation.ok_or_else(|| CliError::Usage {
+async fn fetch_current_rotation(client: &Client) -> Result<RotationEntry, CliError> {
+    let status = fetch_from_primary(client).await?;
+    status.value.rotation.ok_or_else(|| CliError::Usage {
         what: "no rotation is in progress".into(),
         next: "`carrack ca status` shows the most recent rotation; `carrack ca rotate` starts a new one".into(),
     })
 }
 
+async fn control(id: u64, action: &str, client: &Client) -> Result<(), CliError> {
+    let body = RotationControlRequest { action: Some(action.into()) };
+    client.send(endpoints::CONTROL_ROTATION.with_body(&body).variable(id)).await.map(drop)
+}
+
 async fn send_action(id: u64, action: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.write(&format!("{ROTATION}/{id}"), &json!({ "Action": action })).await?;
+    control(id, action, client).await?;
     match (output.format(), action) {
         (Format::Json, _) => output.json(&json!({ "ID": id, "Action": action })),
         (_, "pause") => output.line(&format!(
@@ -249,7 +249,7 @@ pub(crate) async fn resume(skip_partner_wait: bool, client: &Client, output: &mu
         return send_action(rotation.id, SKIP_PARTNER_WAIT, client, output).await;
     }
     if skip_partner_wait {
-        client.write(&format!("{ROTATION}/{}", rotation.id), &json!({ "Action": SKIP_PARTNER_WAIT })).await?;
+        control(rotation.id, SKIP_PARTNER_WAIT, client).await?;
     }
     send_action(rotation.id, "resume", client, output).await?;
     if !rotation.resume_confirms_anchors {
@@ -267,7 +267,7 @@ pub(crate) async fn resume(skip_partner_wait: bool, client: &Client, output: &mu
 pub(super) async fn note_mesh_warnings(client: &Client, output: &mut Output<'_>) {
     // The change has succeeded, so a failure to read the status must not fail the command.
     match fetch_from_primary(client).await {
-        Ok((status, _)) => status.rotation.iter().flat_map(|it| &it.mesh_warnings).for_each(|it| output.note(it)),
+        Ok(status) => status.rotation.iter().flat_map(|it| &it.mesh_warnings).for_each(|it| output.note(it)),
         Err(error) => output.note(&format!("run `carrack ca status` to see what the rotation waits for: {error}")),
     }
 }
@@ -276,7 +276,7 @@ pub(super) async fn note_mesh_warnings(client: &Client, output: &mut Output<'_>)
 pub(crate) async fn required_actions(client: &Client) -> Vec<String> {
     // The revocation has succeeded, so a failure to read the status must not fail the command.
     match fetch(client).await {
-        Ok((status, _)) => status.action_lines(),
+        Ok(status) => action_lines(&status),
         Err(error) => {
             vec![format!("Run `carrack ca status` for the remaining steps. Failed to read the CA status: {error}")]
         }
@@ -288,12 +288,14 @@ pub(crate) async fn schedule(period: &str, client: &Client, output: &mut Output<
     let is_none = matches!(period.trim().to_lowercase().as_str(), "off" | "none" | "never" | "")
         || duration::parse_request(period).is_some_and(|period| period.is_zero());
     let period = if is_none { "" } else { period };
-    client.write(SCHEDULE, &json!({ "RotationPeriod": period })).await?;
+    client
+        .send(endpoints::SCHEDULE_ROTATION.with_body(&ScheduleRequest { rotation_period: Some(period).into() }))
+        .await?;
     match (output.format(), period) {
         (Format::Json, _) => output.json(&json!({ "RotationPeriod": period })),
         (_, "") => output.line("Automatic rotation is disabled. Only an operator rotates the root."),
         (_, period) => {
-            let (status, _) = fetch_from_primary(client).await?;
+            let status = fetch_from_primary(client).await?;
             output.line(&describe_schedule(period, status.schedule_held.as_deref()))
         }
     }

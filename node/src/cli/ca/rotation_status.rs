@@ -1,12 +1,18 @@
 //! `carrack ca status`: shows the progress of a root rotation, what it is waiting for, the commands that the operator
 //! can run, and the certificates that remain under each root.
 
-use std::collections::BTreeSet;
-
-use carrack_authority::error_text::counted;
-use carrack_authority::spiffe::{SpiffeId, SpiffePath};
-use serde::Deserialize;
-use serde_json::Value;
+use carrack_authority::{
+    error_text::counted,
+    spiffe::{SpiffeId, SpiffePath},
+};
+use carrack_client::{
+    Response,
+    ca::{
+        CaRoot, CaStatus, CompromisedEntry, PendingActivationEntry, RotationEntry, ServerRootEntry, UnattendedEntry,
+        describe_phase,
+    },
+    endpoints,
+};
 
 use super::rotation_watch::{ProbeArguments, RotationWatch};
 use crate::cli::{
@@ -16,290 +22,73 @@ use crate::cli::{
     output::{Format, Output, shell_quote, visible},
 };
 
-pub(super) const STATUS: &str = "/v1/carrack/ca";
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct CaStatus {
-    pub(crate) datacenter: String,
-    pub(crate) primary: String,
-    pub(crate) halted: bool,
-    #[serde(default)]
-    halt_unknown: Option<String>,
-    #[serde(default)]
-    following: Option<PendingActivation>,
-    #[serde(default)]
-    leader: Option<String>,
-    pub(crate) rotation: Option<Rotation>,
-    pub(crate) last_rotation: Option<Rotation>,
-    #[serde(default)]
-    #[serde(rename = "TakenBack")]
-    pub(crate) last_rolled_back: Option<Rotation>,
-    rotation_period: Option<String>,
-    #[serde(default)]
-    pub(crate) schedule_held: Option<String>,
-    pub(crate) roots: Vec<Root>,
-    pub(crate) datacenters: Vec<Datacenter>,
-    /// The servers that an operator has reported as compromised. Older releases send neither this field nor
-    /// `server_roots`.
-    #[serde(default)]
-    pub(crate) compromised_servers: Vec<CompromisedServerStatus>,
-    /// `None` from a release that does not report roots that have cross-signed a revoked root.
-    pub(crate) trust_problems: Option<Vec<String>>,
-    pub(crate) compromise_warning: Option<String>,
-    #[serde(rename = "LinkerdAnchorIDs")]
-    linkerd_anchors: Option<Vec<String>>,
-    /// The roots of the server CA.
-    #[serde(default)]
-    server_roots: Vec<ServerRoot>,
+fn compromised_server_lines(server: &CompromisedEntry) -> Vec<String> {
+    let (datacenter, since, reason) = (visible(&server.datacenter), visible(&server.since), visible(&server.reason));
+    let name = server.node_name.as_ref().map(|name| format!("{} ", visible(name))).unwrap_or_default();
+    let first = format!(
+        "Server {name}({}) in datacenter {datacenter} has been marked as compromised since {since}: {reason}",
+        server.node
+    );
+    let waits =
+        server.waits.as_deref().unwrap_or("the keys that the compromised server had access to are being replaced");
+    vec![first.trim_end_matches([':', ' ']).to_owned(), format!("  {}", visible(waits))]
 }
 
-/// A server that an operator has reported as compromised.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct CompromisedServerStatus {
-    pub(crate) datacenter: String,
-    #[serde(rename = "NodeID")]
-    pub(crate) node: u64,
-    pub(crate) node_name: Option<String>,
-    reason: String,
-    since: String,
-    waits: Option<String>,
-}
-
-impl CompromisedServerStatus {
-    fn lines(&self) -> Vec<String> {
-        let (datacenter, since, reason) = (visible(&self.datacenter), visible(&self.since), visible(&self.reason));
-        let name = self.node_name.as_ref().map(|name| format!("{} ", visible(name))).unwrap_or_default();
-        let first = format!(
-            "Server {name}({}) in datacenter {datacenter} has been marked as compromised since {since}: {reason}",
-            self.node
-        );
-        let waits =
-            self.waits.as_deref().unwrap_or("the keys that the compromised server had access to are being replaced");
-        vec![first.trim_end_matches([':', ' ']).to_owned(), format!("  {}", visible(waits))]
-    }
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServerRoot {
-    #[serde(rename = "ID")]
-    id: String,
-    phase: String,
-    not_after: String,
-    servers: Vec<String>,
-}
-
-impl ServerRoot {
-    fn line(&self) -> String {
-        let (id, not_after) = (visible(&self.id), visible(&self.not_after));
-        let servers: Vec<String> = self.servers.iter().map(|name| visible(name).to_string()).collect();
-        match (&*self.phase, servers.is_empty()) {
-            ("active", _) => format!("Server CA {id}: expires {not_after}"),
-            (_, true) => format!("  retired root {id} is about to be removed from the bundle"),
-            (_, false) => {
-                format!("  these servers still use certificates issued by retired root {id}: {}", servers.join(", "))
-            }
+fn server_root_line(root: &ServerRootEntry) -> String {
+    let (id, not_after) = (visible(&root.id), visible(&root.not_after));
+    let servers: Vec<String> = root.servers.iter().map(|name| visible(name).to_string()).collect();
+    match (&*root.phase, servers.is_empty()) {
+        ("active", _) => format!("Server CA {id}: expires {not_after}"),
+        (_, true) => format!("  retired root {id} is about to be removed from the bundle"),
+        (_, false) => {
+            format!("  these servers still use certificates issued by retired root {id}: {}", servers.join(", "))
         }
     }
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct PendingActivation {
-    activation: u64,
-    #[serde(rename = "RootID")]
-    root: String,
-    waits: Vec<String>,
+/// Describes how to replace the certificate. `carrack leaf get` stores the host and directory in the slot name; a
+/// certificate without such a slot was requested in another way.
+fn replacement_advice(leaf: &UnattendedEntry, names: ServiceNameFormat) -> String {
+    let service = match leaf.identity.parse::<SpiffeId>() {
+        Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => service,
+        _ => return "requesting a new certificate".into(),
+    };
+    match leaf.slot.split_once(':').filter(|(_, directory)| directory.starts_with('/')) {
+        Some((host, directory)) => {
+            let service = names.format(service.as_str());
+            let command = format!("carrack leaf get {service} --out {}", shell_quote(directory));
+            format!("`{}` on {}", visible(&command), visible(host))
+        }
+        None => "requesting a new certificate with the original method, such as `carrack sign`,".into(),
+    }
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Rotation {
-    #[serde(rename = "ID")]
-    pub(crate) id: u64,
-    pub(crate) cause: String,
-    pub(crate) phase: String,
-    #[serde(rename = "FormerRootID")]
-    pub(crate) former_root: String,
-    #[serde(rename = "RootID")]
-    pub(crate) root: Option<String>,
-    began_at: String,
-    #[serde(default)]
-    pub(crate) activated_at: Option<String>,
-    pub(crate) ended_at: Option<String>,
-    pub(crate) waits: Vec<String>,
-    #[serde(default)]
-    pub(crate) rolls_back: bool,
-    #[serde(default)]
-    irreversible: bool,
-    #[serde(default)]
-    pub(crate) cut_off_if_forced: Vec<String>,
-    #[serde(default)]
-    pub(crate) paused: bool,
-    pub(crate) partner_wait_until: Option<String>,
-    #[serde(default)]
-    pub(crate) mesh_warnings: Vec<String>,
-    #[serde(default)]
-    pub(crate) resume_confirms_anchors: bool,
+/// Returns one line for each way in which a revoked or compromised key is still trusted, with the remaining steps.
+pub(crate) fn action_lines(status: &CaStatus) -> Vec<String> {
+    let advice = status.roots.iter().filter_map(|root| root.revoked_issuer_advice.as_ref());
+    advice
+        .chain(status.trust_problems.iter().flatten())
+        .map(|advice| format!("Action required: {}", visible(advice)))
+        .collect()
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Root {
-    #[serde(rename = "ID")]
-    pub(crate) id: String,
-    pub(crate) phase: String,
-    pub(crate) since: String,
-    key_type: String,
-    not_after: String,
-    bridge: Option<Value>,
-    tainted: Option<String>,
-    revoked_issuer_advice: Option<String>,
-    pub(crate) leaves: Vec<DatacenterLeafCounts>,
-    waits: Vec<String>,
-    #[serde(default)]
-    unattended: Vec<UnmanagedLeaf>,
-    #[serde(default)]
-    unattended_leaves: u64,
-    #[serde(default)]
-    awaited_holders: Vec<String>,
-    #[serde(default)]
-    pod_certificates: u64,
-    last_pod_refresh_at: Option<String>,
-    #[serde(default)]
-    linkerd_certificates: u64,
-    #[serde(default)]
-    istio_certificates: u64,
-}
-
-/// A leaf certificate that was requested manually, and that no agent renews.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct UnmanagedLeaf {
-    identity: String,
-    serial_number: String,
-    #[serde(default)]
-    slot: String,
-    not_after: String,
-    #[serde(default)]
-    abandoned: bool,
-    removed_holder: Option<String>,
-    #[serde(skip)]
-    spelling: ServiceNameFormat,
-}
-
-impl UnmanagedLeaf {
-    /// Describes how to replace the certificate. `carrack leaf get` stores the host and directory in the slot name; a
-    /// certificate without such a slot was requested in another way.
-    fn replacement_advice(&self) -> String {
-        let service = match self.identity.parse::<SpiffeId>() {
-            Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => service,
-            _ => return "requesting a new certificate".into(),
-        };
-        match self.slot.split_once(':').filter(|(_, directory)| directory.starts_with('/')) {
-            Some((host, directory)) => {
-                let service = self.spelling.format(service.as_str());
-                let command = format!("carrack leaf get {service} --out {}", shell_quote(directory));
-                format!("`{}` on {}", visible(&command), visible(host))
-            }
-            None => "requesting a new certificate with the original method, such as `carrack sign`,".into(),
+/// Merges in the manually requested certificates from another datacenter's status.
+fn add_unattended(status: &mut CaStatus, other: CaStatus) {
+    for root in other.roots {
+        if let Some(own) = status.roots.iter_mut().find(|own| own.id == root.id) {
+            own.unattended_leaves += root.unattended_leaves;
+            own.unattended.extend(root.unattended);
+            own.awaited_holders.extend(root.awaited_holders.iter().map(|it| format!("{it} in {}", other.datacenter)));
+            own.pod_certificates += root.pod_certificates;
+            own.linkerd_certificates += root.linkerd_certificates;
+            own.istio_certificates += root.istio_certificates;
+            own.last_pod_refresh_at = own.last_pod_refresh_at.take().max(root.last_pod_refresh_at);
         }
     }
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct DatacenterLeafCounts {
-    pub(crate) datacenter: String,
-    pub(crate) current: u64,
-    unexpired: u64,
-    last_not_after: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct Datacenter {
-    pub(crate) name: String,
-    halted: bool,
-    lagging_agents: u64,
-    absent_servers: u64,
-    heard_at: Option<String>,
-}
-
-impl CaStatus {
-    /// Returns the number of in-use certificates under retired roots, and the total number in use.
-    pub(crate) fn drain_counts(&self) -> (u64, u64) {
-        let current = |root: &Root| root.leaves.iter().fold(0, |sum: u64, left| sum.saturating_add(left.current));
-        let sum = |of: &mut dyn Iterator<Item = &Root>| of.map(current).fold(0, u64::saturating_add);
-        let left = sum(&mut self.roots.iter().filter(|root| root.phase == "retired"));
-        (left, sum(&mut self.roots.iter()))
-    }
-
-    /// Returns whether no rotation is in progress and no agent has a certificate under a retired root.
-    pub(crate) fn is_rotation_complete(&self) -> bool {
-        let unattended = self.roots.iter().map(|root| root.unattended_leaves).fold(0, u64::saturating_add);
-        self.rotation.is_none() && self.drain_counts().0 <= unattended.saturating_add(self.pod_certificates())
-    }
-
-    /// Returns the number of certificates under retired roots that a kubelet or a mesh proxy renews on its own schedule.
-    pub(crate) fn pod_certificates(&self) -> u64 {
-        let retired = self.roots.iter().filter(|root| root.phase == "retired");
-        let counts = retired.flat_map(|it| [it.pod_certificates, it.linkerd_certificates, it.istio_certificates]);
-        counts.fold(0, u64::saturating_add)
-    }
-
-    /// Returns lines that list the certificates under retired roots that no agent renews, with advice for each.
-    pub(crate) fn unattended_lines(&self) -> Vec<String> {
-        self.roots.iter().flat_map(unattended_lines).collect()
-    }
-
-    /// Returns lines that name the agents and servers that have yet to renew a certificate.
-    pub(crate) fn awaited_lines(&self) -> Vec<String> {
-        self.roots.iter().filter_map(awaited_line).collect()
-    }
-
-    /// Returns the most recent past rotation, if it was rolled back before it activated its root.
-    pub(crate) fn abandoned_rotation(&self) -> Option<&Rotation> {
-        self.last_rolled_back.as_ref().filter(|taken| self.last_rotation.as_ref().is_none_or(|last| last.id < taken.id))
-    }
-
-    /// Returns one line for each way in which a revoked or compromised key is still trusted, with the remaining steps.
-    pub(crate) fn action_lines(&self) -> Vec<String> {
-        let advice = self.roots.iter().filter_map(|root| root.revoked_issuer_advice.as_ref());
-        advice
-            .chain(self.trust_problems.iter().flatten())
-            .map(|advice| format!("Action required: {}", visible(advice)))
-            .collect()
-    }
-
-    /// Returns the other datacenters that still use certificates under a retired root.
-    fn draining_datacenters(&self) -> Vec<String> {
-        let retired = self.roots.iter().filter(|root| root.phase == "retired");
-        let left = retired.flat_map(|root| &root.leaves).filter(|left| left.current > 0);
-        let names = left.map(|left| left.datacenter.clone()).filter(|name| *name != self.datacenter);
-        names.collect::<BTreeSet<_>>().into_iter().collect()
-    }
-
-    /// Merges in the manually requested certificates from another datacenter's status.
-    fn add_unattended(&mut self, other: Self) {
-        for root in other.roots {
-            if let Some(own) = self.roots.iter_mut().find(|own| own.id == root.id) {
-                own.unattended_leaves += root.unattended_leaves;
-                own.unattended.extend(root.unattended);
-                own.awaited_holders
-                    .extend(root.awaited_holders.iter().map(|it| format!("{it} in {}", other.datacenter)));
-                own.pod_certificates += root.pod_certificates;
-                own.linkerd_certificates += root.linkerd_certificates;
-                own.istio_certificates += root.istio_certificates;
-                own.last_pod_refresh_at = own.last_pod_refresh_at.take().max(root.last_pod_refresh_at);
-            }
-        }
-    }
-}
-
-fn awaited_line(root: &Root) -> Option<String> {
+/// Names the agents and servers that have yet to renew a certificate.
+pub(crate) fn awaited_line(root: &CaRoot) -> Option<String> {
     (!root.awaited_holders.is_empty()).then(|| {
         format!(
             "  not yet renewed by {}; start a host that is down, or remove a lost one with `carrack agent remove` or \
@@ -309,8 +98,9 @@ fn awaited_line(root: &Root) -> Option<String> {
     })
 }
 
-fn unattended_lines(root: &Root) -> Vec<String> {
-    let line = |leaf: &UnmanagedLeaf| {
+/// Lists the certificates under a retired root that no agent renews, with advice for each.
+pub(crate) fn unattended_lines(root: &CaRoot, names: ServiceNameFormat) -> Vec<String> {
+    let line = |leaf: &UnattendedEntry| {
         let (identity, serial) = (visible(&leaf.identity), visible(&leaf.serial_number));
         if let Some(holder) = &leaf.removed_holder {
             return format!(
@@ -328,7 +118,7 @@ fn unattended_lines(root: &Root) -> Vec<String> {
                 visible(&leaf.not_after)
             );
         }
-        let again = leaf.replacement_advice();
+        let again = replacement_advice(leaf, names);
         format!(
             "  no agent renews the certificate for {identity}, which expires {}. Unless its holder renews it, as `leaf \
              get --renew` does, {again} replaces it, or `carrack leaf revoke {serial}` revokes it",
@@ -349,46 +139,42 @@ fn unattended_lines(root: &Root) -> Vec<String> {
     root.unattended.iter().map(line).chain(more).chain(pods).chain(meshes).collect()
 }
 
-/// Parses a CA status, and decides whether the suggested commands qualify service names with their namespace.
-async fn parse(answer: &Value, client: &Client) -> Result<CaStatus, CliError> {
-    let mut status: CaStatus = client.typed(STATUS, answer)?;
-    if status.roots.iter().any(|root| !root.unattended.is_empty()) {
-        let spelling = ServiceNameFormat::for_user(client).await;
-        status.roots.iter_mut().flat_map(|root| &mut root.unattended).for_each(|leaf| leaf.spelling = spelling);
+/// Decides whether the suggested commands qualify service names with their namespace.
+pub(crate) async fn name_format(status: &CaStatus, client: &Client) -> ServiceNameFormat {
+    if status.roots.iter().all(|root| root.unattended.is_empty()) {
+        return ServiceNameFormat::default();
     }
-    Ok(status)
+    ServiceNameFormat::for_user(client).await
 }
 
-pub(crate) async fn fetch(client: &Client) -> Result<(CaStatus, Value), CliError> {
-    let answer = client.read(STATUS, &[]).await?;
-    Ok((parse(&answer, client).await?, answer))
+pub(crate) async fn fetch(client: &Client) -> Result<Response<CaStatus>, CliError> {
+    client.send(endpoints::READ_CA_STATUS.request()).await
 }
 
 /// Fetches the CA status of the primary datacenter, which runs rotations, even if the client is connected to a
 /// secondary.
-pub(crate) async fn fetch_from_primary(client: &Client) -> Result<(CaStatus, Value), CliError> {
-    let (status, answer) = fetch(client).await?;
-    if status.datacenter == status.primary {
-        return Ok((status, answer));
+pub(crate) async fn fetch_from_primary(client: &Client) -> Result<Response<CaStatus>, CliError> {
+    let status = fetch(client).await?;
+    if status.is_primary() {
+        return Ok(status);
     }
-    let answer = client.read(STATUS, &[("dc", status.primary.clone())]).await?;
-    Ok((parse(&answer, client).await?, answer))
+    client.send(endpoints::READ_CA_STATUS.request().query("dc", &status.primary)).await
 }
 
 /// Like [`fetch_from_primary`]. While the old root drains, also fetches the manually requested certificates of the
 /// other datacenters.
-pub(crate) async fn fetch_draining(client: &Client) -> Result<(CaStatus, Value), CliError> {
-    let (mut status, answer) = fetch_from_primary(client).await?;
+pub(crate) async fn fetch_draining(client: &Client) -> Result<Response<CaStatus>, CliError> {
+    let mut status = fetch_from_primary(client).await?;
     if status.rotation.is_none() {
         for name in status.draining_datacenters() {
             // Skip an unreachable datacenter. Its certificate count is already known, and the details are added once it
             // responds.
-            if let Ok(other) = client.read("/v1/carrack/remote/ca", &[("dc", name)]).await {
-                status.add_unattended(parse(&other, client).await?);
+            if let Ok(other) = client.send(endpoints::READ_REMOTE_CA_STATUS.request().query("dc", name)).await {
+                add_unattended(&mut status.value, other.value);
             }
         }
     }
-    Ok((status, answer))
+    Ok(status)
 }
 
 /// Runs `carrack ca status`, which shows the roots and the progress of any root rotation.
@@ -401,17 +187,14 @@ pub(crate) async fn status(
     if watch {
         return RotationWatch::start(probes, client).await?.run(None, output).await;
     }
-    let (status, answer) = fetch(client).await?;
+    let status = fetch(client).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&status);
     }
-    for line in lines(&status) {
-        output.line(&line)?;
-    }
-    Ok(())
+    lines(&status, name_format(&status, client).await).iter().try_for_each(|line| output.line(line))
 }
 
-fn lines(status: &CaStatus) -> Vec<String> {
+fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
     let mut lines = Vec::new();
     if status.halted {
         lines.push("Issuing is halted. Run `carrack ca unhalt` to resume it.".to_owned());
@@ -419,7 +202,7 @@ fn lines(status: &CaStatus) -> Vec<String> {
     lines.extend(status.halt_unknown.iter().map(|reason| format!("Issuing has stopped: {}", visible(reason))));
     match (&status.rotation, &status.last_rotation) {
         (Some(rotation), _) => {
-            lines.push(format!("Rotation {}: {}", rotation.id, visible(&rotation.phase)));
+            lines.push(format!("Rotation {}: {}", rotation.id, visible(describe_phase(&rotation.phase))));
             lines.push(format!("  started at {}: {}", visible(&rotation.began_at), visible(&rotation.cause)));
             lines.push(format!("  from {}", visible(&rotation.former_root)));
             lines.extend(rotation.root.iter().map(|root| format!("  to   {}", visible(root))));
@@ -447,15 +230,15 @@ fn lines(status: &CaStatus) -> Vec<String> {
         }
         (None, None) => lines.push("The root has never been rotated.".to_owned()),
     }
-    if let Some(taken) = status.abandoned_rotation() {
-        let ended = taken.ended_at.as_deref().unwrap_or_default();
+    if let Some(canceled) = status.abandoned_rotation() {
+        let ended = canceled.ended_at.as_deref().unwrap_or_default();
         lines.push(format!(
             "Rotation {} was rolled back at {}, before it activated its new root.",
-            taken.id,
+            canceled.id,
             visible(ended)
         ));
     }
-    if let Some(PendingActivation { activation, root, waits }) = &status.following {
+    if let Some(PendingActivationEntry { activation, root, waits, .. }) = &status.following {
         let (primary, root) = (visible(&status.primary), visible(root));
         lines.push(format!(
             "The primary {primary} has activated root {root} (activation {activation}), but this datacenter does \
@@ -474,14 +257,14 @@ fn lines(status: &CaStatus) -> Vec<String> {
     lines
         .extend(status.rotation_period.iter().map(|period| describe_schedule(period, status.schedule_held.as_deref())));
     for root in &status.roots {
-        lines.extend(root_lines(root));
+        lines.extend(root_lines(root, names));
     }
     if let Some(anchors) = &status.linkerd_anchors {
         lines.push(format!("\nLinkerd's trust anchors: {}", visible(&anchors.join(", "))));
     }
-    lines.extend(status.action_lines().iter().map(|line| format!("\n{line}")));
-    lines.extend(status.compromised_servers.iter().flat_map(CompromisedServerStatus::lines));
-    lines.extend(status.server_roots.iter().map(ServerRoot::line));
+    lines.extend(action_lines(status).iter().map(|line| format!("\n{line}")));
+    lines.extend(status.compromised_servers.iter().flat_map(compromised_server_lines));
+    lines.extend(status.server_roots.iter().map(server_root_line));
     for other in status.datacenters.iter().filter(|it| it.lagging_agents > 0 || it.absent_servers > 0) {
         let (name, lagging, absent) = (visible(&other.name), other.lagging_agents, other.absent_servers);
         lines.push(format!(
@@ -494,8 +277,11 @@ fn lines(status: &CaStatus) -> Vec<String> {
         lines
             .push(format!("Datacenter {} is halted: it issues no issuer or leaf certificates.", visible(&halted.name)));
     }
-    for silent in status.datacenters.iter().filter(|it| it.heard_at.is_none()) {
-        lines.push(format!("Datacenter {} has never sent a status report about its servers.", visible(&silent.name)));
+    for unreported in status.datacenters.iter().filter(|it| it.reported_at.is_none()) {
+        lines.push(format!(
+            "Datacenter {} has never sent a status report about its servers.",
+            visible(&unreported.name)
+        ));
     }
     lines
 }
@@ -512,7 +298,7 @@ pub(crate) fn describe_schedule(period: &str, held: Option<&str>) -> String {
 }
 
 /// Returns the commands that the operator can run in the rotation's current phase.
-fn suggested_commands(rotation: &Rotation) -> Vec<String> {
+fn suggested_commands(rotation: &RotationEntry) -> Vec<String> {
     let (id, former) = (rotation.id, visible(&rotation.former_root));
     let is_activated = rotation.activated_at.is_some();
     let mut ways = Vec::new();
@@ -553,13 +339,13 @@ fn suggested_commands(rotation: &Rotation) -> Vec<String> {
     ways
 }
 
-fn root_lines(root: &Root) -> Vec<String> {
-    let bridge = if root.bridge.is_some() { ", cross-signed" } else { "" };
+fn root_lines(root: &CaRoot, names: ServiceNameFormat) -> Vec<String> {
+    let cross_signed = if root.cross_cert.is_some() { ", cross-signed" } else { "" };
     let (id, phase, since, end) =
         (visible(&root.id), visible(&root.phase), visible(&root.since), visible(&root.not_after));
     let mut lines = vec![
         format!("\nRoot {id}"),
-        format!("  {phase} since {since}, {}{bridge}, expires {end}", visible(&root.key_type)),
+        format!("  {phase} since {since}, {}{cross_signed}, expires {end}", visible(&root.key_type)),
     ];
     lines.extend(root.tainted.iter().map(|reason| format!("  tainted: {}", visible(reason))));
     for left in root.leaves.iter().filter(|left| left.unexpired > 0) {
@@ -572,6 +358,6 @@ fn root_lines(root: &Root) -> Vec<String> {
     }
     lines.extend(root.waits.iter().map(|wait| format!("  not removed yet: {}", visible(wait))));
     lines.extend(awaited_line(root));
-    lines.extend(unattended_lines(root));
+    lines.extend(unattended_lines(root, names));
     lines
 }

@@ -9,17 +9,20 @@ use std::{
 
 use carrack_authority::error_text::counted;
 use carrack_base::system::SystemClock;
+use carrack_client::ca::{CaStatus, describe_phase};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use regex::Regex;
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::rotation_status::{CaStatus, fetch_draining};
+use super::rotation_status::{action_lines, awaited_line, fetch_draining, name_format, unattended_lines};
 use crate::cli::{
     client::Client,
     error::CliError,
-    output::{Format, Output, visible},
+    namespace::scope::ServiceNameFormat,
+    output::{Format, Merged, Output, visible},
     probe::{ProbeReporter, Prober, Target},
 };
 
@@ -99,7 +102,7 @@ impl<'a> RotationWatch<'a> {
         let is_terminal = std::io::stdout().is_terminal() && std::io::stderr().is_terminal();
         let mut bar = (output.format() == Format::Table && is_terminal).then(DrainProgressBar::new);
         loop {
-            let (status, answer) = match fetch_draining(self.client).await {
+            let status = match fetch_draining(self.client).await {
                 Ok(fetched) => fetched,
                 // Tolerate temporary errors, because watching a rotation through a leader failure is an intended use.
                 Err(error) if failing_since.get_or_insert_with(Instant::now).elapsed() > ERROR_GRACE_PERIOD => {
@@ -115,9 +118,9 @@ impl<'a> RotationWatch<'a> {
             if let Some(rotation) = status.last_rolled_back.iter().chain(abandoned).find(|it| Some(it.id) == started) {
                 return Err(CliError::RolledBack(rotation.id));
             }
-            let (handshakes, mut news, of_program) = self.handshakes();
+            let (handshakes, mut news, results) = self.handshakes();
             if output.format() == Format::Json {
-                output.json(&with_handshakes(answer, of_program))?;
+                output.json(&Merged { base: &status, added: results })?;
             } else {
                 let (left, all) = status.drain_counts();
                 let now = Instant::now();
@@ -129,10 +132,11 @@ impl<'a> RotationWatch<'a> {
                 before = Some((now, left));
                 // The rate differs with every poll, so only the redrawn display has it.
                 let rate = if bar.is_some() { rate } else { 0.0 };
+                let names = name_format(&status, self.client).await;
                 let mut lines: Vec<String> =
-                    [progress(&status, rate)].into_iter().chain(remaining_leaf_lines(&status)).collect();
+                    [progress(&status, rate)].into_iter().chain(remaining_leaf_lines(&status, names)).collect();
                 if renewed_at.elapsed() > HOLDERS_NAMED_AFTER {
-                    lines.extend(status.awaited_lines());
+                    lines.extend(status.roots.iter().filter_map(awaited_line));
                 }
                 if let Some(bar) = &bar {
                     // No certificate is renewed before the activation.
@@ -156,11 +160,11 @@ impl<'a> RotationWatch<'a> {
     }
 
     /// Returns the handshake status line, messages about new failures, and the same information as JSON.
-    fn handshakes(&mut self) -> (Vec<String>, Vec<String>, Option<Value>) {
+    fn handshakes(&mut self) -> (Vec<String>, Vec<String>, Option<impl Serialize + use<>>) {
         let Some((prober, view)) = &mut self.probing else { return Default::default() };
         let seen = prober.results();
         let look = view.sample(&seen, Instant::now());
-        (vec![look.line()], look.news.clone(), Some(look.json(&seen)))
+        (vec![look.line()], look.news.clone(), Some(json!({ "Handshakes": look.json(&seen) })))
     }
 }
 
@@ -170,14 +174,6 @@ pub(crate) fn changed_lines(lines: &[String], shown: &mut Vec<String>) -> Vec<St
     static AGE: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\([^()]* ago\)").expect("the pattern is valid"));
     let previous = std::mem::replace(shown, lines.iter().map(|line| AGE.replace_all(line, "").into_owned()).collect());
     lines.iter().zip(&*shown).filter(|(_, key)| !previous.contains(key)).map(|(line, _)| line.clone()).collect()
-}
-
-/// Adds the handshake probe results to the server's JSON response.
-fn with_handshakes(mut answer: Value, handshakes: Option<Value>) -> Value {
-    if let (Some(answer), Some(handshakes)) = (answer.as_object_mut(), handshakes) {
-        answer.insert("Handshakes".into(), handshakes);
-    }
-    answer
 }
 
 /// A terminal progress bar that shows the share of in-use certificates under the active root.
@@ -217,10 +213,15 @@ pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
     };
     match &status.rotation {
         Some(rotation) if rotation.waits.is_empty() => {
-            format!("rotation {}: {}", rotation.id, visible(&rotation.phase))
+            format!("rotation {}: {}", rotation.id, visible(describe_phase(&rotation.phase)))
         }
         Some(rotation) => {
-            format!("rotation {}: {}: {}", rotation.id, visible(&rotation.phase), visible(&rotation.waits.join("; ")))
+            format!(
+                "rotation {}: {}: {}",
+                rotation.id,
+                visible(describe_phase(&rotation.phase)),
+                visible(&rotation.waits.join("; "))
+            )
         }
         None if left > 0 && status.is_rotation_complete() => {
             let holders = if status.pod_certificates() > 0 { "pods and other holders" } else { "other holders" };
@@ -241,9 +242,8 @@ pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
 }
 
 /// Returns one line for each retired root and datacenter, with the number of certificates still in use.
-pub(crate) fn remaining_leaf_lines(status: &CaStatus) -> Vec<String> {
-    let retired = status.roots.iter().filter(|root| root.phase == "retired");
-    let left = retired.flat_map(|root| root.leaves.iter().map(move |left| (root, left)));
+pub(crate) fn remaining_leaf_lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
+    let left = status.retired_roots().flat_map(|root| root.leaves.iter().map(move |left| (root, left)));
     let left = left.filter(|(_, left)| left.current > 0);
     let left = left.map(|(root, left)| {
         format!(
@@ -253,8 +253,8 @@ pub(crate) fn remaining_leaf_lines(status: &CaStatus) -> Vec<String> {
             visible(&root.id)
         )
     });
-    let advice = if status.is_rotation_complete() { status.action_lines() } else { Vec::new() };
-    left.chain(status.unattended_lines()).chain(advice).collect()
+    let advice = if status.is_rotation_complete() { action_lines(status) } else { Vec::new() };
+    left.chain(status.roots.iter().flat_map(|root| unattended_lines(root, names))).chain(advice).collect()
 }
 
 #[cfg(test)]
@@ -263,7 +263,11 @@ mod tests {
 
     use super::*;
 
-    fn status(rotation: Value, retired: [u64; 2]) -> CaStatus {
+    fn remaining_leaf_lines(status: &CaStatus) -> Vec<String> {
+        super::remaining_leaf_lines(status, ServiceNameFormat::default())
+    }
+
+    fn status(rotation: serde_json::Value, retired: [u64; 2]) -> CaStatus {
         let leaves = |counts: [u64; 2]| {
             let entry = |name: &str, current: u64| json!({ "Datacenter": name, "Current": current, "Unexpired": 99, "LastNotAfter": null });
             [entry("dc1", counts[0]), entry("dc2\u{1b}", counts[1])]
@@ -283,12 +287,12 @@ mod tests {
 
     #[test]
     fn what_is_left_is_told_of_each_retired_root_in_each_datacenter() {
-        let draining = status(Value::Null, [0, 14]);
+        let draining = status(json!(null), [0, 14]);
         assert_eq!(remaining_leaf_lines(&draining), ["dc2?: 14 certificates in use under bb"]);
         assert!(!draining.is_rotation_complete());
         assert_eq!(progress(&draining, 0.0), "draining: 14 of 25 certificates still under retired roots");
-        assert_eq!(remaining_leaf_lines(&status(Value::Null, [3, 14])).len(), 2);
-        assert_eq!(remaining_leaf_lines(&status(Value::Null, [0, 0])), Vec::<String>::new());
+        assert_eq!(remaining_leaf_lines(&status(json!(null), [3, 14])).len(), 2);
+        assert_eq!(remaining_leaf_lines(&status(json!(null), [0, 0])), Vec::<String>::new());
     }
 
     #[test]

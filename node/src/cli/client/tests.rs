@@ -2,6 +2,7 @@
 
 use std::{io::Write as _, net::SocketAddr, path::PathBuf};
 
+use carrack_client::endpoints::CHECK_LIVENESS;
 use rustls_pki_types::PrivateKeyDer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -62,14 +63,19 @@ async fn a_server_of_the_trusted_ca_is_spoken_to() {
     let server = tls_server();
     let (_file, path) = file(&server.certificate);
     let client = client(&server, Some(path)).expect("a client");
-    assert_eq!(client.read("/v1/a", &[]).await.expect("an answer"), Value::Bool(true));
+    assert_eq!(client.send_raw(CHECK_LIVENESS.request()).await.expect("a response").bytes(), b"true");
 }
 
 #[tokio::test]
 async fn a_server_of_another_ca_is_not() {
     let (server, other) = (tls_server(), tls_server());
     let (_file, path) = file(&other.certificate);
-    let error = client(&server, Some(path)).expect("a client").read("/v1/a", &[]).await.expect_err("it is not trusted");
+    let error = client(&server, Some(path))
+        .expect("a client")
+        .send_raw(CHECK_LIVENESS.request())
+        .await
+        .map(drop)
+        .expect_err("it is not trusted");
     assert!(matches!(error, CliError::Unreachable { .. }));
     let report = error.report();
     assert!(report.contains("invalid peer certificate") && report.contains("use the `server-ca.pem`"), "{report}");
@@ -83,9 +89,4 @@ fn without_a_ca_or_with_a_useless_file_nothing_is_sent() {
     let (_file, path) = file("no certificate");
     let error = client(&server, Some(path)).err().map(|error| error.to_string()).unwrap_or_default();
     assert!(error.ends_with("the file contains no certificate"), "{error}");
-}
-
-#[test]
-fn a_refusal_keeps_its_lines_and_steers_no_terminal() {
-    assert_eq!(replace_control_characters("rules:\n- verbs: [get]\u{1b}[2J"), "rules:\n- verbs: [get] [2J");
 }

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use carrack_api::http::unix::UNIX;
+use carrack_api::service::login::unix::UNIX;
 use carrack_authority::{issuer::IssuerPhase, spiffe::Name};
 use carrack_base::{
     config::{self, Config, HostPort, Layers, Purpose, agent::SocketSettings},

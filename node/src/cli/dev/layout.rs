@@ -8,7 +8,7 @@ use std::{
 };
 
 use carrack_base::{config::agent::SOCKET_PATH_BYTES_MAX, input_file::read_text_blocking, keys::sealing::Sealer};
-use serde_json::{Value, json};
+use carrack_client::{acl::BootstrapRequest, endpoints::BOOTSTRAP_ACL};
 use zeroize::Zeroizing;
 
 use super::{DATACENTER_STEP, DATACENTERS_MAX, DevError, DevOptions, PORT_STEP, Progress, SERVERS, SERVERS_MAX};
@@ -94,8 +94,8 @@ impl Dev {
         }
         progress.begin("creating a management token");
         let client = self.client(0, None)?;
-        let made: Value = client.write("/v1/acl/bootstrap", &json!({})).await?;
-        let secret = Zeroizing::new(made["SecretID"].as_str().unwrap_or_default().to_owned());
+        let token = client.send(BOOTSTRAP_ACL.with_body(&BootstrapRequest::default())).await?.value;
+        let secret = Zeroizing::new(token.secret_id.unwrap_or_default().expose().to_owned());
         self.write(TOKEN, format!("{}\n", *secret).as_bytes())?;
         Ok(secret)
     }

@@ -5,6 +5,7 @@ use std::{io::Write, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::system::SystemClock;
+use carrack_client::ca::{CaStatus, RotationEntry};
 use carrack_startup::Server;
 use tokio::time::{Instant, sleep};
 
@@ -15,10 +16,11 @@ use super::{
 };
 use crate::cli::{
     ca::{
-        rotation_status::{CaStatus, Rotation, fetch_from_primary},
+        rotation_status::fetch_from_primary,
         rotation_watch::{changed_lines, progress, remaining_leaf_lines},
     },
     client::Client,
+    namespace::scope::ServiceNameFormat,
     output::visible,
     probe::{ProbeReporter, ProbeResults, Prober, Target},
 };
@@ -117,7 +119,7 @@ impl RotationReporter {
 
     async fn poll(&mut self, client: &Client, prober: &Prober) -> Vec<String> {
         // Ignore errors, because watching a rotation through a leader failure is an intended use.
-        let Ok((status, _)) = fetch_from_primary(client).await else { return Vec::new() };
+        let Ok(status) = fetch_from_primary(client).await else { return Vec::new() };
         self.report(&status, &prober.results(), Instant::now())
     }
 
@@ -125,7 +127,7 @@ impl RotationReporter {
     /// second.
     fn report(&mut self, status: &CaStatus, seen: &ProbeResults, now: Instant) -> Vec<String> {
         let look = self.view.sample(seen, now);
-        let number = |rotation: &Option<Rotation>| rotation.as_ref().map(|rotation| rotation.id);
+        let number = |rotation: &Option<RotationEntry>| rotation.as_ref().map(|rotation| rotation.id);
         self.numbers = (number(&status.rotation), number(&status.last_rotation));
         self.is_over = status.is_rotation_complete();
         self.is_shown |= !self.is_over;
@@ -138,7 +140,8 @@ impl RotationReporter {
             None if self.is_over => "over".to_owned(),
             None => "draining".to_owned(),
         };
-        let state: Vec<String> = [progress(status, 0.0)].into_iter().chain(remaining_leaf_lines(status)).collect();
+        let state: Vec<String> =
+            [progress(status, 0.0)].into_iter().chain(remaining_leaf_lines(status, ServiceNameFormat::Bare)).collect();
         let mut shown = self.shown.clone();
         let has_handshakes = look.shaken > 0;
         let changed = changed_lines(&state, &mut shown);

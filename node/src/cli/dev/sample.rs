@@ -7,9 +7,11 @@ use carrack_base::{
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
     tls::workload::{Workload, run_mtls_handshake},
 };
+use carrack_client::{
+    endpoints::{AUTHORIZE_CONNECTION, LIST_AGENT_ROOTS, READ_AGENT_LEAF},
+    intention::{AuthorizeResponse, ConnectionRequest},
+};
 use carrack_startup::Server;
-use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
@@ -24,36 +26,11 @@ use crate::cli::{
     output::{Format, Output},
 };
 
-const ROOTS: &str = "/v1/agent/connect/ca/roots";
-const LEAF: &str = "/v1/agent/connect/ca/leaf";
-const AUTHORIZE: &str = "/v1/agent/connect/authorize";
-
 /// A sample service and the identity and serial number of its certificate.
 struct SampleService {
     name: &'static str,
     uri: String,
     serial: String,
-}
-
-/// An agent's response to a leaf certificate request.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct LeafResponse {
-    serial_number: String,
-    #[serde(rename = "CertPEM")]
-    cert_pem: String,
-    #[serde(rename = "PrivateKeyPEM")]
-    private_key_pem: String,
-    #[serde(rename = "ServiceURI")]
-    service_uri: String,
-}
-
-/// An agent's authorization decision.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Decision {
-    authorized: bool,
-    reason: String,
 }
 
 impl Dev {
@@ -81,17 +58,16 @@ impl Dev {
 
     /// Requests a certificate and key from a datacenter's agent, and writes the same files as `carrack leaf get`.
     async fn leaf(&self, position: u8, name: &'static str, token: &str) -> Result<SampleService, DevError> {
-        let (client, path) = (self.agent_client(position, token)?, format!("{LEAF}/{name}"));
-        let leaf: LeafResponse = client.typed(&path, &client.read(&path, &[]).await?)?;
-        let key = Zeroizing::new(leaf.private_key_pem);
-        let roots = client.read_text(ROOTS, &[("pem", "true".into())]).await?;
+        let client = self.agent_client(position, token)?;
+        let leaf = client.send(READ_AGENT_LEAF.request().variable(name)).await?.value;
+        let roots = client.send_raw(LIST_AGENT_ROOTS.request().flag("pem", true)).await?;
         let unusable = |error: pem::PemError| DevError::Handshake(Box::new(error));
         let served = pem::decode_certificates(&leaf.cert_pem).map_err(unusable)?;
         let chain = pem::encode_certificates(served.iter().skip(1).collect::<Vec<&Der>>());
         let files: [(String, &[u8]); 4] = [
-            ("roots.pem".into(), roots.as_bytes()),
+            ("roots.pem".into(), roots.bytes()),
             ("chain.pem".into(), chain.as_bytes()),
-            (format!("{name}.key"), key.as_bytes()),
+            (format!("{name}.key"), leaf.private_key_pem.expose().as_bytes()),
             (format!("{name}.pem"), leaf.cert_pem.as_bytes()),
         ];
         files::write_all(&self.directory.join(name), &files)?;
@@ -138,13 +114,16 @@ impl Dev {
         token: &str,
     ) -> Result<(), DevError> {
         let client = self.agent_client(of.position, token)?;
-        let question = json!({
-            "Target": called.name, "ClientCertURI": caller.uri, "ClientCertSerial": caller.serial,
-        });
+        let question = ConnectionRequest {
+            target: Some(called.name.into()),
+            client_id: Some(caller.uri.clone()),
+            client_cert_serial: Some(caller.serial.clone()),
+            ..ConnectionRequest::default()
+        };
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         loop {
-            let answer: Value = client.write(AUTHORIZE, &question).await?;
-            let Decision { authorized, reason } = client.typed(AUTHORIZE, &answer)?;
+            let AuthorizeResponse { authorized, reason } =
+                client.send(AUTHORIZE_CONNECTION.with_body(&question)).await?.value;
             if authorized == is_allowed {
                 return Ok(());
             }

@@ -2,10 +2,17 @@
 
 use std::path::PathBuf;
 
-use carrack_api::http::{ExportedMethod, error::HttpError, export_auth_methods};
-use carrack_client::backup::PromotionResponse;
+use carrack_api::service::{
+    ServiceError,
+    login::export::{ExportedMethod, export_auth_methods},
+};
+use carrack_client::{
+    Response,
+    backup::{PromotionRequest, PromotionResponse},
+    endpoints::{CREATE_BINDING_RULE, DELETE_AUTH_METHOD, LIST_AUTH_METHODS, PROMOTE_DATACENTER, WRITE_AUTH_METHOD},
+};
 use carrack_daemon::backup::recover::UnlockedBackup;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cli::{
     ca::{restore_key, rotation::required_actions},
@@ -14,8 +21,6 @@ use crate::cli::{
     output::{Format, Output},
     snapshot::unlock,
 };
-
-const ROUTE: &str = "/v1/carrack/promotion";
 
 /// The arguments of `carrack federation promote`.
 #[derive(Clone, Debug, clap::Args)]
@@ -37,8 +42,8 @@ pub struct PromoteArguments {
 
 impl PromoteArguments {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let mut answer = client.write(ROUTE, &json!({ "Plan": true })).await?;
-        let plan: PromotionResponse = client.typed(ROUTE, &answer)?;
+        let mut response = promote(true, None, client).await?;
+        let plan = response.value.clone();
         let backup = self.snapshot.as_deref().zip(self.recovery_key.as_deref());
         let backup = backup.map(|(file, recovery_key)| unlock(file, recovery_key)).transpose()?;
         let is_of_primary = |backup: &UnlockedBackup| backup.head.cluster.to_string() == plan.former_primary_cluster_id;
@@ -48,23 +53,23 @@ impl PromoteArguments {
         }
         if !plan.promoted {
             let key = backup.as_ref().map(|backup| root_key(backup, &plan.root_id)).transpose()?;
-            answer = client.write(ROUTE, &json!({ "Plan": self.plan, "PrivateKey": key.flatten() })).await?;
+            response = promote(self.plan, key.flatten(), client).await?;
         }
-        let mut response: PromotionResponse = client.typed(ROUTE, &answer)?;
         if let Some(backup) = &backup {
             if !response.has_root_key && !self.plan {
-                answer = restore_key(client, backup, &response, output).await?;
-                response = client.typed(ROUTE, &answer)?;
+                response = restore_key(client, backup, &response, output).await?;
             }
             // A plan does not test the CA provider's settings in the backup.
-            response.has_root_key |= self.plan && restore_key::request(backup, &response.root_id).is_some();
+            let has_root_key = self.plan && restore_key::request(backup, &response.root_id).is_some();
+            response.value.has_root_key |= has_root_key;
             if is_of_primary(backup) {
                 self.copy_auth_methods(client, backup, output).await?;
             }
         }
         if output.format() == Format::Json {
-            answer["HasRootKey"] = response.has_root_key.into();
-            return output.json(&answer);
+            let mut printed = json!(response);
+            printed["HasRootKey"] = response.has_root_key.into();
+            return output.json(&printed);
         }
         print(&response, &plan, output)?;
         if self.plan {
@@ -79,25 +84,25 @@ impl PromoteArguments {
         backup: &UnlockedBackup,
         output: &mut Output<'_>,
     ) -> Result<(), CliError> {
-        let unreadable = |error: HttpError| CliError::usage(error.to_string(), "create the auth methods by hand");
+        let unreadable = |error: ServiceError| CliError::usage(error.to_string(), "create the auth methods by hand");
         let (methods, client) = (export_auth_methods(backup).map_err(unreadable)?, client.unscoped());
         if methods.is_empty() {
             return Ok(());
         }
-        let existing = client.read("/v1/acl/auth-methods", &[]).await?;
+        let existing = client.send(LIST_AUTH_METHODS.request()).await?;
         for ExportedMethod { name, method, rules } in methods {
-            if existing.as_array().into_iter().flatten().any(|it| it["Name"] == name.as_str()) {
+            if existing.iter().any(|it| it.name == name.as_str()) {
                 output.note(&format!("the auth method {name} already exists here, so the backup's is not copied"));
             } else if !self.auth_methods {
                 output.note(&format!("the backup has the auth method {name}; add --auth-methods to copy it"));
             } else if self.plan {
                 output.note(&format!("the auth method {name} would be copied"));
             } else {
-                client.write("/v1/acl/auth-method", &method).await?;
+                client.send(WRITE_AUTH_METHOD.with_json(&method)).await?;
                 for rule in &rules {
-                    if let Err(error) = client.write("/v1/acl/binding-rule", rule).await {
+                    if let Err(error) = client.send(CREATE_BINDING_RULE.with_json(rule)).await {
                         // A repeated command would skip a method that has only some of its rules.
-                        client.delete(&format!("/v1/acl/auth-method/{name}")).await?;
+                        client.send(DELETE_AUTH_METHOD.request().variable(&name)).await?;
                         return Err(error);
                     }
                 }
@@ -109,9 +114,16 @@ impl PromoteArguments {
 }
 
 /// Returns the private key of the root `id` from the backup, or `None` if a CA provider in the backup holds it.
-fn root_key(backup: &UnlockedBackup, id: &str) -> Result<Option<Value>, CliError> {
-    let mut request = restore_key::request(backup, id).ok_or_else(|| missing_key(backup, id))?;
-    Ok(request.get_mut("PrivateKey").map(Value::take))
+fn root_key(backup: &UnlockedBackup, id: &str) -> Result<Option<String>, CliError> {
+    Ok(restore_key::request(backup, id).ok_or_else(|| missing_key(backup, id))?.private_key)
+}
+
+async fn promote(
+    plan: bool,
+    private_key: Option<String>,
+    client: &Client,
+) -> Result<Response<PromotionResponse>, CliError> {
+    client.send(PROMOTE_DATACENTER.with_body(&PromotionRequest { plan, private_key })).await
 }
 
 /// Supplies the active root's key to the promoted datacenter, and returns the new description of the promotion.
@@ -120,7 +132,7 @@ async fn restore_key(
     backup: &UnlockedBackup,
     promotion: &PromotionResponse,
     output: &mut Output<'_>,
-) -> Result<Value, CliError> {
+) -> Result<Response<PromotionResponse>, CliError> {
     let restored = restore_key::restore(client, backup, &promotion.root_id).await;
     if !matches!(restored, Ok(true)) {
         output.note(&format!("{} is the primary, but does not have the root's key yet", promotion.datacenter));
@@ -128,7 +140,7 @@ async fn restore_key(
     if !restored? {
         return Err(missing_key(backup, &promotion.root_id));
     }
-    client.write(ROUTE, &json!({ "Plan": true })).await
+    promote(true, None, client).await
 }
 
 fn missing_key(backup: &UnlockedBackup, id: &str) -> CliError {

@@ -1,11 +1,20 @@
-//! Reads the objects of a running Consul through its HTTP API.
+//! Reads the objects of a running Consul through its HTTP API. They stay untyped, so that the import sees every field.
 
 use std::collections::BTreeSet;
 
 use carrack_authority::acl::PolicyId;
-use carrack_client::url::encode_path_segment;
+use carrack_client::{
+    Endpoint, Request, Response,
+    endpoints::{
+        LIST_AUTH_METHODS, LIST_BINDING_RULES, LIST_CONFIG_ENTRIES, LIST_INTENTIONS, LIST_NAMESPACES, LIST_POLICIES,
+        LIST_ROLES, LIST_ROOTS, LIST_TOKENS, READ_AGENT_SELF, READ_AUTH_METHOD, READ_CA_CONFIG, READ_OWN_TOKEN,
+        READ_POLICY, READ_RAFT_CONFIGURATION, READ_TOKEN,
+    },
+    header,
+};
 use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, list, text};
 use futures::{StreamExt, TryStreamExt, stream};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use uuid::Uuid;
 
@@ -15,7 +24,7 @@ use crate::cli::{client::Client, error::CliError};
 const CONCURRENT_READS: usize = 8;
 
 pub(crate) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
-    let agent = client.read("/v1/agent/self", &[]).await?;
+    let agent = read_json(client, READ_AGENT_SELF.request()).await?;
     let settings = &agent["DebugConfig"];
     // A client agent's settings say nothing about its servers.
     let from_client_agent = agent["Config"]["Server"] != true;
@@ -30,14 +39,14 @@ pub(crate) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
     let allows_requests = !has_acls || policy == "allow";
     let intention_policy = text(settings, "DefaultIntentionPolicy");
     let mut export = ConsulExport {
-        datacenter: client.typed("GET /v1/agent/self", &agent["Config"]["Datacenter"])?,
+        datacenter: parse("datacenter", &agent["Config"]["Datacenter"])?,
         from_client_agent,
         allows_requests,
         allows_connections: if intention_policy.is_empty() { allows_requests } else { intention_policy == "allow" },
         ..ConsulExport::default()
     };
     let mut reader = Reader { client, has_namespaces: false, index: 0 };
-    export.namespaces = match reader.list("/v1/namespaces").await {
+    export.namespaces = match reader.list(&LIST_NAMESPACES).await {
         // Consul Community Edition has no such route.
         Err(CliError::Refused { status: 404, .. }) => Vec::new(),
         namespaces => namespaces?,
@@ -46,35 +55,43 @@ pub(crate) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
     if has_acls {
         require_management(client).await?;
         // Each object is read before the objects that it links, so a link that cannot be resolved is a deleted one.
-        export.tokens = reader.details("/v1/acl/tokens", "token", "AccessorID").await?;
-        export.binding_rules = reader.list("/v1/acl/binding-rules").await?;
-        export.auth_methods = reader.details("/v1/acl/auth-methods", "auth-method", "Name").await?;
-        export.roles = reader.list("/v1/acl/roles").await?;
-        export.policies = reader.details("/v1/acl/policies", "policy", "ID").await?;
+        export.tokens = reader.details(&LIST_TOKENS, &READ_TOKEN, "AccessorID").await?;
+        export.binding_rules = reader.list(&LIST_BINDING_RULES).await?;
+        export.auth_methods = reader.details(&LIST_AUTH_METHODS, &READ_AUTH_METHOD, "Name").await?;
+        export.roles = reader.list(&LIST_ROLES).await?;
+        export.policies = reader.details(&LIST_POLICIES, &READ_POLICY, "ID").await?;
     }
-    let roots = match client.read("/v1/connect/ca/roots", &[]).await {
+    let roots = match read_json(client, LIST_ROOTS.request()).await {
         Err(CliError::Refused { text, .. }) if text.contains("Connect must be enabled") => None,
         roots => Some(roots?),
     };
     if let Some(roots) = roots {
-        export.service_intentions = match reader.list("/v1/config/service-intentions").await {
+        export.service_intentions = match reader.list(&LIST_CONFIG_ENTRIES).await {
             Err(CliError::Refused { text, .. }) if text.contains("invalid config entry kind") => Vec::new(),
             entries => entries?,
         };
         if export.service_intentions.is_empty() {
-            export.legacy_intentions = reader.list("/v1/connect/intentions").await?;
+            export.legacy_intentions = reader.list(&LIST_INTENTIONS).await?;
         }
-        export.ca_config = client.read("/v1/connect/ca/configuration", &[]).await?;
-        export.trust_domain = client.typed("GET /v1/connect/ca/roots", &roots["TrustDomain"])?;
+        export.ca_config = read_json(client, READ_CA_CONFIG.request()).await?;
+        export.trust_domain = parse("trust domain", &roots["TrustDomain"])?;
         export.roots = list(&roots, "Roots").into();
     }
     Ok(ConsulExport { index: reader.index, ..export })
 }
 
+async fn read_json<R>(client: &Client, request: Request<R>) -> Result<Value, CliError> {
+    Ok(client.send_as(request).await?.value)
+}
+
+fn parse<T: DeserializeOwned>(what: &str, value: &Value) -> Result<T, CliError> {
+    T::deserialize(value).map_err(|error| refusal(format!("Consul reports an invalid {what}: {error}")))
+}
+
 /// A client agent without `acl.enabled` serves no ACL route, but its servers still filter every list by the token. Only
 /// servers with ACLs reject a token that does not exist.
 async fn require_servers_without_acls(client: &Client) -> Result<(), CliError> {
-    match client.with_token(Uuid::max().to_string()).read("/v1/operator/raft/configuration", &[]).await {
+    match client.with_token(Uuid::max().to_string()).send_raw(READ_RAFT_CONFIGURATION.request()).await {
         Err(CliError::Refused { status: 403, .. }) => Err(refusal(
             "Consul's servers have ACLs, but this client agent lacks acl.enabled and cannot read them; pass the address \
              of a Consul server with --from",
@@ -85,7 +102,7 @@ async fn require_servers_without_acls(client: &Client) -> Result<(), CliError> {
 
 /// Consul silently omits the objects that a token cannot read, and one of them could be a deny.
 async fn require_management(client: &Client) -> Result<(), CliError> {
-    let token = client.read("/v1/acl/token/self", &[]).await?;
+    let token = read_json(client, READ_OWN_TOKEN.request()).await?;
     match (list(&token, "Policies"), list(&token, "Roles")) {
         ([policy], []) if policy["ID"] == PolicyId::GLOBAL_MANAGEMENT.to_string() => Ok(()),
         _ => Err(refusal(
@@ -102,27 +119,33 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn query(&self, namespace: &str) -> Vec<(&'static str, String)> {
-        let namespace = self.has_namespaces.then(|| ("ns", namespace.to_owned()));
-        namespace.into_iter().chain([("consistent", String::new())]).collect()
+    fn request<R>(&self, endpoint: &'static Endpoint<(), R>, namespace: &str) -> Request<R> {
+        endpoint.request().optional("ns", self.has_namespaces.then_some(namespace)).query("consistent", "")
     }
 
-    async fn list(&mut self, path: &str) -> Result<Vec<Value>, CliError> {
-        let (objects, index) = self.client.read_with_index(path, &self.query("*"), EXPORT_BYTES_MAX).await?;
-        self.index = self.index.max(index);
-        Ok(self.client.typed::<Option<_>>(path, &objects)?.unwrap_or_default())
+    async fn list<R>(&mut self, endpoint: &'static Endpoint<(), R>) -> Result<Vec<Value>, CliError> {
+        let objects: Response<Option<_>> =
+            self.client.send_as(self.request(endpoint, "*").response_limit(EXPORT_BYTES_MAX)).await?;
+        self.index =
+            self.index.max(objects.header(header::INDEX).and_then(|index| index.parse().ok()).unwrap_or_default());
+        Ok(objects.value.unwrap_or_default())
     }
 
     /// Reads each object of a list, because lists omit rules and settings, and before Consul 1.10.1 also secrets.
-    async fn details(&mut self, path: &str, kind: &str, key: &str) -> Result<Vec<Value>, CliError> {
-        let (summaries, reader) = (self.list(path).await?, &*self);
+    async fn details<L, R>(
+        &mut self,
+        all: &'static Endpoint<(), L>,
+        one: &'static Endpoint<(), R>,
+        key: &str,
+    ) -> Result<Vec<Value>, CliError> {
+        let (summaries, reader) = (self.list(all).await?, &*self);
         let reads = summaries.into_iter().map(|summary| async move {
             if text(&summary, key).is_empty() || (!summary["SecretID"].is_null() && summary["Legacy"] != true) {
                 return Ok((summary, true));
             }
-            let path = format!("/v1/acl/{kind}/{}", encode_path_segment(text(&summary, key)));
-            match reader.client.read(&path, &reader.query(text(&summary, "Namespace"))).await {
-                Err(CliError::Refused { text, .. }) if kind == "token" && text.contains("ACL not found") => {
+            let request = reader.request(one, text(&summary, "Namespace")).variable(text(&summary, key));
+            match read_json(reader.client, request).await {
+                Err(CliError::Refused { text, .. }) if key == "AccessorID" && text.contains("ACL not found") => {
                     Ok((summary, false))
                 }
                 object => object.map(|object| (object, true)),
@@ -132,7 +155,7 @@ impl Reader<'_> {
         let (found, missing): (Vec<_>, Vec<_>) = objects.into_iter().partition(|(_, is_found)| *is_found);
         // A token can be deleted after the list was read. Only a second list proves that.
         let missing = BTreeSet::from_iter(missing.iter().map(|(summary, _)| text(summary, key)));
-        if !missing.is_empty() && self.list(path).await?.iter().any(|summary| missing.contains(text(summary, key))) {
+        if !missing.is_empty() && self.list(all).await?.iter().any(|summary| missing.contains(text(summary, key))) {
             return Err(refusal("Consul lists a token that it does not return; run the command again"));
         }
         Ok(found.into_iter().map(|(object, _)| object).collect())

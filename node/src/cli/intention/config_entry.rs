@@ -9,6 +9,7 @@ use carrack_authority::{
     },
     redacted::Redacted,
 };
+use carrack_client::{endpoints::WRITE_CONFIG_ENTRY, intention::SERVICE_INTENTIONS};
 use serde_json::{Map, Value, json};
 
 use crate::cli::{
@@ -19,9 +20,6 @@ use crate::cli::{
     output::{Format, Output, visible},
 };
 
-const ROUTE: &str = "/v1/config";
-/// The default `Kind` for an entry that omits it.
-const KIND: &str = "service-intentions";
 /// The fields that hold lists. A single HCL block with one of these names becomes a one-element list.
 const LISTS: [&str; 4] = ["sources", "permissions", "header", "methods"];
 
@@ -31,7 +29,7 @@ pub(crate) async fn apply(files: &[PathBuf], client: &Client, output: &mut Outpu
     let entries: Vec<Value> = read.into_iter().flatten().collect();
     let mut written = Vec::new();
     for entry in entries {
-        client.write(ROUTE, &entry).await?;
+        client.send(WRITE_CONFIG_ENTRY.with_json(&entry)).await?;
         let name = field(&entry, "name").and_then(Value::as_str).unwrap_or_default().to_owned();
         if output.format() == Format::Table {
             let namespace = field(&entry, "namespace").and_then(Value::as_str).filter(|text| !text.is_empty());
@@ -81,7 +79,7 @@ fn read(path: &Path) -> Result<Vec<Value>, CliError> {
             let entry = entry
                 .as_object_mut()
                 .ok_or_else(|| unreadable("each config entry in the file must be an object".into()))?;
-            entry.insert("Kind".into(), KIND.into());
+            entry.insert("Kind".into(), SERVICE_INTENTIONS.into());
         }
     }
     Ok(entries)

@@ -1,10 +1,13 @@
 //! `carrack edges` and `carrack intention suggest`: shows observed traffic between services, and suggests the
 //! intentions that it needs.
 
-use carrack_client::url::encode_path_segment;
+use carrack_client::{
+    Preserved,
+    endpoints::{LIST_EDGES, WRITE_INTENTION},
+    intention::{IntentionRequest, TrafficEdge},
+};
 use clap::Args;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cli::{
     client::Client,
@@ -12,8 +15,6 @@ use crate::cli::{
     namespace::scope::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
     output::{Format, Output, visible},
 };
-
-const ROUTE: &str = "/v1/carrack/edges";
 
 /// The arguments of `carrack edges`.
 #[derive(Clone, Debug, Args)]
@@ -37,33 +38,6 @@ pub struct SuggestArgs {
     pub denied: bool,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct TrafficEdge {
-    source: String,
-    destination: String,
-    #[serde(default)]
-    allowed: u64,
-    #[serde(default)]
-    denied: u64,
-    #[serde(default)]
-    last_allowed: bool,
-    #[serde(default)]
-    last_decider: String,
-    #[serde(default)]
-    last_seen: String,
-    #[serde(default)]
-    allowed_now: bool,
-    #[serde(default)]
-    by_default: bool,
-}
-
-async fn read(client: &Client) -> Result<(Value, Vec<TrafficEdge>), CliError> {
-    let answer = client.read(ROUTE, &[]).await?;
-    let edges = client.typed(ROUTE, &answer)?;
-    Ok((answer, edges))
-}
-
 impl EdgesArgs {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let service = match &self.service {
@@ -84,13 +58,14 @@ impl EdgesArgs {
             is_end && !(self.denied && edge.last_allowed)
         };
         // A qualified service may be outside the selected namespace, and the server would filter it out.
-        let (answer, edges) = read(&if service.is_some() { client.unscoped() } else { client.clone() }).await?;
+        let scoped = if service.is_some() { client.unscoped() } else { client.clone() };
+        let mut edges: Vec<Preserved<TrafficEdge>> = scoped.send_as(LIST_EDGES.request()).await?.value;
+        edges.retain(|edge| has(edge));
         if output.format() == Format::Json {
-            let rows = answer.as_array().into_iter().flatten().zip(&edges);
-            return output.json(&rows.filter(|(_, edge)| has(edge)).map(|(row, _)| row.clone()).collect::<Value>());
+            return output.json(&edges);
         }
         let spelling = ServiceNameFormat::for_user(client).await;
-        let rows = edges.into_iter().filter(|edge| has(edge)).map(|edge| {
+        let rows = edges.into_iter().map(|Preserved { value: edge, .. }| {
             let (allowed, denied) = (edge.allowed.to_string(), edge.denied.to_string());
             [
                 spelling.format(&edge.source),
@@ -107,23 +82,29 @@ impl EdgesArgs {
 
 impl SuggestArgs {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let (_, edges) = read(client).await?;
+        let edges = client.send(LIST_EDGES.request()).await?;
         let is_needed = |edge: &&TrafficEdge| {
             edge.by_default && (edge.allowed_now || self.denied) && is_in_selected_namespace(&edge.destination, client)
         };
         let needed: Vec<&TrafficEdge> = edges.iter().filter(is_needed).collect();
         if self.write {
+            let body = IntentionRequest {
+                action: "allow".into(),
+                description: "suggested by traffic".into(),
+                ..IntentionRequest::default()
+            };
             for edge in &needed {
                 // Qualify the names. The server would resolve a bare name in the selected namespace or the token's.
-                let [source, destination] = [&edge.source, &edge.destination]
-                    .map(|end| encode_path_segment(&ServiceNameFormat::Qualified.format(end)));
-                let route = format!("/v1/connect/intentions/exact?source={source}&destination={destination}");
-                client.write(&route, &json!({ "Action": "allow", "Description": "suggested by traffic" })).await?;
+                let [source, destination] =
+                    [&edge.source, &edge.destination].map(|end| ServiceNameFormat::Qualified.format(end));
+                client
+                    .send(WRITE_INTENTION.with_body(&body).query("source", source).query("destination", destination))
+                    .await?;
             }
         }
         if output.format() == Format::Json {
             let pair = |edge: &&TrafficEdge| json!({ "Source": edge.source, "Destination": edge.destination, "Action": "allow" });
-            return output.json(&needed.iter().map(pair).collect::<Value>());
+            return output.json(&needed.iter().map(pair).collect::<Vec<_>>());
         }
         if edges.is_empty() {
             return output.line(

@@ -2,11 +2,17 @@
 //! revocations.
 
 use carrack_authority::spiffe::SpiffeId;
-use carrack_client::ca::{IssuanceEntry, LeafRevocations, RevokedLeaf};
+use carrack_client::{
+    Preserved,
+    ca::{
+        BulkRevocationRequest, IssuanceEntry, LeafEntry, LeafRevocationRequest, LeafRevocations, LeavesResponse,
+        RevocationEntry, RevokedLeaf,
+    },
+    endpoints::{LIST_LEAVES, LIST_REVOCATIONS, REVOKE_LEAF, REVOKE_LEAVES},
+};
 use carrack_daemon::server::federation::leaf_revocations::REVOKED_AT_ONCE_MAX;
 use clap::{ArgGroup, Args};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use uuid::Uuid;
 
 use crate::cli::{
@@ -19,9 +25,6 @@ use crate::cli::{
     output::{Format, Output, or_dash, visible},
 };
 
-const LEAVES: &str = "/v1/carrack/leaves";
-const REVOCATION: &str = "/v1/carrack/revocation";
-const REVOCATIONS: &str = "/v1/carrack/revocations";
 const REVOCATIONS_PER_PAGE: usize = 1000;
 
 /// The filters of `carrack leaf list`.
@@ -72,34 +75,6 @@ fn accessor(text: &str) -> Result<String, uuid::Error> {
     if is_prefix(text) { Ok(text.into()) } else { Uuid::try_parse(text).map(|id| id.to_string()) }
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct LeafListResponse {
-    leaves: Vec<LeafListEntry>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct LeafListEntry {
-    serial_number: String,
-    identity: String,
-    grant: String,
-    holder: String,
-    root: Option<String>,
-    not_after: String,
-    superseded: bool,
-    revoked: bool,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RevocationEntry {
-    serial_number: String,
-    until: String,
-    reason: String,
-    revoked_at: String,
-}
-
 /// Prints the unexpired certificates, newest first.
 pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let service = match &wanted.service {
@@ -115,33 +90,27 @@ pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
         ("root", &wanted.root),
         ("dc", &wanted.datacenter),
     ];
-    let query: Vec<(&str, String)> =
-        query.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
-    // The query already selects the service or namespace. A qualified service may be outside the selected namespace.
-    let next = |mut page: Value| {
-        let last = page["Leaves"].as_array().and_then(|leaves| leaves.last()).filter(|_| page["IsCut"] == true);
-        let before = last.map(|last| last["Sequence"].to_string());
-        (page.get_mut("Leaves").map(Value::take).unwrap_or_default(), before)
+    let request = |before: Option<&String>| {
+        let filtered =
+            query.iter().fold(LIST_LEAVES.request(), |request, (name, value)| request.optional(name, value.as_ref()));
+        filtered.optional("before", before)
     };
-    let answer = client.unscoped().read_pages(LEAVES, &query, "before", next, output).await?;
+    let split = |page: LeavesResponse<Preserved<LeafEntry>>| {
+        let before = page.leaves.last().filter(|_| page.is_truncated).map(|last| last.sequence.to_string());
+        (page.leaves, before)
+    };
+    // The query already selects the service or namespace. A qualified service may be outside the selected namespace.
+    let leaves = client.unscoped().read_pages(request, split, output).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&leaves);
     }
-    let rows = client.typed::<Vec<LeafListEntry>>(LEAVES, &answer)?.into_iter().map(|leaf| {
-        let standing = match (leaf.revoked, leaf.superseded) {
+    let rows = leaves.into_iter().map(|Preserved { value: leaf, .. }| {
+        let status = match (leaf.revoked, leaf.superseded) {
             (true, _) => "revoked",
             (false, true) => "superseded",
             (false, false) => "current",
         };
-        [
-            leaf.serial_number,
-            leaf.identity,
-            leaf.grant,
-            leaf.holder,
-            or_dash(leaf.root),
-            leaf.not_after,
-            standing.into(),
-        ]
+        [leaf.serial_number, leaf.identity, leaf.grant, leaf.holder, or_dash(leaf.root), leaf.not_after, status.into()]
     });
     output.table(["Serial", "Identity", "Authorized by", "Held by", "Root", "Valid until", "Status"], rows)
 }
@@ -161,7 +130,8 @@ pub(crate) async fn revoke(
             if !is_identity_in_selected_namespace(&id, client) {
                 return Err(outside_namespace(&id, client));
             }
-            revoke_all(json!({ "SpiffeID": id }), |record| record.identity == id, arguments, client, output).await
+            let body = BulkRevocationRequest { spiffe_id: Some(id.clone()), ..BulkRevocationRequest::default() };
+            revoke_all(body, |record| record.identity == id, arguments, client, output).await
         }
         (None, None, accessor) => {
             let grant = format!("token {}", accessor.as_deref().unwrap_or_default());
@@ -171,7 +141,8 @@ pub(crate) async fn revoke(
             if let Some(namespace) = client.listed_namespace() {
                 output.note(&format!("this command revokes only certificates in the namespace `{namespace}`"));
             }
-            revoke_all(json!({ "AccessorID": accessor }), fits, arguments, client, output).await
+            let body = BulkRevocationRequest { accessor_id: accessor.clone(), ..BulkRevocationRequest::default() };
+            revoke_all(body, fits, arguments, client, output).await
         }
     }
 }
@@ -184,8 +155,7 @@ async fn revoke_one(
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     let leaf = if arguments.until.is_none() || client.listed_namespace().is_some() {
-        let answer = client.read(LEAVES, &[("serial", serial.to_owned())]).await?;
-        client.typed::<LeafListResponse>(LEAVES, &answer)?.leaves.into_iter().next()
+        client.send(LIST_LEAVES.request().query("serial", serial)).await?.value.leaves.into_iter().next()
     } else {
         None
     };
@@ -225,11 +195,12 @@ async fn revoke_one(
 }
 
 async fn write_revocation(serial: &str, until: Option<&str>, reason: &str, client: &Client) -> Result<(), CliError> {
-    let mut body = json!({ "SerialNumber": serial, "Reason": reason });
-    if let Some(until) = until {
-        body["NotAfter"] = json!(until);
-    }
-    client.write(REVOCATION, &body).await.map(drop)
+    let body = LeafRevocationRequest {
+        serial_number: Some(serial.into()),
+        not_after: until.map(str::to_owned),
+        reason: reason.into(),
+    };
+    client.send(REVOKE_LEAF.with_body(&body)).await.map(drop)
 }
 
 /// Revokes one by one the certificates in this datacenter's issuance log that satisfy `fits`. This works below feature
@@ -252,17 +223,17 @@ async fn revoke_each(
 /// Revokes the unexpired certificates of the identity or token in `body`. `fits` selects the same certificates, for
 /// servers that cannot do that.
 async fn revoke_all(
-    mut body: Value,
+    mut body: BulkRevocationRequest,
     fits: impl Fn(&IssuanceEntry) -> bool,
     arguments: &LeafRevokeArgs,
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    body["Reason"] = json!(arguments.reason);
-    body["Namespace"] = json!(client.listed_namespace().map(|namespace| namespace.to_string()));
+    body.reason.clone_from(&arguments.reason);
+    body.namespace = client.listed_namespace().map(|namespace| namespace.to_string());
     let (mut result, mut outcome) = (LeafRevocations::default(), Ok(()));
-    match client.write(REVOCATIONS, &body).await {
-        Ok(answer) => result = client.typed(REVOCATIONS, &answer)?,
+    match client.send(REVOKE_LEAVES.with_body(&body)).await {
+        Ok(answer) => result = answer.value,
         Err(CliError::Refused { status: status @ (404 | 405 | 409), text, .. }) => {
             let text = if status == 409 { &text } else { "a server runs an older release" };
             output.note(&format!(
@@ -290,7 +261,7 @@ async fn revoke_all(
     }
     let confirmation = Confirmation::wait(Change::LeafRevocation, client).await;
     if output.format() == Format::Json {
-        output.json(&confirmation.added_to(json!(result)))?;
+        output.json(&confirmation.added_to(&result))?;
         return outcome;
     }
     let row = |leaf: RevokedLeaf| [leaf.serial_number, leaf.identity, leaf.not_after];
@@ -313,12 +284,12 @@ async fn revoke_all(
 
 /// Prints the revoked certificates.
 pub(crate) async fn revoked(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let next = split_page(REVOCATIONS_PER_PAGE, "SerialNumber");
-    let answer = client.read_pages(REVOCATIONS, &[], "after", next, output).await?;
+    let split = split_page(REVOCATIONS_PER_PAGE, |entry: &Preserved<RevocationEntry>| entry.serial_number.clone());
+    let revoked = client.read_pages(|after| LIST_REVOCATIONS.request().optional("after", after), split, output).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&revoked);
     }
-    let revoked: Vec<RevocationEntry> = client.typed(REVOCATIONS, &answer)?;
-    let rows = revoked.into_iter().map(|it| [it.serial_number, it.revoked_at, it.until, it.reason]);
+    let rows =
+        revoked.into_iter().map(|Preserved { value: it, .. }| [it.serial_number, it.revoked_at, it.until, it.reason]);
     output.table(["Serial", "Revoked", "Expires", "Reason"], rows)
 }

@@ -21,7 +21,10 @@ use carrack_base::{
     system::{SystemClock, SystemEntropy},
     telemetry::hardening::harden_process,
 };
-use carrack_client::ca::RootsResponse;
+use carrack_client::{
+    ca::RootsResponse,
+    endpoints::{LIST_AGENT_ROOTS, READ_REVOCATION},
+};
 use carrack_daemon::agent::leaf_cache::renewal_time;
 use carrack_raft::{error_chain::find_cause, ports::WallClock};
 use clap::Args;
@@ -34,10 +37,6 @@ use crate::cli::{
     server::run::start_logs,
 };
 
-/// The HTTP route that returns the CA roots. Both agents and servers support blocking queries on it by content hash.
-const ROOTS: &str = "/v1/agent/connect/ca/roots";
-/// The route that reports whether a certificate is revoked.
-const REVOCATION: &str = "/v1/carrack/revocation";
 /// Minimum interval between checks whether renewal is due.
 const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Delay before renewing a new certificate that is not under the active root. The server that signed it has not learned
@@ -90,9 +89,9 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
         telling: command.or_else(|| wanted.signal.clone().map(ReloadHook::Signal)),
         pkcs12_password_file: wanted.pkcs12_password_file.clone(),
     };
-    let troubles = Arc::<LeafFileProblems>::default();
+    let problems = Arc::<LeafFileProblems>::default();
     let (clock, entropy) = (Arc::new(SystemClock), Arc::new(SystemEntropy));
-    let kept = LeafFileWriter { settings, troubles: troubles.clone(), clock, entropy };
+    let kept = LeafFileWriter { settings, troubles: problems.clone(), clock, entropy };
     let mut feed = ServerFeed {
         client,
         arguments,
@@ -108,7 +107,7 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
         result = tokio::signal::ctrl_c() => result.map_err(setup)?,
         _ = terminate.recv() => {}
     }
-    troubles.text().map_or(Ok(()), |trouble| Err(CliError::Renewal(trouble)))
+    problems.text().map_or(Ok(()), |problem| Err(CliError::Renewal(problem)))
 }
 
 fn convert_renewal_error(error: LeafFileUpdateError<CliError>) -> CliError {
@@ -186,15 +185,15 @@ impl ServerFeed<'_> {
     /// and an unreachable server is queried again later.
     async fn is_revoked(&self) -> bool {
         let Some(held) = &self.held else { return false };
-        let answer = self.client.read(REVOCATION, &[("serial", held.serial.to_string())]).await;
-        answer.is_ok_and(|answer| answer["Revoked"] == true)
+        let answer = self.client.send(READ_REVOCATION.request().query("serial", held.serial)).await;
+        answer.is_ok_and(|answer| answer.revoked)
     }
 
     /// Fetches the roots with a blocking query, which returns when they change or when renewal is due.
     async fn roots(&self) -> Result<(RootsResponse, Option<String>), CliError> {
         let due = self.held.as_ref().map(|held| held.due_at(&self.active).since(SystemClock.now()));
         let wait = due.unwrap_or(BLOCKING_WAIT).clamp(POLL_INTERVAL_MIN, BLOCKING_WAIT);
-        self.client.read_changed(ROOTS, self.known.as_deref(), wait).await
+        self.client.read_changed(LIST_AGENT_ROOTS.request(), self.known.as_deref(), wait).await
     }
 }
 
@@ -203,8 +202,8 @@ impl LeafFeed for ServerFeed<'_> {
 
     async fn next(&mut self) -> Result<LeafFileContents, CliError> {
         loop {
-            let (told, hash) = self.roots().await?;
-            self.active = told.active_root_id;
+            let (bundle, hash) = self.roots().await?;
+            self.active = bundle.active_root_id;
             let is_due = self.held.as_ref().is_none_or(|held| held.due_at(&self.active) <= SystemClock.now());
             let is_due = is_due || self.is_revoked().await;
             if !is_due && hash == self.known {
@@ -217,7 +216,7 @@ impl LeafFeed for ServerFeed<'_> {
                 what: "a root certificate".into(),
                 why: error.to_string(),
             };
-            let roots = told.roots.iter().map(|root| pem::decode_certificates(&root.root_cert));
+            let roots = bundle.roots.iter().map(|root| pem::decode_certificates(&root.root_cert));
             let roots = roots.collect::<Result<Vec<_>, _>>().map_err(unusable)?.concat();
             self.known = hash;
             // A new cross-signed certificate changes the response but not the files.
@@ -272,7 +271,12 @@ mod tests {
         let address = format!("http://{}", listener.local_addr().expect("an address"));
         drop(listener);
         let connection = Connection { address, token: token.map(str::to_owned), ..Connection::default() };
-        Client::new(connection).expect("a client").read(ROOTS, &[]).await.expect_err("nobody is there")
+        Client::new(connection)
+            .expect("a client")
+            .send(LIST_AGENT_ROOTS.request())
+            .await
+            .map(drop)
+            .expect_err("the port is closed")
     }
 
     #[tokio::test]

@@ -7,10 +7,9 @@
 use std::{fmt, str::FromStr};
 
 use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, SpiffeId, SpiffePath};
+use carrack_client::endpoints::READ_OWN_TOKEN;
 
 use crate::cli::{client::Client, error::CliError};
-
-const OWN_TOKEN: &str = "/v1/acl/token/self";
 
 /// The namespace that `--namespace` or the environment selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,9 +112,9 @@ async fn token_namespace(client: &Client) -> Result<Name, CliError> {
     if !client.has_token() {
         return Ok(Name::default_namespace());
     }
-    match client.read(OWN_TOKEN, &[]).await {
+    match client.send(READ_OWN_TOKEN.request()).await {
         Ok(token) => {
-            let namespace = token["Namespace"].as_str().and_then(|name| Name::parse_namespace(name).ok());
+            let namespace = token.tenancy.namespace.as_deref().and_then(|name| Name::parse_namespace(name).ok());
             Ok(namespace.unwrap_or_else(Name::default_namespace))
         }
         // An unknown token has no namespace. The command's own request reports that the token is invalid.

@@ -11,17 +11,17 @@ use carrack_base::{
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
     tls::workload::Workload,
 };
-use carrack_client::ca::RootsResponse;
+use carrack_client::{
+    Request,
+    ca::{AgentLeaf, RootsResponse},
+    endpoints::{LIST_AGENT_ROOTS, READ_AGENT_LEAF},
+};
 use carrack_raft::error_chain::format_chain;
-use serde::{Deserialize, Deserializer, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use tokio::{task::JoinSet, time::sleep};
-use zeroize::Zeroizing;
 
 use super::Target;
 use crate::cli::client::{BLOCKING_WAIT, Client};
-
-const ROOTS: &str = "/v1/agent/connect/ca/roots";
-const LEAF: &str = "/v1/agent/connect/ca/leaf";
 
 /// Delay between queries. It bounds the request rate if an agent's responses never block.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -31,49 +31,36 @@ const RETRY: Duration = Duration::from_millis(500);
 /// A workload whose certificate and trust bundle are being watched.
 pub(super) struct WatchedWorkload {
     target: Target,
-    told: Mutex<WorkloadState>,
+    state: Mutex<WorkloadState>,
 }
 
 #[derive(Default)]
 struct WorkloadState {
-    leaf: Option<AgentLeafResponse>,
+    leaf: Option<AgentLeaf>,
     roots: Option<RootsResponse>,
     /// The TLS configuration built from `leaf` and `roots`.
     workload: Option<Arc<Workload>>,
-    leaf_trouble: Option<String>,
-    roots_trouble: Option<String>,
+    leaf_error: Option<String>,
+    roots_error: Option<String>,
     /// The error from building the TLS configuration, if that failed.
     unusable: Option<String>,
-}
-
-/// An agent's response to a leaf certificate request.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct AgentLeafResponse {
-    #[serde(rename = "CertPEM")]
-    cert_pem: String,
-    #[serde(rename = "PrivateKeyPEM", deserialize_with = "wiped")]
-    private_key_pem: Zeroizing<String>,
-}
-
-fn wiped<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Zeroizing<String>, D::Error> {
-    String::deserialize(deserializer).map(Zeroizing::new)
 }
 
 impl WatchedWorkload {
     /// Starts watching a workload's certificate and trust bundle through a client for its agent.
     pub(super) fn start(target: Target, client: Client, tasks: &mut JoinSet<()>) -> Arc<Self> {
-        let leaf_path = format!("{LEAF}/{}", target.service().unresolved().local());
+        let service = target.service().unresolved().local().to_owned();
+        let (leaf, roots) = (move || READ_AGENT_LEAF.request().variable(&service), || LIST_AGENT_ROOTS.request());
         // The leaf route takes the namespace from a header, not from the path.
         let client = match target.service().namespace() {
             Some(namespace) => client.in_namespace(namespace),
             None => client,
         };
-        let (followed, client) = (Arc::new(Self { target, told: Mutex::default() }), Arc::new(client));
-        let (of_roots, asking) = (followed.clone(), client.clone());
-        tasks.spawn(async move { of_roots.watch_route(&asking, ROOTS, WorkloadState::update_roots).await });
+        let (followed, client) = (Arc::new(Self { target, state: Mutex::default() }), Arc::new(client));
+        let (of_roots, roots_client) = (followed.clone(), client.clone());
+        tasks.spawn(async move { of_roots.watch_route(&roots_client, roots, WorkloadState::update_roots).await });
         let of_leaf = followed.clone();
-        tasks.spawn(async move { of_leaf.watch_route(&client, &leaf_path, WorkloadState::update_leaf).await });
+        tasks.spawn(async move { of_leaf.watch_route(&client, leaf, WorkloadState::update_leaf).await });
         followed
     }
 
@@ -83,34 +70,34 @@ impl WatchedWorkload {
 
     /// Returns the workload's TLS configuration, or `None` until it has both a certificate and a trust bundle.
     pub(super) fn workload(&self) -> Option<Arc<Workload>> {
-        self.with_state(|told| told.workload.clone())
+        self.with_state(|state| state.workload.clone())
     }
 
     /// Returns the error that prevents the workload from getting or updating its certificate or trust bundle, if any.
     pub(super) fn error(&self) -> Option<String> {
-        let trouble = self.with_state(|told| {
-            let troubles = [&told.leaf_trouble, &told.roots_trouble, &told.unusable];
-            troubles.into_iter().flatten().next().cloned()
+        let error = self.with_state(|state| {
+            let errors = [&state.leaf_error, &state.roots_error, &state.unusable];
+            errors.into_iter().flatten().next().cloned()
         });
-        trouble.map(|why| format!("{}: {why}", self.target))
+        error.map(|why| format!("{}: {why}", self.target))
     }
 
     fn with_state<T>(&self, look: impl FnOnce(&mut WorkloadState) -> T) -> T {
-        look(&mut self.told.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     async fn watch_route<T: DeserializeOwned>(
         &self,
         client: &Client,
-        path: &str,
+        request: impl Fn() -> Request<T>,
         take: fn(&mut WorkloadState, Result<T, String>),
     ) {
         let mut known = None;
         loop {
-            let pause = match client.read_changed(path, known.as_deref(), BLOCKING_WAIT).await {
+            let pause = match client.read_changed(request(), known.as_deref(), BLOCKING_WAIT).await {
                 Ok((answer, hash)) => {
                     let is_new = hash.is_some() && hash != known;
-                    self.with_state(|told| take(told, Ok(answer)));
+                    self.with_state(|state| take(state, Ok(answer)));
                     known = hash;
                     if is_new { PAUSE } else { RETRY }
                 }
@@ -118,7 +105,7 @@ impl WatchedWorkload {
                     // Forget the hash so that the next query returns immediately, even with unchanged content, and
                     // clears the error.
                     known = None;
-                    self.with_state(|told| take(told, Err(format_chain(&error))));
+                    self.with_state(|state| take(state, Err(format_chain(&error))));
                     RETRY
                 }
             };
@@ -128,8 +115,8 @@ impl WatchedWorkload {
 }
 
 impl WorkloadState {
-    fn update_leaf(&mut self, answer: Result<AgentLeafResponse, String>) {
-        self.leaf_trouble = match answer {
+    fn update_leaf(&mut self, answer: Result<AgentLeaf, String>) {
+        self.leaf_error = match answer {
             Ok(leaf) => {
                 self.leaf = Some(leaf);
                 self.unusable = self.rebuild().err();
@@ -140,7 +127,7 @@ impl WorkloadState {
     }
 
     fn update_roots(&mut self, answer: Result<RootsResponse, String>) {
-        self.roots_trouble = match answer {
+        self.roots_error = match answer {
             Ok(roots) => {
                 self.roots = Some(roots);
                 self.unusable = self.rebuild().err();
@@ -155,7 +142,7 @@ impl WorkloadState {
         let (Some(leaf), Some(roots)) = (&self.leaf, &self.roots) else { return Ok(()) };
         let text = |error: &dyn std::error::Error| format_chain(error);
         let trust_domain = roots.trust_domain.parse::<TrustDomain>().map_err(|error| text(&error))?;
-        let key = AwsLcKeyFactory.import(&leaf.private_key_pem).map_err(|error| text(&error))?;
+        let key = AwsLcKeyFactory.import(leaf.private_key_pem.expose()).map_err(|error| text(&error))?;
         let credential = ServerCredential { key, chain_pem: leaf.cert_pem.clone() };
         let bundle: String = roots.roots.iter().map(|root| format!("{}\n", root.root_cert.trim_end())).collect();
         let workload = Workload::new(credential, &bundle, trust_domain).map_err(|error| text(&error))?;

@@ -4,22 +4,21 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use carrack_api::http::AGENTS_LISTED_MAX;
+use carrack_client::{
+    cluster::AgentEntry,
+    endpoints::{LIST_AGENTS, READ_STATUS},
+};
 use futures::future::join_all;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::paginate;
-use crate::{
-    api::{Failure, items, text},
-    visit::Visit,
-};
-
-const AGENTS: &str = "/v1/carrack/agents";
+use crate::{api::Failure, visit::Visit};
 
 pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
-    let (status, listed) = (visit.api.get("/v1/carrack/status", &[]).await?, visit.api.get(AGENTS, &[]).await?);
+    let (status, listed) = (visit.api.get(&READ_STATUS, &[]).await?, visit.api.get(&LIST_AGENTS, &[]).await?);
     // Each server knows only its own connections.
-    let servers = Vec::from_iter(items(&status["Members"]).iter().map(|member| text(&member["NodeName"])));
-    let read = async |server: &&str| visit.api.get(AGENTS, &[("server", server)]).await;
+    let servers = Vec::from_iter(status.members.iter().map(|member| member.node_name.as_str()));
+    let read = async |server: &&str| visit.api.get(&LIST_AGENTS, &[("server", server)]).await;
     let lists = join_all(servers.iter().map(read)).await;
     let (mut connections, mut unreachable) = (BTreeMap::new(), Vec::new());
     for (server, list) in servers.iter().zip(&lists) {
@@ -27,20 +26,20 @@ pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
             unreachable.push(server);
             continue;
         };
-        let connected = items(list).iter().filter(|agent| agent["ConnectedHere"] == true);
-        connections.extend(connected.map(|agent| (text(&agent["NodeName"]), (server, &agent["BundleRevision"]))));
+        let connected = list.iter().filter(|agent| agent.connected_here);
+        connections.extend(connected.map(|agent| (&agent.node_name, (server, agent.bundle_revision))));
     }
     let search = visit.field("search").to_lowercase();
-    let found = items(&listed).iter().filter(|agent| text(&agent["NodeName"]).to_lowercase().contains(&search));
+    let found = listed.iter().filter(|agent| agent.node_name.to_lowercase().contains(&search));
     let found = Vec::from_iter(found);
     let (shown, pages) = paginate(visit, &found);
-    let row = |agent: &&Value| {
-        let (server, bundle) = connections.get(text(&agent["NodeName"])).copied().unzip();
+    let row = |agent: &&AgentEntry| {
+        let (server, bundle) = connections.get(&agent.node_name).copied().unzip();
         json!({ "agent": agent, "server": server, "bundle": bundle })
     };
     let values = json!({
         "rows": Vec::from_iter(shown.iter().map(row)), "pages": pages, "unreachable": unreachable,
-        "bundle": status["Bundle"]["Revision"], "is_cut": items(&listed).len() >= AGENTS_LISTED_MAX,
+        "bundle": status.bundle.as_ref().map(|bundle| bundle.revision), "is_truncated": listed.len() >= AGENTS_LISTED_MAX,
     });
     visit.render("agents.html", values)
 }

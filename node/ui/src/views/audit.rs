@@ -4,14 +4,17 @@ use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use axum::{http::StatusCode, response::Response};
 use carrack_base::config::duration;
-use carrack_client::audit::{AuditPage, AuditServers};
+use carrack_client::{
+    audit::{AuditPage, AuditServers},
+    endpoints::{LIST_AUDIT_SERVERS, READ_AUDIT_LOG},
+};
 use carrack_daemon::audit::record::{ChangeEntry, Record};
 use futures::future::join_all;
 use serde_json::{Value, json};
 
 use super::PAGE_ROWS;
 use crate::{
-    api::{Failure, Query, parse},
+    api::{Failure, Query},
     visit::Visit,
 };
 
@@ -36,12 +39,12 @@ pub(super) async fn newest(
     count: usize,
     pages: usize,
 ) -> Result<Found, Failure> {
-    let (path, mut cursor, mut found) = (format!("/v1/carrack/audit/{server}"), String::new(), Found::default());
+    let (mut cursor, mut found) = (String::new(), Found::default());
     let mut has_archive = matches!(log, "" | "changes");
     for _ in 0..pages {
         let wanted = (count - found.records.len()).to_string();
         let query = [filters, &[("log", log), ("newest", &wanted), ("cursor", &cursor)]].concat();
-        let page: AuditPage = parse(&visit.api.bytes(&path, &query).await?)?;
+        let page: AuditPage = visit.api.read(READ_AUDIT_LOG.request().variable(server), &query).await?.decode()?.value;
         for line in &page.lines {
             let record = Record::parse_verified(line).map(|(record, _)| record);
             found.has_damage |= record.is_none();
@@ -59,7 +62,7 @@ pub(super) async fn newest(
 }
 
 pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
-    let AuditServers { servers, .. } = parse(&visit.api.bytes("/v1/carrack/audit", &[]).await?)?;
+    let AuditServers { servers, .. } = visit.api.get(&LIST_AUDIT_SERVERS, &[]).await?;
     let now = visit.ui.context.replica.cluster_time();
     let since = duration::parse(visit.field("period")).map(|period| now.minus(period).to_string()).unwrap_or_default();
     let fields = ["actor", "action", "target", "request-id", "until"].map(|name| (name, visit.field(name)));

@@ -1,37 +1,35 @@
 //! The search for certificates, and the details of one.
 
 use axum::{http::StatusCode, response::Response};
+use carrack_client::endpoints::{LIST_LEAVES, READ_CA_STATUS, READ_ISSUANCE_LOG};
 use serde_json::json;
 
 use super::{PAGE_ROWS, datacenters};
 use crate::{api::Failure, visit::Visit};
 
-const LEAVES: &str = "/v1/carrack/leaves";
-
 pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
     let (datacenters, _) = datacenters::names(visit).await?;
-    let ca = visit.api.get("/v1/carrack/ca", &[]).await?;
+    let ca = visit.api.get(&READ_CA_STATUS, &[]).await?;
     let limit = PAGE_ROWS.to_string();
     let mut query = Vec::from(["dc", "service", "node", "root", "usage", "before"].map(|it| (it, visit.field(it))));
     query.extend([("serial-prefix", visit.field("serial")), ("limit", &limit)]);
     // The form stays visible, so that the user can correct the search.
-    let (found, error) = match visit.api.get(LEAVES, &query).await {
-        Ok(found) => (found, None),
-        Err(failure) => (json!({}), Some(failure.message)),
+    let (found, error) = match visit.api.get(&LIST_LEAVES, &query).await {
+        Ok(found) => (Some(found), None),
+        Err(failure) => (None, Some(failure.message)),
     };
-    let values = json!({ "found": found, "error": error, "datacenters": datacenters, "roots": ca["Roots"] });
+    let values = json!({ "found": found, "error": error, "datacenters": datacenters, "roots": ca.roots });
     visit.render("certificates.html", values)
 }
 
 pub(crate) async fn details(visit: &Visit<'_>) -> Result<Response, Failure> {
     let (serial, datacenter) = (visit.field("serial"), ("dc", visit.field("dc")));
-    let found = visit.api.get(LEAVES, &[("serial", serial), ("limit", "1"), datacenter]).await?;
-    let leaf = &found["Leaves"][0];
-    let sequence = leaf["Sequence"].as_u64().filter(|_| !serial.is_empty()).ok_or_else(|| {
+    let found = visit.api.get(&LIST_LEAVES, &[("serial", serial), ("limit", "1"), datacenter]).await?;
+    let leaf = found.leaves.first().filter(|_| !serial.is_empty()).ok_or_else(|| {
         Failure::new(StatusCode::NOT_FOUND, "this datacenter has no unexpired certificate with this serial number")
     })?;
-    let after = sequence.saturating_sub(1).to_string();
-    let log = visit.api.get("/v1/carrack/issuance", &[("after", &after), ("limit", "1"), datacenter]).await?;
-    let record = Some(&log["Records"][0]).filter(|record| record["Sequence"] == sequence);
+    let after = leaf.sequence.saturating_sub(1).to_string();
+    let log = visit.api.get(&READ_ISSUANCE_LOG, &[("after", &after), ("limit", "1"), datacenter]).await?;
+    let record = log.records.first().filter(|record| record.sequence == leaf.sequence);
     visit.render("certificate.html", json!({ "leaf": leaf, "record": record }))
 }

@@ -1,37 +1,34 @@
 //! Collects the status of every datacenter.
 
+use carrack_client::{
+    endpoints::{READ_FEDERATION, READ_REMOTE_STATUS, READ_STATUS},
+    federation::FederationResponse,
+    status::StatusResponse,
+};
 use futures::future::join_all;
 use serde::Serialize;
-use serde_json::Value;
 
-use crate::{
-    api::{Failure, items, text},
-    visit::Visit,
-};
-
-const STATUS: &str = "/v1/carrack/status";
-/// The same status, for which a secondary does not receive the user's token.
-const REMOTE_STATUS: &str = "/v1/carrack/remote/status";
+use crate::{api::Failure, visit::Visit};
 
 #[derive(Serialize)]
 pub(super) struct Datacenter {
     pub(super) name: String,
     pub(super) is_primary: bool,
-    /// The leader's status if it is available, because only the leader knows reachability and lag. Null after an error.
-    pub(super) status: Value,
+    /// The leader's status if it is available, because only the leader knows reachability and lag. `None` after an
+    /// error.
+    pub(super) status: Option<StatusResponse>,
     /// The status of the server that responded first, unless it is `status`.
     #[serde(skip)]
-    pub(super) follower_status: Value,
+    pub(super) follower_status: Option<StatusResponse>,
     pub(super) error: Option<String>,
 }
 
 /// Returns the names of the datacenters that the token is valid in, with the primary first, and the primary's name.
 pub(super) async fn names(visit: &Visit<'_>) -> Result<(Vec<String>, String), Failure> {
-    let federation = visit.api.get("/v1/carrack/federation", &[]).await?;
-    let primary = text(&federation["Primary"]).to_owned();
+    let FederationResponse { primary, datacenters, .. } = visit.api.get(&READ_FEDERATION, &[]).await?;
     // The secret of a local token must not be sent to another datacenter.
-    let others = items(&federation["Datacenters"]).iter().filter(|_| visit.token["Local"] != true);
-    let mut names = Vec::from_iter(others.map(|it| text(&it["Name"])).chain([visit.datacenter()]).map(str::to_owned));
+    let others = datacenters.into_iter().filter(|_| !visit.token.local);
+    let mut names = Vec::from_iter(others.map(|it| it.name).chain([visit.datacenter().to_owned()]));
     names.sort_by_key(|name| (*name != primary, name.clone()));
     Ok((names, primary))
 }
@@ -42,18 +39,19 @@ pub(super) async fn all(visit: &Visit<'_>) -> Result<Vec<Datacenter>, Failure> {
 }
 
 async fn read(visit: &Visit<'_>, is_primary: bool, name: String) -> Datacenter {
-    let route = if is_primary || name == visit.datacenter() { STATUS } else { REMOTE_STATUS };
+    // The remote endpoint does not send the user's token to a secondary.
+    let route = if is_primary || name == visit.datacenter() { &READ_STATUS } else { &READ_REMOTE_STATUS };
     let (mut status, error) = match visit.api.get(route, &[("dc", &name)]).await {
-        Ok(status) => (status, None),
-        Err(failure) => (Value::Null, Some(failure.message)),
+        Ok(status) => (Some(status), None),
+        Err(failure) => (None, Some(failure.message)),
     };
-    let (leader, mut follower_status) = (text(&status["Leader"]["NodeName"]).to_owned(), Value::Null);
+    let mut follower_status = None;
     // If the leader does not respond, the follower's status reports that as a problem.
-    if !leader.is_empty()
-        && status["NodeName"] != leader
-        && let Ok(of_leader) = visit.api.get(route, &[("dc", &name), ("server", &leader)]).await
+    if let Some(StatusResponse { leader: Some(leader), node_name, .. }) = &status
+        && *node_name != leader.node_name
+        && let Ok(of_leader) = visit.api.get(route, &[("dc", &name), ("server", &leader.node_name)]).await
     {
-        follower_status = std::mem::replace(&mut status, of_leader);
+        follower_status = status.replace(of_leader);
     }
     Datacenter { name, is_primary, status, follower_status, error }
 }

@@ -2,59 +2,48 @@
 
 mod matrix;
 
-use std::{borrow::Cow, cmp::Reverse};
+use std::cmp::Reverse;
 
 use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json, value::RawValue};
+use carrack_client::{
+    acl::PermissionCheck,
+    endpoints::{EXPLAIN_INTENTION, LIST_EDGES, LIST_INTENTIONS, READ_INTENTION},
+    header,
+    intention::{IntentionEntry, TrafficEdge},
+};
+use serde::Serialize;
+use serde_json::json;
 
 use super::paginate;
 use crate::{
-    api::{Failure, parse, text},
+    api::{Failure, permission},
     visit::Visit,
 };
 
-pub(crate) const EXACT: &str = "/v1/connect/intentions/exact";
-const EXPLAIN: &str = "/v1/carrack/intention/explain";
 /// A name that no intention is expected to have. It replaces `*`, because the API explains only single services.
 const UNNAMED: &str = "any-other";
 
-/// The fields by which intentions are searched. Only the intentions on the page are parsed completely.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Ends<'a> {
-    #[serde(rename = "SourceNS")]
-    source_namespace: &'a str,
-    #[serde(borrow)]
-    source_name: Cow<'a, str>,
-    #[serde(rename = "DestinationNS")]
-    destination_namespace: &'a str,
-    #[serde(borrow)]
-    destination_name: Cow<'a, str>,
-    action: Option<&'a str>,
-}
-
 /// An intention, with its source and destination in the notation of the CLI.
-struct Row<'a> {
+#[derive(Clone, Serialize)]
+struct Row {
     source: String,
     destination: String,
-    is_deny: bool,
-    json: &'a RawValue,
+    /// Whether the table offers editing.
+    is_writable: bool,
+    #[serde(flatten)]
+    intention: IntentionEntry,
 }
 
-/// The observed traffic from one client to one service.
-#[derive(Deserialize, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Edge {
-    source: String,
-    destination: String,
-    allowed: u64,
-    denied: u64,
-    last_seen: String,
+impl Row {
+    fn new(visit: &Visit<'_>, intention: IntentionEntry) -> Self {
+        let source = qualified(visit, &intention.source_namespace, &intention.source_name);
+        let destination = qualified(visit, &intention.destination_namespace, &intention.destination_name);
+        Self { source, destination, is_writable: false, intention }
+    }
 }
 
 /// Formats a name as the CLI does, so that it means the same service when the user enters it.
@@ -72,24 +61,17 @@ async fn check_destinations(visit: &Visit<'_>, access: &str, destinations: &[&st
     let checks = destinations.iter().map(|destination| {
         let destination = destination.replace('*', UNNAMED);
         let (namespace, name) = destination.rsplit_once('/').unwrap_or((visit.namespace(), &destination));
-        let namespace = namespace.rsplit('/').next();
-        json!({ "Resource": "intention", "Access": access, "Namespace": namespace, "Segment": name })
+        PermissionCheck { segment: name.into(), ..permission("intention", access, namespace.rsplit('/').next()) }
     });
     visit.api.check(Vec::from_iter(checks)).await
 }
 
-/// Adds the values that the table of intentions needs: the source and destination, and whether to offer editing.
-async fn for_table(visit: &Visit<'_>, mut intentions: Vec<Value>) -> Result<Vec<Value>, Failure> {
-    for intention in &mut intentions {
-        for (field, end) in [("source", "Source"), ("destination", "Destination")] {
-            let [namespace, name] = ["NS", "Name"].map(|part| text(&intention[format!("{end}{part}")]));
-            intention[field] = qualified(visit, namespace, name).into();
-        }
-    }
-    let destinations = Vec::from_iter(intentions.iter().map(|intention| text(&intention["destination"])));
-    let writable = check_destinations(visit, "write", &destinations).await?;
-    intentions.iter_mut().zip(writable).for_each(|(intention, may)| intention["is_writable"] = may.into());
-    Ok(intentions)
+/// Marks the rows that the token may edit.
+async fn mark_writable(visit: &Visit<'_>, mut rows: Vec<Row>) -> Result<Vec<Row>, Failure> {
+    let writable =
+        check_destinations(visit, "write", &Vec::from_iter(rows.iter().map(|row| &*row.destination))).await?;
+    rows.iter_mut().zip(writable).for_each(|(row, is_writable)| row.is_writable = is_writable);
+    Ok(rows)
 }
 
 /// Returns the query for the pair in the request.
@@ -97,19 +79,19 @@ pub(crate) fn pair<'a>(visit: &'a Visit<'_>) -> [(&'static str, &'a str); 3] {
     [("source", visit.field("source")), ("destination", visit.field("destination")), ("ns", visit.namespace())]
 }
 
-/// Returns the intention for exactly the pair in the request, or null.
-pub(crate) async fn existing(visit: &Visit<'_>) -> Result<Value, Failure> {
-    match visit.api.get(EXACT, &pair(visit)).await {
-        Err(Failure { status: StatusCode::NOT_FOUND, .. }) => Ok(Value::Null),
-        found => found,
+/// Returns the intention for exactly the pair in the request, if there is one.
+pub(crate) async fn existing(visit: &Visit<'_>) -> Result<Option<IntentionEntry>, Failure> {
+    match visit.api.get(&READ_INTENTION, &pair(visit)).await {
+        Err(Failure { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+        found => found.map(Some),
     }
 }
 
-async fn edges(visit: &Visit<'_>) -> Result<Vec<Edge>, Failure> {
+async fn edges(visit: &Visit<'_>) -> Result<Vec<TrafficEdge>, Failure> {
     if !visit.may_inspect {
         return Ok(Vec::new());
     }
-    let mut edges: Vec<Edge> = parse(&visit.api.bytes("/v1/carrack/edges", &[]).await?)?;
+    let mut edges = visit.api.get(&LIST_EDGES, &[]).await?;
     for name in edges.iter_mut().flat_map(|edge| [&mut edge.source, &mut edge.destination]) {
         *name = qualified(visit, DEFAULT_NAMESPACE, name);
     }
@@ -119,14 +101,9 @@ async fn edges(visit: &Visit<'_>) -> Result<Vec<Edge>, Failure> {
 pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
     let search = visit.field("search").to_lowercase();
     let matches = |ends: [&str; 2]| search.is_empty() || ends.iter().any(|it| it.to_lowercase().contains(&search));
-    let (listed, mut all) = (visit.api.read("/v1/connect/intentions", &[("ns", "*")]).await?, Vec::new());
-    let is_filtered = listed.headers().get("x-consul-results-filtered-by-acls").is_some_and(|value| value == "true");
-    for json in parse::<Vec<&RawValue>>(listed.body())? {
-        let ends: Ends<'_> = parse(json.get().as_bytes())?;
-        let source = qualified(visit, ends.source_namespace, &ends.source_name);
-        let destination = qualified(visit, ends.destination_namespace, &ends.destination_name);
-        all.push(Row { source, destination, is_deny: ends.action == Some("deny"), json });
-    }
+    let listed = visit.api.read(LIST_INTENTIONS.request(), &[("ns", "*")]).await?;
+    let is_filtered = listed.header(header::FILTERED).is_some_and(|value| value == "true");
+    let all = Vec::from_iter(listed.decode::<Vec<_>>()?.value.into_iter().map(|it| Row::new(visit, it)));
     let rows = Vec::from_iter(all.iter().filter(|row| matches([&row.source, &row.destination])));
     let mut edges = edges(visit).await?;
     edges.retain(|edge| matches([&edge.source, &edge.destination]));
@@ -135,8 +112,7 @@ pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
     let pairs = observed.chain(rows.iter().map(|it| (&*it.source, &*it.destination))).collect();
     let matrix = matrix::build(visit, pairs, &edges, &all).await?;
     let (shown, pages) = paginate(visit, &rows);
-    let shown = shown.iter().map(|row| parse(row.json.get().as_bytes())).collect::<Result<_, _>>()?;
-    let shown = for_table(visit, shown).await?;
+    let shown = mark_writable(visit, shown.iter().copied().cloned().collect()).await?;
     visit.render(
         "intentions.html",
         json!({ "matrix": matrix, "intentions": shown, "pages": pages, "is_filtered": is_filtered }),
@@ -151,13 +127,12 @@ pub(crate) async fn explain(visit: &Visit<'_>) -> Result<Response, Failure> {
     let path = visit.field("path");
     let method = if path.is_empty() { "" } else { visit.field("method") };
     let query = [source, destination, namespace, ("path", path), ("method", method)];
-    let mut decision = match visit.api.get(EXPLAIN, &query).await {
+    let decision = match visit.api.get(&EXPLAIN_INTENTION, &query).await {
         Ok(decision) => decision,
         Err(failure) => return visit.render("explain.html", json!({ "error": failure.message })),
     };
-    let deciding = Some(decision["Intention"].take()).filter(Value::is_object);
-    let overridden = decision["Beaten"].as_array_mut().map(std::mem::take).unwrap_or_default();
-    let matching = for_table(visit, deciding.into_iter().chain(overridden).collect()).await?;
+    let matching = decision.intention.iter().chain(&decision.overridden).map(|it| Row::new(visit, it.clone()));
+    let matching = mark_writable(visit, matching.collect()).await?;
     let is_writable = check_destinations(visit, "write", &[destination.1]).await? == [true];
     let ends = [source, destination].map(|(_, name)| qualified(visit, namespace.1, name));
     let mut traffic = edges(visit).await?;
@@ -168,11 +143,13 @@ pub(crate) async fn explain(visit: &Visit<'_>) -> Result<Response, Failure> {
 
 pub(crate) async fn edit(visit: &Visit<'_>) -> Result<Response, Failure> {
     let is_new = visit.field("source").is_empty() || visit.field("destination").is_empty();
-    let existing = if is_new { Value::Null } else { existing(visit).await? };
-    let permissions = existing.get("Permissions").map(|rules| format!("{rules:#}"));
-    let effect = if permissions.is_some() { "permissions" } else { existing["Action"].as_str().unwrap_or("allow") };
-    let form = json!({ "effect": effect, "permissions": permissions, "description": existing["Description"] });
-    visit.render("edit_intention.html", json!({ "exists": !existing.is_null(), "form": form }))
+    let existing = if is_new { None } else { existing(visit).await? };
+    let exists = existing.is_some();
+    let IntentionEntry { action, permissions, description, .. } = existing.unwrap_or_default();
+    let permissions = (!permissions.is_empty()).then(|| format!("{:#}", json!(permissions)));
+    let effect = if permissions.is_some() { "permissions" } else { action.as_deref().unwrap_or("allow") };
+    let form = json!({ "effect": effect, "permissions": permissions, "description": description });
+    visit.render("edit_intention.html", json!({ "exists": exists, "form": form }))
 }
 
 /// Shows the form again with the user's input.

@@ -2,14 +2,16 @@
 
 use axum::response::Response;
 use carrack_base::telemetry::problems::{ProblemCode, Severity};
+use carrack_client::{
+    cluster::Activity,
+    endpoints::READ_ACTIVITY,
+    status::{MemberEntry, ProblemEntry},
+};
 use futures::future::join_all;
 use serde_json::{Value, json};
 
 use super::datacenters::{self, Datacenter};
-use crate::{
-    api::{Failure, items, text},
-    visit::Visit,
-};
+use crate::{api::Failure, visit::Visit};
 
 /// The problems with which a server issues no certificates.
 const STOPS_ISSUING: [ProblemCode; 8] = [
@@ -28,12 +30,12 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     let mut problems = Vec::from_iter(datacenters.iter().flat_map(problems));
     problems.sort_by_key(|problem| problem["is_critical"] != true);
     let is_stopped = |datacenter: &&Datacenter| {
-        let mut codes = items(&datacenter.status["ProblemDetails"]).iter().map(|problem| &problem["Code"]);
-        datacenter.status["Halted"] == true || codes.any(|code| STOPS_ISSUING.iter().any(|it| *code == it.as_str()))
+        let stops = |problem: &ProblemEntry| STOPS_ISSUING.iter().any(|it| problem.code == it.as_str());
+        datacenter.status.as_ref().is_some_and(|status| status.halted || status.problem_details.iter().any(stops))
     };
     let stopped = Vec::from_iter(datacenters.iter().filter(is_stopped).map(|datacenter| &datacenter.name));
-    let local = datacenters.iter().find(|it| it.name == visit.datacenter()).map_or(&Value::Null, |it| &it.status);
-    let activity = activity(visit, local).await;
+    let local = datacenters.iter().find(|it| it.name == visit.datacenter()).and_then(|it| it.status.as_ref());
+    let activity = activity(visit, local.map_or(&[], |status| &status.members)).await;
     let values = json!({
         "datacenters": datacenters, "local": local, "stopped": stopped, "problems": problems, "activity": activity,
     });
@@ -42,15 +44,16 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
 
 /// Returns the leader's problems, and those of another server that have a different code.
 fn problems(datacenter: &Datacenter) -> Vec<Value> {
-    let [first, other] = [&datacenter.status, &datacenter.follower_status].map(|it| items(&it["ProblemDetails"]));
-    let other = other.iter().filter(|problem| first.iter().all(|known| known["Code"] != problem["Code"]));
-    let describe = |problem: &Value| {
-        let code = ProblemCode::ALL.iter().find(|code| problem["Code"] == code.as_str());
+    let [first, other] = [&datacenter.status, &datacenter.follower_status]
+        .map(|it| it.as_ref().map_or(&[][..], |it| &it.problem_details));
+    let other = other.iter().filter(|problem| first.iter().all(|known| known.code != problem.code));
+    let describe = |problem: &ProblemEntry| {
+        let code = ProblemCode::ALL.iter().find(|code| problem.code == code.as_str());
         let definition = code.map(|code| code.definition());
         json!({
             "datacenter": datacenter.name,
-            "code": problem["Code"],
-            "message": problem["Message"],
+            "code": problem.code,
+            "message": problem.message,
             "is_critical": definition.is_some_and(|it| it.severity == Severity::Critical),
             "remedy": definition.map(|it| without_links(it.remedy)),
         })
@@ -71,20 +74,18 @@ fn without_links(markdown: &str) -> String {
 }
 
 /// Returns the counts per minute. Each server knows only its own denials, so they are added up.
-async fn activity(visit: &Visit<'_>, status: &Value) -> Value {
-    let members = items(&status["Members"]);
-    let reachable = members.iter().filter(|member| member["Reachable"] != false);
-    let read =
-        async |member: &Value| visit.api.get("/v1/carrack/activity", &[("server", text(&member["NodeName"]))]).await;
+async fn activity(visit: &Visit<'_>, members: &[MemberEntry]) -> Value {
+    let reachable = members.iter().filter(|member| member.reachable != Some(false));
+    let read = async |member: &MemberEntry| visit.api.get(&READ_ACTIVITY, &[("server", &member.node_name)]).await;
     let servers = Vec::from_iter(join_all(reachable.map(read)).await.into_iter().flatten());
-    let series = |name: &str, combine: fn(u64, u64) -> u64| {
-        let count = |minute: usize| servers.iter().filter_map(|it| it[name][minute].as_u64()).fold(0, combine);
+    let series = |counts: fn(&Activity) -> &[u64], combine: fn(u64, u64) -> u64| {
+        let count = |minute: usize| servers.iter().filter_map(|it| counts(it).get(minute).copied()).fold(0, combine);
         Vec::from_iter((0..60).map(count))
     };
     json!({
-        "issued": series("Issued", u64::max),
-        "denied_connections": series("DeniedConnections", u64::saturating_add),
-        "denied_requests": series("DeniedRequests", u64::saturating_add),
+        "issued": series(|it| &it.issued, u64::max),
+        "denied_connections": series(|it| &it.denied_connections, u64::saturating_add),
+        "denied_requests": series(|it| &it.denied_requests, u64::saturating_add),
         "missing_servers": members.len() - servers.len(),
     })
 }

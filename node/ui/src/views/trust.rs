@@ -1,41 +1,38 @@
 //! The tree of roots and issuers in all datacenters, and the downloads of the trust bundle.
 
 use axum::{
-    body::Bytes,
     http::header,
     response::{IntoResponse, Response},
 };
-use serde_json::{Value, json};
+use carrack_client::endpoints::{LIST_BUNDLES, LIST_REVOKED_ISSUERS, LIST_ROOTS, READ_CA_STATUS, READ_OWN_BUNDLE};
+use serde_json::json;
 
 use super::datacenters;
-use crate::{
-    api::{Failure, items, text},
-    visit::Visit,
-};
+use crate::{api::Failure, visit::Visit};
 
 pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
-    let (ca, datacenters) = (visit.api.get("/v1/carrack/ca", &[]).await?, datacenters::all(visit).await?);
-    let partners = visit.api.get("/v1/carrack/bundles", &[]).await?;
-    let revoked = visit.api.get("/v1/carrack/issuer-revocations", &[]).await?;
-    let revoked: Vec<&Value> = items(&revoked).iter().map(|revocation| &revocation["IssuerID"]).collect();
+    let (ca, datacenters) = (visit.api.get(&READ_CA_STATUS, &[]).await?, datacenters::all(visit).await?);
+    let partners = visit.api.get(&LIST_BUNDLES, &[]).await?;
+    let revoked = visit.api.get(&LIST_REVOKED_ISSUERS, &[]).await?;
+    let revoked = Vec::from_iter(revoked.iter().map(|revocation| &revocation.issuer));
     // RFC 3339 times in UTC sort as text.
-    let times = |field| items(&ca["Roots"]).iter().map(move |root| text(&root[field]));
+    let (start, end) = (ca.roots.iter().map(|it| &it.not_before).min(), ca.roots.iter().map(|it| &it.not_after).max());
     let values = json!({
-        "roots": ca["Roots"], "datacenters": datacenters, "partners": partners, "revoked": revoked,
-        "start": times("NotBefore").min(), "end": times("NotAfter").max(),
+        "roots": ca.roots, "datacenters": datacenters, "partners": partners, "revoked": revoked,
+        "start": start, "end": end,
     });
     visit.render("trust.html", values)
 }
 
 pub(crate) async fn download_pem(visit: &Visit<'_>) -> Result<Response, Failure> {
-    let pem = visit.api.bytes("/v1/connect/ca/roots", &[("pem", "true")]).await?;
-    Ok(download("application/pem-certificate-chain", pem))
+    let pem = visit.api.read(LIST_ROOTS.request(), &[("pem", "true")]).await?;
+    Ok(download("application/pem-certificate-chain", pem.into_bytes()))
 }
 
 pub(crate) async fn download_spiffe_bundle(visit: &Visit<'_>) -> Result<Response, Failure> {
-    Ok(download("application/json", visit.api.bytes("/v1/carrack/bundle", &[]).await?))
+    Ok(download("application/json", visit.api.read(READ_OWN_BUNDLE.request(), &[]).await?.into_bytes()))
 }
 
-fn download(media_type: &'static str, body: Bytes) -> Response {
+fn download(media_type: &'static str, body: Vec<u8>) -> Response {
     ([(header::CONTENT_TYPE, media_type), (header::CONTENT_DISPOSITION, "attachment")], body).into_response()
 }

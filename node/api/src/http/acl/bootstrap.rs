@@ -1,7 +1,6 @@
 //! Creates a datacenter's first management token. This works once, and only for a client on the server's machine or one
 //! that presents the bootstrap secret from the data directory. As in Consul, a reset file allows another bootstrap.
 
-use axum::response::Response;
 use carrack_authority::{
     Command, Rejection,
     acl::{AccessorId, Token},
@@ -10,24 +9,29 @@ use carrack_authority::{
 };
 use carrack_base::{
     data_directory::{BOOTSTRAP_RESET, DataDirectoryError},
-    json_fields::Fields,
     log,
+};
+use carrack_client::{
+    acl::{BootstrapRequest, TokenEntry},
+    value::Secret,
 };
 use carrack_raft::error_chain::format_chain;
 use subtle::ConstantTimeEq;
 use uuid::Uuid;
 
-use super::{token_request, tokens};
-use crate::http::{
-    error::HttpError,
-    request::{context::RequestContext, dns_rebinding::is_loopback, uuids::random_uuid},
+use super::tokens;
+use crate::{
+    http::{
+        error::HttpError,
+        request::{context::RequestContext, dns_rebinding::is_loopback},
+        response::Reply,
+    },
+    service::{acl::tokens::chosen_uuid, random_uuid},
 };
 
 /// `PUT /v1/acl/bootstrap`
-pub(crate) async fn bootstrap(call: RequestContext) -> Result<Response, HttpError> {
-    let mut fields = Fields::from_body("the bootstrap request", &call.body)?;
-    let secret = token_request::uuid(&mut fields, "BootstrapSecret")?;
-    fields.finish()?;
+pub(crate) async fn bootstrap(call: RequestContext, body: BootstrapRequest) -> Reply<TokenEntry> {
+    let secret = chosen_uuid("BootstrapSecret", body.bootstrap_secret.as_ref().map(Secret::expose), None)?;
     let applied = call.api_state.context.replica.state();
     applied.state.require_primary("the first management token")?;
     require_operator(&call)?;
@@ -36,8 +40,8 @@ pub(crate) async fn bootstrap(call: RequestContext) -> Result<Response, HttpErro
         bootstrapped if bootstrapped == Revision::default() => None,
         bootstrapped => Some(read_reset_index(&call, bootstrapped)?),
     };
-    let secret = secret.unwrap_or_else(|| random_uuid(&call));
-    let token = Token::initial_management(AccessorId(random_uuid(&call)), &secret, call.now());
+    let secret = secret.unwrap_or_else(|| random_uuid(&call.api_state.context));
+    let token = Token::initial_management(AccessorId(random_uuid(&call.api_state.context)), &secret, call.now());
     let command = Command::BootstrapAcl { token: token.clone(), reset };
     let proposed = call.propose(command).await?;
     if let Err(error) = call.api_state.context.data.delete_bootstrap_files() {
@@ -56,10 +60,10 @@ fn require_operator(call: &RequestContext) -> Result<(), HttpError> {
     if call.peer.is_some_and(is_loopback) && !call.parameters.is_passed_on {
         return Ok(());
     }
-    let kept = call.api_state.context.data.bootstrap_secret().map_err(data_directory_error)?;
-    let shown = call.parameters.bootstrap_secret.as_ref().and_then(|secret| secret.as_uuid());
-    let is_equal = |(kept, shown): (Uuid, Uuid)| bool::from(kept.as_bytes().ct_eq(shown.as_bytes()));
-    if kept.zip(shown).is_some_and(is_equal) {
+    let stored = call.api_state.context.data.bootstrap_secret().map_err(data_directory_error)?;
+    let presented = call.parameters.bootstrap_secret.as_ref().and_then(|secret| secret.as_uuid());
+    let is_equal = |(stored, presented): (Uuid, Uuid)| bool::from(stored.as_bytes().ct_eq(presented.as_bytes()));
+    if stored.zip(presented).is_some_and(is_equal) {
         return Ok(());
     }
     Err(HttpError::BootstrapNotLocal(

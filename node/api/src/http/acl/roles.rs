@@ -1,90 +1,42 @@
 //! Handlers that create, read, update and delete ACL roles.
 
-use axum::response::Response;
 use carrack_authority::{
-    Command, Rejection, State, WatchKey,
+    Command, Rejection, WatchKey,
     acl::{
         PolicyId, Role, RoleId,
-        annotations::{AclObject, AclObjectId, WrittenForm},
-        namespace::{join, split},
+        annotations::{AclObject, WrittenForm},
+        namespace::split,
     },
     id::Revision,
     levels::ROLES,
     redacted::Redacted,
-    spiffe::Name,
     stable_text::ACL_NOT_FOUND,
 };
-use carrack_base::json_fields::Fields;
-use serde::Serialize;
+use carrack_client::acl::{RoleEntry, RoleRequest};
 
-use super::{
-    json,
-    json::{content_hash, policy_links},
-    links,
-    links::{Identities, LinkRef, check_role_name, identities, links, policies, role_named},
-    policies::check_name,
-    written_form::{self, IdentityFields, TenancyFields},
-};
-use crate::http::{
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission,
-        context::{RequestContext, StateView},
-        parameters::parse_uuid,
-        uuids::{not_uuid, random_uuid},
-        write_authorization::parse_namespace,
+use crate::{
+    http::{
+        acl::annotations,
+        error::HttpError,
+        request::{
+            authorization::RequiredPermission,
+            context::{RequestContext, StateView},
+        },
+        response::Reply,
+    },
+    service::{
+        acl::{
+            links::{check_role_name, role_named},
+            roles::{RoleDraft, role_entry},
+        },
+        parse_id, parse_namespace, random_uuid,
     },
 };
 
-/// A role in Consul's JSON format.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct RoleEntry {
-    #[serde(rename = "ID")]
-    id: String,
-    name: String,
-    description: String,
-    #[serde(flatten)]
-    tenancy: TenancyFields,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    policies: Vec<json::LinkEntry>,
-    #[serde(flatten)]
-    identities: IdentityFields,
-    hash: String,
-    create_index: u64,
-    modify_index: u64,
-}
-
-impl RoleEntry {
-    pub(crate) fn new(role: &Role, state: &State) -> Self {
-        let form = written_form::stored(state, &AclObjectId::Role(role.id));
-        let mut entry = Self {
-            id: role.id.to_string(),
-            name: split(&role.name).1.into(),
-            description: role.description.clone(),
-            tenancy: TenancyFields::new(role.namespace(), &form),
-            policies: policy_links(&role.policies, state),
-            identities: IdentityFields::new(&role.service_identities, &role.node_identities),
-            hash: String::new(),
-            create_index: role.created.0,
-            modify_index: role.modified.0,
-        };
-        let texts = (&entry.name, &entry.description);
-        entry.hash = content_hash(&(
-            texts,
-            &entry.policies,
-            &entry.identities.service_identities,
-            &entry.identities.node_identities,
-        ));
-        entry.identities.restore_templates(&form.templates);
-        entry
-    }
-}
-
 /// `GET /v1/acl/roles`
-pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Reply<Vec<RoleEntry>> {
     let policy = call.parameters.text("policy");
-    let policy = policy.map(|id| parse_uuid(id).map(PolicyId).ok_or_else(|| not_uuid("policy"))).transpose()?;
+    let policy = policy.map(|id| parse_id("policy", id).map(PolicyId)).transpose()?;
     let (view, index) = call.watched(WatchKey::Policies).await?;
     let (acl, namespaces) = (view.state().acl(), call.listed_namespaces(&view));
     let roles: Vec<_> = match namespaces.single() {
@@ -97,36 +49,30 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     };
     let roles = roles.into_iter().filter(|role| role.of_namespace.is_none());
     let roles = roles.filter(|role| policy.is_none_or(|policy| role.policies.contains(&policy)));
-    let entries: Vec<_> = roles.map(|role| RoleEntry::new(role, view.state())).collect();
-    Ok(call
-        .json(&entries)?
-        .with_index(index)
-        .with_freshness(view.freshness)
-        .with_filtered(namespaces.is_filtered())
-        .into_response())
+    let entries: Vec<_> = roles.map(|role| role_entry(role, view.state())).collect();
+    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(namespaces.is_filtered()))
 }
 
 /// `GET /v1/acl/role/<id>`
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Reply<RoleEntry> {
     let id = id(&call)?;
-    call.read(WatchKey::Policies, |view| find_role(view, id, false).map(|role| RoleEntry::new(role, view.state())))
-        .await
+    call.read(WatchKey::Policies, |view| find_role(view, id, false).map(|role| role_entry(role, view.state()))).await
 }
 
 /// `GET /v1/acl/role/name/<name>`
-pub(crate) async fn read_by_name(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read_by_name(call: RequestContext) -> Reply<RoleEntry> {
     let namespace = call.namespace()?;
     let read = |view: &StateView| {
         let role = role_named(call.text(), view.state(), &namespace);
         let role = role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this name")))?;
-        Ok(RoleEntry::new(role, view.state()))
+        Ok(role_entry(role, view.state()))
     };
     call.read(WatchKey::Policies, read).await
 }
 
 /// `PUT /v1/acl/role`
-pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> {
-    let draft = RoleDraft::read(&call.body)?;
+pub(crate) async fn create(call: RequestContext, body: RoleRequest) -> Reply<RoleEntry> {
+    let draft = RoleDraft::new(body)?;
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("Cannot specify the ID when creating a new role".into()));
     }
@@ -135,7 +81,7 @@ pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> 
     let namespace = draft.namespace.clone().map_or_else(|| call.namespace(), Ok)?;
     view.caller.require(RequiredPermission::AclWrite(&namespace), view.state())?;
     view.state().require_primary("a role")?;
-    let id = RoleId(random_uuid(&call));
+    let id = RoleId(random_uuid(&call.api_state.context));
     let (created, modified) = (Revision::default(), Revision::default());
     let form = draft.form.clone();
     let role = draft.into_role(view.state(), &namespace, &[], |draft| Role { id, created, modified, ..draft })?;
@@ -144,8 +90,8 @@ pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> 
 }
 
 /// `PUT /v1/acl/role/<id>`
-pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> {
-    let (id, draft) = (id(&call)?, RoleDraft::read(&call.body)?);
+pub(crate) async fn update(call: RequestContext, body: RoleRequest) -> Reply<RoleEntry> {
+    let (id, draft) = (id(&call)?, RoleDraft::new(body)?);
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("Role ID in URL and payload do not match".into()));
     }
@@ -165,7 +111,7 @@ pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> 
 }
 
 /// `DELETE /v1/acl/role/<id>`
-pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
     let role = id(&call)?;
     let view = call.committed_view().await?;
     view.state().require_primary("a role")?;
@@ -179,9 +125,9 @@ pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> 
     call.respond_true()
 }
 
-async fn put(call: &RequestContext, expected: Revision, role: Role, form: WrittenForm) -> Result<Response, HttpError> {
+async fn put(call: &RequestContext, expected: Revision, role: Role, form: WrittenForm) -> Reply<RoleEntry> {
     let object = AclObject::Role(role.clone()).annotated(form);
-    let proposed = written_form::propose(call, expected, object).await.map_err(|error| match error {
+    let proposed = annotations::propose(call, expected, object).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::AlreadyExists { .. }) => {
             let name = Redacted::new(split(&role.name).1);
             HttpError::BadRequest(format!("Invalid Role: A Role with Name \"{name}\" already exists"))
@@ -191,11 +137,11 @@ async fn put(call: &RequestContext, expected: Revision, role: Role, form: Writte
     let modified = Revision(proposed.index);
     let created = if expected == Revision::default() { modified } else { role.created };
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
-    Ok(call.json(&RoleEntry::new(&Role { created, modified, ..role }, &applied.state))?.into_response())
+    call.json(&role_entry(&Role { created, modified, ..role }, &applied.state))
 }
 
 fn id(call: &RequestContext) -> Result<RoleId, HttpError> {
-    parse_uuid(call.text()).map(RoleId).ok_or_else(|| not_uuid("role's ID"))
+    Ok(RoleId(parse_id("role's ID", call.text())?))
 }
 
 /// Returns the role if the caller may read ACLs in its namespace, or write them if `is_written` is set.
@@ -203,58 +149,4 @@ fn find_role(view: &StateView, id: RoleId, is_written: bool) -> Result<&Role, Ht
     let role = view.state().acl().role(id).filter(|role| role.of_namespace.is_none()).map(|role| &**role);
     let role = role.filter(|role| view.is_acl_object_visible(role.namespace(), is_written));
     role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this ID")))
-}
-
-/// A role as parsed from a request body.
-pub(crate) struct RoleDraft {
-    id: Option<RoleId>,
-    pub(crate) namespace: Option<Name>,
-    name: String,
-    description: String,
-    policies: Vec<LinkRef>,
-    identities: Identities,
-    pub(crate) form: WrittenForm,
-}
-
-impl RoleDraft {
-    pub(crate) fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let mut fields = Fields::from_body("the role", body)?;
-        let id = fields.non_empty_text("ID")?;
-        let mut draft = Self {
-            form: written_form::read(&fields),
-            id: id.map(|id| parse_uuid(&id).map(RoleId).ok_or_else(|| not_uuid("role's ID"))).transpose()?,
-            namespace: links::namespace(&mut fields)?,
-            name: fields.text("Name")?.unwrap_or_default(),
-            description: fields.text("Description")?.unwrap_or_default(),
-            policies: links(&mut fields, "Policies", "policy")?,
-            identities: identities(&mut fields, "role")?,
-        };
-        draft.form.templates.clone_from(&draft.identities.templates);
-        fields.refuse_unless_empty("Partition")?;
-        fields.ignore(&["Hash", "CreateIndex", "ModifyIndex"]);
-        fields.finish()?;
-        check_name("Role", &draft.name)?;
-        Ok(draft)
-    }
-
-    pub(crate) fn into_role(
-        self,
-        state: &State,
-        namespace: &Name,
-        former: &[PolicyId],
-        complete: impl FnOnce(Role) -> Role,
-    ) -> Result<Role, HttpError> {
-        let (service_identities, node_identities) = self.identities.in_namespace(namespace)?;
-        Ok(complete(Role {
-            id: RoleId(uuid::Uuid::nil()),
-            policies: policies(&self.policies, state, namespace, former)?,
-            name: join(namespace, &self.name),
-            description: self.description,
-            service_identities,
-            node_identities,
-            of_namespace: None,
-            created: Revision::default(),
-            modified: Revision::default(),
-        }))
-    }
 }

@@ -66,11 +66,11 @@ impl TokenListCache {
     ) -> Result<Arc<Vec<u8>>, HttpError> {
         let now = Instant::now();
         let (tokens, policies) = (state.modified(&WatchKey::Tokens), state.modified(&WatchKey::Policies));
-        let made = TokenListVersion { tokens, policies, is_pretty, at: now };
+        let version = TokenListVersion { tokens, policies, is_pretty, at: now };
         // Hold the lock while serializing, so that concurrent requests reuse the result.
         let mut last = self.last.lock().await;
         let is_same = |last: &TokenListVersion| {
-            TokenListVersion { at: last.at, ..made } == *last && now.duration_since(last.at) < CACHE_TTL
+            TokenListVersion { at: last.at, ..version } == *last && now.duration_since(last.at) < CACHE_TTL
         };
         if let Some(list) = last.as_ref().filter(|(last, _)| is_same(last)).and_then(|(_, list)| list.upgrade()) {
             return Ok(list);
@@ -83,7 +83,7 @@ impl TokenListCache {
         if list.len() >= LARGE_LIST_BYTES {
             self.rest_until.send_replace(now + CACHE_TTL);
         }
-        *last = Some((made, Arc::downgrade(&list)));
+        *last = Some((version, Arc::downgrade(&list)));
         Ok(list)
     }
 }

@@ -1,48 +1,36 @@
 //! The datacenter setting under which token secrets are stored encrypted, and the reads that return them.
 
-use axum::response::Response;
 use carrack_authority::{
     Command, State,
-    acl::{
-        AccessorId, Token,
-        annotations::AclObjectId,
-        secrets::{EncryptedSecret, TokenSecretKey},
-        token::secret_digest,
-    },
+    acl::{Token, annotations::AclObjectId, secrets::TokenSecretKey, token::secret_digest},
     levels::ANNOTATIONS,
 };
-use carrack_base::{
-    json_fields::Fields,
-    keys::token_secrets::{KEY_BYTES, TokenCipher, TokenCipherError},
-};
-use carrack_daemon::server::context::ServerContext;
+use carrack_base::keys::token_secrets::{KEY_BYTES, TokenCipherError};
+use carrack_client::acl::TokenSecretsSetting;
 use carrack_integrations::provider::SealRecipients;
 use carrack_raft::error_chain::format_chain;
-use serde_json::json;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::http::{
-    error::HttpError,
-    request::{
-        context::{RequestContext, StateView, map_propose_error},
-        uuids::random_uuid,
+use crate::{
+    http::{
+        error::HttpError,
+        request::context::{RequestContext, StateView, map_propose_error},
+        response::Reply,
     },
+    service::{ServiceError, acl::token_secrets::cipher, random_uuid},
 };
 
 /// `GET /v1/carrack/acl/token-secrets`
-pub(crate) async fn read_setting(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read_setting(call: RequestContext) -> Reply<TokenSecretsSetting> {
     let is_readable = call.view().await?.state().acl().secret_key().is_some();
-    Ok(call.json(&json!({ "Readable": is_readable }))?.into_response())
+    call.json(&TokenSecretsSetting { readable: Some(is_readable) })
 }
 
 /// `PUT /v1/carrack/acl/token-secrets`
-pub(crate) async fn write_setting(call: RequestContext) -> Result<Response, HttpError> {
-    let mut fields = Fields::from_body("the setting", &call.body)?;
-    let is_readable = fields.flag("Readable")?;
-    fields.finish()?;
+pub(crate) async fn write_setting(call: RequestContext, body: TokenSecretsSetting) -> Reply<TokenSecretsSetting> {
     let is_readable =
-        is_readable.ok_or_else(|| HttpError::BadRequest("Readable is required: set it to true or false".into()))?;
+        body.readable.ok_or_else(|| HttpError::BadRequest("Readable is required: set it to true or false".into()))?;
     let view = call.committed_view().await?;
     let current = view.state().acl().secret_key();
     if is_readable != current.is_some() {
@@ -51,7 +39,7 @@ pub(crate) async fn write_setting(call: RequestContext) -> Result<Response, Http
         let expected = current.map(|key| key.modified).unwrap_or_default();
         call.propose(Command::SetTokenSecretKey { expected, key }).await?;
     }
-    Ok(call.json(&json!({ "Readable": is_readable }))?.into_response())
+    call.json(&TokenSecretsSetting { readable: Some(is_readable) })
 }
 
 fn generate_key(call: &RequestContext, state: &State) -> Result<Box<TokenSecretKey>, HttpError> {
@@ -60,29 +48,7 @@ fn generate_key(call: &RequestContext, state: &State) -> Result<Box<TokenSecretK
     let recovery = state.cluster().and_then(|cluster| cluster.recovery.clone());
     let sealed = context.builtin.seal_bytes(&*key, &SealRecipients { slots: state.sealing_slots(), recovery });
     let sealed = sealed.map_err(|error| HttpError::Internal(format_chain(&error)))?;
-    Ok(Box::new(TokenSecretKey { id: random_uuid(call), sealed, modified: Default::default() }))
-}
-
-/// Unseals the data key. Returns `None` if the datacenter stores only digests.
-pub(crate) fn cipher(context: &ServerContext, state: &State) -> Result<Option<TokenCipher>, HttpError> {
-    let Some(key) = state.acl().secret_key() else { return Ok(None) };
-    let bytes = context.builtin.unseal_bytes(&key.sealed).map_err(|error| {
-        let cause = format_chain(&error);
-        HttpError::Unavailable(format!("cannot unseal the key for token secrets ({cause}); retry on another server"))
-    })?;
-    Ok(Some(TokenCipher::new(key.id, &bytes)?))
-}
-
-pub(crate) fn encrypt(
-    context: &ServerContext,
-    cipher: Option<&TokenCipher>,
-    accessor: AccessorId,
-    secret: &Uuid,
-) -> Result<Option<EncryptedSecret>, HttpError> {
-    let Some(cipher) = cipher else { return Ok(None) };
-    let mut nonce = [0; 12];
-    context.entropy.fill(&mut nonce);
-    Ok(Some(cipher.encrypt(accessor, secret, nonce)?))
+    Ok(Box::new(TokenSecretKey { id: random_uuid(&call.api_state.context), sealed, modified: Default::default() }))
 }
 
 /// Returns a token's secret if it is stored and the caller may write the token. The audit log records the disclosure.
@@ -97,7 +63,8 @@ pub(crate) async fn disclose(
     let Some(stored) = stored.filter(|_| view.has_acl_access(state.namespace_of(token).as_str(), true)) else {
         return Ok(None);
     };
-    let secret = cipher(context, state)?.ok_or(TokenCipherError)?.decrypt(token.accessor, &stored)?;
+    let secret = cipher(context, state)?.ok_or(TokenCipherError).and_then(|it| it.decrypt(token.accessor, &stored));
+    let secret = secret.map_err(ServiceError::from)?;
     // Replication can replace a token with another one that has the same accessor ID.
     if secret_digest(&secret) != token.secret {
         return Ok(None);
@@ -105,10 +72,4 @@ pub(crate) async fn disclose(
     let target = ("token/{accessor}", token.accessor.to_string());
     call.trail.record_disclosure(context, "token.read-secret", target).await.map_err(map_propose_error)?;
     Ok(Some(secret))
-}
-
-impl From<TokenCipherError> for HttpError {
-    fn from(error: TokenCipherError) -> Self {
-        Self::Internal(error.to_string())
-    }
 }

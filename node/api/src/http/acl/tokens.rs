@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use axum::{body::Bytes, response::Response};
+use axum::body::Bytes;
 use carrack_authority::{
     Command, Rejection, WatchKey,
     acl::{
@@ -16,35 +16,40 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
     time::Timestamp,
 };
-use carrack_base::json_fields::Fields;
+use carrack_client::acl::{CloneTokenRequest, TokenDetails, TokenEntry, TokenRequest};
 use carrack_integrations::auth::kubernetes::account::Account;
 use uuid::Uuid;
 
-use super::{
-    expanded_token::ExpandedToken,
-    json::{TokenEntry, policy_exists},
-    token_request::TokenDraft,
-    token_secrets, written_form,
-};
-use crate::http::{
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission,
-        context::{RequestContext, StateView},
-        parameters::parse_uuid,
-        uuids::{not_uuid, random_uuid},
+use super::{expanded_token::expand, token_secrets};
+use crate::{
+    http::{
+        acl::annotations,
+        error::HttpError,
+        request::{
+            authorization::RequiredPermission,
+            context::{RequestContext, StateView},
+        },
+        response::{Reply, ResponseBuilder},
     },
-    response::ResponseBuilder,
+    service::{
+        acl::{
+            entries::{anonymous_token_entry, policy_exists, token_entry, with_secret},
+            token_secrets::{cipher, encrypt},
+            tokens::TokenDraft,
+            written_form,
+        },
+        parse_id, random_uuid,
+    },
 };
 
 /// The error message for an unknown accessor id. It omits the id, because users sometimes paste a secret in its place.
 const NOT_FOUND: &str = "no token has this accessor ID";
 
 /// `GET /v1/acl/tokens`
-pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Reply<Vec<TokenEntry>> {
     let id = |kind: &str| {
         let id = call.parameters.text(kind);
-        id.map(|id| parse_uuid(id).ok_or_else(|| not_uuid(kind))).transpose()
+        id.map(|id| parse_id(kind, id)).transpose()
     };
     let (policy, role) = (id("policy")?, id("role")?);
     let (service, method) = (call.parameters.text("servicename"), call.parameters.text("authmethod"));
@@ -59,14 +64,14 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     // An unfiltered list can be shared with concurrent requests.
     let is_shared = is_whole && !call.parameters.has_filter();
     if is_whole && call.parameters.index > 0 && call.api_state.token_lists.throttle().await {
-        // Read the state again, so that the response includes the changes made during the wait.
+        // Read the state again, so that the response includes the changes stored during the wait.
         view = call.view().await?;
         index = view.state().modified(&WatchKey::Tokens).0.max(index);
     }
     let is_shared = is_shared && call.listed_namespace().is_default() && !call.parameters.is_of_every_namespace;
     let (state, namespaces) = (view.state(), call.listed_namespaces(&view));
     let has_anonymous = is_whole && namespaces.includes(DEFAULT_NAMESPACE);
-    let anonymous = has_anonymous.then(|| TokenEntry::anonymous(view.state())).into_iter();
+    let anonymous = has_anonymous.then(|| anonymous_token_entry(view.state())).into_iter();
     let is_shown = |token: &Token| !(is_whole && token.is_anonymous()) && is_unexpired(token, call.now());
     let is_there = |token: &Token| namespaces.includes(state.namespace_of(token).as_str());
     let record = namespaces.single().map(|name| state.namespace(name.as_str()).map(|record| record.id));
@@ -77,15 +82,15 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
         None => Box::new(state.acl().tokens()),
     };
     let tokens = tokens.filter(|token| is_shown(token) && is_wanted(token) && is_there(token));
-    let entries = || anonymous.chain(tokens.map(|token| TokenEntry::new(token, view.state()))).collect();
-    let answer = match is_shared {
+    let entries = || anonymous.chain(tokens.map(|token| token_entry(token, view.state()))).collect();
+    let response = match is_shared {
         true => {
             let list = call.api_state.token_lists.list(view.state(), call.parameters.is_pretty, entries).await?;
             ResponseBuilder::new("application/json", Bytes::from_owner(SharedTokenList(list)))
         }
         false => call.json::<Vec<_>>(&entries())?,
     };
-    Ok(answer.with_index(index).with_freshness(view.freshness).with_filtered(namespaces.is_filtered()).into_response())
+    Ok(response.with_index(index).with_freshness(view.freshness).with_filtered(namespaces.is_filtered()))
 }
 
 /// A serialized token list that concurrent responses share.
@@ -98,7 +103,7 @@ impl AsRef<[u8]> for SharedTokenList {
 }
 
 /// `GET /v1/acl/token/<accessor>`
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Reply<TokenDetails> {
     let accessor = accessor(&call)?;
     let is_expanded = call.parameters.has("expanded") && call.parameters.text("expanded") != Some("false");
     let keys = [WatchKey::Token(accessor), WatchKey::Policies];
@@ -106,45 +111,44 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let token = find_token(&view, accessor, call.now(), false)?;
     let secret = token_secrets::disclose(&call, &view, token).await?;
     let entry = match &secret {
-        Some(secret) => TokenEntry::new(token, view.state()).with_secret(secret),
-        None if token.is_anonymous() => TokenEntry::anonymous(view.state()),
-        None => TokenEntry::new(token, view.state()),
+        Some(secret) => with_secret(token_entry(token, view.state()), secret),
+        None if token.is_anonymous() => anonymous_token_entry(view.state()),
+        None => token_entry(token, view.state()),
     };
-    let response = if is_expanded {
-        call.json(&ExpandedToken::new(token, entry, view.state(), &call.api_state.context.identity.name))?
-    } else {
-        call.json(&entry)?
-    };
+    let expansion = is_expanded.then(|| expand(token, view.state(), &call.api_state.context.identity.name));
+    let response = call.json(&TokenDetails { token: entry, expansion })?;
     let response = if secret.is_some() { response.with_no_store() } else { response };
-    Ok(response.with_index(index).with_freshness(view.freshness).into_response())
+    Ok(response.with_index(index).with_freshness(view.freshness))
 }
 
 /// `GET /v1/acl/token/self`
-pub(crate) async fn read_own(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read_own(call: RequestContext) -> Reply<TokenEntry> {
     let mut view = call.view().await?;
     if call.parameters.index > 0 {
         let own = WatchKey::Token(view.token()?.accessor);
         (view, _) = call.watched(own).await?;
     }
     let token = view.token()?;
-    let answer = call.json(&TokenEntry::new(token, view.state()))?;
-    Ok(answer.with_index(token.modified.0).with_freshness(view.freshness).into_response())
+    let response = call.json(&token_entry(token, view.state()))?;
+    Ok(response.with_index(token.modified.0).with_freshness(view.freshness))
 }
 
-/// Names global tokens in the error that a secondary returns when it is asked to write one.
+/// Names global tokens in the error that a secondary returns for a request to write one.
 const GLOBAL_TOKEN: &str = "a global token (one that is not `Local` and is valid in every datacenter)";
 
 /// `PUT /v1/acl/token`
-pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> {
-    let draft = TokenDraft::read(&call.body)?;
+pub(crate) async fn create(call: RequestContext, body: TokenRequest) -> Reply<TokenEntry> {
+    let draft = TokenDraft::new(body)?;
     let view = call.committed_view().await?;
     if draft.is_local != Some(true) {
         // Check this before resolving links, because they may exist in the primary and not be replicated here yet.
         view.state().require_primary(GLOBAL_TOKEN)?;
     }
     let (accessor, secret) = (draft.accessor, draft.secret);
-    let (accessor, secret) =
-        (accessor.unwrap_or_else(|| random_uuid(&call)), secret.unwrap_or_else(|| random_uuid(&call)));
+    let (accessor, secret) = (
+        accessor.unwrap_or_else(|| random_uuid(&call.api_state.context)),
+        secret.unwrap_or_else(|| random_uuid(&call.api_state.context)),
+    );
     let namespace = draft.namespace.clone().map_or_else(|| call.namespace(), Ok)?;
     view.caller.require(RequiredPermission::AclWrite(&namespace), view.state())?;
     let form = draft.form.clone();
@@ -153,11 +157,7 @@ pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> 
 }
 
 /// `PUT /v1/acl/token/<accessor>/clone`
-pub(crate) async fn clone(call: RequestContext) -> Result<Response, HttpError> {
-    let mut fields = Fields::from_body("the clone request", &call.body)?;
-    let description = fields.non_empty_text("Description")?;
-    fields.ignore(&["AccessorID", "SecretID", "Local", "CreateTime", "Hash", "CreateIndex", "ModifyIndex"]);
-    fields.finish()?;
+pub(crate) async fn clone(call: RequestContext, body: CloneTokenRequest) -> Reply<TokenEntry> {
     let view = call.committed_view().await?;
     let former = find_token(&view, accessor(&call)?, call.now(), true)?;
     if former.is_anonymous() {
@@ -168,11 +168,11 @@ pub(crate) async fn clone(call: RequestContext) -> Result<Response, HttpError> {
     if former.auth_method.is_some() {
         return Err(HttpError::BadRequest("Cannot clone a token created from an auth method".into()));
     }
-    let secret = random_uuid(&call);
+    let secret = random_uuid(&call.api_state.context);
     let clone = Token {
-        accessor: AccessorId(random_uuid(&call)),
+        accessor: AccessorId(random_uuid(&call.api_state.context)),
         secret: secret_digest(&secret),
-        description: description.unwrap_or_else(|| former.description.clone()),
+        description: body.description.unwrap_or_else(|| former.description.clone()),
         policies: former.policies.iter().copied().filter(|id| policy_exists(*id, view.state())).collect(),
         roles: former.roles.iter().copied().filter(|id| view.state().acl().role(*id).is_some()).collect(),
         created: Revision::default(),
@@ -184,8 +184,8 @@ pub(crate) async fn clone(call: RequestContext) -> Result<Response, HttpError> {
 }
 
 /// `PUT /v1/acl/token/<accessor>`
-pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> {
-    let draft = TokenDraft::read(&call.body)?;
+pub(crate) async fn update(call: RequestContext, body: TokenRequest) -> Reply<TokenEntry> {
+    let draft = TokenDraft::new(body)?;
     let view = call.committed_view().await?;
     let former = find_token(&view, accessor(&call)?, call.now(), true)?;
     if !former.is_local {
@@ -197,13 +197,13 @@ pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> 
     let (expected, form) = (former.modified, draft.form.clone());
     let token = draft.into_updated(view.state(), former)?;
     check_description(former, &token.description)?;
-    let proposed = written_form::propose(&call, expected, AclObject::Token(token.clone()).annotated(form)).await?;
+    let proposed = annotations::propose(&call, expected, AclObject::Token(token.clone()).annotated(form)).await?;
     let token = Token { modified: Revision(proposed.index), ..token };
-    Ok(call.json(&TokenEntry::new(&token, &call.api_state.context.replica.state().state))?.into_response())
+    call.json(&token_entry(&token, &call.api_state.context.replica.state().state))
 }
 
 /// `DELETE /v1/acl/token/<accessor>`
-pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
     let accessor = accessor(&call)?;
     if accessor == AccessorId::ANONYMOUS {
         return Err(HttpError::BadRequest("Delete operation not permitted on the anonymous token".into()));
@@ -226,22 +226,18 @@ async fn create_and_respond(
     token: Token,
     form: WrittenForm,
     secret: &Uuid,
-) -> Result<Response, HttpError> {
+) -> Reply<TokenEntry> {
     let context = &call.api_state.context;
-    let cipher = token_secrets::cipher(context, view.state())?;
-    let encrypted = token_secrets::encrypt(context, cipher.as_ref(), token.accessor, secret)?;
+    let cipher = cipher(context, view.state())?;
+    let encrypted = encrypt(context, cipher.as_ref(), token.accessor, secret)?;
     let index = commit_new(call, &token, Annotations { form, secret: encrypted }).await?;
     new_token_response(call, token, secret, index).await
 }
 
 /// Creates the token, and returns the index of its log entry.
-pub(crate) async fn commit_new(
-    call: &RequestContext,
-    token: &Token,
-    annotations: Annotations,
-) -> Result<u64, HttpError> {
+async fn commit_new(call: &RequestContext, token: &Token, annotations: Annotations) -> Result<u64, HttpError> {
     let object = AnnotatedObject { object: AclObject::Token(token.clone()), annotations };
-    let proposed = written_form::propose(call, Revision::default(), object).await.map_err(|error| match error {
+    let proposed = annotations::propose(call, Revision::default(), object).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::Conflict { .. }) => {
             HttpError::BadRequest("Invalid Token: AccessorID is already in use".into())
         }
@@ -260,21 +256,21 @@ pub(crate) async fn new_token_response(
     token: Token,
     secret: &Uuid,
     index: u64,
-) -> Result<Response, HttpError> {
+) -> Reply<TokenEntry> {
     let applied = call.state_after(index).await;
-    let made = applied.as_ref().and_then(|applied| applied.state.acl().token(token.accessor, call.now()));
-    let entry = match (&applied, made) {
-        (Some(applied), Some(made)) => TokenEntry::new(made, &applied.state),
+    let stored = applied.as_ref().and_then(|applied| applied.state.acl().token(token.accessor, call.now()));
+    let entry = match (&applied, stored) {
+        (Some(applied), Some(stored)) => token_entry(stored, &applied.state),
         _ => {
             let local = call.api_state.context.replica.state();
-            TokenEntry::new(&Token { created: Revision(index), modified: Revision(index), ..token }, &local.state)
+            token_entry(&Token { created: Revision(index), modified: Revision(index), ..token }, &local.state)
         }
     };
-    Ok(call.json(&entry.with_secret(secret))?.with_no_store().into_response())
+    Ok(call.json(&with_secret(entry, secret))?.with_no_store())
 }
 
 fn accessor(call: &RequestContext) -> Result<AccessorId, HttpError> {
-    parse_uuid(call.text()).map(AccessorId).ok_or_else(|| not_uuid("token's accessor ID"))
+    Ok(AccessorId(parse_id("token's accessor ID", call.text())?))
 }
 
 /// Rejects a description that changes the service account noted in it. The leader reads that note to delete the tokens

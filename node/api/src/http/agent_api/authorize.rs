@@ -10,6 +10,8 @@ use carrack_authority::{
     revocation::Revocation,
     time::Timestamp,
 };
+use carrack_base::json_body;
+use carrack_client::intention::AuthorizeResponse;
 use carrack_daemon::agent::state_cache::CacheLookupError;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -17,7 +19,7 @@ use uuid::Uuid;
 use super::{AgentApiState, AgentRequestContext, LOOKUP_TIMEOUT, map_lookup_error};
 use crate::http::{
     error::HttpError,
-    intention::authorize::{AuthorizeRequest, AuthorizeResponse, federated_roots},
+    intention::authorize::{AuthorizeRequest, federated_roots},
     response::ResponseBuilder,
 };
 
@@ -96,7 +98,9 @@ impl AgentApiState {
 }
 
 pub(super) async fn handle(call: AgentRequestContext) -> Result<Response, HttpError> {
-    let question = AuthorizeRequest::read(&call.body, &call.namespace().await?, &call.api_state.identity.trust_domain)?;
+    let namespace = call.namespace().await?;
+    let question =
+        AuthorizeRequest::new(json_body::decode(&call.body)?, &namespace, &call.api_state.identity.trust_domain)?;
     call.require(&question.required_permissions()).await?;
     let secret = call.parameters.secret.as_ref().and_then(|secret| secret.as_uuid());
     let told = call.api_state.authorization_data(&question, secret).await.map_err(map_lookup_error)?;

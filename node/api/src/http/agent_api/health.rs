@@ -16,17 +16,17 @@ use crate::http::{
 
 /// `GET /livez`: succeeds whenever the process responds.
 pub(super) async fn live(_call: AgentRequestContext) -> Result<Response, HttpError> {
-    Ok(ResponseBuilder::new(TEXT, Body::from("ok\n")).into_response())
+    Ok(ResponseBuilder::<()>::new(TEXT, Body::from("ok\n")).into_response())
 }
 
 /// `GET /readyz`: returns 503 with the reason while the agent is not ready to serve.
 pub(super) async fn ready(call: AgentRequestContext) -> Result<Response, HttpError> {
     let state_cache = &call.api_state.state_cache;
     match state_cache.stale_reason().or_else(|| state_cache.clock_problem()) {
-        None => Ok(ResponseBuilder::new(TEXT, Body::from("ok\n")).into_response()),
+        None => Ok(ResponseBuilder::<()>::new(TEXT, Body::from("ok\n")).into_response()),
         Some(reason) => {
             let text = Body::from(reason + "\n");
-            Ok(ResponseBuilder::new(TEXT, text).with_status(StatusCode::SERVICE_UNAVAILABLE).into_response())
+            Ok(ResponseBuilder::<()>::new(TEXT, text).with_status(StatusCode::SERVICE_UNAVAILABLE).into_response())
         }
     }
 }
@@ -35,6 +35,7 @@ pub(super) async fn ready(call: AgentRequestContext) -> Result<Response, HttpErr
 pub(super) async fn metrics(call: AgentRequestContext) -> Result<Response, HttpError> {
     update_gauges(&call.api_state);
     metrics_response(&call.api_state.metrics, call.api_state.state_cache.now(), call.parameters.metrics_form)
+        .map(ResponseBuilder::<()>::into_response)
 }
 
 /// `GET /v1/agent/metrics`
@@ -42,6 +43,7 @@ pub(super) async fn agent_metrics(call: AgentRequestContext) -> Result<Response,
     call.require_agent_read().await?;
     update_gauges(&call.api_state);
     consul_metrics::respond(&call.api_state.metrics, call.api_state.state_cache.now(), &call.parameters)
+        .map(ResponseBuilder::into_response)
 }
 
 /// Updates the metrics that are computed only at scrape time.

@@ -9,6 +9,7 @@ use crate::http::{
     embedded_agent::{LeafResponse, map_issue_error},
     error::HttpError,
     request::{authorization, authorization::RequiredPermission},
+    response::ResponseBuilder,
 };
 
 /// `GET /v1/agent/connect/ca/leaf/<service>`
@@ -23,7 +24,9 @@ pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpErro
         if leaf.has_changed(&call.parameters) || Instant::now() >= deadline {
             // Authorize again before returning the key, because the token may have changed during issuance.
             authorize_service(&call, &service).await?;
-            return leaf.respond(&call.parameters, served.is_hit.then(|| call.age()));
+            return leaf
+                .respond(&call.parameters, served.is_hit.then(|| call.age()))
+                .map(ResponseBuilder::into_response);
         }
         tokio::select! {
             () = call.api_state.leaves.wait_newer(token, &service, served.leaf.index, deadline) => {}

@@ -23,8 +23,8 @@ pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpErro
             index: held.revision.0,
             freshness: call.freshness(),
         };
-        if let Some(answer) = bundle.respond(&call.parameters, Instant::now() >= deadline)? {
-            return Ok(answer);
+        if let Some(response) = bundle.respond(&call.parameters, Instant::now() >= deadline)? {
+            return Ok(response.into_response());
         }
         // The next iteration handles both a new bundle and the timeout.
         drop(timeout_at(deadline, bundles.changed()).await);

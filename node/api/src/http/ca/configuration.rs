@@ -1,515 +1,67 @@
-//! Reads and writes the CA configuration, with Consul's field names. Responses never contain a private key.
-//!
-//! A PUT replaces every field. An absent field gets its default, except that the root's fields keep their values. A
-//! change that requires a new root starts a rotation, and the response waits for it as long as Consul clients expect.
-//! `ModifyIndex` makes the write a compare-and-set, as in Consul. The `cas` query parameter does the same, and also
-//! works for a configuration that was never changed.
+//! Handlers that read and replace the CA configuration.
 
-mod external_provider;
-mod update;
+use axum::body::Bytes;
+use carrack_authority::WatchKey;
+use carrack_base::json_body;
+use carrack_client::ca::{CaConfigPlan, CaConfigRequest, CaConfigResponse};
 
-use std::time::Duration;
-
-use axum::response::Response;
-use carrack_authority::{
-    Command, State, WatchKey,
-    id::Revision,
-    key::KeyKind,
-    levels::{TAKEOVER_REPAIRS, WRITTEN_CONFIG},
-    root::{Ca, NewRoot, Root, RootPhase},
-    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
-    time::format_go_duration,
-    x509::{
-        CertificateFacts,
-        supplied::{SuppliedError, is_same_root},
+use crate::{
+    http::{
+        error::HttpError,
+        request::context::RequestContext,
+        response::{Reply, ResponseBuilder},
+    },
+    service::{
+        Session,
+        ca_config::{self, CaConfigUpdate, ConfigOutcome, lost_keys},
+        rotation::{Mode, post_quantum::CONFIRMATION},
     },
 };
-use carrack_base::log;
-use carrack_integrations::provider::{ProviderError, RootRequest, SuppliedRoot, SuppliedRootError, external::Settings};
-use carrack_raft::error_chain::format_chain;
-use serde::Serialize;
-use serde_json::{Map, Value};
-use tokio::time::Instant;
-use zeroize::Zeroizing;
-
-pub(crate) use self::{
-    external_provider::{ProviderChoice, read_settings},
-    update::{CaConfigUpdate, forwardable_body},
-};
-use self::{
-    external_provider::{configured_provider, public_settings},
-    update::KeyKindChange,
-};
-use super::rotation::{
-    active_root, involves_external_provider, probe_cross_signing, provider_accepts_next_root, review_next_root,
-    will_cross_sign,
-};
-use super::{
-    lost_keys::{self, KeySource},
-    post_quantum,
-};
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView},
-    response::ResponseBuilder,
-};
-
-/// Consul's name for the built-in provider, whose root key the servers hold. carrack's own name, `builtin`, is also
-/// accepted.
-const PROVIDER: &str = "consul";
-const PROVIDERS: [&str; 5] = [PROVIDER, "builtin", VAULT, HSM, AWS];
-/// The provider name for Vault and OpenBao.
-const VAULT: &str = "vault";
-/// The provider name for AWS Private CA.
-const AWS: &str = "aws-pca";
-/// The provider name for HSMs.
-pub(super) const HSM: &str = "pkcs11";
-
-/// The field that allows a rotation without cross-signing.
-const WITHOUT_CROSS_SIGNING_FIELD: &str = "ForceWithoutCrossSigning";
-
-/// How long a request waits for a rotation to activate its root.
-const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time limit of the whole request, including log reads and writes. Another datacenter may have forwarded the
-/// request and be waiting for it.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(36);
-
-/// The CA configuration in Consul's JSON format.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct CaConfigResponse {
-    provider: String,
-    /// The configuration exactly as it was last written, if that is stored and still current. Terraform compares it
-    /// with what it wrote.
-    config: Value,
-    /// The effective configuration, with every field.
-    effective: EffectiveCaConfig,
-    state: Option<()>,
-    force_without_cross_signing: bool,
-    create_index: u64,
-    modify_index: u64,
-}
-
-#[derive(Debug, Serialize)]
-struct EffectiveCaConfig {
-    #[serde(rename = "CSRMaxConcurrent")]
-    csr_max_concurrent: u32,
-    #[serde(rename = "CSRMaxPerSecond")]
-    csr_max_per_second: u32,
-    #[serde(rename = "IntermediateCertTTL")]
-    intermediate_cert_ttl: String,
-    #[serde(rename = "LeafCertTTL")]
-    leaf_cert_ttl: String,
-    #[serde(rename = "PrivateKeyBits")]
-    private_key_bits: u32,
-    #[serde(rename = "PrivateKeyType")]
-    private_key_type: &'static str,
-    #[serde(rename = "RootCertTTL")]
-    root_cert_ttl: String,
-    #[serde(rename = "RotationPeriod", skip_serializing_if = "Option::is_none")]
-    rotation_period: Option<String>,
-    /// The settings of an external CA provider, without secrets.
-    #[serde(flatten)]
-    outside: Map<String, Value>,
-}
-
-/// The effect that a configuration change would have.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct CaConfigPlan {
-    /// Whether the change starts a rotation.
-    rotates: bool,
-    /// Whether the active root would cross-sign the next one.
-    bridged: bool,
-    /// A description of the next root.
-    next_root: Option<String>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
-}
 
 /// `GET /v1/connect/ca/configuration`
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
-    let read = |view: &StateView| {
-        let provider = configured_provider(view.state());
-        // A server that has just joined cannot decrypt the provider settings yet, so it returns only the other fields.
-        let settings =
-            provider.and_then(|provider| call.api_state.context.providers.external().settings(provider).ok());
-        config_response(view.state(), settings.as_ref())
-    };
-    call.read(WatchKey::CaConfig, read).await
+pub(crate) async fn read(call: RequestContext) -> Reply<CaConfigResponse> {
+    call.read(WatchKey::CaConfig, |view| Ok(ca_config::read(call.server(), view.state()))).await
 }
 
-/// `PUT /v1/connect/ca/configuration`
-pub(crate) async fn write(call: RequestContext) -> Result<Response, HttpError> {
-    write_update(&call, &CaConfigUpdate::read(&call.body)?, call.parameters.flag("plan")?).await
-}
-
-/// Applies a change of the CA configuration, or only checks it if `is_plan` is set.
-pub(crate) async fn write_update(
-    call: &RequestContext,
-    wanted: &CaConfigUpdate,
-    is_plan: bool,
-) -> Result<Response, HttpError> {
-    let began = Instant::now();
-    let mut view = call.committed_view().await?;
-    check_index_is_of_primary(wanted, view.state())?;
-    view.state().require_primary("the CA configuration")?;
-    wanted.config.validate().map_err(|error| HttpError::BadRequest(error.to_string()))?;
-    if let Some(commands) = restore_lost_key(call, view.state(), wanted).await? {
-        if is_plan {
-            let plan = CaConfigPlan { rotates: false, bridged: false, next_root: None, warnings: Vec::new() };
-            return Ok(call.json(&plan)?.into_response());
-        }
-        lost_keys::commit(call, commands).await?;
-        view = call.committed_view().await?;
-    }
-    let stored = view.state().ca_config();
-    let chosen = match &wanted.outside {
-        Some(settings) => {
-            let request = next_root(call, view.state(), wanted)?;
-            post_quantum::check_external_key(settings.kind(), request.key_kind)?;
-            ProviderChoice::external(call, view.state(), request, settings).await?
-        }
-        None => ProviderChoice::builtin(view.state()),
-    };
-    let supplied = wanted.supplied.as_ref().map(|supplied| import(call, view.state(), wanted, supplied));
-    let supplied = supplied.transpose()?;
-    let key = match &supplied {
-        None => wanted.key(stored.config.key_kind)?,
-        Some(supplied) => wanted.key_for_supplied(stored.config.key_kind, supplied.key_kind())?,
-    };
-    let config = wanted.config_with(key.kind());
-    let root = match (supplied, key) {
-        (Some(ImportedRoot::New(made)), _) => Some(RootSource::Supplied(made)),
-        (None, key) if let Some(provider) = chosen.moves_to.clone() => {
-            Some(RootSource::Generated { provider, key_kind: key.kind() })
-        }
-        (None, KeyKindChange::Other(key_kind)) => Some(provider_generated_root(call, view.state(), key_kind)?),
-        (Some(ImportedRoot::Active(_) | ImportedRoot::Prepared(_)) | None, _) => None,
-    };
-    let mut rotation = root.map(|root| rotation_to(call, view.state(), root, wanted)).transpose()?.map(Box::new);
-    let warnings = rotation
-        .as_ref()
-        .map_or(Ok(Vec::new()), |it| review_next_root(call, view.state(), &it.wanted, it.is_cross_signed, is_plan))?;
-    // New settings for the active provider are not stored yet, and its old ones may no longer work.
-    let is_external = chosen.record.is_none()
-        && rotation.as_ref().is_some_and(|rotation| involves_external_provider(view.state(), rotation));
-    if let Some(rotation) = rotation.as_mut().filter(|_| is_plan || is_external || chosen.moves_to.is_some()) {
-        // Check first, so that a rejected rotation does not leave an unused provider record behind.
-        view.state().check_may_rotate()?;
-        rotation.is_cross_signed = rotation.is_cross_signed
-            && probe_cross_signing(call, view.state(), wanted.without_cross_signing, WITHOUT_CROSS_SIGNING_FIELD)
-                .await?;
-    }
-    let rotation_period = wanted.rotation_period.unwrap_or(view.state().rotation_period());
-    if is_plan {
-        let (rotates, bridged) =
-            (rotation.is_some(), rotation.as_ref().is_some_and(|rotation| rotation.is_cross_signed));
-        return Ok(call
-            .json(&CaConfigPlan { rotates, bridged, next_root: chosen.next_root, warnings })?
-            .into_response());
-    }
-    if let Some((expected, provider)) = chosen.record {
-        log::warn!(
-            id = provider.id,
-            place = provider.place,
-            accessor = view.caller.accessor().map(log::display),
-            "an operator is writing the settings of a CA provider"
-        );
-        call.propose(Command::PutExternalProvider { expected, provider }).await?;
-    }
-    let is_same = config == stored.config && rotation_period == view.state().rotation_period();
-    if is_same && rotation.is_none() {
-        store_written_config(call, stored.modified, wanted).await;
-        return match pending_config_rotation(view.state()) {
-            // This repeats an earlier request whose client missed the response, so wait for the same rotation.
-            Some(id) => respond_after_activation(call, id, began).await,
-            None => Ok(ResponseBuilder::empty().into_response()),
-        };
-    }
-    let read = call.parameters.number("cas")?.or(wanted.modify_index);
-    let expected = read.map_or(stored.modified, Revision);
-    let rotates = rotation.is_some();
-    log::warn!(
-        rotates,
-        accessor = view.caller.accessor().map(log::display),
-        "an operator is changing the CA configuration"
-    );
-    let proposed = call.propose(Command::SetCaConfig { expected, config, rotation_period, rotation }).await?;
-    store_written_config(call, Revision(proposed.index), wanted).await;
-    if !rotates {
-        return Ok(ResponseBuilder::empty().into_response());
-    }
-    respond_after_activation(call, Revision(proposed.index), began).await
-}
-
-/// Returns the commands that restore the active root's key, if it is lost and the new configuration supplies it.
-async fn restore_lost_key(
-    call: &RequestContext,
-    state: &State,
-    wanted: &CaConfigUpdate,
-) -> Result<Option<Vec<Command>>, HttpError> {
-    let root = state.roots(Ca::Mesh).active().filter(|it| it.made.is_key_lost() && state.supports(TAKEOVER_REPAIRS));
-    let key = wanted.supplied.as_ref().map(|(key, _)| KeySource::PrivateKey(key));
-    let Some((root, source)) = root.zip(key.or(wanted.outside.as_ref().map(KeySource::Provider))) else {
-        return Ok(None);
-    };
-    match lost_keys::commands(call, state, root, source).await {
-        Ok(commands) => Ok(Some(commands)),
-        Err(HttpError::BadRequest(reason)) if !wanted.without_cross_signing && state.rotation().is_none() => {
-            Err(HttpError::BadRequest(format!(
-                "the key of the active root is lost, and these settings do not supply it. Correct them, or set \
-                 {WITHOUT_CROSS_SIGNING_FIELD} to replace the root; {reason}"
-            )))
-        }
-        // The configuration describes another root, and the caller reports any problem with that one.
-        Err(_) => Ok(None),
-    }
-}
-
-/// Stores the configuration as the client wrote it, for later reads. This is best effort, because the configuration is
-/// effective without it.
-pub(crate) async fn store_written_config(call: &RequestContext, expected: Revision, wanted: &CaConfigUpdate) {
-    let applied = call.api_state.context.replica.state();
-    if !applied.state.supports(WRITTEN_CONFIG) || applied.state.written_ca_config() == Some(&wanted.keys) {
-        return;
-    }
-    let keys = wanted.keys.clone();
-    if let Err(error) = call.propose(Command::DescribeCaConfig { expected, keys }).await {
-        log::debug!(%error, "cannot store the original text of the CA configuration");
-    }
-}
-
-/// Returns the parameters for generating the next root, for use if the new CA configuration causes a rotation.
-fn next_root(call: &RequestContext, state: &State, wanted: &CaConfigUpdate) -> Result<RootRequest, HttpError> {
-    let cluster =
-        state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
-    Ok(RootRequest {
-        key_kind: wanted.key(state.ca_config().config.key_kind)?.kind(),
-        ttl: wanted.config.root_ttl,
-        lives_below: (wanted.config.leaf_ttl, wanted.config.intermediate_ttl),
-        ..RootRequest::new(state, cluster, call.now(), format!("next-{}", state.index()))
-    })
-}
-
-/// Returns the id of the rotation that an earlier configuration change started, unless it has already activated its
-/// root.
-fn pending_config_rotation(state: &State) -> Option<Revision> {
-    let rotation = state.rotation()?;
-    let is_of_configuration = rotation.cause == RotationCause::Configuration && rotation.activated_at.is_none();
-    is_of_configuration.then_some(rotation.id)
-}
-
-/// Waits until the rotation has activated its root, or for as long as clients wait, and returns the response.
-async fn respond_after_activation(call: &RequestContext, id: Revision, began: Instant) -> Result<Response, HttpError> {
-    let deadline = (Instant::now() + ACTIVATION_TIMEOUT).min(began + RESPONSE_TIMEOUT);
-    wait_for_activation(call, id, deadline).await?;
-    Ok(ResponseBuilder::empty().with_rotation(id.0).into_response())
-}
-
-/// A root that the operator supplied, classified against the trust bundle.
-enum ImportedRoot {
-    /// The root is already active.
-    Active(KeyKind),
-    /// The running rotation will activate this root.
-    Prepared(KeyKind),
-    /// The root is new.
-    New(Box<NewRoot>),
-}
-
-impl ImportedRoot {
-    fn key_kind(&self) -> KeyKind {
-        match self {
-            Self::Active(kind) | Self::Prepared(kind) => *kind,
-            Self::New(made) => made.key_kind,
+/// `PUT /v1/connect/ca/configuration`. As in Consul, the response to a write has no body.
+pub(crate) async fn write(call: RequestContext, body: CaConfigRequest) -> Reply<Option<CaConfigPlan>> {
+    let (update, parameters) = (CaConfigUpdate::new(body)?, &call.parameters);
+    let apply = Mode::Apply { allows_post_quantum: parameters.flag(CONFIRMATION)? };
+    let mode = if parameters.flag("plan")? { Mode::Plan } else { apply };
+    match ca_config::write_update(&call, &update, parameters.number("cas")?, mode).await? {
+        ConfigOutcome::Planned(plan) => call.json(&Some(plan)),
+        ConfigOutcome::Applied { rotation, warnings } => {
+            let response = ResponseBuilder::empty().with_warnings(&warnings)?;
+            Ok(rotation.into_iter().fold(response, |response, id| response.with_rotation(id.0)))
         }
     }
 }
 
-fn import(
-    call: &RequestContext,
-    state: &State,
-    wanted: &CaConfigUpdate,
-    (private_key, root_cert): &(Zeroizing<String>, String),
-) -> Result<ImportedRoot, HttpError> {
-    let cluster =
-        state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
-    let supplied = SuppliedRoot {
-        private_key: private_key.clone(),
-        root_cert: root_cert.clone(),
-        leaf_ttl: wanted.config.leaf_ttl,
-        intermediate_ttl: wanted.config.intermediate_ttl,
-        force_without_cross_signing: wanted.without_cross_signing,
-    };
-    let request =
-        RootRequest { ttl: wanted.config.root_ttl, ..RootRequest::new(state, cluster, call.now(), "supplied") };
-    match call.api_state.context.builtin.import_root(&supplied, &request) {
-        Ok(made) => {
-            check_supplied_root(state, &made)?;
-            Ok(ImportedRoot::New(Box::new(made)))
-        }
-        Err(ProviderError::Supplied(refused)) => match same_root_in_bundle(&refused, root_cert, state) {
-            Some(root) if root.phase == RootPhase::Active => reimport_active_root(state, root),
-            Some(root) if root.phase == RootPhase::Prepared => Ok(ImportedRoot::Prepared(root.made.key_kind)),
-            Some(root) if root.made.is_key_lost() => Err(HttpError::Conflict(format!(
-                "{refused}; the imported root is retired, and its key is lost. To reactivate it, run `carrack ca \
-                 restore-key --root {} --private-key FILE`, and then `carrack ca rollback`",
-                root.made.id
-            ))),
-            Some(_) => Err(HttpError::Conflict(format!(
-                "{refused}; the imported root is retired but still in the trust bundle: `carrack ca rollback` \
-                 reactivates the previous root, and any older root can be imported again after it has been \
-                 removed from the bundle"
-            ))),
-            None => Err(HttpError::BadRequest(refused.to_string())),
-        },
-        Err(error) => Err(HttpError::Unavailable(format_chain(&error))),
-    }
+/// Returns the body to forward to another datacenter. It is serialized again, so that only the checked content is
+/// forwarded.
+pub(crate) fn forwardable_body(body: &[u8]) -> Result<Bytes, HttpError> {
+    CaConfigUpdate::new(json_body::decode(body)?)?.check_forwardable()?;
+    Ok(json_body::parse(body)?.to_string().into())
 }
 
-/// Rejects an operator-supplied root whose key belongs to a revoked, tainted or compromised root, or that older
-/// servers, datacenters or agents could not read. Dry runs perform this check too.
-pub(crate) fn check_supplied_root(state: &State, root: &NewRoot) -> Result<(), HttpError> {
-    state.check_not_banned(root)?;
-    let facts = CertificateFacts::read(root.certificate.as_bytes());
-    let facts = facts.map_err(|error| HttpError::Internal(format!("the imported root cannot be read: {error}")))?;
-    Ok(state.require_readers_of_root(&facts)?)
-}
-
-/// Returns the root in the bundle if the supplied root was rejected only because it is that same root. Consul clients
-/// routinely write the same configuration file again.
-fn same_root_in_bundle<'a>(refused: &SuppliedRootError, root_cert: &str, state: &'a State) -> Option<&'a Root> {
-    let SuppliedRootError::Certificates(SuppliedError::ConflictsWithBundle { other, .. }) = refused else {
-        return None;
-    };
-    let root = state.roots(Ca::Mesh).find(other)?;
-    (root_cert.trim().is_empty() || is_same_root(root_cert, &root.made, state.now())).then_some(root)
-}
-
-/// Handles an import of the already active root. This is a no-op, or an error if a rotation is replacing that root.
-fn reimport_active_root(state: &State, root: &Root) -> Result<ImportedRoot, HttpError> {
-    match state.rotation() {
-        Some(rotation) if rotation.former == root.made.id => Err(HttpError::Conflict(format!(
-            "the imported root is already active, but rotation {} is replacing it: cancel the rotation with \
-             `carrack ca rollback`",
-            rotation.id
-        ))),
-        _ => Ok(ImportedRoot::Active(root.made.key_kind)),
-    }
-}
-
-fn provider_generated_root(call: &RequestContext, state: &State, key_kind: KeyKind) -> Result<RootSource, HttpError> {
-    let provider = active_root(state)?.made.next_provider();
-    call.api_state
-        .context
-        .providers
-        .by_name(state, &provider)
-        .map_err(|error| HttpError::Unavailable(error.to_string()))?;
-    Ok(RootSource::Generated { provider, key_kind })
-}
-
-fn rotation_to(
-    call: &RequestContext,
-    state: &State,
-    root: RootSource,
-    wanted: &CaConfigUpdate,
-) -> Result<RotationRequest, HttpError> {
-    let (active, providers) = (active_root(state)?, &call.api_state.context.providers);
-    let may_be_without = wanted.without_cross_signing;
-    let times = (call.now(), wanted.config.leaf_ttl);
-    let is_cross_signed =
-        will_cross_sign(state, active, providers, times, may_be_without, WITHOUT_CROSS_SIGNING_FIELD)?
-            && provider_accepts_next_root(
-                state,
-                active,
-                &root,
-                providers,
-                may_be_without,
-                WITHOUT_CROSS_SIGNING_FIELD,
-            )?;
-    Ok(RotationRequest {
-        cause: RotationCause::Configuration,
-        expected_active: active.made.id,
-        wanted: root,
-        is_cross_signed,
-        pauses_before_activation: false,
-        ack_timeout: ACK_TIMEOUT,
-    })
-}
-
-/// Waits until the rotation has activated its root, or until `deadline`. A slower rotation continues in the background.
-async fn wait_for_activation(call: &RequestContext, id: Revision, deadline: Instant) -> Result<(), HttpError> {
-    let replica = &call.api_state.context.replica;
-    let mut root = None;
-    while Instant::now() < deadline {
-        let applied = replica.state();
-        match applied.state.rotation().filter(|rotation| rotation.id == id) {
-            Some(rotation) if rotation.activated_at.is_some() => return Ok(()),
-            Some(rotation) => root = rotation.root,
-            None => {
-                let root = root.and_then(|id| applied.state.roots(Ca::Mesh).find(&id));
-                let last = applied.state.last_rotation().filter(|last| last.rotation.id == id);
-                let was_active = root.is_some_and(|root| root.activation > 0)
-                    || last.is_some_and(|last| last.rotation.activated_at.is_some());
-                return if was_active { Ok(()) } else { Err(rolled_back_error(id)) };
-            }
-        }
-        let seen = applied.state.modified(&WatchKey::Rotation);
-        if let Err(error) = replica.wait_for(WatchKey::Rotation, seen, deadline).await {
-            log::debug!(%error, "cannot watch the root rotation; responding without waiting for the new root to be \
-                activated");
-            break;
-        }
-    }
-    Ok(())
-}
-
-fn rolled_back_error(id: Revision) -> HttpError {
-    HttpError::Conflict(format!(
-        "root rotation {id}, which this configuration change started, was rolled back before the new root was \
-         activated: the previous key type applies again, and the other changes remain in effect"
-    ))
-}
-
-/// Rejects a `ModifyIndex` in a secondary. A secondary returns indexes of its own log, but the write is compared with
-/// the primary's log, so any match would be a coincidence.
-fn check_index_is_of_primary(wanted: &CaConfigUpdate, state: &State) -> Result<(), HttpError> {
-    let (Some(index), Some(primary)) = (wanted.modify_index, state.primary()) else { return Ok(()) };
-    Err(HttpError::BadRequest(format!(
-        "ModifyIndex {index} cannot be compared: the CA configuration is written in the primary datacenter \
-         `{primary}`, whose indexes differ from this datacenter's; read and write it with `?dc={primary}`, or omit \
-         ModifyIndex"
-    )))
-}
-
-/// Builds the response body. `settings` are the configured provider's settings, if this server can decrypt them.
-fn config_response(state: &State, settings: Option<&Settings>) -> Result<CaConfigResponse, HttpError> {
-    let provider = configured_provider(state);
-    let (stored, rotation_period) = (state.ca_config(), state.rotation_period());
-    let config = &stored.config;
-    let effective = EffectiveCaConfig {
-        csr_max_concurrent: config.csr_max_concurrent,
-        csr_max_per_second: config.csr_max_per_second,
-        intermediate_cert_ttl: format_go_duration(config.intermediate_ttl),
-        leaf_cert_ttl: format_go_duration(config.leaf_ttl),
-        private_key_bits: config.key_kind.consul_bits(),
-        private_key_type: config.key_kind.consul_type(),
-        root_cert_ttl: format_go_duration(config.root_ttl),
-        rotation_period: rotation_period.map(format_go_duration),
-        outside: settings.map(public_settings).unwrap_or_default(),
-    };
-    let written = state.written_ca_config().and_then(|keys| serde_json::from_str(keys).ok());
-    let config = written.map_or_else(|| serde_json::to_value(&effective), Ok);
-    Ok(CaConfigResponse {
-        provider: provider.map_or_else(|| PROVIDER.to_owned(), |provider| provider.kind.clone()),
-        config: config.map_err(|error| HttpError::Internal(error.to_string()))?,
-        effective,
-        state: None,
-        force_without_cross_signing: false,
-        create_index: stored.created.0,
-        modify_index: stored.modified.0,
-    })
+pub(crate) fn refuse_root_key(_body: &[u8]) -> Result<Bytes, HttpError> {
+    Err(HttpError::BadRequest(lost_keys::NOT_FORWARDED.into()))
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_root_key_is_never_forwarded() {
+        let forward =
+            |config: &str| forwardable_body(format!(r#"{{"Provider":"consul","Config":{config}}}"#).as_bytes());
+        for config in [r#"{"private_key":"A SECRET"}"#, r#"{"RootCert":"c"}"#, r#"{"PrivateKey":7}"#] {
+            assert!(forward(config).is_err(), "{config}");
+        }
+        assert!(forward(r#"{"PrivateKey":"","RootCert":"","LeafCertTTL":"48h"}"#).is_ok());
+        // The last of two fields with the same name counts, and the first is dropped.
+        let forwarded = forward(r#"{"PrivateKey":"A SECRET","PrivateKey":""}"#).unwrap();
+        assert!(!String::from_utf8_lossy(&forwarded).contains("SECRET"));
+    }
+}

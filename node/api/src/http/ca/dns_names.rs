@@ -2,74 +2,44 @@
 
 use std::collections::BTreeSet;
 
-use axum::response::Response;
 use carrack_authority::{
     Command, Rejection, State, WatchKey, id::Revision, leaf::check_name_under_roots, service_names::ServiceNames,
     spiffe::Name, x509::dns_name::DnsName,
 };
-use carrack_base::{json_fields::Fields, log};
-use serde::Serialize;
+use carrack_base::log;
+use carrack_client::ca::{ReleasedDnsName, ServiceNamesEntry, ServiceNamesRequest};
 
-use crate::http::{
-    error::HttpError,
-    request::{
-        authorization,
-        context::{RequestContext, StateView},
+use crate::{
+    http::{
+        error::HttpError,
+        request::context::{RequestContext, StateView},
+        response::Reply,
     },
+    service::{Session, parse_service},
 };
 
 /// The maximum number of attempts when a change conflicts with concurrent writes.
 const ATTEMPTS_MAX: usize = 8;
 
-/// A service with its DNS names.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServiceNamesEntry {
-    service: String,
-    #[serde(rename = "DNSNames")]
-    dns_names: Vec<String>,
-    /// Names that were removed from the service, but that its unexpired leaves may still contain.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    released: Vec<ReleasedDnsName>,
-    create_index: u64,
-    modify_index: u64,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ReleasedDnsName {
-    #[serde(rename = "DNSName")]
-    dns_name: String,
-    until: String,
-}
-
-impl ServiceNamesEntry {
-    fn new(record: &ServiceNames, state: &State) -> Self {
-        let released = record.released.iter().filter(|(_, until)| **until > state.now());
-        Self {
-            service: record.service.to_string(),
-            dns_names: record.names.iter().map(ToString::to_string).collect(),
-            released: released
-                .map(|(name, until)| ReleasedDnsName { dns_name: name.to_string(), until: until.to_string() })
-                .collect(),
-            create_index: record.created.0,
-            modify_index: record.modified.0,
-        }
-    }
-
-    fn without_names(service: &Name) -> Self {
-        let (dns_names, released) = (Vec::new(), Vec::new());
-        Self { service: service.to_string(), dns_names, released, create_index: 0, modify_index: 0 }
+fn entry(record: &ServiceNames, state: &State) -> ServiceNamesEntry {
+    let released = record.released.iter().filter(|(_, until)| **until > state.now());
+    ServiceNamesEntry {
+        service: record.service.to_string(),
+        dns_names: record.names.iter().map(ToString::to_string).collect(),
+        released: released
+            .map(|(name, until)| ReleasedDnsName { dns_name: name.to_string(), until: until.to_string() })
+            .collect(),
+        create_index: record.created.0,
+        modify_index: record.modified.0,
     }
 }
 
 /// `GET /v1/carrack/service-names`
-pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Reply<Vec<ServiceNamesEntry>> {
     let read = |view: &StateView| {
         let records = view.state().named_services().all();
         let records = records.filter(|record| call.parameters.covers_namespace(record.service.namespace()));
-        let mut entries: Vec<ServiceNamesEntry> =
-            records.map(|record| ServiceNamesEntry::new(record, view.state())).collect();
+        let mut entries: Vec<ServiceNamesEntry> = records.map(|record| entry(record, view.state())).collect();
         entries.retain(|entry| !entry.dns_names.is_empty() || !entry.released.is_empty());
         entries.sort_by(|one, other| one.service.cmp(&other.service));
         Ok(entries)
@@ -86,15 +56,12 @@ struct DnsNamesUpdate {
 }
 
 impl DnsNamesUpdate {
-    fn read(body: &[u8], namespace: &Name) -> Result<Self, HttpError> {
-        let mut fields = Fields::from_body("the DNS names request", body)?;
-        let service = fields.non_empty_text("Service")?;
-        let (add, remove) = (dns_names(fields.texts("Add")?)?, dns_names(fields.texts("Remove")?)?);
-        let takes_over = fields.flag("TakeOver")?.unwrap_or_default();
-        fields.finish()?;
+    fn new(body: ServiceNamesRequest, namespace: &Name) -> Result<Self, HttpError> {
+        let (service, add, remove, takes_over) =
+            (body.service, dns_names(body.add)?, dns_names(body.remove)?, body.take_over);
         let service = service
             .ok_or_else(|| HttpError::BadRequest("Service is missing: set it to the name of a service".into()))?;
-        let service = authorization::service("Service", &service, namespace)?;
+        let service = parse_service("Service", &service, namespace)?;
         if add.is_empty() && remove.is_empty() {
             return Err(HttpError::BadRequest(
                 "Add and Remove are both missing: set at least one of them to a list of DNS names".into(),
@@ -126,8 +93,8 @@ fn dns_names(texts: Vec<String>) -> Result<BTreeSet<DnsName>, HttpError> {
 }
 
 /// `PUT /v1/carrack/service-names`
-pub(crate) async fn change(call: RequestContext) -> Result<Response, HttpError> {
-    let wanted = DnsNamesUpdate::read(&call.body, &call.listed_namespace())?;
+pub(crate) async fn change(call: RequestContext, body: ServiceNamesRequest) -> Reply<ServiceNamesEntry> {
+    let wanted = DnsNamesUpdate::new(body, &call.listed_namespace())?;
     let mut tries = 0;
     loop {
         let view = call.committed_view().await?;
@@ -141,13 +108,10 @@ pub(crate) async fn change(call: RequestContext) -> Result<Response, HttpError> 
             Ok(proposed) => {
                 let (service, accessor) = (&wanted.service, view.caller.accessor());
                 log::info!(%service, accessor = accessor.map(log::display), "a service's DNS names were changed");
-                let applied =
-                    call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
+                let applied = call.latest_state_after(proposed.index).await;
                 let found = applied.state.named_services().for_service(service);
-                let entry = found.map(|record| ServiceNamesEntry::new(record, &applied.state));
-                return Ok(call
-                    .json(&entry.unwrap_or_else(|| ServiceNamesEntry::without_names(service)))?
-                    .into_response());
+                let empty = || ServiceNamesEntry { service: service.to_string(), ..ServiceNamesEntry::default() };
+                return call.json(&found.map_or_else(empty, |record| entry(record, &applied.state)));
             }
         }
     }

@@ -3,28 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use axum::response::Response;
 use carrack_authority::{State, WatchKey, issuance::IssuanceRecord, x509::dns_name::DnsName};
-use carrack_client::ca::IssuanceEntry;
-use serde::Serialize;
+use carrack_client::ca::{IssuanceEntry, IssuanceLogPage};
 use tokio::time::Instant;
 
-use crate::http::{error::HttpError, request::context::RequestContext};
+use crate::http::{request::context::RequestContext, response::Reply};
 
 /// The maximum number of records in one response, which is then about 700 KiB.
 const PAGE_RECORDS_MAX: u64 = 1000;
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct IssuanceLogPage {
-    head: String,
-    length: u64,
-    records: Vec<IssuanceEntry>,
-}
-
 /// `GET /v1/carrack/issuance`. A blocking query waits only while there is no record after `after`, so a client that is
 /// behind gets the next page immediately.
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Reply<IssuanceLogPage> {
     let after = call.parameters.number("after")?.unwrap_or(0);
     let limit = call.parameters.number("limit")?.unwrap_or(PAGE_RECORDS_MAX).clamp(1, PAGE_RECORDS_MAX);
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
@@ -34,8 +24,7 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
         let page = page(view.state(), after, limit);
         let changed = view.state().modified(&WatchKey::Issuances);
         if call.parameters.index == 0 || !page.records.is_empty() || Instant::now() >= deadline {
-            let answer = call.json(&page)?.with_index(changed.0).with_freshness(view.freshness);
-            return Ok(answer.into_response());
+            return Ok(call.json(&page)?.with_index(changed.0).with_freshness(view.freshness));
         }
         tokio::select! {
             changed = call.wait_for(WatchKey::Issuances, changed, deadline) => changed?,

@@ -1,29 +1,28 @@
 //! Handlers that issue JWT-SVIDs, and that publish and revoke their verification keys.
 
-use axum::response::Response;
 use carrack_authority::{
     Command, WatchKey,
     id::KeyId,
     trust::{JwtKey, can_sign_jwts},
 };
 use carrack_base::{
-    json_fields::Fields,
     jwt::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, jwk},
     log,
 };
+use carrack_client::ca::{JwtKeyEntry, JwtSvidRequest, JwtSvidResponse};
 use carrack_daemon::server::issuance::service::jwt_svid::SvidRequest;
-use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::http::{
-    embedded_agent::map_issue_error,
-    error::HttpError,
-    intention::authorize::CATCH_UP_TIMEOUT,
-    request::{
-        authorization::service,
-        context::{RequestContext, StateView, map_read_error},
+use crate::{
+    http::{
+        embedded_agent::map_issue_error,
+        error::HttpError,
+        intention::authorize::CATCH_UP_TIMEOUT,
+        request::context::{RequestContext, StateView, map_read_error},
+        response::Reply,
     },
+    service::parse_service,
 };
 
 /// The path of the OpenID Connect discovery document.
@@ -31,26 +30,13 @@ pub(crate) const OPENID_CONFIGURATION_PATH: &str = "/.well-known/openid-configur
 /// The path of the JSON Web Key Set, which the discovery document links to.
 pub(crate) const JWKS_PATH: &str = "/.well-known/jwks.json";
 
-#[derive(Serialize)]
-struct JwtSvidResponse {
-    #[serde(rename = "SVID")]
-    svid: String,
-    #[serde(rename = "SpiffeID")]
-    spiffe_id: String,
-    #[serde(rename = "ExpiresAt")]
-    expires_at: String,
-}
-
 /// `PUT /v1/carrack/jwt-svid`. The request is authorized like a request for a leaf.
-pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn sign(call: RequestContext, body: JwtSvidRequest) -> Reply<JwtSvidResponse> {
     let bad = |text: String| HttpError::BadRequest(text);
-    let mut fields = Fields::from_body("the request", &call.body)?;
-    let (named, audiences, ttl) =
-        (fields.non_empty_text("Service")?, fields.texts("Audience")?, fields.duration("TTL")?);
-    fields.finish()?;
+    let (named, audiences, ttl) = (body.service, body.audience, body.ttl.non_zero());
     let named =
         named.ok_or_else(|| bad("Service is missing: set it to the service that the JWT-SVID is for".into()))?;
-    let service = service("Service", &named, &call.namespace()?)?;
+    let service = parse_service("Service", &named, &call.namespace()?)?;
     if audiences.is_empty() || audiences.iter().any(String::is_empty) {
         return Err(bad("Audience is missing: set it to a list of the intended recipients of the JWT-SVID".into()));
     }
@@ -65,51 +51,31 @@ pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
     let request = SvidRequest { accessor, service, audiences, ttl };
     let svid = context.issuance_service.sign_svid(&context.svids, request).await.map_err(map_issue_error)?;
     let (spiffe_id, expires_at) = (svid.subject.to_string(), svid.expires_at.to_string());
-    Ok(call.json(&JwtSvidResponse { svid: svid.text, spiffe_id, expires_at })?.with_no_store().into_response())
+    Ok(call.json(&JwtSvidResponse { svid: svid.text, spiffe_id, expires_at })?.with_no_store())
 }
 
-/// A JWT signing key in the list for operators.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct JwtKeyEntry {
-    #[serde(rename = "ID")]
-    id: String,
-    datacenter: String,
-    #[serde(rename = "ServerID")]
-    server_id: u64,
-    algorithm: &'static str,
-    signs_until: String,
-    published_until: String,
-    /// The datacenters that have not published the key yet.
-    unconfirmed: Vec<String>,
-    create_index: u64,
-    modify_index: u64,
-}
-
-impl JwtKeyEntry {
-    fn new(key: &JwtKey) -> Self {
-        Self {
-            id: jwk::key_id(&key.public_key.id),
-            datacenter: key.datacenter.to_string(),
-            server_id: key.node.0,
-            algorithm: jwk::algorithm(key.public_key.kind),
-            signs_until: key.signs_until.to_string(),
-            published_until: key.not_after.to_string(),
-            unconfirmed: key.unconfirmed.iter().map(ToString::to_string).collect(),
-            create_index: key.created.0,
-            modify_index: key.modified.0,
-        }
+fn entry(key: &JwtKey) -> JwtKeyEntry {
+    JwtKeyEntry {
+        id: jwk::key_id(&key.public_key.id),
+        datacenter: key.datacenter.to_string(),
+        server_id: key.node.0,
+        algorithm: jwk::algorithm(key.public_key.kind).into(),
+        signs_until: key.signs_until.to_string(),
+        published_until: key.not_after.to_string(),
+        unconfirmed: key.unconfirmed.iter().map(ToString::to_string).collect(),
+        create_index: key.created.0,
+        modify_index: key.modified.0,
     }
 }
 
 /// `GET /v1/carrack/jwt-keys`
-pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
-    let read = |view: &StateView| Ok(view.state().jwt_keys().map(|key| JwtKeyEntry::new(key)).collect::<Vec<_>>());
+pub(crate) async fn list(call: RequestContext) -> Reply<Vec<JwtKeyEntry>> {
+    let read = |view: &StateView| Ok(view.state().jwt_keys().map(|key| entry(key)).collect::<Vec<_>>());
     call.read(WatchKey::JwtKeys, read).await
 }
 
 /// `DELETE /v1/carrack/jwt-keys/<id>`: revokes a key, so that the JWT-SVIDs that it signed are rejected.
-pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn revoke(call: RequestContext) -> Reply<bool> {
     let key: KeyId = call.text().parse().map_err(|_| {
         HttpError::BadRequest("a key id must have 40 hexadecimal digits: run `carrack jwt keys` to list the ids".into())
     })?;
@@ -124,7 +90,7 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
 }
 
 /// `GET /.well-known/openid-configuration` (OpenID Connect Discovery 1.0, section 4)
-pub(crate) async fn configuration(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn configuration(call: RequestContext) -> Reply<Value> {
     let issuer = call.api_state.context.svids.issuer.as_ref().ok_or_else(|| {
         HttpError::NotFound(
             "`jwt.issuer` is not set on this server: set it to the https:// URL that OpenID Connect clients use \
@@ -137,7 +103,7 @@ pub(crate) async fn configuration(call: RequestContext) -> Result<Response, Http
     algorithms.push(jwk::algorithm(call.api_state.context.svids.keys.kind()));
     algorithms.sort_unstable();
     algorithms.dedup();
-    let answer = json!({
+    let document = json!({
         "issuer": issuer,
         "jwks_uri": format!("{}{JWKS_PATH}", issuer.trim_end_matches('/')),
         "authorization_endpoint": "",
@@ -145,14 +111,14 @@ pub(crate) async fn configuration(call: RequestContext) -> Result<Response, Http
         "subject_types_supported": ["public"],
         "id_token_signing_alg_values_supported": algorithms,
     });
-    Ok(call.json(&answer)?.into_response())
+    call.json(&document)
 }
 
 /// `GET /.well-known/jwks.json`
-pub(crate) async fn keys(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn keys(call: RequestContext) -> Reply<Value> {
     let view = call.local_view()?;
     super::roots::check_not_on_hold(view.state())?;
     let keys = view.state().jwt_keys().filter(|key| can_sign_jwts(key.public_key.kind));
     let keys: Vec<Value> = keys.map(|key| jwk::for_oidc(&key.public_key)).collect();
-    Ok(call.json(&json!({ "keys": keys }))?.into_response())
+    call.json(&json!({ "keys": keys }))
 }

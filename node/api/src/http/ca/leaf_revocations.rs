@@ -16,22 +16,28 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
-use carrack_base::{json_fields::Fields, log};
-use carrack_client::ca::{LeafRevocations, RevokedLeaf, UnreachedDatacenter};
+use carrack_base::log;
+use carrack_client::ca::{
+    BulkRevocationRequest, LeafRevocationRequest, LeafRevocations, RevokedLeaf, UnreachedDatacenter,
+};
 use carrack_daemon::server::federation::leaf_revocations::{FoundLeaf, LeafOwner, LeafSelector, REVOKED_AT_ONCE_MAX};
 use futures::future::join_all;
 use serde_json::json;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::timeout;
 
-use super::{exposure::trusted_removed_datacenters, leaves::serial};
-use crate::http::{
-    error::HttpError,
-    forwarding::outbound::{FORWARDED_RESPONSE_BYTES_MAX, ForwardableRequest},
-    request::{
-        context::{RequestContext, StateView},
-        parameters::{PresentedSecret, parse_uuid},
+use super::leaves::serial;
+use crate::{
+    http::{
+        error::HttpError,
+        forwarding::outbound::{FORWARDED_RESPONSE_BYTES_MAX, ForwardableRequest},
+        request::{
+            context::{RequestContext, StateView},
+            parameters::PresentedSecret,
+        },
+        response::Reply,
     },
+    service::{compromise::exposure::trusted_removed_datacenters, parse_uuid},
 };
 
 /// How long the revocation of a secondary's own leaf waits for the primary.
@@ -42,12 +48,8 @@ const UNSUPPORTED: [StatusCode; 3] = [StatusCode::NOT_FOUND, StatusCode::METHOD_
 /// `PUT /v1/carrack/revocation`: revokes a leaf in all datacenters. A secondary commits the revocation of
 /// its own leaf, and the primary commits all others. Only the issuing datacenter knows when a leaf expires, so the
 /// request must give `NotAfter` for the leaf of another one.
-pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> {
-    let mut fields = Fields::from_body("the revocation", &call.body)?;
-    let number = fields.non_empty_text("SerialNumber")?;
-    let until = fields.non_empty_text("NotAfter")?;
-    let reason = fields.text("Reason")?.unwrap_or_default();
-    fields.finish()?;
+pub(crate) async fn revoke(call: RequestContext, body: LeafRevocationRequest) -> Reply<bool> {
+    let LeafRevocationRequest { serial_number: number, not_after: until, reason } = body;
     let number = number.ok_or_else(|| HttpError::BadRequest("SerialNumber is missing".into()))?;
     let serial = serial(&number)?;
     let until = until.map(|text| {
@@ -111,8 +113,8 @@ async fn send_to_primary(call: &RequestContext, view: &StateView, body: Bytes) -
 
 /// `PUT /v1/carrack/revocations`: revokes the unexpired leaves of an identity or a token. A secondary revokes its own
 /// leaves first. The primary then searches every datacenter.
-pub(crate) async fn revoke_all(call: RequestContext) -> Result<Response, HttpError> {
-    let (selector, reason) = read_selector(&call.body)?;
+pub(crate) async fn revoke_all(call: RequestContext, body: BulkRevocationRequest) -> Reply<LeafRevocations> {
+    let (selector, reason) = read_selector(body)?;
     let view = call.committed_view().await?;
     let state = view.state();
     if !state.supports(LEAF_REVOCATIONS) {
@@ -139,11 +141,11 @@ pub(crate) async fn revoke_all(call: RequestContext) -> Result<Response, HttpErr
         result.unreached_datacenters.extend(
             removed.map(|it| unreached(&it.name, "it has been removed; see `carrack ca revoke --datacenter`".into())),
         );
-        return Ok(call.json(&result)?.into_response());
+        return call.json(&result);
     }
     let response = match send_to_primary(&call, &view, call.body.clone()).await {
         // The primary cannot search other datacenters yet, so the client must revoke each leaf itself.
-        Ok(response) if UNSUPPORTED.contains(&response.status()) => return Ok(response),
+        Ok(response) if UNSUPPORTED.contains(&response.status()) => return Ok(response.into()),
         Ok(response) => read_response(response).await,
         Err(error) => Err(error.to_string()),
     };
@@ -160,16 +162,13 @@ pub(crate) async fn revoke_all(call: RequestContext) -> Result<Response, HttpErr
             result.unreached_datacenters.extend(state.datacenters().map(|it| unreached(&it.name, reason.clone())));
         }
     }
-    Ok(call.json(&result)?.into_response())
+    call.json(&result)
 }
 
-fn read_selector(body: &[u8]) -> Result<(LeafSelector, String), HttpError> {
+fn read_selector(body: BulkRevocationRequest) -> Result<(LeafSelector, String), HttpError> {
     let bad = |error: &dyn ToString| HttpError::BadRequest(error.to_string());
-    let mut fields = Fields::from_body("the revocation", body)?;
-    let owner = (fields.non_empty_text("SpiffeID")?, fields.non_empty_text("AccessorID")?);
-    let (namespace, reason) = (fields.non_empty_text("Namespace")?, fields.text("Reason")?.unwrap_or_default());
-    fields.finish()?;
-    let owner = match owner {
+    let BulkRevocationRequest { spiffe_id, accessor_id, namespace, reason } = body;
+    let owner = match (spiffe_id, accessor_id) {
         (Some(id), None) => LeafOwner::Identity(id.parse().map_err(|error| bad(&error))?),
         (None, Some(id)) => {
             LeafOwner::Token(AccessorId(parse_uuid(&id).ok_or_else(|| bad(&"AccessorID is not a UUID"))?))

@@ -3,54 +3,26 @@
 
 mod filter;
 
-use axum::response::Response;
 use carrack_authority::{
     State, WatchKey,
     id::Serial,
     issuance::IssuanceRecord,
     revocation::{Revocation, RevocationKey},
 };
-use serde::Serialize;
-use serde_json::json;
+use carrack_client::ca::{LeafEntry, LeavesResponse, RevocationEntry, RevocationStatus};
 
 use self::filter::LeafFilter;
-use crate::http::{error::HttpError, request::context::RequestContext};
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// The maximum number of leaves in one response, which is then about 400 KiB.
 const LEAVES_PER_RESPONSE_MAX: usize = 1000;
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct LeavesResponse {
-    leaves: Vec<LeafEntry>,
-    /// Whether the list is truncated because more leaves match.
-    #[serde(rename = "IsCut")]
-    is_truncated: bool,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct LeafEntry {
-    serial_number: String,
-    identity: String,
-    grant: String,
-    holder: String,
-    issuer: String,
-    root: Option<String>,
-    not_before: String,
-    not_after: String,
-    sequence: u64,
-    /// Whether a newer leaf of the same holder has replaced this one.
-    superseded: bool,
-    revoked: bool,
-}
 
 fn root_of(state: &State, record: &IssuanceRecord) -> Option<String> {
     state.issuer(&record.issuance.issuer).map(|issuer| issuer.root.to_string())
 }
 
 /// `GET /v1/carrack/leaves`. Lists the newest leaves first.
-pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Reply<LeavesResponse> {
     let filter = LeafFilter::read(&call)?;
     let limit = call.parameters.parsed("limit", |text| {
         let limit = text.parse().ok().filter(|limit| (1..=LEAVES_PER_RESPONSE_MAX).contains(limit));
@@ -63,8 +35,7 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
         Vec::from_iter(found.by_ref().take(limit.unwrap_or(LEAVES_PER_RESPONSE_MAX)).map(|it| entry(state, it)));
     let is_truncated = found.next().is_some();
     let index = state.modified(&WatchKey::Issuances).0;
-    let answer = call.json(&LeavesResponse { leaves, is_truncated })?;
-    Ok(answer.with_index(index).with_freshness(view.freshness).into_response())
+    Ok(call.json(&LeavesResponse { leaves, is_truncated })?.with_index(index).with_freshness(view.freshness))
 }
 
 fn entry(state: &State, record: &IssuanceRecord) -> LeafEntry {
@@ -84,17 +55,8 @@ fn entry(state: &State, record: &IssuanceRecord) -> LeafEntry {
     }
 }
 
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct RevocationEntry {
-    serial_number: String,
-    until: String,
-    reason: String,
-    revoked_at: String,
-}
-
 /// `GET /v1/carrack/revocations?after=<serial>`
-pub(crate) async fn revocations(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn revocations(call: RequestContext) -> Reply<Vec<RevocationEntry>> {
     let after = call.parameters.text("after").map(serial).transpose()?.map(|serial| RevocationKey::new(&serial));
     call.read(WatchKey::Revocations, |view| {
         let shown = view.state().revocations().after(after).take(LEAVES_PER_RESPONSE_MAX);
@@ -114,13 +76,13 @@ fn revocation(revoked: &Revocation) -> RevocationEntry {
 
 /// `GET /v1/carrack/revocation?serial=<serial>`: lets the holder of a leaf check whether it is revoked. Verifiers
 /// receive the same information.
-pub(crate) async fn revocation_status(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn revocation_status(call: RequestContext) -> Reply<RevocationStatus> {
     let number = call.parameters.text("serial");
     let serial =
         serial(number.ok_or_else(|| HttpError::BadRequest("the query parameter `serial` is missing".into()))?)?;
     call.read(WatchKey::Revocations, |view| {
         let is_revoked = view.state().revocations().find_by_serial(&serial).is_some();
-        Ok(json!({ "SerialNumber": serial.to_string(), "Revoked": is_revoked }))
+        Ok(RevocationStatus { serial_number: serial.to_string(), revoked: is_revoked })
     })
     .await
 }
@@ -146,8 +108,8 @@ pub(crate) fn serial(text: &str) -> Result<Serial, HttpError> {
     }
     let mut serial = [0; 20];
     let bytes = digits.len() / 2;
-    for (place, byte) in serial[20 - bytes..].iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&digits[2 * place..2 * place + 2], 16).map_err(|_| bad())?;
+    for (position, byte) in serial[20 - bytes..].iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&digits[2 * position..2 * position + 2], 16).map_err(|_| bad())?;
     }
     Ok(Serial(serial))
 }

@@ -2,36 +2,32 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use axum::response::Response;
 use carrack_authority::{
     Command, State,
     login::KUBERNETES,
     plan::{seal::sealed_records, server_ca::lacks_succession_key},
 };
-use carrack_base::{json_fields::Fields, keys::sealing::Recipient, log};
-use carrack_client::backup::RecoveryKeyResponse;
+use carrack_base::{keys::sealing::Recipient, log};
+use carrack_client::backup::{RecoveryKeyRequest, RecoveryKeyResponse};
 use carrack_integrations::auth::kubernetes::settings::Settings;
 use tokio::time::{Instant, sleep};
 
-use crate::http::{error::HttpError, request::context::RequestContext};
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// How long a replacement waits for the leader to reseal the secrets.
 const RESEAL_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `GET /v1/carrack/ca/recovery-key`
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Reply<RecoveryKeyResponse> {
     let view = call.view().await?;
-    Ok(call.json(&describe(view.state()))?.with_freshness(view.freshness).into_response())
+    Ok(call.json(&describe(view.state()))?.with_freshness(view.freshness))
 }
 
 /// `PUT /v1/carrack/ca/recovery-key`
-pub(crate) async fn replace(call: RequestContext) -> Result<Response, HttpError> {
-    let mut fields = Fields::from_body("the recovery key request", &call.body)?;
-    let given = fields.texts("Recipients")?;
-    fields.finish()?;
+pub(crate) async fn replace(call: RequestContext, body: RecoveryKeyRequest) -> Reply<RecoveryKeyResponse> {
     let parse = |text: &String| text.trim().parse::<Recipient>().map(|recipient| recipient.to_string());
-    let recipients = given.iter().map(parse).collect::<Result<BTreeSet<_>, _>>();
+    let recipients = body.recipients.iter().map(parse).collect::<Result<BTreeSet<_>, _>>();
     let recipients = recipients.map_err(|error| HttpError::BadRequest(error.to_string()))?;
     let view = call.committed_view().await?;
     let listed = Vec::from_iter(recipients.iter().cloned()).join(", ");
@@ -42,7 +38,7 @@ pub(crate) async fn replace(call: RequestContext) -> Result<Response, HttpError>
     loop {
         let response = describe(call.committed_view().await?.state());
         if response.pending.is_empty() || Instant::now() >= deadline {
-            return Ok(call.json(&response)?.into_response());
+            return call.json(&response);
         }
         sleep(POLL_INTERVAL).await;
     }

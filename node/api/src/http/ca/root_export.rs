@@ -1,41 +1,28 @@
 //! Exports the active root with its private key, encrypted to the operator's recovery recipient. This backup restores
 //! the root if every server is lost.
 
-use axum::response::Response;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{
     root::{Ca, NewRoot},
     x509::{CertificateFacts, pem},
 };
 use carrack_base::log;
-use serde::Serialize;
+use carrack_client::ca::SealedRoot;
 
-use crate::http::{error::HttpError, request::context::RequestContext};
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct SealedRoot {
-    #[serde(rename = "ID")]
-    id: String,
-    /// The root certificate and its chain as PEM, in the format of `RootCert` in the CA configuration.
-    root_cert: String,
-    /// The base64-encoded age file that contains the private key.
-    sealed_key: String,
-    recipient: String,
-}
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/ca/sealed-root`
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Reply<SealedRoot> {
     let view = call.committed_view().await?;
     let state = view.state();
     state.require_primary("the root key")?;
     let active = state.roots(Ca::Mesh).active();
-    let made = &active.ok_or_else(|| HttpError::Unavailable("there is no active root yet".into()))?.made;
-    let Some(sealed) = &made.sealed_key else {
+    let stored = &active.ok_or_else(|| HttpError::Unavailable("there is no active root yet".into()))?.made;
+    let Some(sealed) = &stored.sealed_key else {
         let text = format!(
             "the root key is held by the CA provider `{}`, so carrack has no copy to export: back it up in that \
              provider",
-            made.provider
+            stored.provider
         );
         return Err(HttpError::Conflict(text));
     };
@@ -44,14 +31,13 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
                     key; add a recovery key with `carrack ca recovery-key`";
         return Err(HttpError::Conflict(text.into()));
     };
-    log::warn!(root = %made.id, accessor = view.caller.accessor().map(log::display), "exporting the sealed key (encrypted private key) of the active root");
-    let answer = SealedRoot {
-        id: made.id.to_string(),
-        root_cert: as_supplied(made),
+    log::warn!(root = %stored.id, accessor = view.caller.accessor().map(log::display), "exporting the sealed key (encrypted private key) of the active root");
+    call.json(&SealedRoot {
+        id: stored.id.to_string(),
+        root_cert: as_supplied(stored),
         sealed_key: STANDARD.encode(sealed.ciphertext.as_bytes()),
         recipient: recipient.clone(),
-    };
-    Ok(call.json(&answer)?.into_response())
+    })
 }
 
 /// Returns the root certificate and its chain as PEM, as an operator would supply them. For a root that another CA

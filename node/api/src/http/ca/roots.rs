@@ -1,6 +1,6 @@
 //! Serves the trust bundle in Consul's format. No token is required, because every verifier needs the bundle.
 
-use axum::{body::Body, response::Response};
+use axum::body::Body;
 use carrack_authority::{
     State, WatchKey,
     root::{Ca, Root, RootPhase},
@@ -12,24 +12,24 @@ use tokio::time::Instant;
 use crate::http::{
     error::HttpError,
     request::{context::RequestContext, parameters::Parameters},
-    response::{Freshness, ResponseBuilder, content_hash},
+    response::{Freshness, Reply, ResponseBuilder, content_hash},
 };
 
 const PEM_CHAIN: &str = "application/pem-certificate-chain";
 const ROOTS_WATCH_KEY: WatchKey = WatchKey::Roots(Ca::Mesh);
 
 /// `GET /v1/connect/ca/roots`
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Reply<RootsResponse> {
     if !call.parameters.flag("pem")? {
         return call.read(ROOTS_WATCH_KEY, |view| roots(view.state())).await;
     }
     let (view, index) = call.watched(ROOTS_WATCH_KEY).await?;
-    let answer = ResponseBuilder::new(PEM_CHAIN, Body::from(bundle_pem(view.state())?));
-    Ok(answer.with_index(index).with_freshness(view.freshness).into_response())
+    let response = ResponseBuilder::new(PEM_CHAIN, Body::from(bundle_pem(view.state())?));
+    Ok(response.with_index(index).with_freshness(view.freshness))
 }
 
 /// `GET /v1/agent/connect/ca/roots`. Reads this server's local applied state, without contacting the leader.
-pub(crate) async fn read_as_agent(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read_as_agent(call: RequestContext) -> Reply<RootsResponse> {
     let deadline = Instant::now() + call.wait();
     loop {
         let view = call.local_view()?;
@@ -44,8 +44,8 @@ pub(crate) async fn read_as_agent(call: RequestContext) -> Result<Response, Http
             index: index.0,
             freshness: view.freshness,
         };
-        if let Some(answer) = bundle.respond(&call.parameters, Instant::now() >= deadline)? {
-            return Ok(answer);
+        if let Some(response) = bundle.respond(&call.parameters, Instant::now() >= deadline)? {
+            return Ok(response);
         }
         call.wait_for(ROOTS_WATCH_KEY, index, deadline).await?;
     }
@@ -63,7 +63,11 @@ pub(crate) struct AgentBundle<'a> {
 
 impl AgentBundle<'_> {
     /// Returns the response, or `None` if the blocking query should keep waiting for a change.
-    pub(crate) fn respond(self, parameters: &Parameters, is_late: bool) -> Result<Option<Response>, HttpError> {
+    pub(crate) fn respond(
+        self,
+        parameters: &Parameters,
+        is_late: bool,
+    ) -> Result<Option<ResponseBuilder<RootsResponse>>, HttpError> {
         if !is_late && !parameters.is_newer(self.index) {
             return Ok(None);
         }
@@ -76,15 +80,15 @@ impl AgentBundle<'_> {
         if !is_late && !parameters.hash_differs(&hash) {
             return Ok(None);
         }
-        let answer = match parameters.flag("pem")? {
+        let response = match parameters.flag("pem")? {
             true => ResponseBuilder::new(
                 PEM_CHAIN,
                 pem::encode_certificates(self.roots.iter().map(|root| &root.made.certificate)),
             ),
             false => ResponseBuilder::json(&roots, parameters.is_pretty)?,
         };
-        let answer = answer.with_index(self.index).with_hash(&hash).with_freshness(self.freshness);
-        Ok(Some(answer.with_cache(Some(self.freshness.staleness())).into_response()))
+        let response = response.with_index(self.index).with_hash(&hash).with_freshness(self.freshness);
+        Ok(Some(response.with_cache(Some(self.freshness.staleness()))))
     }
 }
 
@@ -137,23 +141,23 @@ fn roots_response<'a>(
 }
 
 fn entry(cluster: &str, root: &Root) -> Result<RootEntry, HttpError> {
-    let made = &root.made;
-    let facts = CertificateFacts::read(made.certificate.as_bytes());
-    let facts = facts.map_err(|error| HttpError::Internal(format!("root {} cannot be read: {error}", made.id)))?;
-    let bridge = root.bridge.as_ref().map(|bridge| vec![pem::encode(pem::CERTIFICATE, &bridge.certificate)]);
+    let stored = &root.made;
+    let facts = CertificateFacts::read(stored.certificate.as_bytes());
+    let facts = facts.map_err(|error| HttpError::Internal(format!("root {} cannot be read: {error}", stored.id)))?;
+    let cross_certs = root.bridge.as_ref().map(|it| vec![pem::encode(pem::CERTIFICATE, &it.certificate)]);
     Ok(RootEntry {
-        id: made.id.to_string(),
+        id: stored.id.to_string(),
         name: "carrack CA root".into(),
         serial_number: facts.serial.low_64_bits(),
         signing_key_id: facts.key_identifier.iter().map(|octet| format!("{octet:02x}")).collect::<Vec<_>>().join(":"),
         external_trust_domain: cluster.to_owned(),
-        not_before: made.not_before.to_string(),
-        not_after: made.not_after.to_string(),
-        root_cert: pem::encode(pem::CERTIFICATE, &made.certificate),
-        intermediate_certs: bridge,
+        not_before: stored.not_before.to_string(),
+        not_after: stored.not_after.to_string(),
+        root_cert: pem::encode(pem::CERTIFICATE, &stored.certificate),
+        intermediate_certs: cross_certs,
         active: root.phase == RootPhase::Active,
-        private_key_type: made.key_kind.consul_type().into(),
-        private_key_bits: made.key_kind.consul_bits(),
+        private_key_type: stored.key_kind.consul_type().into(),
+        private_key_bits: stored.key_kind.consul_bits(),
         create_index: root.created.0,
         modify_index: root.modified.0,
     })

@@ -1,20 +1,21 @@
 //! Handlers that sign certificate signing requests (CSRs), and that halt or resume certificate issuance.
 
-use axum::response::Response;
 use carrack_authority::{
     Command, State,
     issuance::Keeper,
     key::Der,
     x509::{csr::CSR_BYTES_MAX, pem},
 };
-use carrack_base::{json_fields::Fields, log};
-use carrack_client::ca::SignedCertificate;
+use carrack_base::log;
+use carrack_client::ca::{HaltRequest, SignRequest, SignedCertificate};
 use carrack_daemon::server::issuance::service::{
     DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
 };
 
 use super::roots::bundle_pem;
-use crate::http::{embedded_agent::map_issue_error, error::HttpError, request::context::RequestContext};
+use crate::http::{
+    embedded_agent::map_issue_error, error::HttpError, request::context::RequestContext, response::Reply,
+};
 
 /// Maximum size of a PEM-encoded CSR. Base64 adds a third to the DER size, and line breaks and labels add a little
 /// more.
@@ -22,31 +23,26 @@ const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
 
 /// `PUT /v1/carrack/sign`: signs a CSR. The token is authorized against the identity in the CSR, both here and again
 /// when the Raft log applies the issuance record.
-pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
-    let mut fields = Fields::from_body("the request", &call.body)?;
-    let csr = fields.non_empty_text("Csr")?;
-    let slot = fields.non_empty_text("Slot")?;
-    let ttl = fields.duration("TTL")?;
-    fields.finish()?;
-    let csr = csr.ok_or_else(|| {
+pub(crate) async fn sign(call: RequestContext, body: SignRequest) -> Reply<SignedCertificate> {
+    let csr = body.csr.ok_or_else(|| {
         HttpError::BadRequest("Csr is missing: set it to a PEM-encoded certificate signing request".into())
     })?;
     let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX);
     let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is invalid: {error}")))?;
     let token = call.local_view()?.token()?.clone();
-    let keeper = Keeper::Login(token.accessor);
+    let holder = Keeper::Login(token.accessor);
     let request = IssueRequest {
         subject: LeafSubject::Csr(csr.as_bytes().to_vec()),
         granted: IssuanceCredential::Token(token),
-        keeper,
-        slot,
-        ttl,
+        keeper: holder,
+        slot: body.slot,
+        ttl: body.ttl.non_zero(),
         dns_names: DnsNameSelection::All,
     };
     let issued = call.api_state.context.issuance_service.issue(request).await.map_err(map_issue_error)?;
     // The state machine has already authorized the token. This read only fetches the trusted roots for the response.
     let applied = call.api_state.context.replica.state();
-    Ok(call.json(&sign_response(&issued, &applied.state)?)?.with_index(issued.index).into_response())
+    Ok(call.json(&sign_response(&issued, &applied.state)?)?.with_index(issued.index))
 }
 
 fn sign_response(issued: &RecordedLeaf, state: &State) -> Result<SignedCertificate, HttpError> {
@@ -68,11 +64,9 @@ fn certificate_pem(certificate: &Der) -> String {
 }
 
 /// `PUT /v1/carrack/halt`
-pub(crate) async fn halt(call: RequestContext) -> Result<Response, HttpError> {
-    let mut fields = Fields::from_body("the halt request", &call.body)?;
-    let halted = fields.flag("Halted")?;
-    fields.finish()?;
-    let halted = halted.ok_or_else(|| HttpError::BadRequest("Halted is missing: set it to true or false".into()))?;
+pub(crate) async fn halt(call: RequestContext, body: HaltRequest) -> Reply<bool> {
+    let halted =
+        body.halted.ok_or_else(|| HttpError::BadRequest("Halted is missing: set it to true or false".into()))?;
     let view = call.committed_view().await?;
     log::warn!(
         halted,

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use axum::response::Response;
 use carrack_authority::{
     Command, State, WatchKey,
     id::Revision,
@@ -11,24 +10,28 @@ use carrack_authority::{
     time::Timestamp,
     trust::{BundleEndpoint, BundleProfile, FederatedBundle},
 };
-use carrack_base::{json_fields::Fields, jwt::document, log};
+use carrack_base::{jwt::document, log};
+use carrack_client::ca::{BundleRequest, FederatedBundleEntry};
 use carrack_integrations::auth::endpoint::check_bundle_url;
-use serde::Serialize;
 use serde_json::Value;
 
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView},
+use crate::{
+    http::{
+        error::HttpError,
+        request::context::{RequestContext, StateView},
+        response::Reply,
+    },
+    service::Session,
 };
 
 /// The path at which other trust domains fetch this trust domain's bundle.
 pub(crate) const BUNDLE: &str = "/v1/carrack/bundle";
 
 /// `GET /v1/carrack/bundle`: returns the trust bundle in the SPIFFE bundle format. Requires no token.
-pub(crate) async fn read_own(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read_own(call: RequestContext) -> Reply<Value> {
     let view = call.local_view()?;
     super::roots::check_not_on_hold(view.state())?;
-    Ok(call.json(&own_document(view.state(), call.api_state.context.refresh_hint))?.into_response())
+    call.json(&own_document(view.state(), call.api_state.context.refresh_hint))
 }
 
 fn own_document(state: &State, refresh_hint: Duration) -> Value {
@@ -37,67 +40,35 @@ fn own_document(state: &State, refresh_hint: Duration) -> Value {
     document::write(roots, state.jwt_keys().map(|key| &key.public_key), state.bundle_sequence(), refresh_hint)
 }
 
-/// The JSON representation of a federated trust domain.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct FederatedBundleEntry {
-    trust_domain: String,
-    /// The bundle in the SPIFFE bundle format. Absent if it has not been fetched yet.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    bundle: Option<Value>,
-    roots: usize,
-    #[serde(rename = "JWTKeys")]
-    jwt_keys: usize,
-    #[serde(rename = "URL", skip_serializing_if = "Option::is_none")]
-    url: Option<String>,
-    #[serde(rename = "SpiffeID", skip_serializing_if = "Option::is_none")]
-    spiffe_id: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    /// The time at which the bundle was stored.
-    #[serde(rename = "CameAt")]
-    stored_at: Option<String>,
-    /// In the primary datacenter: the error from this server's last attempt to fetch the bundle.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    trouble: Option<String>,
-    /// In the response to a write: the entries of the supplied bundle that were not stored, with the reasons.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    ignored: Vec<String>,
-    create_index: u64,
-    modify_index: u64,
-}
-
-impl FederatedBundleEntry {
-    fn new(bundle: &FederatedBundle, trouble: Option<String>) -> Self {
-        let read = document::read(&bundle.document).unwrap_or_default();
-        let endpoint = bundle.endpoint.as_ref();
-        let spiffe_id = endpoint.and_then(|endpoint| match &endpoint.profile {
-            BundleProfile::Spiffe(id) => Some(id.clone()),
-            BundleProfile::Web => None,
-        });
-        Self {
-            trust_domain: bundle.trust_domain.to_string(),
-            bundle: (!bundle.document.is_empty()).then(|| read.to_json()),
-            roots: read.roots.len(),
-            jwt_keys: read.keys.len(),
-            url: endpoint.map(|endpoint| endpoint.url.clone()),
-            spiffe_id,
-            stored_at: (!bundle.document.is_empty() && bundle.came_at > Timestamp::EPOCH)
-                .then(|| bundle.came_at.to_string()),
-            trouble,
-            ignored: Vec::new(),
-            create_index: bundle.created.0,
-            modify_index: bundle.modified.0,
-        }
+fn entry(bundle: &FederatedBundle, fetch_error: Option<String>) -> FederatedBundleEntry {
+    let read = document::read(&bundle.document).unwrap_or_default();
+    let endpoint = bundle.endpoint.as_ref();
+    let spiffe_id = endpoint.and_then(|endpoint| match &endpoint.profile {
+        BundleProfile::Spiffe(id) => Some(id.clone()),
+        BundleProfile::Web => None,
+    });
+    FederatedBundleEntry {
+        trust_domain: bundle.trust_domain.to_string(),
+        bundle: (!bundle.document.is_empty()).then(|| read.to_json()),
+        roots: read.roots.len(),
+        jwt_keys: read.keys.len(),
+        url: endpoint.map(|endpoint| endpoint.url.clone()),
+        spiffe_id,
+        stored_at: (!bundle.document.is_empty() && bundle.came_at > Timestamp::EPOCH)
+            .then(|| bundle.came_at.to_string()),
+        fetch_error,
+        ignored: Vec::new(),
+        create_index: bundle.created.0,
+        modify_index: bundle.modified.0,
     }
 }
 
 /// `GET /v1/carrack/bundles`
-pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
-    let troubles = &call.api_state.context.bundle_errors;
+pub(crate) async fn list(call: RequestContext) -> Reply<Vec<FederatedBundleEntry>> {
+    let errors = &call.api_state.context.bundle_errors;
     let read = |view: &StateView| {
         let all = view.state().federated_bundles();
-        let mut all: Vec<FederatedBundleEntry> =
-            all.map(|bundle| FederatedBundleEntry::new(bundle, troubles.last_error(bundle))).collect();
+        let mut all: Vec<FederatedBundleEntry> = all.map(|bundle| entry(bundle, errors.last_error(bundle))).collect();
         all.sort_by(|one, other| one.trust_domain.cmp(&other.trust_domain));
         Ok(all)
     };
@@ -112,12 +83,9 @@ struct BundleUpdate {
 }
 
 impl BundleUpdate {
-    fn read(body: &[u8]) -> Result<Self, HttpError> {
+    fn new(body: BundleRequest) -> Result<Self, HttpError> {
         let bad = |text: String| HttpError::BadRequest(text);
-        let mut fields = Fields::from_body("the bundle", body)?;
-        let (document, url) = (fields.value("Bundle"), fields.non_empty_text("URL")?);
-        let spiffe_id = fields.non_empty_text("SpiffeID")?;
-        fields.finish()?;
+        let BundleRequest { bundle: document, url, spiffe_id } = body;
         let document = match document {
             Value::Null => None,
             Value::String(text) => Some(text),
@@ -180,9 +148,9 @@ fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Res
 
 /// `PUT /v1/carrack/bundles/<trust domain>`: creates or updates a federated bundle. Fields that the request omits keep
 /// their values.
-pub(crate) async fn put(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn put(call: RequestContext, body: BundleRequest) -> Reply<FederatedBundleEntry> {
     let trust_domain = trust_domain(&call)?;
-    let wanted = BundleUpdate::read(&call.body)?;
+    let wanted = BundleUpdate::new(body)?;
     let view = call.committed_view().await?;
     view.state().require_primary("a bundle of another trust domain")?;
     let former = view.state().federated_bundle(&trust_domain);
@@ -202,18 +170,15 @@ pub(crate) async fn put(call: RequestContext) -> Result<Response, HttpError> {
         created: Revision::default(),
         modified: Revision::default(),
     };
-    let proposed = call.propose(Command::PutFederatedBundle { expected, bundle: Box::new(bundle) }).await?;
+    let proposed = call.propose(Command::PutFederatedBundle { expected, bundle: Box::new(bundle.clone()) }).await?;
     log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "stored the trust bundle of a federated trust domain");
-    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
-    let entry = applied
-        .state
-        .federated_bundle(&trust_domain)
-        .map(|bundle| FederatedBundleEntry { ignored: wanted.ignored, ..FederatedBundleEntry::new(bundle, None) });
-    Ok(call.json(&entry)?.into_response())
+    let applied = call.latest_state_after(proposed.index).await;
+    let stored = applied.state.federated_bundle(&trust_domain).map_or(&bundle, |stored| stored);
+    call.json(&FederatedBundleEntry { ignored: wanted.ignored, ..entry(stored, None) })
 }
 
 /// `DELETE /v1/carrack/bundles/<trust domain>`
-pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
     let trust_domain = trust_domain(&call)?;
     let view = call.committed_view().await?;
     view.state().require_primary("a bundle of another trust domain")?;

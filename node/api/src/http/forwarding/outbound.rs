@@ -15,8 +15,10 @@ use carrack_authority::{
 use carrack_base::log;
 use carrack_daemon::{
     audit::trail::{AuditAction, RequestSource},
-    server::cluster::peer_calls,
-    server::federation::forwarding::{AttestedCaller, ForwardedRequest, ForwardedResponse, WanForwardError},
+    server::{
+        cluster::peer_calls,
+        federation::forwarding::{AttestedCaller, ForwardedRequest, ForwardedResponse, WanForwardError},
+    },
 };
 use tokio::time::Instant;
 
@@ -95,9 +97,9 @@ impl ForwardableRequest {
                 Redacted::new(datacenter)
             )));
         }
-        let body = match route.passed_on {
+        let body = match route.forward_filter {
             _ if route.method == Method::GET => Bytes::new(),
-            Some(passed_on) => passed_on(&self.body)?,
+            Some(forward_filter) => forward_filter(&self.body)?,
             None => self.body.clone(),
         };
         let _places = api_state.forwarding.try_acquire(parameters)?;

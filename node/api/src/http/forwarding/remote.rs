@@ -10,19 +10,21 @@ use axum::{
     response::Response,
 };
 use carrack_authority::{State, acl::token::secret_digest, federation::Table, redacted::Redacted};
-use carrack_base::log;
+use carrack_base::{json_body, log};
 use carrack_daemon::server::issuance::service::TOKEN_IS_STALE;
 
 use super::outbound::{ForwardableRequest, REPLICATION_TIMEOUT, forwards_digest};
-use crate::http::{
-    acl::token_request::TokenDraft,
-    error::HttpError,
-    request::{
-        authorization::{Caller, RequiredPermission},
-        context::{Route, ServerRead},
-        parameters::{Parameters, PresentedSecret},
+use crate::{
+    http::{
+        error::HttpError,
+        request::{
+            authorization::{Caller, RequiredPermission},
+            context::{Route, ServerRead},
+            parameters::{Parameters, PresentedSecret},
+        },
+        state::ApiState,
     },
-    state::ApiState,
+    service::acl::tokens::TokenDraft,
 };
 
 /// The status with which a secondary returns a request with a digest that only the primary can execute.
@@ -55,7 +57,7 @@ fn has_global_secret(route: &Route, body: &[u8], state: &State) -> bool {
         return false;
     }
     // An invalid body gets the same error here as in the secondary.
-    let Ok(draft) = TokenDraft::read(body) else { return true };
+    let Ok(Ok(draft)) = json_body::decode(body).map(TokenDraft::new) else { return true };
     draft.secret.is_some_and(|secret| match route.path {
         "/v1/acl/token" => draft.is_local != Some(true),
         _ => state.acl().token_by_secret(&secret_digest(&secret), state.now()).is_some_and(|token| !token.is_local),

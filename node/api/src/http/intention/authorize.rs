@@ -3,13 +3,11 @@
 
 use std::time::Duration;
 
-use axum::{body::Bytes, response::Response};
 use carrack_authority::{
     State,
     id::{KeyId, Serial},
     intention::{
-        AuthorizationContext, AuthorizationResult, ClientId, Connection, Party, PresentedCertificate, Request,
-        authorize as decide,
+        AuthorizationContext, ClientId, Connection, Party, PresentedCertificate, Request, authorize as decide,
     },
     key::Der,
     redacted::Redacted,
@@ -17,17 +15,21 @@ use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, TrustDomain},
     x509::{CertificateFacts, pem},
 };
-use carrack_base::{json_fields::Fields, jwt::document};
-use serde::Serialize;
+use carrack_base::jwt::document;
+use carrack_client::intention::{AuthorizeResponse, ConnectionRequest};
 use tokio::time::Instant;
 
-use crate::http::{
-    ca::leaves::serial,
-    error::HttpError,
-    request::{
-        authorization::{RequiredPermission, service},
-        context::{RequestContext, map_read_error},
+use crate::{
+    http::{
+        ca::leaves::serial,
+        error::HttpError,
+        request::{
+            authorization::RequiredPermission,
+            context::{RequestContext, map_read_error},
+        },
+        response::Reply,
     },
+    service::parse_service,
 };
 
 /// A request to authorize a connection from a client to a target service.
@@ -54,25 +56,24 @@ impl AuthorizeRequest {
         Ok(Self { destination: Party::Service(target.clone()), target, client, serial, certificate })
     }
 
-    /// Parses the request body. The target belongs to `namespace` unless the body names another one.
-    pub(crate) fn read(body: &Bytes, namespace: &Name, ours: &TrustDomain) -> Result<Self, HttpError> {
+    /// Validates the request body. The target belongs to `namespace` unless the body names another one.
+    pub(crate) fn new(body: ConnectionRequest, namespace: &Name, ours: &TrustDomain) -> Result<Self, HttpError> {
         let bad = |text: String| HttpError::BadRequest(text);
-        let mut fields = Fields::from_body("the authorization request", body)?;
-        let (target, client) = (fields.non_empty_text("Target")?, fields.non_empty_text("ClientCertURI")?);
-        let number = fields.non_empty_text("ClientCertSerial")?;
-        let certificate = fields.non_empty_text("ClientCert")?;
-        if fields.non_empty_text("Partition")?.is_some_and(|value| value != "default") {
+        let ConnectionRequest {
+            target, client_id: client, client_cert_serial: number, client_cert: certificate, ..
+        } = body;
+        if body.partition.is_some_and(|value| value != "default") {
             return Err(bad("Partition must be `default`: carrack does not support admin partitions".into()));
         }
-        let named = fields.non_empty_text("Namespace")?.map(|text| Name::parse_namespace(&text.to_ascii_lowercase()));
+        let named = body.namespace.map(|text| Name::parse_namespace(&text.to_ascii_lowercase()));
         let named = named.transpose().map_err(|error| bad(error.to_string()))?;
-        fields.finish()?;
+
         let target = target.ok_or_else(|| bad("Target service must be specified".into()))?;
         let client = client.ok_or_else(|| bad("ClientCertURI must be specified".into()))?;
         let certificate = certificate.as_deref().map(client_certificate).transpose()?;
         // Fall back to the certificate's serial number if the request does not supply one.
         let given = number.map(|text| serial(&text)).transpose()?;
-        let target = service("Target", &target, named.as_ref().unwrap_or(namespace))?;
+        let target = parse_service("Target", &target, named.as_ref().unwrap_or(namespace))?;
         Ok(Self {
             destination: Party::Service(target.clone()),
             target,
@@ -170,28 +171,14 @@ fn presented_certificate(chain: Vec<Der>) -> Option<PresentedCertificate> {
     Some(PresentedCertificate { der, facts, above: chain.collect(), is_whole_chain: false })
 }
 
-/// The response body, in Consul's format.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(crate) struct AuthorizeResponse {
-    authorized: bool,
-    reason: String,
-}
-
-impl From<AuthorizationResult> for AuthorizeResponse {
-    fn from(AuthorizationResult { is_allowed, reason, .. }: AuthorizationResult) -> Self {
-        Self { authorized: is_allowed, reason }
-    }
-}
-
 /// How long a newly started server waits to catch up with the Raft log before it makes an authorization decision.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handles the request on a server. Once the server has caught up after startup, it decides from its applied state and
 /// needs no quorum.
-pub(crate) async fn handle(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn handle(call: RequestContext, body: ConnectionRequest) -> Reply<AuthorizeResponse> {
     let trust_domain = &call.api_state.context.identity.trust_domain;
-    let question = AuthorizeRequest::read(&call.body, &call.namespace()?, trust_domain)?;
+    let question = AuthorizeRequest::new(body, &call.namespace()?, trust_domain)?;
     call.api_state.context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.map_err(map_read_error)?;
     let view = call.local_view()?;
     question.required_permissions().into_iter().try_for_each(|need| view.caller.require(need, view.state()))?;
@@ -226,7 +213,7 @@ pub(crate) async fn handle(call: RequestContext) -> Result<Response, HttpError> 
     question.check_client_path(|partner| !rows.is_empty() || state.federated_bundle(partner).is_some())?;
     let answered = decide(rows.iter().map(|row| &***row), &question.connection(None), &known);
     call.api_state.context.metrics.count_decision(answered.is_allowed, answered.ground);
-    Ok(call.json(&AuthorizeResponse::from(answered))?.with_freshness(view.freshness).into_response())
+    Ok(call.json(&AuthorizeResponse::from(answered))?.with_freshness(view.freshness))
 }
 
 #[cfg(test)]

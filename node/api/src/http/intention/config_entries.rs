@@ -1,38 +1,46 @@
 //! Handlers for `service-intentions` config entries, the only supported kind. An entry holds all intentions of one
 //! destination.
 
-use axum::response::Response;
-use carrack_authority::{Command, Rejection, State, WatchKey, id::Revision, intention::Party};
-use serde_json::json;
-
-use super::{
-    json::{SERVICE_INTENTIONS, config_entry},
-    request_body::{bad, entry},
-    writes::{check_writable, map_missing_namespace},
+use carrack_authority::{
+    Command, Rejection, State, WatchKey,
+    id::Revision,
+    intention::{EntryDraft, Party},
 };
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView},
+use carrack_base::json_body;
+use carrack_client::intention::{EntryDeletion, SERVICE_INTENTIONS};
+use serde_json::Value;
+
+use super::writes::{check_writable, map_missing_namespace};
+use crate::{
+    http::{
+        error::HttpError,
+        request::context::{RequestContext, StateView},
+        response::Reply,
+    },
+    service::{
+        ServiceError,
+        intention::{entries::config_entry, parse_entry},
+    },
 };
 
 /// `GET /v1/config/service-intentions`
-pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Reply<Vec<EntryDraft>> {
     let (view, index) = call.watched(WatchKey::Intentions).await?;
     let readable = view.state().authorizer(view.token()?);
     let destinations: Vec<&Party> = view.state().intentions().destinations().collect();
     let namespace = call.listed_namespace();
-    let is_asked = |destination: &&&Party| {
+    let is_requested = |destination: &&&Party| {
         call.parameters.is_of_every_namespace || ["*", namespace.as_str()].contains(&destination.namespace())
     };
-    let shown = destinations.iter().filter(is_asked).filter(|destination| readable.intention_read(destination));
+    let shown = destinations.iter().filter(is_requested).filter(|destination| readable.intention_read(destination));
     let entries: Vec<_> = shown.filter_map(|destination| config_entry(view.state(), destination)).collect();
     let is_filtered = entries.len() < destinations.len();
     let answer = call.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(is_filtered);
-    Ok(answer.into_response())
+    Ok(answer)
 }
 
 /// `GET /v1/config/service-intentions/<name>`
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Reply<EntryDraft> {
     let destination = call.destination()?;
     let read = |view: &StateView| {
         // The error does not echo the name, because users paste secrets where names belong.
@@ -43,12 +51,16 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
 }
 
 /// `PUT /v1/config`
-pub(crate) async fn apply(call: RequestContext) -> Result<Response, HttpError> {
-    let mut entry = entry(&call.body)?;
+pub(crate) async fn apply(call: RequestContext) -> Reply<bool> {
+    let body = if call.body.trim_ascii().is_empty() { Value::Null } else { json_body::parse(&call.body)? };
+    let mut entry = parse_entry(body).map_err(|error| match error {
+        ServiceError::Body(error) => HttpError::BadBody(error.to_string()),
+        error => error.into(),
+    })?;
     if entry.namespace.is_empty() && !entry.name.contains('/') {
         entry.namespace = call.namespace()?.to_string();
     }
-    let mut rows = entry.verify().map_err(bad)?;
+    let mut rows = entry.verify().map_err(ServiceError::from)?;
     // A valid entry has at least one intention.
     let destination = rows.first().map_or(Party::Any, |row| row.destination.clone());
     let expected = cas_index(&call)?;
@@ -57,23 +69,21 @@ pub(crate) async fn apply(call: RequestContext) -> Result<Response, HttpError> {
     // Compare the index here, because the state machine accepts an unchanged entry without checking its index.
     if expected.is_some_and(|expected| expected != view.state().destination_revision(&destination)) {
         call.trail.set_failure("the check-and-set index does not match the entry's");
-        return Ok(call.json(&false)?.into_response());
+        return call.json(&false);
     }
     rows.iter_mut().for_each(|row| row.destination.clone_from(&destination));
     let command = Command::PutServiceIntentions { expected, destination, intentions: rows };
     let is_written = propose_cas(&call, command, expected).await?;
-    Ok(call.json(&is_written)?.into_response())
+    call.json(&is_written)
 }
 
 /// `DELETE /v1/config/service-intentions/<name>`
-pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Reply<EntryDeletion> {
     let expected = cas_index(&call)?;
     refuse_cas_in_secondary(call.committed_view().await?.state(), expected)?;
     let (_, destination) = check_writable(&call, call.destination()?).await?;
     let is_written = propose_cas(&call, Command::DeleteServiceIntentions { expected, destination }, expected).await?;
-    // As in Consul, only a check-and-set request gets a boolean result.
-    let answer = if expected.is_some() { json!(is_written) } else { json!({}) };
-    Ok(call.json(&answer)?.into_response())
+    call.json(&expected.map_or(EntryDeletion::Unconditional {}, |_| EntryDeletion::CheckAndSet(is_written)))
 }
 
 /// Returns the index from `?cas=` (check-and-set). Zero means that the entry must not exist.

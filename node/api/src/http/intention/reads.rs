@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::response::Response;
 use carrack_authority::{
     State, WatchKey,
     intention::{
@@ -13,22 +12,23 @@ use carrack_authority::{
     redacted::Redacted,
     spiffe::Name,
 };
-use serde::Serialize;
+use carrack_client::intention::{CheckResponse, ExplainResponse, IntentionEntry};
 use uuid::Uuid;
 
 use super::{
     authorize::partner_roots,
-    json::IntentionEntry,
     parties::{party, source},
 };
-use crate::http::{
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission,
-        context::{RequestContext, StateView},
-        parameters::parse_uuid,
-        uuids::not_uuid,
+use crate::{
+    http::{
+        error::HttpError,
+        request::{
+            authorization::RequiredPermission,
+            context::{RequestContext, StateView},
+        },
+        response::Reply,
     },
+    service::{intention::entries::intention_entry, parse_id},
 };
 
 /// Maximum number of names in one match request. Each name needs its own watcher.
@@ -37,26 +37,27 @@ const MATCHED_NAMES_MAX: usize = 32;
 const HEADERS_MAX: usize = 32;
 
 /// `GET /v1/connect/intentions`
-pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Reply<Vec<IntentionEntry>> {
     let (view, index) = call.watched(WatchKey::Intentions).await?;
     let readable = view.state().authorizer(view.token()?);
     let all = view.state().intentions();
     let is_readable =
         |row: &&Intention| readable.intention_read(&row.source) || readable.intention_read(&row.destination);
     let namespace = call.listed_namespace();
-    let is_asked = |end: &Party| matches!(end.namespace(), "*") || end.namespace() == namespace.as_str();
-    let is_asked =
-        |row: &&Intention| call.parameters.is_of_every_namespace || is_asked(&row.destination) || is_asked(&row.source);
-    let mut rows: Vec<&Intention> = all.all().map(|row| &**row).filter(is_asked).filter(is_readable).collect();
+    let is_requested = |end: &Party| matches!(end.namespace(), "*") || end.namespace() == namespace.as_str();
+    let is_requested = |row: &&Intention| {
+        call.parameters.is_of_every_namespace || is_requested(&row.destination) || is_requested(&row.source)
+    };
+    let mut rows: Vec<&Intention> = all.all().map(|row| &**row).filter(is_requested).filter(is_readable).collect();
     rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
     let is_filtered = rows.len() < all.count();
-    let entries: Vec<_> = rows.into_iter().map(IntentionEntry::from_intention).collect();
+    let entries: Vec<_> = rows.into_iter().map(intention_entry).collect();
     let answer = call.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(is_filtered);
-    Ok(answer.into_response())
+    Ok(answer)
 }
 
 /// `GET /v1/connect/intentions/match`
-pub(crate) async fn matching(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn matching(call: RequestContext) -> Reply<BTreeMap<String, Vec<IntentionEntry>>> {
     let is_by_source = match call.parameters.text("by") {
         Some("source") => true,
         Some("destination") => false,
@@ -69,7 +70,7 @@ pub(crate) async fn matching(call: RequestContext) -> Result<Response, HttpError
     }
     if names.len() > MATCHED_NAMES_MAX {
         let text =
-            format!("the request has {} names, but at most {MATCHED_NAMES_MAX} can be matched at once", names.len());
+            format!("the request has {} names, but at most {MATCHED_NAMES_MAX} can be matched together", names.len());
         return Err(HttpError::BadRequest(text));
     }
     let namespace = call.namespace()?;
@@ -87,9 +88,9 @@ pub(crate) async fn matching(call: RequestContext) -> Result<Response, HttpError
     let mut matches = BTreeMap::new();
     for (name, party) in names.into_iter().zip(&parties) {
         view.caller.require(RequiredPermission::IntentionRead(party), view.state())?;
-        matches.insert(name, matching_one(&view, is_by_source, party));
+        matches.insert(name.to_owned(), matching_one(&view, is_by_source, party));
     }
-    Ok(call.json(&matches)?.with_index(index).with_freshness(view.freshness).into_response())
+    Ok(call.json(&matches)?.with_index(index).with_freshness(view.freshness))
 }
 
 fn matching_one(view: &StateView, is_by_source: bool, party: &Party) -> Vec<IntentionEntry> {
@@ -103,23 +104,15 @@ fn matching_one(view: &StateView, is_by_source: bool, party: &Party) -> Vec<Inte
                 None => intentions.all().filter(|row| row.source == *party).collect(),
             };
             rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
-            rows.into_iter().map(|row| IntentionEntry::from_intention(row)).collect()
+            rows.into_iter().map(|row| intention_entry(row)).collect()
         }
-        Party::Service(name) => {
-            intentions.matching_destination(name).map(|row| IntentionEntry::from_intention(row)).collect()
-        }
-        wide => intentions.for_destination(wide).map(|row| IntentionEntry::from_intention(row)).collect(),
+        Party::Service(name) => intentions.matching_destination(name).map(|row| intention_entry(row)).collect(),
+        wide => intentions.for_destination(wide).map(|row| intention_entry(row)).collect(),
     }
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct CheckResponse {
-    allowed: bool,
-}
-
 /// `GET /v1/connect/intentions/check`
-pub(crate) async fn check(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn check(call: RequestContext) -> Reply<CheckResponse> {
     if let Some(kind) = call.parameters.text("source-type").filter(|kind| *kind != "consul") {
         return Err(HttpError::BadRequest(format!("unsupported SourceType: \"{}\"", Redacted::new(kind))));
     }
@@ -132,7 +125,7 @@ pub(crate) async fn check(call: RequestContext) -> Result<Response, HttpError> {
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, None, default);
     let allowed = decision.is_allowed && untrusted_source(&call, view.state(), &party).is_none();
     let answer = call.json(&CheckResponse { allowed })?.with_freshness(view.freshness);
-    Ok(answer.into_response())
+    Ok(answer)
 }
 
 /// Returns a denial reason if the source's trust domain has no trusted root. `authorize` denies such a source
@@ -142,58 +135,33 @@ fn untrusted_source(call: &RequestContext, state: &State, source: &Party) -> Opt
     (id.trust_domain() != ours && partner_roots(state, id.trust_domain()).is_empty()).then(|| not_federated(&id, ours))
 }
 
-/// The explanation of an authorization decision.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ExplainResponse {
-    allowed: bool,
-    /// The reason, in Consul's wording.
-    reason: String,
-    /// The part of an L7 intention that decided the request. Empty if `reason` already explains the decision.
-    detail: String,
-    /// The deciding intention, or `null` if no intention matches the source and destination.
-    intention: Option<IntentionEntry>,
-    /// The other matching intentions, in order of precedence.
-    #[serde(rename = "Beaten")]
-    overridden: Vec<IntentionEntry>,
-    /// The action that applies if no intention decides: `allow` or `deny`.
-    default: &'static str,
-    /// Where the default action comes from: `default_intention_policy` (that setting), `acl` (the ACL default policy),
-    /// or `full_id` (the source is a full SPIFFE ID, which no default policy allows).
-    default_from: &'static str,
-    /// Another source that has intentions and whose name differs only in letter case.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    similar_source: Option<String>,
-}
-
-impl ExplainResponse {
-    fn new(decision: &Decision<'_>, source: &Source<'_>, default: DefaultPolicy) -> Self {
-        let intention = match decision.decider {
-            Decider::L4(intention) | Decider::L7(intention, _) => Some(IntentionEntry::from_intention(intention)),
-            Decider::Default(_) => None,
-        };
-        Self {
-            allowed: decision.is_allowed,
-            reason: match (source, &intention) {
-                (Source::FullId(_), None) => "No intention has this SPIFFE ID as its source".into(),
-                _ => decision.reason(),
-            },
-            detail: decision.detail(),
-            intention,
-            overridden: decision.overridden.iter().map(|row| IntentionEntry::from_intention(row)).collect(),
-            default: source.default_policy(default).action().as_str(),
-            default_from: match default {
-                _ if matches!(source, Source::FullId(_)) => "full_id",
-                DefaultPolicy::Intentions(_) => "default_intention_policy",
-                DefaultPolicy::Acl(_) => "acl",
-            },
-            similar_source: None,
+fn explanation(decision: &Decision<'_>, source: &Source<'_>, default: DefaultPolicy) -> ExplainResponse {
+    let intention = match decision.decider {
+        Decider::L4(intention) | Decider::L7(intention, _) => Some(intention_entry(intention)),
+        Decider::Default(_) => None,
+    };
+    ExplainResponse {
+        allowed: decision.is_allowed,
+        reason: match (source, &intention) {
+            (Source::FullId(_), None) => "No intention has this SPIFFE ID as its source".into(),
+            _ => decision.reason(),
+        },
+        detail: decision.detail(),
+        intention,
+        overridden: decision.overridden.iter().map(|row| intention_entry(row)).collect(),
+        default: source.default_policy(default).action().as_str().into(),
+        default_from: match default {
+            _ if matches!(source, Source::FullId(_)) => "full_id",
+            DefaultPolicy::Intentions(_) => "default_intention_policy",
+            DefaultPolicy::Acl(_) => "acl",
         }
+        .into(),
+        similar_source: None,
     }
 }
 
 /// `GET /v1/carrack/intention/explain`
-pub(crate) async fn explain(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn explain(call: RequestContext) -> Reply<ExplainResponse> {
     let (party, destination) = (required_source(&call)?, required_service(&call, "destination")?);
     let source = Source::from_party(&party).ok_or_else(|| bad("source must name a single service, not a wildcard"))?;
     let request = request(&call)?;
@@ -205,12 +173,12 @@ pub(crate) async fn explain(call: RequestContext) -> Result<Response, HttpError>
     let default = call.api_state.context.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, request.as_ref(), default);
     let similar_source = similar_source(view.state(), &party, &destination);
-    let mut explained = ExplainResponse { similar_source, ..ExplainResponse::new(&decision, &source, default) };
+    let mut explained = ExplainResponse { similar_source, ..explanation(&decision, &source, default) };
     if let Some(reason) = untrusted_source(&call, view.state(), &party) {
         explained = ExplainResponse { allowed: false, reason, detail: String::new(), ..explained };
     }
     let answer = call.json(&explained)?.with_index(index).with_freshness(view.freshness);
-    Ok(answer.into_response())
+    Ok(answer)
 }
 
 /// Returns a source that has an intention for this destination and whose name differs from `source` only in letter
@@ -252,19 +220,19 @@ fn request(call: &RequestContext) -> Result<Option<Request>, HttpError> {
 }
 
 /// `GET /v1/connect/intentions/exact`
-pub(crate) async fn read_exact(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read_exact(call: RequestContext) -> Reply<IntentionEntry> {
     let (source, destination) = source_and_destination(&call)?;
     let read = |view: &StateView| {
         let found = view.state().intentions().between(&destination, &source);
         // Do not reveal whether the intention exists to a caller that can read neither its source nor its destination.
         require_read_on_either(view, &source, &destination)?;
-        found.map(|row| IntentionEntry::from_intention(row)).ok_or(HttpError::IntentionNotFound)
+        found.map(|row| intention_entry(row)).ok_or(HttpError::IntentionNotFound)
     };
     call.read(WatchKey::for_destination(&destination), read).await
 }
 
 /// `GET /v1/connect/intentions/<uuid>`
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Reply<IntentionEntry> {
     let id = id(&call)?;
     let found = |view: &StateView| {
         let row = view.state().intentions().find_by_legacy_id(id).cloned();
@@ -275,7 +243,7 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
         row.ok_or(HttpError::IntentionNotFound)
     };
     let destination = found(&call.view().await?)?.destination.clone();
-    call.read(WatchKey::for_destination(&destination), |view| Ok(IntentionEntry::from_intention(&*found(view)?))).await
+    call.read(WatchKey::for_destination(&destination), |view| Ok(intention_entry(&*found(view)?))).await
 }
 
 /// Requires `intention:read` on either the source or the destination, as Consul does.
@@ -293,7 +261,7 @@ pub(crate) fn source_and_destination(call: &RequestContext) -> Result<(Party, Pa
 
 /// Parses the intention ID in the path.
 pub(crate) fn id(call: &RequestContext) -> Result<Uuid, HttpError> {
-    parse_uuid(call.text()).ok_or_else(|| not_uuid("intention's ID"))
+    Ok(parse_id("intention's ID", call.text())?)
 }
 
 fn required<'a>(call: &'a RequestContext, name: &str) -> Result<&'a str, HttpError> {

@@ -2,70 +2,45 @@
 
 use std::sync::Arc;
 
-use axum::response::Response;
 use carrack_authority::{
     State, WatchKey,
     intention::{ClientId, Decider, DefaultPolicy, decide},
     spiffe::TrustDomain,
     traffic::Flow,
 };
-use serde::Serialize;
+use carrack_client::intention::TrafficEdge;
 
 use super::authorize::partner_roots;
 use crate::http::{
-    error::HttpError,
     request::context::{RequestContext, StateView},
+    response::Reply,
 };
 
-/// The observed traffic from one client to one service.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct TrafficEdge {
-    /// The client's service name if it is in the local trust domain, otherwise its full SPIFFE ID.
-    source: String,
-    destination: String,
-    #[serde(rename = "SourceID")]
-    source_id: String,
-    allowed: u64,
-    denied: u64,
-    /// Whether the most recent decision allowed the traffic.
-    last_allowed: bool,
-    last_decider: String,
-    first_seen: String,
-    last_seen: String,
-    /// Whether the current intentions would allow a connection, without evaluating any HTTP request.
-    allowed_now: bool,
-    /// Whether the default policy decides, because no intention matches this source and destination.
-    by_default: bool,
-}
-
-impl TrafficEdge {
-    fn from_flow(flow: &Flow, state: &State, ours: &TrustDomain, default: DefaultPolicy) -> Self {
-        let seen = &flow.seen;
-        let client = ClientId::new(seen.source.clone(), ours);
-        // No intention can allow a client whose trust domain has no trusted root.
-        let is_trusted =
-            matches!(client, ClientId::Local(_)) || !partner_roots(state, &seen.source.trust_domain).is_empty();
-        let source = client.source().filter(|_| is_trusted);
-        let decided = source.as_ref().map(|source| {
-            let rows: Vec<_> = state.intentions().matching(source, &seen.destination).collect();
-            let decision = decide(rows.iter().map(|row| &***row), source, &seen.destination, None, default);
-            (decision.is_allowed, matches!(decision.decider, Decider::Default(_)))
-        });
-        let (allowed_now, by_default) = decided.unwrap_or((false, false));
-        Self {
-            source: client.service().map_or_else(|| client.to_string(), ToString::to_string),
-            destination: seen.destination.to_string(),
-            source_id: seen.source.to_string(),
-            allowed: seen.allowed,
-            denied: seen.denied,
-            last_allowed: seen.is_allowed,
-            last_decider: seen.decider.clone(),
-            first_seen: flow.first_at.to_string(),
-            last_seen: flow.last_at.to_string(),
-            allowed_now,
-            by_default,
-        }
+fn traffic_edge(flow: &Flow, state: &State, ours: &TrustDomain, default: DefaultPolicy) -> TrafficEdge {
+    let seen = &flow.seen;
+    let client = ClientId::new(seen.source.clone(), ours);
+    // No intention can allow a client whose trust domain has no trusted root.
+    let is_trusted =
+        matches!(client, ClientId::Local(_)) || !partner_roots(state, &seen.source.trust_domain).is_empty();
+    let source = client.source().filter(|_| is_trusted);
+    let decided = source.as_ref().map(|source| {
+        let rows: Vec<_> = state.intentions().matching(source, &seen.destination).collect();
+        let decision = decide(rows.iter().map(|row| &***row), source, &seen.destination, None, default);
+        (decision.is_allowed, matches!(decision.decider, Decider::Default(_)))
+    });
+    let (allowed_now, by_default) = decided.unwrap_or((false, false));
+    TrafficEdge {
+        source: client.service().map_or_else(|| client.to_string(), ToString::to_string),
+        destination: seen.destination.to_string(),
+        source_id: seen.source.to_string(),
+        allowed: seen.allowed,
+        denied: seen.denied,
+        last_allowed: seen.is_allowed,
+        last_decider: seen.decider.clone(),
+        first_seen: flow.first_at.to_string(),
+        last_seen: flow.last_at.to_string(),
+        allowed_now,
+        by_default,
     }
 }
 
@@ -85,7 +60,7 @@ pub(crate) const ROWS: &[&str] = &[
 ];
 
 /// `GET /v1/carrack/edges`
-pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Reply<Vec<TrafficEdge>> {
     let (default, ours) = (call.api_state.context.default_policy, &call.api_state.context.identity.trust_domain);
     let read = |view: &StateView| {
         // Omit the traffic of deleted namespaces, so that it does not produce suggested intentions.
@@ -93,7 +68,7 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
             flow.seen.namespaces(ours).all(|name| view.state().has_namespace(name))
                 && flow.seen.namespaces(ours).any(|name| call.parameters.covers_namespace(name))
         });
-        Ok(all.map(|flow: &Arc<Flow>| TrafficEdge::from_flow(flow, view.state(), ours, default)).collect::<Vec<_>>())
+        Ok(all.map(|flow: &Arc<Flow>| traffic_edge(flow, view.state(), ours, default)).collect::<Vec<_>>())
     };
     call.read(WatchKey::Flows, read).await
 }

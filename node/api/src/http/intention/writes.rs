@@ -1,43 +1,37 @@
 //! Handlers that write individual intentions. In a secondary datacenter they return `Rejection::InSecondary`, which
 //! makes the dispatcher forward the request to the primary.
 
-use axum::response::Response;
 use carrack_authority::{
     Command, Rejection, State,
     id::Revision,
     intention::{Intention, Party},
-    spiffe::Name,
 };
-use serde::Serialize;
+use carrack_client::intention::{IntentionIdResponse, IntentionRequest};
 
-use super::{
-    json::entry_meta,
-    reads::{id, source_and_destination},
-    request_body::IntentionDraft,
-};
-use crate::http::{
-    error::HttpError,
-    request::{
-        authorization::RequiredPermission,
-        context::{RequestContext, StateView},
-        uuids::random_uuid,
+use super::reads::{id, source_and_destination};
+use crate::{
+    http::{
+        error::HttpError,
+        request::{
+            authorization::RequiredPermission,
+            context::{RequestContext, StateView},
+        },
+        response::Reply,
+    },
+    service::{
+        intention::{IntentionDraft, entries::entry_meta},
+        random_uuid,
     },
 };
 
 /// Names the object in the error that a secondary datacenter returns for an intention write.
 const AN_INTENTION: &str = "an intention";
 
-#[derive(Serialize)]
-struct IntentionIdResponse {
-    #[serde(rename = "ID")]
-    id: String,
-}
-
 /// `PUT /v1/connect/intentions/exact`
-pub(crate) async fn put_exact(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn put_exact(call: RequestContext, body: IntentionRequest) -> Reply<bool> {
     let (source, destination) = source_and_destination(&call)?;
     // As in Consul, the query selects the source and destination. Names in the body are ignored.
-    let mut draft = IntentionDraft::read(&call.body)?;
+    let mut draft = IntentionDraft::new(body)?;
     if !draft.meta.is_empty() {
         let text = "Meta must not be specified: set it on the destination's config entry (PUT /v1/config)";
         return Err(HttpError::BadRequest(text.into()));
@@ -56,7 +50,7 @@ pub(crate) async fn put_exact(call: RequestContext) -> Result<Response, HttpErro
 }
 
 /// `DELETE /v1/connect/intentions/exact`
-pub(crate) async fn delete_exact(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn delete_exact(call: RequestContext) -> Reply<bool> {
     let (source, destination) = source_and_destination(&call)?;
     let (_, destination) = check_writable(&call, &destination).await?;
     call.propose(Command::DeleteIntention { destination, source }).await?;
@@ -64,12 +58,12 @@ pub(crate) async fn delete_exact(call: RequestContext) -> Result<Response, HttpE
 }
 
 /// `POST /v1/connect/intentions`
-pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> {
-    let mut draft = IntentionDraft::read(&call.body)?;
+pub(crate) async fn create(call: RequestContext, body: IntentionRequest) -> Reply<IntentionIdResponse> {
+    let mut draft = IntentionDraft::new(body)?;
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("ID must be empty when creating a new intention".into()));
     }
-    let id = random_uuid(&call);
+    let id = random_uuid(&call.api_state.context);
     draft.row.legacy_id = Some(id);
     draft.qualify_destination(&call.namespace()?);
     let mut verified = verified_with_meta(&mut draft, None)?;
@@ -81,13 +75,13 @@ pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> 
         HttpError::Rejected(Rejection::Conflict { .. }) => duplicate(&source, &destination),
         error => error,
     })?;
-    Ok(call.json(&IntentionIdResponse { id: id.to_string() })?.into_response())
+    call.json(&IntentionIdResponse { id: id.to_string() })
 }
 
 /// `PUT /v1/connect/intentions/<uuid>`
-pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn update(call: RequestContext, body: IntentionRequest) -> Reply<IntentionIdResponse> {
     let id = id(&call)?;
-    let mut draft = IntentionDraft::read(&call.body)?;
+    let mut draft = IntentionDraft::new(body)?;
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("Intention ID in URL and payload do not match".into()));
     }
@@ -98,11 +92,11 @@ pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> 
     draft.row.legacy_id = Some(id);
     let verified = verified_with_meta(&mut draft, Some(former))?;
     put(&call, former.modified, verified).await?;
-    Ok(call.json(&IntentionIdResponse { id: id.to_string() })?.into_response())
+    call.json(&IntentionIdResponse { id: id.to_string() })
 }
 
 /// `DELETE /v1/connect/intentions/<uuid>`
-pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
     let id = id(&call)?;
     let view = call.committed_view().await?;
     let Intention { destination, source, .. } = find_writable_by_id(&call, &view, id)?.clone();
@@ -148,7 +142,7 @@ fn verified_with_meta(draft: &mut IntentionDraft, former: Option<&Intention>) ->
         draft.row.set_source(&former.source);
         draft.destination = Some(former.destination.to_string());
     }
-    draft.verify(draft.destination.as_deref().unwrap_or_default(), &draft.meta)
+    Ok(draft.verify(draft.destination.as_deref().unwrap_or_default(), &draft.meta)?)
 }
 
 fn find_writable_by_id<'a>(
@@ -178,38 +172,4 @@ fn duplicate(source: &Party, destination: &Party) -> HttpError {
     HttpError::Conflict(format!(
         "duplicate intention found: {source} => {destination}; change it with PUT /v1/connect/intentions/exact"
     ))
-}
-
-impl IntentionDraft {
-    /// Checks that the body does not change the source or destination of an existing intention. The body may repeat or
-    /// omit them.
-    fn check_same(&self, source: &Party, destination: &Party) -> Result<(), HttpError> {
-        let (to, in_which) = (self.destination.as_deref(), self.destination_namespace.as_deref());
-        check_same("SourceName", &self.row.name, &self.row.namespace, source)?;
-        check_same("DestinationName", to.unwrap_or_default(), in_which.unwrap_or_default(), destination)
-    }
-
-    /// Prefixes the destination's name with `namespace`, unless the submitted intention already names a namespace.
-    fn qualify_destination(&mut self, namespace: &Name) {
-        let namespace = self.destination_namespace.as_deref().unwrap_or(namespace.as_str());
-        if let Some(name) = self.destination.as_mut().filter(|name| !name.contains('/')) {
-            *name = format!("{namespace}/{name}");
-        }
-    }
-}
-
-fn check_same(field: &str, text: &str, namespace: &str, known: &Party) -> Result<(), HttpError> {
-    let (namespace, name) = match text.rsplit_once('/') {
-        Some(_) if text.contains("://") => (namespace, text),
-        Some((before, name)) => (before.rsplit('/').next().unwrap_or_default(), name),
-        None => (namespace, text),
-    };
-    let is_same = |text: &str, known: &str| text.is_empty() || text == known;
-    if is_same(name, known.name()) && is_same(&namespace.to_ascii_lowercase(), known.namespace()) {
-        return Ok(());
-    }
-    Err(HttpError::BadRequest(format!(
-        "cannot modify {field} for an intention once it exists (the current value is `{known}`); create a new \
-         intention and delete this one"
-    )))
 }

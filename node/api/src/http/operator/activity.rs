@@ -1,20 +1,19 @@
 //! `GET /v1/carrack/activity`: issuance and denials per minute, for the last hour. It needs no quorum.
 
-use axum::response::Response;
+use carrack_client::cluster::Activity;
 use carrack_daemon::server::monitoring::denial_history::{minutes_ago, per_minute};
-use serde_json::json;
 
-use crate::http::{error::HttpError, request::context::RequestContext};
+use crate::http::{request::context::RequestContext, response::Reply};
 
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Reply<Activity> {
     let (view, now, context) = (call.local_view()?, call.now(), &call.api_state.context);
     let times = view.state().issuances().before(u64::MAX).map(|record| record.recorded_at);
     let issued = times.take_while(|time| *time > now || minutes_ago(*time, now).is_some()).map(|time| (time, 1));
-    let activity = json!({
-        "Time": now.to_string(),
-        "Issued": per_minute(issued, now),
-        "DeniedConnections": context.denied_connections.last_hour(now),
-        "DeniedRequests": context.denied_requests.last_hour(now),
-    });
-    Ok(call.json(&activity)?.with_freshness(view.freshness).into_response())
+    let activity = Activity {
+        time: now.to_string(),
+        issued: per_minute(issued, now).into(),
+        denied_connections: context.denied_connections.last_hour(now).into(),
+        denied_requests: context.denied_requests.last_hour(now).into(),
+    };
+    Ok(call.json(&activity)?.with_freshness(view.freshness))
 }

@@ -1,6 +1,5 @@
 //! `/v1/carrack/audit`: reads the audit log of any server in the datacenter. It needs no quorum.
 
-use axum::response::Response;
 use carrack_authority::{levels::AUDIT_ACTORS, redacted::Redacted};
 use carrack_client::audit::{AuditPage, AuditServers};
 use carrack_daemon::audit::{
@@ -8,19 +7,19 @@ use carrack_daemon::audit::{
     record::{LogName, parse_time},
 };
 
-use crate::http::{error::HttpError, request::context::RequestContext};
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/audit`
-pub(crate) async fn servers(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn servers(call: RequestContext) -> Reply<AuditServers> {
     let view = call.local_view()?;
     let servers = view.state().members().map(|member| member.name.to_string()).collect();
     let node_ids = Some(view.state().members().map(|member| (member.name.to_string(), member.node.0)).collect());
     let datacenter = call.api_state.context.identity.datacenter.to_string();
-    Ok(call.json(&AuditServers { datacenter, servers, node_ids })?.into_response())
+    call.json(&AuditServers { datacenter, servers, node_ids })
 }
 
 /// `GET /v1/carrack/audit/{server}`
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Reply<AuditPage> {
     let time = |text: &str| parse_time(text).ok_or("expected an RFC 3339 time, such as 2030-01-02T15:04:05Z");
     let text = |name| call.parameters.text(name).map(str::to_owned);
     let filter = Filter {
@@ -45,11 +44,11 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     // Below that level, no server has an archive, and an older one would reject its name.
     if log == LogName::Archive && !call.local_view()?.state().supports(AUDIT_ACTORS) {
         let empty = AuditPage { lines: Vec::new(), cursor: cursor.to_string(), has_more: false };
-        return Ok(call.json(&empty)?.into_response());
+        return call.json(&empty);
     }
     let page = query::read(&call.api_state.context, &server, Query { log, cursor, filter, newest }).await;
     let Page { lines, cursor, has_more } = page.map_err(|reason| {
         HttpError::Unavailable(format!("cannot read the audit log of server {}: {reason}", server.name))
     })?;
-    Ok(call.json(&AuditPage { lines, cursor: cursor.to_string(), has_more })?.with_no_store().into_response())
+    Ok(call.json(&AuditPage { lines, cursor: cursor.to_string(), has_more })?.with_no_store())
 }

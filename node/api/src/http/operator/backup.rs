@@ -2,22 +2,26 @@
 
 use std::cmp::Reverse;
 
-use axum::response::Response;
 use carrack_authority::{
     Command, Rejection, State,
     levels::BACKUPS,
     plan::restore::{Difference, RestoreAction},
 };
 use carrack_base::log;
-use carrack_client::backup::{DifferenceEntry, RestoreResponse};
+use carrack_client::{
+    backup::{DifferenceEntry, RestoreResponse},
+    value::Archive,
+};
 use carrack_daemon::backup::{self, error::BackupError};
 use carrack_proto::stored::backup::BackupHead;
-use carrack_raft::error_chain::format_chain;
 
-use crate::http::{
-    error::HttpError,
-    request::{context::RequestContext, uuids::random_uuid},
-    response::ResponseBuilder,
+use crate::{
+    http::{
+        error::HttpError,
+        request::context::RequestContext,
+        response::{Reply, ResponseBuilder},
+    },
+    service::{ServiceError, random_uuid},
 };
 
 /// Maximum number of differences that a response lists.
@@ -26,24 +30,24 @@ const DIFFERENCES_LISTED_MAX: usize = 10_000;
 const ATTEMPTS_MAX: usize = 5;
 
 /// `GET /v1/snapshot`
-pub(crate) async fn save(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn save(call: RequestContext) -> Reply<Archive> {
     let view = call.view().await?;
     let index = view.state().index();
     let archive = backup::save(&call.api_state.context, view.state().clone()).await?;
     log::info!(accessor = view.caller.accessor().map(log::display), index, "an operator downloaded a backup");
     let response = ResponseBuilder::new("application/x-gzip", archive);
-    Ok(response.with_index(index).with_freshness(view.freshness).with_no_store().into_response())
+    Ok(response.with_index(index).with_freshness(view.freshness).with_no_store())
 }
 
 /// `POST /v1/carrack/snapshot/plan`
-pub(crate) async fn plan(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn plan(call: RequestContext) -> Reply<RestoreResponse> {
     let (head, saved) = load(&call).await?;
     let (response, _) = plan_from_committed_state(&call, &head, &saved).await?;
-    Ok(call.json(&response)?.into_response())
+    call.json(&response)
 }
 
 /// `PUT /v1/snapshot`
-pub(crate) async fn restore(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn restore(call: RequestContext) -> Reply<RestoreResponse> {
     let (head, saved) = load(&call).await?;
     let accessor = call.local_view()?.caller.accessor();
     for _ in 0..ATTEMPTS_MAX {
@@ -55,7 +59,7 @@ pub(crate) async fn restore(call: RequestContext) -> Result<Response, HttpError>
                 let RestoreResponse { created, updated, deleted, .. } = response;
                 let (accessor, taken_at) = (accessor.map(log::display), log::display(head.taken_at));
                 log::warn!(accessor, taken_at, index, created, updated, deleted, "an operator restored a backup");
-                return Ok(call.json(&RestoreResponse { index, ..response })?.into_response());
+                return call.json(&RestoreResponse { index, ..response });
             }
         }
     }
@@ -80,7 +84,7 @@ async fn plan_from_committed_state(
 ) -> Result<(RestoreResponse, Vec<Command>), HttpError> {
     let context = &call.api_state.context;
     let (current, head, saved) = (call.committed_view().await?.state().clone(), head.clone(), saved.clone());
-    let (kubernetes, id) = (context.kubernetes.clone(), random_uuid(call));
+    let (kubernetes, id) = (context.kubernetes.clone(), random_uuid(&call.api_state.context));
     let planned = context.backups.exclusively(move || {
         let plan = backup::restore::plan(&current, &saved, &kubernetes);
         Ok((describe(&head, &current, plan.differences), backup::restore::commands(&current, id, plan.changes)?))
@@ -131,9 +135,6 @@ fn describe(head: &BackupHead, current: &State, mut differences: Vec<Difference>
 
 impl From<BackupError> for HttpError {
     fn from(error: BackupError) -> Self {
-        match error {
-            BackupError::Busy | BackupError::Save(_) => Self::Unavailable(format_chain(&error)),
-            _ => Self::BadRequest(format_chain(&error)),
-        }
+        ServiceError::from(error).into()
     }
 }

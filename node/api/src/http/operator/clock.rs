@@ -2,84 +2,56 @@
 
 use std::time::Duration;
 
-use axum::response::Response;
 use carrack_authority::{
     Command, State,
     clock::{AHEAD_MIN, matches_recorded_skew},
     id::NodeId,
     time::Timestamp,
 };
-use carrack_base::{json_fields::Fields, log};
+use carrack_base::log;
+use carrack_client::cluster::{ClockStatus, EmptyRequest, ServerClockEntry};
 use carrack_raft::VoterClocks;
-use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::raft;
-use crate::http::{error::HttpError, request::context::RequestContext};
+use crate::{
+    http::{error::HttpError, request::context::RequestContext, response::Reply},
+    service::Session,
+};
 
 /// How long to wait for the leader to compare the servers' clocks and record the result.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks for the leader's recorded result.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// `GET /v1/carrack/clock`
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ClockEntry {
-    log_time: String,
-    /// The time on the clocks of a majority of the voters, if they agree.
-    servers_time: Option<String>,
-    /// How far the cluster time is ahead of the servers' clocks, as last recorded. Certificate validity dates take this
-    /// offset into account.
-    ahead_seconds: u64,
-    /// How far the cluster time is ahead of the servers' clocks as measured now, if the clocks agree. The leader
-    /// records this offset within seconds.
-    measured_ahead_seconds: Option<u64>,
-    voters: usize,
-    answered: usize,
-    is_issuing_stopped: bool,
-    /// The clock of each server that responded.
-    servers: Vec<ServerClockEntry>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct ServerClockEntry {
-    node_name: String,
-    time: String,
-    /// Whether this clock differs by more than 5 s from the clocks of the majority.
-    is_wrong: bool,
-}
-
 fn server(state: &State, clocks: &VoterClocks, node: NodeId, clock: Timestamp) -> ServerClockEntry {
     let is_wrong = clocks.skewed().any(|(wrong, _)| wrong == node);
     ServerClockEntry { node_name: raft::name(state, node), time: clock.to_string(), is_wrong }
 }
 
-fn entry(state: &State, now: Timestamp, clocks: &VoterClocks) -> ClockEntry {
+fn entry(state: &State, now: Timestamp, clocks: &VoterClocks) -> ClockStatus {
     let measured = clocks.agreed.map(|agreed| now.since(agreed));
-    ClockEntry {
+    ClockStatus {
         log_time: now.to_string(),
         servers_time: clocks.agreed.map(|agreed| agreed.to_string()),
         ahead_seconds: state.clock().ahead.as_secs(),
         measured_ahead_seconds: measured.map(|ahead| if ahead > AHEAD_MIN { ahead.as_secs() } else { 0 }),
         voters: clocks.voters,
-        answered: clocks.answered,
+        responding: clocks.answered,
         is_issuing_stopped: state.clock().is_too_far_ahead(),
         servers: clocks.read.iter().map(|(node, clock)| server(state, clocks, *node, *clock)).collect(),
     }
 }
 
 /// `GET /v1/carrack/clock`
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Reply<ClockStatus> {
     let clocks = call.api_state.context.replica.voter_clocks().await;
     let view = call.committed_view().await?;
-    Ok(call.json(&entry(view.state(), call.now(), &clocks))?.into_response())
+    call.json(&entry(view.state(), call.now(), &clocks))
 }
 
 /// `PUT /v1/carrack/clock/set-back`
-pub(crate) async fn set_back(call: RequestContext) -> Result<Response, HttpError> {
-    Fields::from_body("the request to set the cluster time back", &call.body)?.finish()?;
+pub(crate) async fn set_back(call: RequestContext, _: EmptyRequest) -> Reply<ClockStatus> {
     let clocks = call.api_state.context.replica.voter_clocks().await;
     let Some(agreed) = clocks.agreed else {
         return Err(HttpError::Conflict(format!(
@@ -100,8 +72,7 @@ pub(crate) async fn set_back(call: RequestContext) -> Result<Response, HttpError
         sleep(POLL_INTERVAL).await;
     }
     let set = call.propose(Command::SetTimeBack { clocks: agreed }).await?;
-    let applied = call.state_after(set.index).await;
-    let applied = applied.unwrap_or_else(|| call.api_state.context.replica.state());
+    let applied = call.latest_state_after(set.index).await;
     log::warn!(log_time = %applied.state.now(), "an operator set the cluster time back to match the servers' clocks");
-    Ok(call.json(&entry(&applied.state, applied.cluster_time(), &clocks))?.into_response())
+    call.json(&entry(&applied.state, applied.cluster_time(), &clocks))
 }

@@ -4,64 +4,25 @@
 
 use std::collections::BTreeMap;
 
-use axum::response::Response;
 use carrack_authority::{redacted::Redacted, time::Timestamp};
 use carrack_base::telemetry::{
     exposition::{self, MetricSample},
     metrics::Metrics,
 };
-use serde::Serialize;
+use carrack_client::node::{CounterEntry, GaugeEntry, MetricsSummary, SampleEntry};
 
 use super::health::{metrics_response, metrics_text};
-use crate::http::{error::HttpError, request::parameters::Parameters, response::ResponseBuilder};
+use crate::http::{
+    error::HttpError,
+    request::parameters::Parameters,
+    response::{Reply, ResponseBuilder},
+};
 
 type Labels = BTreeMap<String, String>;
 
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct MetricsSummary {
-    timestamp: String,
-    gauges: Vec<GaugeEntry>,
-    points: [(); 0],
-    counters: Vec<CounterEntry>,
-    samples: Vec<SampleEntry>,
-}
-
-#[derive(Debug, PartialEq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct GaugeEntry {
-    name: String,
-    value: f64,
-    labels: Labels,
-}
-
-/// A counter in Consul's format. The statistics assume that every increment is 1.
-#[derive(Debug, PartialEq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct CounterEntry {
-    name: String,
-    count: f64,
-    sum: f64,
-    min: f64,
-    max: f64,
-    mean: f64,
-    stddev: f64,
-    labels: Labels,
-}
-
-#[derive(Debug, Default, PartialEq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct SampleEntry {
-    name: String,
-    count: f64,
-    sum: f64,
-    mean: f64,
-    labels: Labels,
-}
-
 /// Builds the metrics response in Consul's JSON format, or in the format of `/metrics` if the request has
 /// `format=prometheus`.
-pub(crate) fn respond(metrics: &Metrics, now: Timestamp, parameters: &Parameters) -> Result<Response, HttpError> {
+pub(crate) fn respond(metrics: &Metrics, now: Timestamp, parameters: &Parameters) -> Reply<MetricsSummary> {
     match parameters.text("format") {
         None => {}
         Some("prometheus") => return metrics_response(metrics, now, parameters.metrics_form),
@@ -76,7 +37,7 @@ pub(crate) fn respond(metrics: &Metrics, now: Timestamp, parameters: &Parameters
     let lines = exposition::lines(&text);
     let lines = lines
         .map_err(|line| HttpError::Internal(format!("cannot parse this line of the encoded metrics: `{line}`")))?;
-    Ok(ResponseBuilder::json(&summarize(&lines, now), parameters.is_pretty)?.into_response())
+    ResponseBuilder::json(&summarize(&lines, now), parameters.is_pretty)
 }
 
 fn summarize(lines: &[MetricSample<'_>], now: Timestamp) -> MetricsSummary {
@@ -92,7 +53,7 @@ fn summarize(lines: &[MetricSample<'_>], now: Timestamp) -> MetricsSummary {
     MetricsSummary {
         timestamp: format_go_time(now),
         gauges,
-        points: [],
+        points: Vec::new(),
         counters,
         samples: samples.into_values().collect(),
     }

@@ -2,64 +2,48 @@
 
 use std::time::Duration;
 
-use axum::{http::StatusCode, response::Response};
-use carrack_authority::{Command, State, WatchKey, id::NodeId, member::Member, redacted::Redacted, spiffe::Name};
-use carrack_base::{json_fields::Fields, log};
-use carrack_client::status::MemberEntry;
+use axum::http::StatusCode;
+use carrack_authority::{Command, WatchKey, id::NodeId, redacted::Redacted, spiffe::Name};
+use carrack_base::log;
+use carrack_client::{
+    cluster::{EmptyRequest, JoinToken, JoinTokenRequest, LeadershipTransfer},
+    status::MemberEntry,
+};
 use carrack_daemon::server::{
     cluster::{leadership_transfer, quorum_check::RemainingVoters},
     enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
     grpc_client::failure_reason,
 };
-use serde::Serialize;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use super::{raft, replica_status::ReplicaSummary};
-use crate::http::{
-    error::HttpError,
-    request::context::{RequestContext, StateView},
+use super::raft;
+use crate::{
+    http::{
+        error::HttpError,
+        request::context::{RequestContext, StateView},
+        response::Reply,
+    },
+    service::status::{members, replica::ReplicaSummary},
 };
 
 /// How long a removal request waits for the leader to complete the removal, which takes several steps.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Returns the servers, ordered by node ID.
-pub(crate) fn entries(state: &State, standing: &ReplicaSummary) -> Vec<MemberEntry> {
-    state.members().map(|member| entry(state, member, standing)).collect()
-}
-
-fn entry(state: &State, member: &Member, standing: &ReplicaSummary) -> MemberEntry {
-    MemberEntry {
-        node_id: member.node.0,
-        node_name: member.name.to_string(),
-        raft_address: member.addresses.raft.clone(),
-        grpc_address: member.addresses.grpc.clone(),
-        role: standing.role_of(member.node).into(),
-        voter: standing.voters.contains(&member.node),
-        leaving: member.is_leaving,
-        feature_level: member.supports.0,
-        certificate_expiry: member.certificate.as_ref().map(|certificate| certificate.not_after.to_string()),
-        reachable: standing.is_reachable(member.node),
-        replication_lag: standing.lag_of(member.node),
-        admitted_by: state.admitted_by(member.node).map(|maker| maker.to_string()),
-    }
-}
-
 /// `GET /v1/carrack/members`
-pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Reply<Vec<MemberEntry>> {
     let (view, index) = call.watched(WatchKey::Members).await?;
-    let entries = entries(view.state(), &ReplicaSummary::capture(&call.api_state.context.replica));
-    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).into_response())
+    let entries = members(view.state(), &ReplicaSummary::capture(&call.api_state.context.replica));
+    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness))
 }
 
 /// `DELETE /v1/carrack/members/<name or id>`: removes a server. Responds with `true` once the removal is complete, or
 /// with status 202 and an explanation if it is still pending.
-pub(crate) async fn remove(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn remove(call: RequestContext) -> Reply<bool> {
     let view = call.committed_view().await?;
     let node = resolve_server(&view, call.text())?;
-    let is_asked_for = view.state().member(node).is_none_or(|member| member.is_leaving);
-    if !is_asked_for && let Some(reason) = removal_block_reason(&call, node).await {
+    let is_requested = view.state().member(node).is_none_or(|member| member.is_leaving);
+    if !is_requested && let Some(reason) = removal_block_reason(&call, node).await {
         let name = raft::name(view.state(), node);
         return Err(HttpError::Conflict(format!("cannot remove {name}; keep it running: {reason}")));
     }
@@ -76,7 +60,7 @@ pub(crate) async fn remove(call: RequestContext) -> Result<Response, HttpError> 
         "{name} is not removed yet, keep it running: {reason}. The removal is recorded and continues automatically; \
          `carrack members list` shows {name} until it is complete"
     );
-    Ok(call.json(&text)?.with_status(StatusCode::ACCEPTED).into_response())
+    Ok(call.json(&text)?.with_status(StatusCode::ACCEPTED).into_response().into())
 }
 
 /// Returns the reason why removing `node` is unsafe now, or `None` if it is safe.
@@ -86,8 +70,8 @@ async fn removal_block_reason(call: &RequestContext, node: NodeId) -> Option<Str
     if !voters.contains(&node) {
         return None;
     }
-    let answering = replica.reachable_voters().await;
-    RemainingVoters::without(node, &replica.state().state, &voters, |voter| answering.contains(voter)).removal_blocker()
+    let reachable = replica.reachable_voters().await;
+    RemainingVoters::without(node, &replica.state().state, &voters, |voter| reachable.contains(voter)).removal_blocker()
 }
 
 /// Finds a server by name, or else by node ID. The ID of a removed server is also accepted, so removal is idempotent.
@@ -124,8 +108,7 @@ async fn wait_for_removal(call: &RequestContext, node: NodeId) -> Result<bool, H
 }
 
 /// `POST /v1/operator/raft/transfer-leader`: transfers leadership to the server in `?id=`, or to any suitable voter.
-pub(crate) async fn transfer_leader(call: RequestContext) -> Result<Response, HttpError> {
-    Fields::from_body("the leadership transfer request", &call.body)?.finish()?;
+pub(crate) async fn transfer_leader(call: RequestContext, _: EmptyRequest) -> Reply<LeadershipTransfer> {
     let view = call.committed_view().await?;
     let target = call.parameters.text("id").filter(|text| !text.is_empty());
     let target = target.map(|text| resolve_server(&view, text)).transpose()?;
@@ -141,49 +124,37 @@ pub(crate) async fn transfer_leader(call: RequestContext) -> Result<Response, Ht
     let leader = raft::name(view.state(), leader);
     call.trail.set_target("server/{name}", Some(leader.clone()));
     log::info!(leader, accessor = view.caller.accessor().map(log::display), "an operator transferred leadership");
-    Ok(call.json(&serde_json::json!({ "Success": true, "Leader": leader }))?.into_response())
+    call.json(&LeadershipTransfer { success: true, leader })
 }
 
 /// `DELETE /v1/carrack/join-secret`
-pub(crate) async fn disable_join_secret(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn disable_join_secret(call: RequestContext) -> Reply<bool> {
     call.propose(Command::DisableJoinSecret).await?;
     call.respond_true()
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct JoinTokenEntry<'a> {
-    token: &'a str,
-    node_name: String,
-    expires_at: String,
-    command: &'a str,
-}
-
 /// `PUT /v1/carrack/join-token`
-pub(crate) async fn issue_join_token(call: RequestContext) -> Result<Response, HttpError> {
-    let mut fields = Fields::from_body("the join token request", &call.body)?;
-    let name = fields.non_empty_text("NodeName")?;
-    let ttl = fields.duration("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
-    fields.finish()?;
-    let name = name.ok_or_else(|| {
+pub(crate) async fn issue_join_token(call: RequestContext, body: JoinTokenRequest) -> Reply<JoinToken> {
+    let ttl = body.ttl.non_zero().unwrap_or(TOKEN_TTL_DEFAULT);
+    let name = body.node_name.ok_or_else(|| {
         HttpError::BadRequest("NodeName is missing: a join token must name the server that it is for".into())
     })?;
     let name = Name::parse("node name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
-    let maker = call.committed_view().await?.caller.accessor();
-    let made = create_join_token(&call.api_state.context, name, ttl, maker, Some(&call.trail)).await;
-    let (token, expires_at) = made?;
-    let accessor = maker.map(|maker| maker.to_string()).unwrap_or_default();
+    let creator = call.committed_view().await?.caller.accessor();
+    let (token, expires_at) = create_join_token(&call.api_state.context, name, ttl, creator, Some(&call.trail)).await?;
+    let accessor = creator.map(|creator| creator.to_string()).unwrap_or_default();
     log::warn!(
         node = %Redacted::new(token.node_name.as_str()), %expires_at, accessor,
         "created a join token; anyone who has the token can join as the named server and will receive the CA's keys"
     );
     let text = token.expose_text();
     let command = Zeroizing::new(format!("carrack server --join {}", *text));
-    let entry = JoinTokenEntry {
-        token: &text,
+    let entry = JoinToken {
+        token: text.into(),
         node_name: token.node_name.to_string(),
         expires_at: expires_at.to_string(),
-        command: &command,
+        command: command.into(),
+        warning: None,
     };
-    Ok(call.json(&entry)?.with_no_store().into_response())
+    Ok(call.json(&entry)?.with_no_store())
 }

@@ -1,27 +1,13 @@
 //! Handlers that list unused one-time tokens (without their secrets) and delete them.
 
-use axum::response::Response;
 use carrack_authority::{Command, WatchKey, state::UnusedToken};
 use carrack_base::log;
-use serde::Serialize;
+use carrack_client::cluster::UnusedTokenEntry;
 
-use crate::http::{error::HttpError, request::context::RequestContext};
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// Number of digest bytes in a token's ID. This is enough to distinguish the maximum number of unused tokens.
 const ID_BYTES: usize = 8;
-
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct UnusedTokenEntry {
-    #[serde(rename = "ID")]
-    id: String,
-    /// `join`, `federation` or `agent`.
-    kind: &'static str,
-    /// The server, datacenter or host that may join with the token.
-    name: String,
-    expires_at: String,
-    create_index: u64,
-}
 
 /// Returns a token's public ID. The ID is a prefix of the digest of the random secret, so it reveals nothing about the
 /// secret.
@@ -30,22 +16,22 @@ fn id(token: &UnusedToken) -> String {
 }
 
 /// `GET /v1/carrack/unused-tokens`
-pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Reply<Vec<UnusedTokenEntry>> {
     let keys = [WatchKey::JoinTokens, WatchKey::FederationTokens, WatchKey::AgentTokens];
     let (view, index) = call.watched_any(&keys).await?;
     let entries = view.state().unused_tokens().map(|token| UnusedTokenEntry {
         id: id(&token),
-        kind: token.joiner.token_kind(),
+        kind: token.joiner.token_kind().into(),
         name: token.name.to_string(),
         expires_at: token.expires_at.to_string(),
         create_index: token.created.0,
     });
     let entries: Vec<_> = entries.collect();
-    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).into_response())
+    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness))
 }
 
 /// `DELETE /v1/carrack/unused-tokens/<id>`
-pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
     let view = call.committed_view().await?;
     let found = view.state().unused_tokens().find(|token| id(token) == call.text());
     let found = found.ok_or_else(|| {

@@ -1,34 +1,24 @@
-//! Promotes a secondary, dismisses the lost servers of a takeover, and reports what a takeover still needs.
+//! Promotes a secondary, and dismisses the lost servers of a takeover.
 
-use axum::response::Response;
-use carrack_authority::{
-    Command, State,
-    federation::Table,
-    plan::rotate::agent_wait_ends_at,
-    root::Ca,
-    spiffe::Name,
-    takeover::{LostServers, NO_MANAGEMENT_TOKEN, Takeover},
-};
-use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
-use carrack_base::{json_fields::Fields, log};
-use carrack_client::backup::PromotionResponse;
+use carrack_authority::{Command, State, federation::Table, root::Ca, spiffe::Name, takeover::LostServers};
+use carrack_base::log;
+use carrack_client::backup::{PromotionRequest, PromotionResponse};
 use carrack_daemon::server::issuance::service::TOKEN_IS_STALE;
 use carrack_federation::takeover::promotion::{self, Promotion, PromotionError};
 use zeroize::Zeroizing;
 
-use super::federation::last_contact;
-use crate::http::{
-    ca::lost_keys,
-    error::HttpError,
-    request::{context::RequestContext, dns_rebinding::is_loopback},
+use crate::{
+    http::{
+        error::HttpError,
+        request::{context::RequestContext, dns_rebinding::is_loopback},
+        response::Reply,
+    },
+    service::{ca_config::lost_keys, status::federation::last_contact},
 };
 
 /// `PUT /v1/carrack/promotion`
-pub(crate) async fn promote(call: RequestContext) -> Result<Response, HttpError> {
-    let mut fields = Fields::from_body("the promotion request", &call.body)?;
-    let is_plan = fields.flag("Plan")?.unwrap_or_default();
-    let root_key = fields.non_empty_text("PrivateKey")?.map(Zeroizing::new);
-    fields.finish()?;
+pub(crate) async fn promote(call: RequestContext, body: PromotionRequest) -> Reply<PromotionResponse> {
+    let (is_plan, root_key) = (body.plan, body.private_key.map(Zeroizing::new));
     let (view, context) = (call.committed_view().await?, &call.api_state.context);
     let state = view.state();
     let is_local = call.peer.is_some_and(is_loopback) && !call.parameters.is_passed_on;
@@ -36,7 +26,7 @@ pub(crate) async fn promote(call: RequestContext) -> Result<Response, HttpError>
         return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
     }
     if let Some(response) = promoted(&call, state) {
-        return Ok(call.json(&response)?.into_response());
+        return call.json(&response);
     }
     let review = promotion::review(&*context.others, state, is_plan).await;
     let Promotion { root, primary, is_primary_reachable: primary_reachable } = review.map_err(|error| match error {
@@ -55,14 +45,14 @@ pub(crate) async fn promote(call: RequestContext) -> Result<Response, HttpError>
             former_primary_cluster_id: primary.cluster.to_string(),
             promoted: false,
             replicated_until: replicated_until.map(|time| time.floor_to_second().to_string()),
-            last_contact: last_contact(&call, state, &primary).map(|time| time.floor_to_second().to_string()),
+            last_contact: last_contact(context, state, &primary).map(|time| time.floor_to_second().to_string()),
             primary_reachable,
             root_id: root.made.id.to_string(),
             has_root_key: root_key.is_some(),
             rotation: None,
             reattach: others.map(|other| other.name.to_string()).collect(),
         };
-        return Ok(call.json(&plan)?.into_response());
+        return call.json(&plan);
     }
     call.propose(Command::Promote { root_key }).await?;
     let accessor = view.caller.accessor().map(log::display);
@@ -70,7 +60,7 @@ pub(crate) async fn promote(call: RequestContext) -> Result<Response, HttpError>
     let response = promoted(&call, call.committed_view().await?.state());
     let response =
         response.ok_or_else(|| HttpError::Conflict("the datacenter was reattached after its promotion".into()))?;
-    Ok(call.json(&response)?.into_response())
+    call.json(&response)
 }
 
 /// Describes the promotion of this datacenter, or returns `None` if it was not promoted.
@@ -94,7 +84,7 @@ fn promoted(call: &RequestContext, state: &State) -> Option<PromotionResponse> {
 }
 
 /// `DELETE /v1/carrack/lost-servers`
-pub(crate) async fn dismiss(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn dismiss(call: RequestContext) -> Reply<bool> {
     let view = call.committed_view().await?;
     if view.state().takeovers().next().is_some() {
         call.propose(Command::DismissLostServers).await?;
@@ -102,72 +92,4 @@ pub(crate) async fn dismiss(call: RequestContext) -> Result<Response, HttpError>
         log::warn!(accessor, "an operator confirmed that the lost servers cannot return");
     }
     call.respond_true()
-}
-
-/// Returns the problems that remain after a recovery or a promotion.
-pub(super) fn problems(state: &State) -> Vec<Problem> {
-    let takeover = state.takeover();
-    let lost_servers = takeover.filter(|it| !it.is_dismissed).and_then(|it| lost_servers_problem(state, it));
-    let was_promoted = takeover.is_some_and(|it| matches!(it.lost, LostServers::Primary(..)));
-    let awaited = state.awaited_handbacks().map(|name| {
-        let next = if was_promoted {
-            format!(
-                "Run `carrack federation token --datacenter {name}` here, and restart one server of `{name}` with \
-                 `--join-primary TOKEN`"
-            )
-        } else {
-            format!("If this datacenter has new addresses, restart the servers of `{name}` with `--server-address`")
-        };
-        format!(
-            "datacenter `{name}` has not connected since this datacenter took over, so revocations and token deletions \
-             that only `{name}` has are not in effect here. {next}; if `{name}` is lost too, run `carrack federation \
-             remove {name}`"
-        )
-    });
-    let keyless = state.roots(Ca::Mesh).active().filter(|root| root.made.is_key_lost());
-    let keyless = keyless.filter(|_| state.primary().is_none() && state.rotation().is_none()).map(|root| {
-        format!(
-            "the key of the active root {} is lost, so no server can get a new issuer. If a backup or a CA \
-             provider has the key, run `carrack ca restore-key` or configure that provider. Otherwise run `carrack ca \
-             rotate --without-cross-signing`, or configure a CA provider or import a root without cross-signing",
-            root.made.id
-        )
-    });
-    let problems = Code::LostServersTrusted.each(lost_servers).chain(Code::HandbackPending.each(awaited));
-    let no_management = state.has_lost_management().then(|| NO_MANAGEMENT_TOKEN.to_owned());
-    problems.chain(Code::RootKeyLost.each(keyless)).chain(Code::NoManagementToken.each(no_management)).collect()
-}
-
-/// Returns a problem if a rotation away from a lost key waits for agents.
-pub(super) fn missing_agents_problem(state: &State) -> Option<String> {
-    let reports = state.members().filter_map(|member| state.acknowledgement(member.node));
-    let missing = &reports.max_by_key(|it| it.lagging.count).filter(|it| it.lagging.count > 0)?.lagging;
-    let more = missing.count.saturating_sub(missing.named.len() as u64);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    let bound = agent_wait_ends_at(state).map(|end| {
-        format!(". No server can issue certificates, so the rotation continues without these agents at {end}")
-    });
-    Some(format!(
-        "the next root is not cross-signed, and waits for these agents, which do not have it yet: {}{more}. Start them, \
-         or remove those that are gone with `carrack agent remove`. To activate the root anyway, run `carrack ca rotate \
-         --force-activate` in the primary; their workloads then reject new certificates until they reconnect{}",
-        Vec::from_iter(missing.named.iter().map(Name::as_str)).join(", "),
-        bound.unwrap_or_default()
-    ))
-}
-
-fn lost_servers_problem(state: &State, takeover: &Takeover) -> Option<String> {
-    let roots = Vec::from_iter(state.roots_of_lost_servers().map(|root| root.made.id.to_string()));
-    let servers = match &takeover.lost {
-        LostServers::Own(_) => "a server from before this datacenter's recovery".to_owned(),
-        LostServers::Primary(name, _) => format!("a server of the former primary `{name}`"),
-    };
-    (!roots.is_empty()).then(|| {
-        format!(
-            "{servers} can still sign certificates under the roots {} if it returns where this datacenter cannot reach \
-             it. In the primary, run `carrack ca rotate` if one of these roots is active, and then `carrack ca revoke \
-             --root` for each. If the lost servers' disks are destroyed, run `carrack ca dismiss-lost-servers` instead",
-            roots.join(", ")
-        )
-    })
 }

@@ -7,16 +7,15 @@ use std::{
     time::Duration,
 };
 
-use axum::response::Response;
 use carrack_authority::{acl::AccessorId, id::RequestId};
-use carrack_base::json_fields::Fields;
+use carrack_client::cluster::{EmptyRequest, SignInLink, SignInRequest};
 use carrack_daemon::audit::trail::new_request_id;
-use serde_json::json;
 use tokio::time::Instant;
 
 use crate::http::{
     error::HttpError,
     request::context::{RequestContext, map_propose_error},
+    response::Reply,
 };
 
 const LINK_TTL: Duration = Duration::from_secs(15 * 60);
@@ -70,21 +69,17 @@ async fn admit(call: &RequestContext) -> Result<AccessorId, HttpError> {
 }
 
 /// `POST /v1/carrack/ui/link`
-pub(crate) async fn create_link(call: RequestContext) -> Result<Response, HttpError> {
-    Fields::from_body("the link request", &call.body)?.finish()?;
+pub(crate) async fn create_link(call: RequestContext, _: EmptyRequest) -> Reply<SignInLink> {
     let (accessor, id) = (admit(&call).await?, new_request_id(&*call.api_state.context.entropy));
     call.api_state.sign_in_links.add(id, accessor);
-    let link = json!({ "ID": id.to_string(), "ExpiresAt": call.now().plus(LINK_TTL).floor_to_second().to_string() });
-    Ok(call.json(&link)?.with_no_store().into_response())
+    let link = SignInLink { id: id.to_string(), expires_at: call.now().plus(LINK_TTL).floor_to_second().to_string() };
+    Ok(call.json(&link)?.with_no_store())
 }
 
 /// `POST /v1/carrack/ui/sign-in`
-pub(crate) async fn sign_in(call: RequestContext) -> Result<Response, HttpError> {
-    let mut fields = Fields::from_body("the sign-in request", &call.body)?;
-    let link = fields.non_empty_text("Link")?;
-    fields.finish()?;
+pub(crate) async fn sign_in(call: RequestContext, body: SignInRequest) -> Reply<bool> {
     let accessor = admit(&call).await?;
-    if link.is_some_and(|id| !id.parse().is_ok_and(|id| call.api_state.sign_in_links.redeem(id, accessor))) {
+    if body.link.is_some_and(|id| !id.parse().is_ok_and(|id| call.api_state.sign_in_links.redeem(id, accessor))) {
         let reason = "this sign-in link was already used, or has expired; `carrack ui` prints a new one";
         return Err(HttpError::PermissionDenied(reason.into()));
     }

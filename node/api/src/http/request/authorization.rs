@@ -115,15 +115,6 @@ pub(crate) fn parse_path_service(text: &str) -> Result<Name, HttpError> {
     Name::parse("service", text).map_err(|error| HttpError::BadRequest(error.to_string()))
 }
 
-/// Parses a service name. An unqualified name belongs to `namespace`.
-pub(crate) fn service(what: &str, text: &str, namespace: &Name) -> Result<Name, HttpError> {
-    let name = match text.contains('/') {
-        true => Name::parse_service(what, text),
-        false => Name::parse(what, text).map(|name| name.within(namespace)),
-    };
-    name.map_err(|error| HttpError::BadRequest(error.to_string()))
-}
-
 /// A permission on a specific resource. Resources are identified by parsed names, never by raw text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequiredPermission<'a> {

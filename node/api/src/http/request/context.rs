@@ -13,6 +13,7 @@ use carrack_authority::{
     Command, Outcome, State, WatchKey, acl::Token, federation::Table, id::Revision, intention::Party, spiffe::Name,
     time::Timestamp,
 };
+use carrack_client::Operation;
 use carrack_daemon::audit::trail::{AuditAction, RequestTrail};
 use carrack_raft::{AppliedState, ProposalResult, ProposeError, ReadError, TooManyWatchers};
 use futures::future::{BoxFuture, select_all};
@@ -27,11 +28,13 @@ use super::{
     parameters::{Consistency, Parameters},
     write_authorization::{Verdict, authorize},
 };
-use crate::http::{
-    error::{HttpError, RETRY_AFTER},
-    operator::health,
-    response::{Freshness, ResponseBuilder},
-    state::ApiState,
+use crate::{
+    http::{
+        error::{HttpError, RETRY_AFTER},
+        response::{Freshness, Reply, ResponseBuilder},
+        state::ApiState,
+    },
+    service::status::readiness::superseded_problem,
 };
 
 /// How long a linearizable read waits for the leader's confirmation. Matches Consul's `rpc_hold_timeout`.
@@ -40,7 +43,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(7);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A route's request handler.
-pub(crate) type Handler = fn(RequestContext) -> BoxFuture<'static, Result<Response, HttpError>>;
+pub(crate) type BoxedHandler =
+    Box<dyn Fn(RequestContext) -> BoxFuture<'static, Result<Response, HttpError>> + Send + Sync>;
 
 /// A function that returns the part of a request body that may be forwarded to another datacenter.
 pub(crate) type ForwardFilter = fn(&[u8]) -> Result<Bytes, HttpError>;
@@ -72,8 +76,10 @@ pub struct Route {
     pub method: Method,
     /// The path pattern. A segment in braces is a variable.
     pub path: &'static str,
+    /// The endpoint that the route implements. An alias has another method than its endpoint.
+    pub operation: &'static Operation,
     /// The permission that the caller must have.
-    pub right: RoutePermission,
+    pub permission: RoutePermission,
     /// The permissions that the handler checks on resources named in the query or body.
     pub named: &'static [&'static str],
     /// Size limit for the request body, in bytes.
@@ -91,17 +97,17 @@ pub struct Route {
     pub namespace_use: NamespaceUse,
     /// Selects the part of the body that may be forwarded to another datacenter. If `None`, the whole body is
     /// forwarded.
-    pub passed_on: Option<ForwardFilter>,
+    pub forward_filter: Option<ForwardFilter>,
     /// The row fields that `?filter=` can select on. For example, `Policies.Name` is the `Name` of each element of the
     /// list `Policies`.
     pub rows: &'static [&'static str],
     /// Whether the route belongs to the Vault-compatible API, which has its own headers and error format.
-    pub is_vaults: bool,
+    pub is_vault_api: bool,
     /// Whether the route's permission check ignores `acl.token_staleness_max`.
     pub accepts_stale_token: bool,
     /// What the audit log records about requests to the route.
     pub audit: AuditAction,
-    pub handler: Handler,
+    pub handler: BoxedHandler,
 }
 
 /// The context of a request that passed its route's admission checks.
@@ -292,7 +298,7 @@ impl RequestContext {
                 return self.authorized_view(applied, consistency);
             }
         }
-        let _place = self.anonymous_permit(&self.api_state.anonymous_reads)?;
+        let _permit = self.anonymous_permit(&self.api_state.anonymous_reads)?;
         let applied = replica.read_linearizable(Instant::now() + READ_TIMEOUT).await.map_err(map_read_error)?;
         let consistency = if consistency == Consistency::Stale { Consistency::Default } else { consistency };
         self.authorized_view(applied, consistency)
@@ -300,15 +306,15 @@ impl RequestContext {
 
     /// Acquires a concurrency permit if the request has no token. Anonymous requests have their own limit, so they
     /// cannot starve authenticated ones.
-    fn anonymous_permit<'a>(&self, places: &'a Semaphore) -> Result<Option<SemaphorePermit<'a>>, HttpError> {
+    fn anonymous_permit<'a>(&self, permits: &'a Semaphore) -> Result<Option<SemaphorePermit<'a>>, HttpError> {
         let is_anonymous = self.parameters.secret.is_none();
-        let place = is_anonymous.then(|| places.try_acquire()).transpose();
-        place.map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })
+        let permit = is_anonymous.then(|| permits.try_acquire()).transpose();
+        permit.map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })
     }
 
     fn authorized_view(&self, applied: Arc<AppliedState>, consistency: Consistency) -> Result<StateView, HttpError> {
-        let (right, namespace) = (self.route.right, self.listed_namespace());
-        let caller = right.check(
+        let (permission, namespace) = (self.route.permission, self.listed_namespace());
+        let caller = permission.check(
             &self.parameters,
             &namespace,
             &self.variable,
@@ -333,11 +339,10 @@ impl RequestContext {
     pub async fn read<T: Serialize>(
         &self,
         key: WatchKey,
-        shape: impl Fn(&StateView) -> Result<T, HttpError>,
-    ) -> Result<Response, HttpError> {
+        build: impl Fn(&StateView) -> Result<T, HttpError>,
+    ) -> Reply<T> {
         let (view, index) = self.watched(key).await?;
-        let answer = self.json(&shape(&view)?)?.with_index(index).with_freshness(view.freshness);
-        Ok(answer.into_response())
+        Ok(self.json(&build(&view)?)?.with_index(index).with_freshness(view.freshness))
     }
 
     /// Runs a possibly blocking query on one table. Returns the version of the state to respond from, and the table's
@@ -380,7 +385,7 @@ impl RequestContext {
         keys: &[WatchKey],
         deadline: Instant,
     ) -> Result<Option<Arc<AppliedState>>, HttpError> {
-        let _place = self.anonymous_permit(&self.api_state.anonymous_waiting)?;
+        let _permit = self.anonymous_permit(&self.api_state.anonymous_waiting)?;
         let after = Revision(self.parameters.index);
         let waits = keys.iter().map(|key| Box::pin(self.api_state.context.replica.wait_for(*key, after, deadline)));
         tokio::select! {
@@ -412,7 +417,7 @@ impl RequestContext {
     pub async fn propose(&self, command: Command) -> Result<ProposalResult, HttpError> {
         let replica = &self.api_state.context.replica;
         let view = self.authorized_view(replica.state(), Consistency::Default)?;
-        if authorize(&command, self.route.right, &view.caller, view.state())? == Verdict::NothingToDelete {
+        if authorize(&command, self.route.permission, &view.caller, view.state())? == Verdict::NothingToDelete {
             return Ok(ProposalResult { index: view.state().index(), outcome: Outcome::Done });
         }
         // The state machine makes this check only from feature level 4.
@@ -421,7 +426,7 @@ impl RequestContext {
             view.state().check_reserve(&command)?;
         }
         if let Some(promoted) = view.state().superseded_by().filter(|_| !is_allowed_when_superseded(&command)) {
-            return Err(HttpError::Conflict(health::superseded_problem(promoted)));
+            return Err(HttpError::Conflict(superseded_problem(promoted)));
         }
         drop(view);
         let deadline = Instant::now() + WRITE_TIMEOUT;
@@ -439,17 +444,18 @@ impl RequestContext {
     }
 
     /// Builds a JSON response, applying the request's `?pretty` and `?filter=` options.
-    pub fn json<T: Serialize>(&self, value: &T) -> Result<ResponseBuilder, HttpError> {
+    pub fn json<T: Serialize>(&self, value: &T) -> Reply<T> {
         if !self.parameters.has_filter() {
             return ResponseBuilder::json(value, self.parameters.is_pretty);
         }
         let value = serde_json::to_value(value).map_err(|error| HttpError::Internal(error.to_string()))?;
-        ResponseBuilder::json(&self.parameters.filtered(value, self.route.rows), self.parameters.is_pretty)
+        let rows = self.parameters.filtered(value, self.route.rows);
+        Ok(ResponseBuilder::json(&rows, self.parameters.is_pretty)?.into_response().into())
     }
 
     /// Returns a response whose JSON body is `true`.
-    pub fn respond_true(&self) -> Result<Response, HttpError> {
-        Ok(self.json(&true)?.into_response())
+    pub fn respond_true(&self) -> Reply<bool> {
+        self.json(&true)
     }
 }
 

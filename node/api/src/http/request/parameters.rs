@@ -15,7 +15,7 @@ use serde_json::Value;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::http::error::HttpError;
+use crate::{http::error::HttpError, service::parse_uuid};
 
 /// Wait time of a blocking query that does not set `?wait=`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
@@ -111,12 +111,6 @@ impl fmt::Debug for PresentedSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PresentedSecret(...)")
     }
-}
-
-/// Parses a UUID in hyphenated form only. The braced, URN and unhyphenated forms are rejected.
-pub fn parse_uuid(text: &str) -> Option<Uuid> {
-    let is_hyphenated = text.len() == 36 && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
-    is_hyphenated.then(|| Uuid::try_parse(text).ok()).flatten()
 }
 
 /// The options that a request passes in its query string and headers.

@@ -14,7 +14,7 @@ use carrack_authority::{
 };
 
 use super::authorization::{Caller, RequiredPermission, RoutePermission};
-use crate::http::error::HttpError;
+use crate::{http::error::HttpError, service::parse_namespace};
 
 /// Whether an authorized command is proposed to the Raft log or skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,12 +147,6 @@ fn has_same_defaults(namespace: &Role, stored: Option<&Role>, state: &State) -> 
 fn nothing_to_delete(state: &State, what: &str) -> Result<Verdict, HttpError> {
     state.require_primary(what)?;
     Ok(Verdict::NothingToDelete)
-}
-
-/// Parses the namespace of a stored object. An invalid name is an error, because falling back to `default` would check
-/// the wrong permission.
-pub(crate) fn parse_namespace(name: &str) -> Result<Name, HttpError> {
-    Name::parse_namespace(name).map_err(|error| HttpError::Internal(format!("a stored object is invalid: {error}")))
 }
 
 #[cfg(test)]

@@ -2,8 +2,10 @@
 
 use axum::http::Method;
 use carrack_authority::federation::Table;
+use carrack_client::Endpoint;
 use carrack_daemon::audit::trail::AuditAction;
 
+use super::handler::Handler;
 use crate::http::request::{
     authorization::{
         RoutePermission,
@@ -14,11 +16,17 @@ use crate::http::request::{
         },
     },
     body,
-    context::{ForwardFilter, Handler, NamespaceUse, Route, ServerRead},
+    context::{ForwardFilter, NamespaceUse, Route, ServerRead},
 };
 
-const fn route(method: Method, path: &'static str, right: RoutePermission, handler: Handler) -> Route {
-    let namespace_use = match right {
+/// Declares a route. The compiler checks that the handler has the endpoint's request and response types.
+pub(super) fn route<B, R, A>(
+    endpoint: &'static Endpoint<B, R>,
+    permission: RoutePermission,
+    handler: impl Handler<B, R, A>,
+) -> Route {
+    let operation = &endpoint.operation;
+    let namespace_use = match permission {
         ServiceWrite | IntentionRead | IntentionWrite | AclReadScoped | AclWriteScoped => NamespaceUse::Scoped,
         NamespaceRead | NamespaceWrite => NamespaceUse::Independent,
         // Routes with these permissions accept a namespace only if their table entry opts in.
@@ -27,9 +35,10 @@ const fn route(method: Method, path: &'static str, right: RoutePermission, handl
         }
     };
     Route {
-        method,
-        path,
-        right,
+        method: operation.method.clone(),
+        path: operation.path,
+        operation,
+        permission,
         named: &[],
         body_bytes_max: body::BODY_BYTES_MAX,
         is_forwardable: true,
@@ -38,122 +47,107 @@ const fn route(method: Method, path: &'static str, right: RoutePermission, handl
         falls_back_to_primary: false,
         server_read: ServerRead::Never,
         namespace_use,
-        passed_on: None,
+        forward_filter: None,
         rows: &[],
-        is_vaults: false,
+        is_vault_api: false,
         accepts_stale_token: false,
         audit: AuditAction::READ,
-        handler,
+        handler: handler.boxed(),
     }
 }
 
-pub(super) const fn get(path: &'static str, right: RoutePermission, handler: Handler) -> Route {
-    route(Method::GET, path, right, handler)
-}
-
-pub(super) const fn put(path: &'static str, right: RoutePermission, handler: Handler) -> Route {
-    route(Method::PUT, path, right, handler)
-}
-
-pub(super) const fn post(path: &'static str, right: RoutePermission, handler: Handler) -> Route {
-    route(Method::POST, path, right, handler)
-}
-
-pub(super) const fn delete(path: &'static str, right: RoutePermission, handler: Handler) -> Route {
-    route(Method::DELETE, path, right, handler)
-}
-
-pub(super) const fn put_policy(path: &'static str, handler: Handler) -> Route {
-    put(path, AclWriteScoped, handler).writes(Table::Policies).body_limit(body::POLICY_BODY_BYTES_MAX)
-}
-
 impl Route {
+    /// Serves the endpoint with PUT instead of its own method, for clients that use PUT.
+    pub(super) fn put_alias(mut self) -> Self {
+        self.method = Method::PUT;
+        self
+    }
     /// Declares the action under which the audit log records every request to the route.
-    pub(super) const fn audited(mut self, action: &'static str) -> Self {
+    pub(super) fn audited(mut self, action: &'static str) -> Self {
         self.audit = AuditAction::Always(action);
         self
     }
 
     /// Declares that the route changes nothing, or only issues a credential, so that only denials are audited.
-    pub(super) const fn audited_if_denied(mut self, action: &'static str) -> Self {
+    pub(super) fn audited_if_denied(mut self, action: &'static str) -> Self {
         self.audit = AuditAction::IfDenied(action);
         self
     }
 
     /// Marks the route as node-local. It reports on the node that receives the request, so it is never forwarded.
-    pub(super) const fn node_local(mut self) -> Self {
+    pub(super) fn node_local(mut self) -> Self {
         self.is_forwardable = false;
         self
     }
 
     /// Lets the `server` parameter select the server that handles a request.
-    pub(super) const fn per_server(mut self) -> Self {
+    pub(super) fn per_server(mut self) -> Self {
         self.is_per_server = true;
         self
     }
 
     /// Marks the route as one that must work while the primary is lost. Its handler applies `acl.token_staleness_max`.
-    pub(super) const fn without_primary(mut self) -> Self {
+    pub(super) fn without_primary(mut self) -> Self {
         self.accepts_stale_token = true;
         self.node_local()
     }
 
     /// Declares the permissions that the handler checks on the resources named in the request.
-    pub(super) const fn needs(mut self, named: &'static [&'static str]) -> Self {
+    pub(super) fn needs(mut self, named: &'static [&'static str]) -> Self {
         self.named = named;
         self
     }
 
     /// Sets a filter that removes the parts of the body that must not be forwarded to another datacenter.
-    pub(super) const fn forward_filter(mut self, passed_on: ForwardFilter) -> Self {
-        self.passed_on = Some(passed_on);
+    pub(super) fn forward_filter(mut self, forward_filter: ForwardFilter) -> Self {
+        self.forward_filter = Some(forward_filter);
         self
     }
 
     /// Marks the route as one that may write to `table`, which the primary datacenter owns.
-    pub(super) const fn writes(mut self, table: Table) -> Self {
+    pub(super) fn writes(mut self, table: Table) -> Self {
         self.table = Some(table);
         self.primary_fallback()
     }
 
     /// Marks the route as one that a secondary forwards when only the primary can handle the request.
-    pub(super) const fn primary_fallback(mut self) -> Self {
+    pub(super) fn primary_fallback(mut self) -> Self {
         self.falls_back_to_primary = true;
         self
     }
 
     /// Lets these servers read the route under their own identity.
-    pub(super) const fn read_by(mut self, servers: ServerRead) -> Self {
+    pub(super) fn read_by(mut self, servers: ServerRead) -> Self {
         self.server_read = servers;
         self
     }
 
     /// Marks the route as namespaced: the request's namespace selects the objects that it reads or writes.
-    pub(super) const fn scoped(mut self) -> Self {
+    pub(super) fn scoped(mut self) -> Self {
         self.namespace_use = NamespaceUse::Scoped;
         self
     }
 
     /// Marks the route as accepting any namespace in a request, because its result is correct for all of them.
-    pub(super) const fn any_namespace(mut self) -> Self {
+    pub(super) fn any_namespace(mut self) -> Self {
         self.namespace_use = NamespaceUse::Independent;
         self
     }
 
     /// Marks the route as returning a list whose rows can be filtered on these fields.
-    pub(super) const fn lists(mut self, rows: &'static [&'static str]) -> Self {
+    pub(super) fn lists(mut self, rows: &'static [&'static str]) -> Self {
         self.rows = rows;
         self
     }
 
     /// Marks the route as part of the Vault-compatible API.
-    pub(super) const fn vault_api(mut self) -> Self {
-        self.is_vaults = true;
+    pub(super) fn vault_api(mut self) -> Self {
+        self.is_vault_api = true;
         self
     }
 
     /// Sets the size limit for the request body, in bytes.
-    pub(super) const fn body_limit(mut self, body_bytes_max: usize) -> Self {
+    pub(super) fn body_limit(mut self, body_bytes_max: usize) -> Self {
         self.body_bytes_max = body_bytes_max;
         self
     }

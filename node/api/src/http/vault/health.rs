@@ -1,15 +1,14 @@
 //! Reports whether this server can issue certificates, in the format of Vault's health check. Load balancers and
 //! cert-manager's Vault issuer use it.
 
-use axum::{http::StatusCode, response::Response};
+use axum::http::StatusCode;
 use carrack_authority::root::Ca;
-use serde::Serialize;
+use carrack_client::vault::VaultHealth;
 
-use super::super::{
-    error::HttpError,
-    operator::{health::not_ready_reasons, replica_status::ReplicaSummary},
-    request::context::RequestContext,
-    response::ResponseBuilder,
+use super::super::{error::HttpError, request::context::RequestContext, response::ResponseBuilder};
+use crate::{
+    http::response::Reply,
+    service::status::{readiness::not_ready_reasons, replica::ReplicaSummary},
 };
 
 /// The status codes that a client may request instead of the defaults.
@@ -41,22 +40,8 @@ impl VaultHealthState {
     }
 }
 
-#[derive(Serialize)]
-struct Health {
-    initialized: bool,
-    sealed: bool,
-    standby: bool,
-    performance_standby: bool,
-    replication_performance_mode: &'static str,
-    replication_dr_mode: &'static str,
-    server_time_utc: u64,
-    version: &'static str,
-    cluster_name: String,
-    cluster_id: String,
-}
-
 /// `GET /v1/sys/health`
-pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Reply<VaultHealth> {
     let context = &call.api_state.context;
     let applied = context.replica.state();
     let state = &applied.state;
@@ -72,21 +57,19 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
         }
         _ => VaultHealthState::Uninitialized,
     };
-    let health = Health {
+    let health = VaultHealth {
         initialized: condition != VaultHealthState::Uninitialized,
         sealed: matches!(condition, VaultHealthState::Uninitialized | VaultHealthState::Sealed),
         standby: condition == VaultHealthState::Standby,
         performance_standby: false,
-        replication_performance_mode: "disabled",
-        replication_dr_mode: "disabled",
+        replication_performance_mode: "disabled".into(),
+        replication_dr_mode: "disabled".into(),
         server_time_utc: call.now().seconds(),
-        version: env!("CARGO_PKG_VERSION"),
+        version: env!("CARGO_PKG_VERSION").into(),
         cluster_name: context.identity.datacenter.to_string(),
         cluster_id: state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
     };
-    Ok(ResponseBuilder::json(&health, call.parameters.is_pretty)?
-        .with_status(status(&call, condition)?)
-        .into_response())
+    Ok(ResponseBuilder::json(&health, call.parameters.is_pretty)?.with_status(status(&call, condition)?))
 }
 
 /// Returns the HTTP status for `condition`. As in Vault, query parameters such as `standbycode` override it.

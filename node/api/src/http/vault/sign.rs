@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use axum::response::Response;
 use carrack_authority::{
     issuance::Keeper,
     key::Der,
@@ -14,39 +13,27 @@ use carrack_authority::{
     time::{Timestamp, format_go_duration},
     x509::{CertificateFacts, csr::CSR_BYTES_MAX, pem},
 };
-use carrack_base::{config::duration, json_fields::Fields};
+use carrack_base::config::duration;
+use carrack_client::vault::{VaultResponse, VaultSignRequest, VaultSignResponse};
 use carrack_daemon::server::issuance::service::{
     DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
 };
-use serde::Serialize;
 use serde_json::Value;
 
 use super::{
     super::{error::HttpError, request::context::RequestContext},
     advice::map_issue_error_with_advice,
     chain::chain_to_root,
-    data,
+    respond,
 };
+use crate::http::response::Reply;
 
 /// Maximum size of a PEM-encoded CSR. Base64 adds a third to the DER size, and line breaks and labels add a little
 /// more.
 const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
-/// The request fields that list subject names. carrack takes the names from the CSR instead, as Vault does unless a
-/// role overrides that.
-const NAME_FIELDS: [&str; 5] = ["common_name", "alt_names", "ip_sans", "uri_sans", "other_sans"];
-
-#[derive(Serialize)]
-struct VaultSignResponse {
-    certificate: String,
-    issuing_ca: String,
-    ca_chain: Vec<String>,
-    serial_number: String,
-    authority_key_id: String,
-    expiration: u64,
-}
 
 /// The parsed body of a Vault sign request.
-struct VaultSignRequest {
+struct SignOptions {
     csr: Der,
     ttl: Option<Duration>,
     /// The subject names from the request body, as opposed to those in the CSR.
@@ -55,23 +42,19 @@ struct VaultSignRequest {
     is_bundle: bool,
 }
 
-impl VaultSignRequest {
-    fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let mut fields = Fields::from_body("the request", body)?;
-        let csr = fields.non_empty_text("csr")?;
-        let ttl = ttl(fields.value("ttl"))?;
-        let names = NAME_FIELDS
-            .iter()
-            .map(|name| parse_names(name, fields.value(name)))
-            .collect::<Result<Vec<_>, _>>()?
-            .concat();
-        let format = fields.non_empty_text("format")?;
-        fields.ignore(&["exclude_cn_from_sans", "private_key_format"]);
-        for name in ["not_after", "user_ids", "cert_metadata", "remove_roots_from_chain"] {
-            fields.refuse_unless_empty(name)?;
-        }
-        fields.finish()?;
-        let is_bundle = match format.as_deref() {
+impl SignOptions {
+    fn new(body: VaultSignRequest) -> Result<Self, HttpError> {
+        let (csr, ttl) = (body.csr, ttl(body.ttl)?);
+        let names = [
+            ("common_name", body.common_name),
+            ("alt_names", body.alt_names),
+            ("ip_sans", body.ip_sans),
+            ("uri_sans", body.uri_sans),
+            ("other_sans", body.other_sans),
+        ];
+        let names =
+            names.into_iter().map(|(field, value)| parse_names(field, value)).collect::<Result<Vec<_>, _>>()?.concat();
+        let is_bundle = match body.format.as_deref() {
             None | Some("pem") => false,
             Some("pem_bundle") => true,
             Some(_) => return Err(HttpError::BadRequest("`format` must be pem or pem_bundle".into())),
@@ -88,9 +71,9 @@ impl VaultSignRequest {
     fn warnings(&self, issued: &RecordedLeaf, facts: &CertificateFacts, now: Timestamp) -> Vec<String> {
         let given = issued.issuance.not_after.since(now) + Duration::from_secs(1);
         let shortened = self.ttl.filter(|ttl| *ttl > given).map(|ttl| {
-            let (asked, end) = (format_go_duration(ttl), issued.issuance.not_after);
+            let (requested, end) = (format_go_duration(ttl), issued.issuance.not_after);
             format!(
-                "the requested ttl {asked} exceeds the maximum certificate lifetime (LeafCertTTL); this certificate \
+                "the requested ttl {requested} exceeds the maximum certificate lifetime (LeafCertTTL); this certificate \
                  expires at {end}"
             )
         });
@@ -138,22 +121,22 @@ fn parse_names(name: &str, value: Value) -> Result<Vec<String>, HttpError> {
 }
 
 /// `POST /v1/<mount>/sign/<service>`
-pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
-    let asked = VaultSignRequest::read(&call.body)?;
+pub(crate) async fn sign(call: RequestContext, body: VaultSignRequest) -> Reply<VaultResponse<VaultSignResponse, ()>> {
+    let options = SignOptions::new(body)?;
     let (own, context) = (&call.api_state.context.identity, &call.api_state.context);
     let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), call.service()?.clone());
     let token = call.local_view()?.token()?.clone();
-    let request = IssueRequest {
-        subject: LeafSubject::Csr(asked.csr.as_bytes().to_vec()),
+    let issuance = IssueRequest {
+        subject: LeafSubject::Csr(options.csr.as_bytes().to_vec()),
         keeper: Keeper::Login(token.accessor),
         granted: IssuanceCredential::TokenFor(token, Identity::Spiffe(id.clone())),
         slot: None,
-        ttl: asked.ttl,
+        ttl: options.ttl,
         dns_names: DnsNameSelection::Requested,
     };
     let now = call.now();
     let issued =
-        context.issuance_service.issue(request).await.map_err(|error| map_issue_error_with_advice(error, &id))?;
+        context.issuance_service.issue(issuance).await.map_err(|error| map_issue_error_with_advice(error, &id))?;
     let unread = |error| HttpError::Internal(format!("a certificate of this CA cannot be read: {error}"));
     let facts = CertificateFacts::read(issued.certificate.as_bytes()).map_err(unread)?;
     let applied = context.replica.state();
@@ -161,12 +144,12 @@ pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
     let chain = chain.ok_or_else(|| {
         HttpError::Unavailable("the root was replaced while the certificate was being issued; retry the request".into())
     })?;
-    let warnings = asked.warnings(&issued, &facts, now);
-    data(&call, sign_response(&asked, &issued, &facts, &chain), warnings)
+    let warnings = options.warnings(&issued, &facts, now);
+    respond(&call, sign_response(&options, &issued, &facts, &chain), (), warnings)
 }
 
 fn sign_response(
-    asked: &VaultSignRequest,
+    options: &SignOptions,
     issued: &RecordedLeaf,
     facts: &CertificateFacts,
     chain: &[Der],
@@ -175,7 +158,7 @@ fn sign_response(
     let certificate = certificate_pem(&issued.certificate);
     let bundle = || std::iter::once(&certificate).chain(&ca_chain).map(String::as_str).collect::<Vec<_>>().join("\n");
     VaultSignResponse {
-        certificate: if asked.is_bundle { bundle() } else { certificate.clone() },
+        certificate: if options.is_bundle { bundle() } else { certificate.clone() },
         issuing_ca: ca_chain.first().cloned().unwrap_or_default(),
         serial_number: issued.issuance.serial.to_string(),
         authority_key_id: facts.authority_key_id.map(|id| id.to_string()).unwrap_or_default(),

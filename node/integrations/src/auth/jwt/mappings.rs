@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use carrack_base::json_fields::Fields;
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -21,8 +20,8 @@ pub(crate) struct ClaimMappings {
 }
 
 impl ClaimMappings {
-    pub(crate) fn take(fields: &mut Fields) -> Result<Self, ConfigError> {
-        Ok(Self { values: take_map(fields, "ClaimMappings")?, lists: take_map(fields, "ListClaimMappings")? })
+    pub(crate) fn new(values: Value, lists: Value) -> Result<Self, ConfigError> {
+        Ok(Self { values: parse_map(values, "ClaimMappings")?, lists: parse_map(lists, "ListClaimMappings")? })
     }
 
     pub(crate) fn variables(&self) -> Vec<String> {
@@ -81,9 +80,9 @@ fn scalar_to_string(value: &Value) -> Result<String, &'static str> {
     }
 }
 
-fn take_map(fields: &mut Fields, setting: &'static str) -> Result<BTreeMap<String, String>, ConfigError> {
+fn parse_map(value: Value, setting: &'static str) -> Result<BTreeMap<String, String>, ConfigError> {
     let is_name = |name: &String| !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
-    let map = serde_json::from_value::<Option<BTreeMap<String, String>>>(fields.value(setting));
+    let map = serde_json::from_value::<Option<BTreeMap<String, String>>>(value);
     let map = map.ok().map(Option::unwrap_or_default).filter(|map| map.values().all(is_name)).ok_or_else(|| {
         invalid(format!(
             "{setting} must map claims to names of letters, digits and `_`, as in {{\"sub\": \"account\"}}"

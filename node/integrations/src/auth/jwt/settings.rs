@@ -6,10 +6,11 @@ use std::time::Duration;
 use carrack_authority::redacted::Redacted;
 use carrack_base::{
     config::duration,
-    json_fields::{FieldError, Fields},
+    json_body::{self, BodyError},
     jwt::{algorithm::Algorithm, key_set::KeySet, verifying_key::KeyError},
     keys::public::{blocks, expect_public},
 };
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 
 use super::{ConfigError, JwtMethod, KeyEndpoint, KeySource, mappings::ClaimMappings};
@@ -26,6 +27,37 @@ pub(crate) fn invalid(reason: impl std::fmt::Display) -> ConfigError {
     ConfigError::Invalid(reason.to_string())
 }
 
+/// The fields of `Config`. A `Value` accepts several forms, as in Consul.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Config {
+    #[serde(rename = "JWTValidationPubKeys")]
+    public_keys: Value,
+    #[serde(rename = "JWKSURL")]
+    jwks_url: Option<String>,
+    #[serde(rename = "JWKSCACert")]
+    jwks_ca: Option<String>,
+    #[serde(rename = "OIDCDiscoveryURL")]
+    discovery_url: Option<String>,
+    #[serde(rename = "OIDCDiscoveryCACert")]
+    discovery_ca: Option<String>,
+    #[serde(rename = "JWTSupportedAlgs")]
+    algorithms: Value,
+    bound_issuer: Option<String>,
+    bound_audiences: Value,
+    claim_mappings: Value,
+    list_claim_mappings: Value,
+    expiration_leeway: Value,
+    not_before_leeway: Value,
+    clock_skew_leeway: Value,
+    #[serde(rename = "VerboseOIDCLogging")]
+    _verbose_logging: IgnoredAny,
+    #[serde(rename = "OIDCScopes")]
+    _scopes: IgnoredAny,
+    #[serde(rename = "OIDCACRValues")]
+    _acr_values: IgnoredAny,
+}
+
 impl JwtMethod {
     /// Validates settings that a client is writing.
     pub fn check(config: Value) -> Result<(), ConfigError> {
@@ -37,22 +69,23 @@ impl JwtMethod {
 
     /// Parses new or stored settings.
     pub fn read(config: Value) -> Result<Self, ConfigError> {
-        let mut fields = Fields::from_value("Config", config)?;
-        let keys = key_source(&mut fields)?;
-        let names = strings(&mut fields, "JWTSupportedAlgs")?;
+        let config: Config = json_body::from_value("Config", config)?;
+        let remote = |url: Option<String>, ca| url.map(|url| RemoteEndpoint { url, ca });
+        let (jwks, discovery) =
+            (remote(config.jwks_url, config.jwks_ca), remote(config.discovery_url, config.discovery_ca));
+        let keys = key_source(strings(config.public_keys, "JWTValidationPubKeys")?, jwks, discovery)?;
+        let names = strings(config.algorithms, "JWTSupportedAlgs")?;
         let algorithms = names.iter().map(|name| algorithm(name)).collect::<Result<Vec<_>, _>>()?;
         let method = Self {
             keys,
             algorithms: if algorithms.is_empty() { Algorithm::ALL.into() } else { algorithms },
-            issuer: fields.non_empty_text("BoundIssuer")?,
-            audiences: strings(&mut fields, "BoundAudiences")?,
-            mappings: ClaimMappings::take(&mut fields)?,
-            expiration_leeway: leeway(&mut fields, "ExpirationLeeway", DEFAULT_LEEWAY)?,
-            not_before_leeway: leeway(&mut fields, "NotBeforeLeeway", DEFAULT_LEEWAY)?,
-            clock_skew: leeway(&mut fields, "ClockSkewLeeway", DEFAULT_CLOCK_SKEW)?,
+            issuer: config.bound_issuer,
+            audiences: strings(config.bound_audiences, "BoundAudiences")?,
+            mappings: ClaimMappings::new(config.claim_mappings, config.list_claim_mappings)?,
+            expiration_leeway: leeway(config.expiration_leeway, "ExpirationLeeway", DEFAULT_LEEWAY)?,
+            not_before_leeway: leeway(config.not_before_leeway, "NotBeforeLeeway", DEFAULT_LEEWAY)?,
+            clock_skew: leeway(config.clock_skew_leeway, "ClockSkewLeeway", DEFAULT_CLOCK_SKEW)?,
         };
-        fields.ignore(&["VerboseOIDCLogging", "OIDCScopes", "OIDCACRValues"]);
-        fields.finish()?;
         if let KeySource::Remote(endpoint) = &method.keys {
             endpoint.remote().check().map_err(invalid)?;
         }
@@ -63,11 +96,11 @@ impl JwtMethod {
     }
 }
 
-fn key_source(fields: &mut Fields) -> Result<KeySource, ConfigError> {
-    let texts = strings(fields, "JWTValidationPubKeys")?;
-    let remote = |url: Option<String>, ca: Option<String>| url.map(|url| RemoteEndpoint { url, ca });
-    let jwks = remote(fields.non_empty_text("JWKSURL")?, fields.non_empty_text("JWKSCACert")?);
-    let discovery = remote(fields.non_empty_text("OIDCDiscoveryURL")?, fields.non_empty_text("OIDCDiscoveryCACert")?);
+fn key_source(
+    texts: Vec<String>,
+    jwks: Option<RemoteEndpoint>,
+    discovery: Option<RemoteEndpoint>,
+) -> Result<KeySource, ConfigError> {
     match (texts.is_empty(), jwks, discovery) {
         (false, None, None) => Ok(KeySource::Static(texts)),
         (true, Some(remote), None) => Ok(KeySource::Remote(KeyEndpoint::Jwks(remote))),
@@ -77,8 +110,8 @@ fn key_source(fields: &mut Fields) -> Result<KeySource, ConfigError> {
 }
 
 /// Reads a list of strings. As in Consul, a single string is a list with one element, and is not split at commas.
-fn strings(fields: &mut Fields, name: &'static str) -> Result<Vec<String>, ConfigError> {
-    match fields.value(name) {
+fn strings(value: Value, name: &'static str) -> Result<Vec<String>, ConfigError> {
+    match value {
         Value::Null => Ok(Vec::new()),
         Value::String(text) if text.is_empty() => Ok(Vec::new()),
         Value::String(text) => Ok(vec![text]),
@@ -88,8 +121,8 @@ fn strings(fields: &mut Fields, name: &'static str) -> Result<Vec<String>, Confi
 
 /// Reads a leeway setting. As in Consul, zero selects the default, a negative value disables the leeway, and a bare
 /// number is in nanoseconds.
-fn leeway(fields: &mut Fields, name: &'static str, default: Duration) -> Result<Duration, ConfigError> {
-    let parsed = match fields.value(name) {
+fn leeway(value: Value, name: &'static str, default: Duration) -> Result<Duration, ConfigError> {
+    let parsed = match value {
         Value::Null => return Ok(default),
         Value::String(text) if text.is_empty() => return Ok(default),
         Value::String(text) if text == "-1" => return Ok(Duration::ZERO),
@@ -111,7 +144,7 @@ fn leeway(fields: &mut Fields, name: &'static str, default: Duration) -> Result<
 }
 
 fn wrong_type(name: &str, expected: &str) -> ConfigError {
-    FieldError::Malformed(format!("the field `{name}` of Config must be {expected}")).into()
+    BodyError::Malformed(format!("the field `{name}` of Config must be {expected}")).into()
 }
 
 fn algorithm(name: &str) -> Result<Algorithm, ConfigError> {

@@ -2,8 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_base::jitter::up_to_half;
-use carrack_base::system::Entropy;
+use carrack_base::{jitter::up_to_half, system::Entropy};
 use reqwest::StatusCode;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{

@@ -4,8 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::time::Timestamp;
-use carrack_base::system::SystemClock;
-use carrack_base::system::WallClock;
+use carrack_base::system::{SystemClock, WallClock};
 use reqwest::Method;
 use serde_json::{Map, Value, json};
 use tokio::{sync::Mutex, time::Instant};

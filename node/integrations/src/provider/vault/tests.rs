@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use axum::{Router, body::Bytes, extract::Request, http::StatusCode, response::IntoResponse};
 use carrack_authority::key::KeyKind;
-use carrack_base::system::NamedThreads;
-use carrack_base::{keys::aws_lc::AwsLcKeyFactory, system::SystemEntropy};
+use carrack_base::{
+    keys::aws_lc::AwsLcKeyFactory,
+    system::{NamedThreads, SystemEntropy},
+};
 use serde_json::{Value, json};
 
 use super::{settings::Login, *};

@@ -1,8 +1,9 @@
 //! The matrix of who may reach whom. It has room for only some services, so it also counts the sources that it omits.
 
+use carrack_client::{endpoints::EXPLAIN_INTENTION, intention::TrafficEdge};
 use serde_json::{Value, json};
 
-use super::{EXPLAIN, Edge, Row, UNNAMED, check_destinations, qualified};
+use super::{Row, UNNAMED, check_destinations, qualified};
 use crate::{api::Failure, visit::Visit};
 
 /// Maximum number of rows and of columns in the matrix.
@@ -10,27 +11,27 @@ const MATRIX_SERVICES_MAX: usize = 12;
 
 /// Returns the first distinct names, sorted with the wildcards last, and whether there are more.
 fn first_names<'a>(names: impl Iterator<Item = &'a str>) -> (Vec<&'a str>, bool) {
-    let (mut found, mut is_cut) = (Vec::new(), false);
+    let (mut found, mut is_truncated) = (Vec::new(), false);
     // A wildcard for another trust domain is only in the list.
     for name in names.filter(|name| !(name.contains(':') && name.contains('*'))) {
         if !found.contains(&name) {
-            is_cut = found.len() == MATRIX_SERVICES_MAX;
-            if is_cut {
+            is_truncated = found.len() == MATRIX_SERVICES_MAX;
+            if is_truncated {
                 break;
             }
             found.push(name);
         }
     }
     found.sort_unstable_by_key(|name| (name.matches('*').count(), *name));
-    (found, is_cut)
+    (found, is_truncated)
 }
 
 /// The API decides every cell, so the matrix cannot disagree with `authorize`.
 pub(super) async fn build(
     visit: &Visit<'_>,
     pairs: Vec<(&str, &str)>,
-    edges: &[Edge],
-    all: &[Row<'_>],
+    edges: &[TrafficEdge],
+    all: &[Row],
 ) -> Result<Value, Failure> {
     let others = qualified(visit, visit.namespace(), "*");
     let (sources, has_more_sources) = first_names([&*others].into_iter().chain(pairs.iter().map(|pair| pair.0)));
@@ -45,10 +46,11 @@ pub(super) async fn build(
         for destination in destinations.iter().copied() {
             let ends = [source, destination].map(|name| name.replace('*', UNNAMED));
             let query = [("source", &*ends[0]), ("destination", &*ends[1]), ("ns", visit.namespace())];
-            let decision = visit.api.get(EXPLAIN, &query).await.unwrap_or_else(|it| json!({ "Error": it.message }));
+            let decision = visit.api.get(&EXPLAIN_INTENTION, &query).await;
+            let decision = decision.map_or_else(|it| json!({ "Error": it.message }), |it| json!(it));
             // The same service has one edge for each of its datacenters.
             let traffic = || edges.iter().filter(|edge| (&*edge.source, &*edge.destination) == (source, destination));
-            let sum = |count: fn(&&Edge) -> u64| traffic().map(count).fold(0, u64::saturating_add);
+            let sum = |count: fn(&&TrafficEdge) -> u64| traffic().map(count).fold(0, u64::saturating_add);
             cells.push(json!({
                 "destination": destination, "ends": ends, "decision": decision,
                 "allowed": sum(|edge| edge.allowed), "denied": sum(|edge| edge.denied),
@@ -57,16 +59,16 @@ pub(super) async fn build(
         rows.push(json!({ "source": source, "cells": cells }));
     }
     Ok(
-        json!({ "destinations": destinations, "rows": rows, "omitted": omitted, "is_cut": has_more_sources || has_more_destinations }),
+        json!({ "destinations": destinations, "rows": rows, "omitted": omitted, "is_truncated": has_more_sources || has_more_destinations }),
     )
 }
 
 /// Counts the intentions that apply to a column's destination, and whose sources have no row.
-fn omitted(destination: &str, sources: &[&str], all: &[Row<'_>]) -> Value {
+fn omitted(destination: &str, sources: &[&str], all: &[Row]) -> Value {
     let wildcard = destination.split_once('/').map_or("*".into(), |(namespace, _)| format!("{namespace}/*"));
     let applies =
-        |row: &&Row<'_>| [destination, &wildcard, "*/*"].iter().any(|it| it.eq_ignore_ascii_case(&row.destination));
+        |row: &&Row| [destination, &wildcard, "*/*"].iter().any(|it| it.eq_ignore_ascii_case(&row.destination));
     let rows = Vec::from_iter(all.iter().filter(applies).filter(|row| !sources.contains(&&*row.source)));
-    let allowing = rows.iter().filter(|row| !row.is_deny).count();
+    let allowing = rows.iter().filter(|row| row.intention.action.as_deref() != Some("deny")).count();
     json!({ "destination": destination, "sources": rows.len(), "allowing": allowing })
 }

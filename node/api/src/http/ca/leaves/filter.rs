@@ -12,9 +12,9 @@ use carrack_authority::{
 use uuid::Uuid;
 
 use super::serial;
-use crate::http::{
-    error::HttpError,
-    request::{authorization::service, context::RequestContext, parameters::parse_uuid},
+use crate::{
+    http::{error::HttpError, request::context::RequestContext},
+    service::{parse_service, parse_uuid},
 };
 
 /// Agents renew a certificate at about half of its lifetime, so by this percentage the renewal is overdue.
@@ -70,7 +70,7 @@ impl LeafFilter {
         let explicit = parameters.explicit_namespace.as_ref();
         let within = explicit.cloned().unwrap_or_else(Name::default_namespace);
         let service =
-            text("service").map(|text| service("service", &text, &within).map_or(text, |name| name.to_string()));
+            text("service").map(|text| parse_service("service", &text, &within).map_or(text, |name| name.to_string()));
         let usage = parameters.parsed("usage", |text| match text {
             "in-use" => Ok(Usage::InUse),
             "expiring" => Ok(Usage::Expiring),

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use axum::response::Response;
 use carrack_authority::{
     State,
     federation::{Cursor, Datacenter, Table, next_update},
@@ -11,12 +10,14 @@ use carrack_authority::{
     root::Ca,
     rotation::STANDING_REPORT_INTERVAL,
 };
+use carrack_client::federation::{ConfirmationResponse, UnconfirmedDatacenter};
 use carrack_daemon::server::monitoring::reports::exchange::poll_peers;
-use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::last_contact;
-use crate::http::{error::HttpError, request::context::RequestContext};
+use crate::{
+    http::{error::HttpError, request::context::RequestContext, response::Reply},
+    service::{Session, status::federation::last_contact},
+};
 
 /// How long the request waits for confirmations. A connected secondary confirms within two round trips and one commit.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -33,25 +34,9 @@ enum Subject {
     Leaves,
 }
 
-#[derive(Debug, Default, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct Confirmation {
-    confirmed: Vec<String>,
-    unconfirmed: Vec<UnconfirmedEntry>,
-    /// The datacenters that have confirmed and in which certificate issuance is halted.
-    halted: Vec<String>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "PascalCase")]
-struct UnconfirmedEntry {
-    name: String,
-    last_contact: Option<String>,
-}
-
 /// Waits until the secondaries have applied the primary's state as of the time of the request. Later changes are not
 /// awaited.
-pub(crate) async fn wait(call: RequestContext) -> Result<Response, HttpError> {
+pub(crate) async fn wait(call: RequestContext) -> Reply<ConfirmationResponse> {
     let subject = match call.text() {
         "halt" => Subject::Halt,
         "roots" => Subject::Roots,
@@ -73,7 +58,7 @@ pub(crate) async fn wait(call: RequestContext) -> Result<Response, HttpError> {
     loop {
         let confirmation = check(&call, view.state(), subject);
         if confirmation.unconfirmed.is_empty() || Instant::now() >= deadline {
-            return Ok(call.json(&confirmation)?.into_response());
+            return call.json(&confirmation);
         }
         sleep(POLL_INTERVAL).await;
         // After a timeout, the responses that did arrive are still stored.
@@ -81,17 +66,17 @@ pub(crate) async fn wait(call: RequestContext) -> Result<Response, HttpError> {
     }
 }
 
-fn check(call: &RequestContext, target: &State, subject: Subject) -> Confirmation {
+fn check(call: &RequestContext, target: &State, subject: Subject) -> ConfirmationResponse {
     let applied = call.api_state.context.replica.state();
-    let mut confirmation = Confirmation::default();
+    let mut confirmation = ConfirmationResponse::default();
     for other in target.datacenters() {
         let name = other.name.to_string();
         if let Some(is_halted) = confirmed_halt_state(call, target, &applied.state, other, subject) {
             confirmation.halted.extend(is_halted.then(|| name.clone()));
             confirmation.confirmed.push(name);
         } else {
-            let last_contact = last_contact(call, &applied.state, other).map(|at| at.to_string());
-            confirmation.unconfirmed.push(UnconfirmedEntry { name, last_contact });
+            let last_contact = last_contact(call.server(), &applied.state, other).map(|at| at.to_string());
+            confirmation.unconfirmed.push(UnconfirmedDatacenter { name, last_contact });
         }
     }
     confirmation
@@ -106,11 +91,12 @@ fn confirmed_halt_state(
     other: &Datacenter,
     subject: Subject,
 ) -> Option<bool> {
-    let heard = now.standing_of(&other.name);
+    let status = now.standing_of(&other.name);
     let Some(report) = call.api_state.context.reports().current(other, call.now()) else {
         // Older releases send no replication report, but their periodic status includes whether they are halted.
-        let heard = heard.filter(|heard| call.now().since(heard.heard_at) <= STANDING_REPORT_INTERVAL + WAIT_MAX)?;
-        let is_halted = heard.standing.is_halted;
+        let status =
+            status.filter(|status| call.now().since(status.heard_at) <= STANDING_REPORT_INTERVAL + WAIT_MAX)?;
+        let is_halted = status.standing.is_halted;
         return (subject == Subject::Halt && is_halted == target.is_halted()).then_some(is_halted);
     };
     let (table, revision) = match subject {
@@ -122,6 +108,6 @@ fn confirmed_halt_state(
     let is_replicated = next_update(target, table, &cursor).is_none();
     // A secondary keeps a revoked root for as long as it still issues certificates under that root.
     let has_no_revoked_root =
-        || heard.is_some_and(|it| it.standing.roots.iter().all(|root| now.roots(Ca::Mesh).find(&root.root).is_some()));
+        || status.is_some_and(|it| it.standing.roots.iter().all(|root| now.roots(Ca::Mesh).find(&root.root).is_some()));
     (is_replicated && (subject != Subject::Roots || has_no_revoked_root())).then_some(report.is_halted)
 }

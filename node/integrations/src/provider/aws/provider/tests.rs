@@ -9,10 +9,9 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CsrLimits, RequestedName, Usage, VerifiedCsr, VerifiedIssuerCsr, build_csr, verify_chain},
 };
-use carrack_base::system::{NamedThreads, WallClock};
 use carrack_base::{
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
-    system::{SystemClock, SystemEntropy},
+    system::{NamedThreads, SystemClock, SystemEntropy, WallClock},
 };
 
 use super::*;

@@ -1,0 +1,103 @@
+//! Restores the key of a root that a promotion or a recovery has left without one.
+
+use carrack_authority::{
+    Command, State,
+    id::KeyId,
+    levels::TAKEOVER_REPAIRS,
+    root::{Ca, Root, SealedKey},
+    takeover::RootKeyLocation,
+};
+use carrack_base::log;
+use carrack_client::ca::RootKeyRequest;
+use carrack_integrations::provider::{ProviderError, RootRequest, SealRecipients, external::Settings};
+use carrack_raft::error_chain::format_chain;
+use zeroize::Zeroizing;
+
+use super::ProviderChoice;
+use crate::service::{ServiceError, Session};
+
+pub const NOT_FORWARDED: &str = "a root key is not forwarded to another datacenter; send it to a server of the primary";
+
+/// The key of a root, or the provider that holds it.
+#[derive(Clone, Copy)]
+pub enum KeySource<'a> {
+    PrivateKey(&'a str),
+    Provider(&'a Settings),
+}
+
+/// Restores the key of a root. Does nothing if the key is not lost.
+pub async fn restore(session: &dyn Session, request: RootKeyRequest) -> Result<(), ServiceError> {
+    let bad = |text: &str| ServiceError::Invalid(text.into());
+    let id = request.root_id.and_then(|id| id.parse::<KeyId>().ok());
+    let (key, settings) = (request.private_key.map(Zeroizing::new), request.provider_settings.map(Zeroizing::new));
+    let id = id.ok_or_else(|| bad("RootID must be the ID of a root, as `carrack ca status` shows it"))?;
+    // Omit the parse error, because it could contain a secret.
+    let settings = settings.map(|text| serde_json::from_str::<Settings>(&text)).transpose();
+    let settings =
+        settings.map_err(|_| bad("ProviderSettings must be the provider's settings as a backup has them"))?;
+    let source = match (&key, &settings) {
+        (Some(key), None) => KeySource::PrivateKey(key),
+        (None, Some(settings)) => KeySource::Provider(settings),
+        _ => return Err(bad("exactly one of PrivateKey and ProviderSettings must be set")),
+    };
+    let view = session.committed_view().await?;
+    let state = view.state();
+    if state.primary().is_some() {
+        return Err(bad(NOT_FORWARDED));
+    }
+    let root = state.roots(Ca::Mesh).find(&id);
+    let root = root.ok_or_else(|| ServiceError::NotFound(format!("root {id} is not in the trust bundle")))?;
+    if root.made.is_key_lost() {
+        state.require(TAKEOVER_REPAIRS)?;
+        commit(session, commands(session, state, root, source).await?).await?;
+    }
+    Ok(())
+}
+
+/// Returns the commands that restore the key of `root`. Fails if `source` does not have that key.
+pub async fn commands(
+    session: &dyn Session,
+    state: &State,
+    root: &Root,
+    source: KeySource<'_>,
+) -> Result<Vec<Command>, ServiceError> {
+    let restore = |key| Command::RestoreRootKey { root: root.made.id, key };
+    let settings = match source {
+        KeySource::PrivateKey(pem) => {
+            return Ok(vec![restore(RootKeyLocation::Sealed(seal_key(session, state, root, pem)?))]);
+        }
+        KeySource::Provider(settings) => settings,
+    };
+    let cluster = state.cluster().ok_or_else(ServiceError::uninitialized)?;
+    let request = RootRequest::new(state, cluster, session.now(), "restored");
+    let (record, settings) = ProviderChoice::prepare_record(session, state, &request, settings)?;
+    let provider = session.server().providers.with_settings(settings.kind(), &settings);
+    provider.check_health(Some(root)).await.map_err(|error: ProviderError| {
+        ServiceError::Invalid(format!(
+            "the CA provider cannot sign with root {}: {}",
+            root.made.id,
+            format_chain(&error)
+        ))
+    })?;
+    let put = record.new.map(|(expected, provider)| Command::PutExternalProvider { expected, provider });
+    Ok(put.into_iter().chain([restore(RootKeyLocation::Provider(record.id))]).collect())
+}
+
+pub async fn commit(session: &dyn Session, commands: Vec<Command>) -> Result<(), ServiceError> {
+    for command in commands {
+        session.propose(command).await?;
+    }
+    log::warn!("an operator restored the key of a root");
+    Ok(())
+}
+
+/// Checks that `pem` is the private key of `root`, and seals it to the servers.
+pub fn seal_key(session: &dyn Session, state: &State, root: &Root, pem: &str) -> Result<SealedKey, ServiceError> {
+    let (builtin, id) = (&session.server().builtin, root.made.id);
+    builtin.signer_from_pem(&root.made, pem.as_bytes()).map_err(|error| {
+        ServiceError::Invalid(format!("PrivateKey is not the key of root {id}: {}", format_chain(&error)))
+    })?;
+    let recovery = state.cluster().and_then(|cluster| cluster.recovery.clone());
+    let sealed = builtin.seal_bytes(pem.as_bytes(), &SealRecipients { slots: state.sealing_slots(), recovery });
+    sealed.map_err(|error| ServiceError::Internal(format_chain(&error)))
+}

@@ -1,0 +1,132 @@
+//! Decides whether the active root will cross-sign the next one, and rejects a rotation that would break verifiers
+//! without an agent unless the operator allows it.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    State,
+    root::Root,
+    rotation::RootSource,
+    time::{Timestamp, format_go_duration},
+    x509::{CertificateFacts, supplied::can_cross_sign},
+};
+use carrack_integrations::provider::{Providers, signing::sha1_key_id};
+use carrack_raft::error_chain::format_chain;
+
+use super::active_root;
+use crate::service::{ServiceError, Session, ca_config::HSM};
+
+/// Returns whether the active root will cross-sign the next one. Fails if it cannot, unless `may_be_without` allows a
+/// rotation without cross-signing. Returns `false` for an expired root, which cannot cross-sign.
+pub fn will_cross_sign(
+    state: &State,
+    active: &Root,
+    providers: &Providers,
+    (now, leaf_ttl): (Timestamp, Duration),
+    may_be_without: bool,
+    flag: &str,
+) -> Result<bool, ServiceError> {
+    let has_expired = active.made.not_after <= now;
+    let signs = providers.for_root(state, active).is_ok_and(|provider| provider.can_cross_sign());
+    if !signs && !has_expired && !may_be_without {
+        return Err(ServiceError::Invalid(format!(
+            "the CA provider `{}` of the active root {} is unavailable, or cannot cross-sign the next root: \
+             verifiers without an agent that trust only the active root would fail when the next one is activated; \
+             use {flag} to rotate anyway",
+            active.made.provider, active.made.id
+        )));
+    }
+    // A cross-signed certificate expires with the root that signs it, and is never served with a leaf that outlives it.
+    let is_late = active.made.not_after < now.plus(leaf_ttl);
+    if is_late && !has_expired && !may_be_without {
+        return Err(ServiceError::Invalid(format!(
+            "the active root {} expires at {}, before newly issued leaves would (LeafCertTTL is {}): no \
+             cross-signed certificate could be served with those leaves, so verifiers without an agent that trust \
+             only the active root would fail when the next one is activated; lower LeafCertTTL first, or use {flag} \
+             to rotate anyway",
+            active.made.id,
+            active.made.not_after,
+            format_go_duration(leaf_ttl)
+        )));
+    }
+    let is_able = |root| signs && !is_late && can_cross_sign(root);
+    if has_expired || is_able(&active.made) || may_be_without {
+        return Ok(!has_expired && is_able(&active.made));
+    }
+    Err(ServiceError::Invalid(format!(
+        "the active root {} cannot cross-sign the next root because of its path length constraint: verifiers \
+         without an agent that trust only the active root would fail when the next one is activated; use {flag} to \
+         rotate anyway",
+        active.made.id
+    )))
+}
+
+/// Returns whether the active root's provider would cross-sign the `next` root. Some providers sign only a CSR from the
+/// new root, and assign their own key identifier. Fails if the provider would not, unless `may_be_without` allows a
+/// rotation without cross-signing.
+pub fn provider_accepts_next_root(
+    state: &State,
+    active: &Root,
+    next: &RootSource,
+    providers: &Providers,
+    may_be_without: bool,
+    flag: &str,
+) -> Result<bool, ServiceError> {
+    // An HSM signs any bytes, but the other external CAs parse the key that they certify.
+    let parser = state.external_provider(&active.made.provider).filter(|provider| provider.kind != HSM);
+    if let Some(provider) = parser.filter(|_| next.key_kind().is_post_quantum()) {
+        return may_be_without.then_some(false).ok_or_else(|| {
+            ServiceError::Invalid(format!(
+                "carrack's CA provider `{}` can neither hold nor cross-sign an ML-DSA root; first rotate to a classical \
+                 root of the built-in provider `consul` with `carrack ca config`",
+                provider.kind
+            ))
+        });
+    }
+    if !providers.for_root(state, active).is_ok_and(|provider| provider.needs_cross_sign_csr()) {
+        return Ok(true);
+    }
+    let is_requested = match next {
+        RootSource::Generated { provider, .. } => {
+            providers.by_name(state, provider).is_ok_and(|next| next.supports_cross_sign_csr())
+        }
+        RootSource::Supplied(made) => {
+            let facts = CertificateFacts::read(made.certificate.as_bytes());
+            facts.is_ok_and(|facts| facts.key_id == Some(sha1_key_id(&facts.public_key)))
+        }
+    };
+    if is_requested || may_be_without {
+        return Ok(is_requested);
+    }
+    Err(ServiceError::Invalid(format!(
+        "the CA provider `{}` of the active root can cross-sign only from a CSR, which the next root cannot \
+         provide: verifiers without an agent that trust only the active root would fail; rotate to the provider \
+         `consul` first, or use {flag} to rotate anyway",
+        active.made.provider
+    )))
+}
+
+/// Checks whether the active root's provider can cross-sign right now. Fails if it cannot, because the rotation would
+/// stall at that step, unless `may_be_without` allows a rotation without cross-signing.
+pub async fn probe_cross_signing(
+    session: &dyn Session,
+    state: &State,
+    may_be_without: bool,
+    flag: &str,
+) -> Result<bool, ServiceError> {
+    let active = active_root(state)?;
+    let tried = match session.server().providers.for_root(state, active) {
+        Ok(provider) => provider.check_cross_signing(active).await,
+        Err(error) => Err(error),
+    };
+    match tried {
+        Ok(()) => Ok(true),
+        Err(_) if may_be_without => Ok(false),
+        Err(error) => Err(ServiceError::Invalid(format!(
+            "nothing was changed: the active root {} cannot cross-sign the next root right now, so the rotation \
+             would stall (use {flag} to rotate without cross-signing; verifiers without an agent then fail): {}",
+            active.made.id,
+            format_chain(&error)
+        ))),
+    }
+}

@@ -1,0 +1,78 @@
+//! Reports what a recovery or a promotion still needs.
+
+use carrack_authority::{
+    State,
+    plan::rotate::agent_wait_ends_at,
+    root::Ca,
+    spiffe::Name,
+    takeover::{LostServers, NO_MANAGEMENT_TOKEN, Takeover},
+};
+use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
+
+/// Returns the problems that remain after a recovery or a promotion.
+pub(super) fn problems(state: &State) -> Vec<Problem> {
+    let takeover = state.takeover();
+    let lost_servers = takeover.filter(|it| !it.is_dismissed).and_then(|it| lost_servers_problem(state, it));
+    let was_promoted = takeover.is_some_and(|it| matches!(it.lost, LostServers::Primary(..)));
+    let awaited = state.awaited_handbacks().map(|name| {
+        let next = if was_promoted {
+            format!(
+                "Run `carrack federation token --datacenter {name}` here, and restart one server of `{name}` with \
+                 `--join-primary TOKEN`"
+            )
+        } else {
+            format!("If this datacenter has new addresses, restart the servers of `{name}` with `--server-address`")
+        };
+        format!(
+            "datacenter `{name}` has not connected since this datacenter took over, so revocations and token deletions \
+             that only `{name}` has are not in effect here. {next}; if `{name}` is lost too, run `carrack federation \
+             remove {name}`"
+        )
+    });
+    let keyless = state.roots(Ca::Mesh).active().filter(|root| root.made.is_key_lost());
+    let keyless = keyless.filter(|_| state.primary().is_none() && state.rotation().is_none()).map(|root| {
+        format!(
+            "the key of the active root {} is lost, so no server can get a new issuer. If a backup or a CA \
+             provider has the key, run `carrack ca restore-key` or configure that provider. Otherwise run `carrack ca \
+             rotate --without-cross-signing`, or configure a CA provider or import a root without cross-signing",
+            root.made.id
+        )
+    });
+    let problems = Code::LostServersTrusted.each(lost_servers).chain(Code::HandbackPending.each(awaited));
+    let no_management = state.has_lost_management().then(|| NO_MANAGEMENT_TOKEN.to_owned());
+    problems.chain(Code::RootKeyLost.each(keyless)).chain(Code::NoManagementToken.each(no_management)).collect()
+}
+
+/// Returns a problem if a rotation away from a lost key waits for agents.
+pub(super) fn missing_agents_problem(state: &State) -> Option<String> {
+    let reports = state.members().filter_map(|member| state.acknowledgement(member.node));
+    let missing = &reports.max_by_key(|it| it.lagging.count).filter(|it| it.lagging.count > 0)?.lagging;
+    let more = missing.count.saturating_sub(missing.named.len() as u64);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    let bound = agent_wait_ends_at(state).map(|end| {
+        format!(". No server can issue certificates, so the rotation continues without these agents at {end}")
+    });
+    Some(format!(
+        "the next root is not cross-signed, and waits for these agents, which do not have it yet: {}{more}. Start them, \
+         or remove those that are gone with `carrack agent remove`. To activate the root anyway, run `carrack ca rotate \
+         --force-activate` in the primary; their workloads then reject new certificates until they reconnect{}",
+        Vec::from_iter(missing.named.iter().map(Name::as_str)).join(", "),
+        bound.unwrap_or_default()
+    ))
+}
+
+fn lost_servers_problem(state: &State, takeover: &Takeover) -> Option<String> {
+    let roots = Vec::from_iter(state.roots_of_lost_servers().map(|root| root.made.id.to_string()));
+    let servers = match &takeover.lost {
+        LostServers::Own(_) => "a server from before this datacenter's recovery".to_owned(),
+        LostServers::Primary(name, _) => format!("a server of the former primary `{name}`"),
+    };
+    (!roots.is_empty()).then(|| {
+        format!(
+            "{servers} can still sign certificates under the roots {} if it returns where this datacenter cannot reach \
+             it. In the primary, run `carrack ca rotate` if one of these roots is active, and then `carrack ca revoke \
+             --root` for each. If the lost servers' disks are destroyed, run `carrack ca dismiss-lost-servers` instead",
+            roots.join(", ")
+        )
+    })
+}

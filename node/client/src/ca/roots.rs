@@ -1,0 +1,191 @@
+//! Roots, their keys, and the CA configuration.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::{value::Ignored, warning::Warnings};
+
+/// The CA configuration in Consul's format. It contains no secret.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct CaConfigResponse {
+    pub provider: String,
+    /// The settings exactly as they were last written, if that is stored and still current. Terraform compares them
+    /// with what it wrote.
+    pub config: Map<String, Value>,
+    /// Every setting, with its effective value. Older releases omit this field.
+    pub effective: Option<Map<String, Value>>,
+    /// Always `null`.
+    pub state: (),
+    pub force_without_cross_signing: bool,
+    pub create_index: u64,
+    pub modify_index: u64,
+}
+
+impl CaConfigResponse {
+    /// Returns the effective settings, including defaults.
+    pub fn settings(&self) -> &Map<String, Value> {
+        self.effective.as_ref().unwrap_or(&self.config)
+    }
+}
+
+/// A new CA configuration. An absent setting gets its default, except that the root's settings keep their values.
+#[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct CaConfigRequest {
+    /// Required: `consul` (or `builtin`), `vault`, `pkcs11` or `aws-pca`.
+    pub provider: Option<String>,
+    /// The general settings, such as `LeafCertTTL`, and the settings of the provider.
+    pub config: Value,
+    /// Must be empty.
+    pub state: Value,
+    /// Allows a rotation in which the old root does not cross-sign the new one.
+    pub force_without_cross_signing: bool,
+    pub create_index: Ignored,
+    pub effective: Ignored,
+    /// If not zero, the write fails unless the configuration has this index.
+    pub modify_index: u64,
+}
+
+/// The effect that a configuration change would have.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct CaConfigPlan {
+    /// Whether the change starts a rotation.
+    pub rotates: bool,
+    /// Whether the active root would cross-sign the next one.
+    #[serde(rename = "Bridged")]
+    pub is_cross_signed: bool,
+    /// A description of the next root.
+    pub next_root: Option<String>,
+    #[serde(flatten)]
+    pub warnings: Warnings,
+}
+
+/// The lost key of a root. Exactly one of `PrivateKey` and `ProviderSettings` is required.
+#[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RootKeyRequest {
+    #[serde(rename = "RootID")]
+    pub root_id: Option<String>,
+    /// The key in PEM format.
+    pub private_key: Option<String>,
+    /// The settings of the provider that holds the key, as a backup has them.
+    pub provider_settings: Option<String>,
+}
+
+/// The options of a root key that another CA will certify.
+#[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RootCsrRequest {
+    /// Defaults to the type in the CA configuration.
+    pub key_type: Option<String>,
+    /// The CA provider that generates the key. Defaults to the built-in provider.
+    pub provider: Option<String>,
+    /// The provider's settings.
+    pub config: Value,
+}
+
+/// The certificate for the pending root CSR.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RootImportRequest {
+    /// Required: the root's certificate and its chain, as PEM or base64.
+    pub certificates: Option<String>,
+    pub force_without_cross_signing: bool,
+    /// Only validates the certificates. This is a field, because an older server would ignore a query parameter and
+    /// perform the import.
+    pub plan: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RootImportResponse {
+    /// The rotation that has started. Absent in a plan.
+    #[serde(rename = "ID", skip_serializing_if = "Option::is_none")]
+    pub id: Option<u64>,
+    /// In a plan: whether the active root would cross-sign the new one.
+    #[serde(rename = "Bridged", skip_serializing_if = "Option::is_none")]
+    pub is_cross_signed: Option<bool>,
+    #[serde(flatten)]
+    pub warnings: Warnings,
+}
+
+/// The list of CA roots in Consul's JSON format.
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+pub struct RootsResponse {
+    #[serde(rename = "ActiveRootID")]
+    pub active_root_id: String,
+    pub trust_domain: String,
+    #[serde(default)]
+    pub roots: Vec<RootEntry>,
+}
+
+/// A root certificate in Consul's JSON format.
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+pub struct RootEntry {
+    #[serde(rename = "ID")]
+    pub id: String,
+    #[serde(default)]
+    pub name: String,
+    /// The low 64 bits of the serial number, because Consul's field is a 64-bit integer.
+    #[serde(default)]
+    pub serial_number: u64,
+    #[serde(rename = "SigningKeyID", default)]
+    pub signing_key_id: String,
+    #[serde(default)]
+    pub external_trust_domain: String,
+    /// The start of the validity period.
+    #[serde(default)]
+    pub not_before: String,
+    /// The expiry time.
+    #[serde(default)]
+    pub not_after: String,
+    /// The PEM-encoded certificate.
+    pub root_cert: String,
+    /// The root's cross-signed certificates. Issuer certificates are not listed here, because they are sent in each
+    /// leaf's chain.
+    pub intermediate_certs: Option<Vec<String>>,
+    /// Whether this is the active root.
+    #[serde(default)]
+    pub active: bool,
+    #[serde(default)]
+    pub private_key_type: String,
+    #[serde(default)]
+    pub private_key_bits: u32,
+    #[serde(default)]
+    pub create_index: u64,
+    #[serde(default)]
+    pub modify_index: u64,
+}
+
+/// A pending root CSR, which is waiting for its certificate.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RootCsrResponse {
+    #[serde(rename = "KeyID")]
+    pub key: String,
+    pub key_type: String,
+    pub provider: String,
+    #[serde(rename = "CSR")]
+    pub csr: String,
+    pub trust_domain: String,
+    /// The root certificate must be valid at least until this time.
+    pub needed_until: String,
+    pub requested_at: String,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase")]
+pub struct SealedRoot {
+    #[serde(rename = "ID")]
+    pub id: String,
+    /// The root certificate and its chain as PEM, in the format of `RootCert` in the CA configuration.
+    pub root_cert: String,
+    /// The base64-encoded age file that contains the private key.
+    pub sealed_key: String,
+    pub recipient: String,
+}

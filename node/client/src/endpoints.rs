@@ -1,0 +1,32 @@
+//! Every route of the HTTP API. The server's route table refers to these constants, so the compiler checks the types of
+//! each handler against them.
+
+mod acl;
+mod ca;
+mod cluster;
+mod intention;
+
+pub use self::{acl::*, ca::*, cluster::*, intention::*};
+use crate::{Parameter, ParameterType};
+
+const fn flag(name: &'static str, description: &'static str) -> Parameter {
+    Parameter { name, kind: ParameterType::Boolean, description }
+}
+
+const fn number(name: &'static str, description: &'static str) -> Parameter {
+    Parameter { name, kind: ParameterType::Integer, description }
+}
+
+const fn text(name: &'static str, description: &'static str) -> Parameter {
+    Parameter { name, kind: ParameterType::String, description }
+}
+
+pub const DATACENTER: Parameter = text("dc", "Forwards the request to this datacenter.");
+pub const SERVER: Parameter = text("server", "Forwards the request to this server of the datacenter.");
+pub const NAMESPACE: Parameter = text("ns", "The namespace. The default is the token's. A list also accepts `*`.");
+pub const STALE: Parameter = flag("stale", "Reads the server's local state, without contacting the leader.");
+pub const FILTER: Parameter = text("filter", "A boolean expression that selects rows.");
+const INDEX: Parameter = number("index", "Blocks until the response's `X-Consul-Index` is above this value.");
+const HASH: Parameter = text("hash", "Blocks until the response's `X-Consul-ContentHash` differs from this value.");
+const WAIT: Parameter = text("wait", "The longest time to block, such as `30s`. The default is 5 minutes.");
+const BLOCKING: [Parameter; 2] = [INDEX, WAIT];

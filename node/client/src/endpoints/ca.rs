@@ -1,0 +1,154 @@
+//! The routes for roots, rotation, certificates, revocation and trust bundles.
+
+use serde_json::Value;
+
+use super::{BLOCKING, HASH, INDEX, WAIT, flag, number, text};
+use crate::{Parameter, backup::*, ca::*, endpoint::endpoints};
+
+const PEM: Parameter = flag("pem", "Returns only the certificates, in PEM format.");
+const ALLOW_POST_QUANTUM: Parameter = flag("allow-post-quantum", "Confirms a rotation to an ML-DSA root.");
+const LEAF_FILTERS: [Parameter; 12] = [
+    text("service", "The service's name."),
+    text("namespace", "The service's namespace."),
+    text("node", "The agent or server that holds the certificate."),
+    text("accessor", "The token that requested the certificate."),
+    text("accessor-prefix", "The first digits of that token's accessor ID."),
+    text("issuer", "The issuer's ID."),
+    text("root", "The root's ID."),
+    text("serial", "The serial number."),
+    text("serial-prefix", "The first digits of the serial number."),
+    text("usage", "`in-use`, `expiring` or `unrenewed`."),
+    number("before", "Continues below this `Sequence`."),
+    number("limit", "The page size, from 1 to 1000."),
+];
+
+endpoints! {
+    tag: "rotation";
+
+    /// Returns the trust bundle.
+    LIST_ROOTS: GET "/v1/connect/ca/roots" () -> RootsResponse, [PEM, INDEX, WAIT];
+    /// Returns the trust bundle from the receiving node's memory.
+    LIST_AGENT_ROOTS: GET "/v1/agent/connect/ca/roots" () -> RootsResponse, [PEM, INDEX, HASH, WAIT];
+    /// Returns the CA configuration.
+    READ_CA_CONFIG: GET "/v1/connect/ca/configuration" () -> CaConfigResponse, BLOCKING;
+    /// Replaces the CA configuration, and rotates the root if necessary. Only a plan has a response body.
+    WRITE_CA_CONFIG: PUT "/v1/connect/ca/configuration" (CaConfigRequest) -> Option<CaConfigPlan>, [
+        flag("plan", "Validates the change without applying it."),
+        number("cas", "The write fails unless the configuration has this `ModifyIndex`."),
+        ALLOW_POST_QUANTUM,
+    ];
+    /// Returns the roots, the certificates under each, and the progress of a rotation.
+    READ_CA_STATUS: GET "/v1/carrack/ca" () -> CaStatus;
+    /// Returns the CA status of the datacenter in `dc`, without sending the token to a secondary.
+    READ_REMOTE_CA_STATUS: GET "/v1/carrack/remote/ca" () -> CaStatus;
+    /// Describes a root rotation without starting it.
+    PLAN_ROTATION: GET "/v1/carrack/ca/rotation" () -> RotationPlan, [
+        text("key-type", "The key type of the new root."),
+        flag("without-cross-signing", "Plans a rotation without cross-signing."),
+        flag("skip-partner-wait", "Plans a rotation that does not wait for federated trust domains."),
+        flag("allow-self-signed", "Lets a self-signed root replace a Vault intermediate that another CA signed."),
+    ];
+    /// Starts a root rotation.
+    START_ROTATION: PUT "/v1/carrack/ca/rotation" (RotationOptions) -> RotationStartResponse, [ALLOW_POST_QUANTUM];
+    /// Pauses, resumes or forces a rotation, or skips its wait for federated trust domains.
+    CONTROL_ROTATION: PUT "/v1/carrack/ca/rotation/{id}" (RotationControlRequest) -> bool;
+    /// Rolls back the rotation in progress, or the most recent one.
+    ROLL_BACK_ROTATION: PUT "/v1/carrack/ca/rollback" (RollbackRequest) -> bool;
+    /// Sets the period of automatic root rotation.
+    SCHEDULE_ROTATION: PUT "/v1/carrack/ca/schedule" (ScheduleRequest) -> bool;
+    /// Confirms that the proxies of Linkerd or Istio have restarted with new trust anchors.
+    CONFIRM_MESH: PUT "/v1/carrack/ca/mesh-confirmation" (MeshConfirmationRequest) -> MeshConfirmationResponse;
+    /// Replaces the root of this datacenter's server CA.
+    ROTATE_SERVER_CA: PUT "/v1/carrack/ca/server-ca-rotation" (ServerCaRotationRequest) -> ServerCaRotationResponse;
+    /// Returns the pending CSR for a root.
+    READ_ROOT_CSR: GET "/v1/carrack/ca/root-request" () -> RootCsrResponse;
+    /// Generates a root key and its CSR, or returns the pending CSR.
+    CREATE_ROOT_CSR: PUT "/v1/carrack/ca/root-request" (RootCsrRequest) -> RootCsrResponse;
+    /// Discards the pending CSR and its key.
+    DISCARD_ROOT_CSR: DELETE "/v1/carrack/ca/root-request" () -> bool;
+    /// Imports the certificate for the pending CSR, and rotates to that root.
+    IMPORT_ROOT: PUT "/v1/carrack/ca/root-certificate" (RootImportRequest) -> RootImportResponse, [ALLOW_POST_QUANTUM];
+    /// Returns the active root with its key, encrypted to the recovery key.
+    EXPORT_ROOT: GET "/v1/carrack/ca/sealed-root" () -> SealedRoot;
+    /// Restores a root key that a promotion or a recovery has lost.
+    RESTORE_ROOT_KEY: PUT "/v1/carrack/ca/root-key" (RootKeyRequest) -> bool;
+    /// Returns the recovery recipients.
+    READ_RECOVERY_KEY: GET "/v1/carrack/ca/recovery-key" () -> RecoveryKeyResponse;
+    /// Replaces the recovery recipients.
+    REPLACE_RECOVERY_KEY: PUT "/v1/carrack/ca/recovery-key" (RecoveryKeyRequest) -> RecoveryKeyResponse;
+}
+
+endpoints! {
+    tag: "revocation";
+
+    /// Taints a retired root, so that agents renew the certificates under it immediately.
+    TAINT_ROOT: PUT "/v1/carrack/ca/taint" (RetiredRootRequest) -> bool;
+    /// Removes a retired root from the trust bundle.
+    REVOKE_ROOT: PUT "/v1/carrack/ca/root-revocation" (RetiredRootRequest) -> bool;
+    /// Revokes a compromised server's issuers, and replaces the root that it could use.
+    REVOKE_SERVER: PUT "/v1/carrack/ca/server-revocation" (ServerRevocationRequest) -> ServerRevocationResponse;
+    /// Removes a compromised secondary, revokes its issuers, and replaces their roots.
+    REVOKE_DATACENTER: PUT "/v1/carrack/ca/datacenter-revocation" (DatacenterRevocationRequest)
+        -> DatacenterRevocationResponse;
+    /// Stops reporting a removed datacenter, or a warning about a root.
+    DISMISS_WARNING: PUT "/v1/carrack/ca/dismissal" (DismissalRequest) -> bool;
+    /// Lists the revoked issuers.
+    LIST_REVOKED_ISSUERS: GET "/v1/carrack/issuer-revocations" () -> Vec<RevokedIssuerEntry>, BLOCKING;
+    /// Revokes an issuer of any datacenter.
+    REVOKE_ISSUER: PUT "/v1/carrack/issuer-revocation" (IssuerRevocationRequest) -> bool;
+    /// Lists the revoked certificates, 1000 per page.
+    LIST_REVOCATIONS: GET "/v1/carrack/revocations" () -> Vec<RevocationEntry>,
+        [text("after", "Continues after this serial number."), INDEX, WAIT];
+    /// Returns whether a certificate is revoked.
+    READ_REVOCATION: GET "/v1/carrack/revocation" () -> RevocationStatus,
+        [text("serial", "Required: the serial number."), INDEX, WAIT];
+    /// Revokes a certificate in every datacenter.
+    REVOKE_LEAF: PUT "/v1/carrack/revocation" (LeafRevocationRequest) -> bool;
+    /// Revokes the unexpired certificates of an identity or a token in every datacenter.
+    REVOKE_LEAVES: PUT "/v1/carrack/revocations" (BulkRevocationRequest) -> LeafRevocations;
+}
+
+endpoints! {
+    tag: "certificates";
+
+    /// Signs a CSR.
+    SIGN_CSR: PUT "/v1/carrack/sign" (SignRequest) -> SignedCertificate;
+    /// Returns a service's certificate with its private key, to a client on the same host.
+    READ_AGENT_LEAF: GET "/v1/agent/connect/ca/leaf/{service}" () -> AgentLeaf, [INDEX, HASH, WAIT];
+    /// Halts or resumes certificate issuance.
+    SET_HALT: PUT "/v1/carrack/halt" (HaltRequest) -> bool;
+    /// Lists this datacenter's unexpired certificates, newest first.
+    LIST_LEAVES: GET "/v1/carrack/leaves" () -> LeavesResponse, LEAF_FILTERS;
+    /// Lists the certificates of the datacenter in `dc`, without sending the token to a secondary.
+    LIST_REMOTE_LEAVES: GET "/v1/carrack/remote/leaves" () -> LeavesResponse, LEAF_FILTERS;
+    /// Returns a page of the issuance log.
+    READ_ISSUANCE_LOG: GET "/v1/carrack/issuance" () -> IssuanceLogPage,
+        [number("after", "Continues after this `Sequence`."), number("limit", "The page size, at most 1000."), INDEX, WAIT];
+    /// Lists the DNS names of services.
+    LIST_SERVICE_NAMES: GET "/v1/carrack/service-names" () -> Vec<ServiceNamesEntry>, BLOCKING;
+    /// Adds and removes DNS names of a service.
+    CHANGE_SERVICE_NAMES: PUT "/v1/carrack/service-names" (ServiceNamesRequest) -> ServiceNamesEntry;
+}
+
+endpoints! {
+    tag: "trust";
+
+    /// Issues a JWT-SVID.
+    SIGN_JWT_SVID: PUT "/v1/carrack/jwt-svid" (JwtSvidRequest) -> JwtSvidResponse;
+    /// Lists the JWT signing keys.
+    LIST_JWT_KEYS: GET "/v1/carrack/jwt-keys" () -> Vec<JwtKeyEntry>, BLOCKING;
+    /// Revokes a JWT signing key.
+    REVOKE_JWT_KEY: DELETE "/v1/carrack/jwt-keys/{id}" () -> bool;
+    /// Returns the OpenID Connect discovery document.
+    READ_OPENID_CONFIGURATION: GET "/.well-known/openid-configuration" () -> Value;
+    /// Returns the keys that verify JWT-SVIDs, as a JSON Web Key Set.
+    READ_JWKS: GET "/.well-known/jwks.json" () -> Value;
+    /// Returns the trust bundle in the SPIFFE bundle format.
+    READ_OWN_BUNDLE: GET "/v1/carrack/bundle" () -> Value;
+    /// Lists the federated trust domains.
+    LIST_BUNDLES: GET "/v1/carrack/bundles" () -> Vec<FederatedBundleEntry>, BLOCKING;
+    /// Sets the bundle or the bundle endpoint of a federated trust domain.
+    WRITE_BUNDLE: PUT "/v1/carrack/bundles/{trust_domain}" (BundleRequest) -> FederatedBundleEntry;
+    /// Stops trusting a federated trust domain.
+    DELETE_BUNDLE: DELETE "/v1/carrack/bundles/{trust_domain}" () -> bool;
+}

@@ -1,0 +1,66 @@
+//! The routes for intentions, authorization decisions and observed traffic.
+
+use std::collections::BTreeMap;
+
+use super::{BLOCKING, INDEX, WAIT, number, text};
+use crate::{Parameter, endpoint::endpoints, intention::*};
+
+const SOURCE: Parameter = text("source", "Required: the client's service name or SPIFFE ID.");
+const DESTINATION: Parameter = text("destination", "Required: the name of the service that is called.");
+const CAS: Parameter =
+    number("cas", "The result is `false` unless the entry has this `ModifyIndex`, or 0 if it is new.");
+
+endpoints! {
+    tag: "intentions";
+
+    /// Lists intentions, in order of precedence.
+    LIST_INTENTIONS: GET "/v1/connect/intentions" () -> Vec<IntentionEntry>, BLOCKING;
+    /// Creates an intention with an ID. Consul has deprecated this route.
+    CREATE_INTENTION: POST "/v1/connect/intentions" (IntentionRequest) -> IntentionIdResponse;
+    /// Returns the intentions that match each name.
+    MATCH_INTENTIONS: GET "/v1/connect/intentions/match" () -> BTreeMap<String, Vec<IntentionEntry>>, [
+        text("by", "Required: `source` or `destination`."),
+        text("name", "Required: a service name. It can be repeated up to 32 times."),
+        INDEX,
+        WAIT,
+    ];
+    /// Returns whether the intentions allow a connection.
+    CHECK_INTENTION: GET "/v1/connect/intentions/check" () -> CheckResponse,
+        [SOURCE, DESTINATION, text("source-type", "`consul`, the only type.")];
+    /// Explains the decision for a connection or an HTTP request.
+    EXPLAIN_INTENTION: GET "/v1/carrack/intention/explain" () -> ExplainResponse, [
+        SOURCE,
+        DESTINATION,
+        text("path", "The path of an HTTP request."),
+        text("method", "The method of that request. The default is `GET`."),
+        text("header", "A header of that request, as `Name: value`. It can be repeated up to 32 times."),
+        INDEX,
+        WAIT,
+    ];
+    /// Returns the intention between a source and a destination.
+    READ_INTENTION: GET "/v1/connect/intentions/exact" () -> IntentionEntry, [SOURCE, DESTINATION, INDEX, WAIT];
+    /// Creates or replaces the intention between a source and a destination.
+    WRITE_INTENTION: PUT "/v1/connect/intentions/exact" (IntentionRequest) -> bool, [SOURCE, DESTINATION];
+    /// Deletes the intention between a source and a destination.
+    DELETE_INTENTION: DELETE "/v1/connect/intentions/exact" () -> bool, [SOURCE, DESTINATION];
+    /// Returns an intention by its ID.
+    READ_INTENTION_BY_ID: GET "/v1/connect/intentions/{id}" () -> IntentionEntry, BLOCKING;
+    /// Replaces an intention by its ID.
+    UPDATE_INTENTION_BY_ID: PUT "/v1/connect/intentions/{id}" (IntentionRequest) -> IntentionIdResponse;
+    /// Deletes an intention by its ID.
+    DELETE_INTENTION_BY_ID: DELETE "/v1/connect/intentions/{id}" () -> bool;
+
+    /// Replaces all intentions of a destination.
+    WRITE_CONFIG_ENTRY: PUT "/v1/config" (EntryDraft) -> bool, [CAS];
+    /// Lists the intentions, with one config entry per destination.
+    LIST_CONFIG_ENTRIES: GET "/v1/config/service-intentions" () -> Vec<EntryDraft>, BLOCKING;
+    /// Returns the intentions of a destination.
+    READ_CONFIG_ENTRY: GET "/v1/config/service-intentions/{name}" () -> EntryDraft, BLOCKING;
+    /// Deletes the intentions of a destination.
+    DELETE_CONFIG_ENTRY: DELETE "/v1/config/service-intentions/{name}" () -> EntryDeletion, [CAS];
+
+    /// Decides whether a connection is allowed, from the receiving node's memory.
+    AUTHORIZE_CONNECTION: POST "/v1/agent/connect/authorize" (ConnectionRequest) -> AuthorizeResponse;
+    /// Lists the observed traffic, and how the current intentions would decide it.
+    LIST_EDGES: GET "/v1/carrack/edges" () -> Vec<TrafficEdge>, BLOCKING;
+}

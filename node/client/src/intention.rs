@@ -1,0 +1,181 @@
+//! Intentions, authorization decisions and observed traffic.
+
+use std::collections::BTreeMap;
+
+use carrack_authority::intention::AuthorizationResult;
+pub use carrack_authority::intention::{EntryDraft, JwtDraft, PermissionDraft, SourceDraft};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::value::{Ignored, Unsupported};
+
+/// The only supported config entry kind.
+pub const SERVICE_INTENTIONS: &str = "service-intentions";
+
+/// An intention to create or replace.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct IntentionRequest {
+    /// The ID that Consul's deprecated ID-based API assigns.
+    #[serde(rename = "ID")]
+    pub id: Option<String>,
+    pub destination_name: Option<String>,
+    #[serde(rename = "DestinationNS")]
+    pub destination_namespace: Option<String>,
+    pub source_name: String,
+    #[serde(rename = "SourceNS")]
+    pub source_namespace: String,
+    /// `allow` or `deny`. It must be empty if `Permissions` is set.
+    pub action: String,
+    /// `consul`, or empty.
+    pub source_type: String,
+    pub description: String,
+    /// The L7 rules. As in Consul, their values are converted to the type of their field.
+    #[schemars(with = "Vec<PermissionDraft>")]
+    pub permissions: Vec<Value>,
+    #[schemars(with = "Option<BTreeMap<String, String>>")]
+    pub meta: Value,
+    pub source_partition: Unsupported,
+    pub destination_partition: Unsupported,
+    pub source_peer: Unsupported,
+    pub source_sameness_group: Unsupported,
+    #[serde(rename = "JWT")]
+    pub jwt: Unsupported,
+    pub default_addr: Ignored,
+    pub default_port: Ignored,
+    pub precedence: Ignored,
+    pub created_at: Ignored,
+    pub updated_at: Ignored,
+    pub hash: Ignored,
+    pub create_index: Ignored,
+    pub modify_index: Ignored,
+}
+
+/// A connection from a client to a target service.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ConnectionRequest {
+    /// Required: the name of the service that has accepted the connection.
+    pub target: Option<String>,
+    /// Required: the client's SPIFFE ID.
+    #[serde(rename = "ClientCertURI")]
+    pub client_id: Option<String>,
+    pub client_cert_serial: Option<String>,
+    /// The client's certificate chain in PEM format.
+    pub client_cert: Option<String>,
+    /// `default`, or empty.
+    pub partition: Option<String>,
+    pub namespace: Option<String>,
+}
+
+/// As in Consul, only a check-and-set deletion has a boolean result. Otherwise the result is an empty object.
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(untagged)]
+pub enum EntryDeletion {
+    CheckAndSet(bool),
+    Unconditional {},
+}
+
+/// The JSON representation of an intention.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct IntentionEntry {
+    #[serde(rename = "ID", skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub description: String,
+    #[serde(rename = "SourceNS")]
+    pub source_namespace: String,
+    pub source_name: String,
+    #[serde(rename = "DestinationNS")]
+    pub destination_namespace: String,
+    pub destination_name: String,
+    pub source_type: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub action: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub permissions: Vec<PermissionDraft>,
+    #[serde(rename = "JWT", skip_serializing_if = "Option::is_none")]
+    pub jwt: Option<JwtDraft>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub meta: BTreeMap<String, String>,
+    pub precedence: u8,
+    pub created_at: String,
+    pub updated_at: String,
+    pub create_index: u64,
+    pub modify_index: u64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(default)]
+pub struct IntentionIdResponse {
+    #[serde(rename = "ID")]
+    pub id: String,
+}
+
+/// The observed traffic from one client to one service.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct TrafficEdge {
+    /// The client's service name if it is in the local trust domain, otherwise its full SPIFFE ID.
+    pub source: String,
+    pub destination: String,
+    #[serde(rename = "SourceID")]
+    pub source_id: String,
+    pub allowed: u64,
+    pub denied: u64,
+    /// Whether the most recent decision allowed the traffic.
+    pub last_allowed: bool,
+    pub last_decider: String,
+    pub first_seen: String,
+    pub last_seen: String,
+    /// Whether the current intentions would allow a connection, without evaluating any HTTP request.
+    pub allowed_now: bool,
+    /// Whether the default policy decides, because no intention matches this source and destination.
+    pub by_default: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct CheckResponse {
+    pub allowed: bool,
+}
+
+/// The explanation of an authorization decision.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ExplainResponse {
+    pub allowed: bool,
+    /// The reason, in Consul's wording.
+    pub reason: String,
+    /// The part of an L7 intention that decided the request. Empty if `reason` already explains the decision.
+    pub detail: String,
+    /// The deciding intention, or `null` if no intention matches the source and destination.
+    pub intention: Option<IntentionEntry>,
+    /// The other matching intentions, in order of precedence.
+    #[serde(rename = "Beaten")]
+    pub overridden: Vec<IntentionEntry>,
+    /// The action that applies if no intention decides: `allow` or `deny`.
+    pub default: String,
+    /// Where the default action comes from: `default_intention_policy` (that setting), `acl` (the ACL default policy),
+    /// or `full_id` (the source is a full SPIFFE ID, which no default policy allows).
+    pub default_from: String,
+    /// Another source that has intentions and whose name differs only in letter case.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub similar_source: Option<String>,
+}
+
+/// The response body, in Consul's format.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct AuthorizeResponse {
+    pub authorized: bool,
+    pub reason: String,
+}
+
+impl From<AuthorizationResult> for AuthorizeResponse {
+    fn from(AuthorizationResult { is_allowed, reason, .. }: AuthorizationResult) -> Self {
+        Self { authorized: is_allowed, reason }
+    }
+}
