@@ -39,7 +39,9 @@ pub mod upgrade;
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    io::{self, IsTerminal, Write},
+    io::{
+        IsTerminal, Write, {self},
+    },
     path::PathBuf,
     process::ExitCode,
     sync::LazyLock,

@@ -6,18 +6,22 @@ pub mod linkerd;
 
 use std::{fmt::Display, net::IpAddr, sync::Arc, time::Duration};
 
-use carrack_authority::audit::Actor;
 use carrack_authority::{
+    audit::Actor,
     id::Digest,
     issuance::{Keeper, Review, SLOT_BYTES_MAX},
     levels::MESH_TRUST,
     spiffe::{Identity, Name},
 };
 use carrack_base::log;
-use carrack_daemon::audit::trail::{Refusal, RequestSource, RequestTrail, new_request_id};
-use carrack_daemon::server::{
-    context::ServerContext,
-    issuance::service::{DnsNameSelection, IssuanceCredential, IssueError, IssueRequest, LeafSubject, RecordedLeaf},
+use carrack_daemon::{
+    audit::trail::{Refusal, RequestSource, RequestTrail, new_request_id},
+    server::{
+        context::ServerContext,
+        issuance::service::{
+            DnsNameSelection, IssuanceCredential, IssueError, IssueRequest, LeafSubject, RecordedLeaf,
+        },
+    },
 };
 use carrack_integrations::auth::kubernetes::{
     BoundPod, KubernetesError, TOKEN_BYTES_MAX,

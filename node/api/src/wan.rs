@@ -28,7 +28,9 @@ use carrack_daemon::server::federation::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX}
 use carrack_federation::{
     IssuerSigner, Log,
     ports::IssuerSigningRequest,
-    primary::{self, PrimaryError},
+    primary::{
+        PrimaryError, {self},
+    },
 };
 use carrack_proto::{
     convert::{

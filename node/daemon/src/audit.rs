@@ -5,6 +5,7 @@
 
 mod committed;
 mod copies;
+pub mod objects;
 pub mod query;
 pub mod record;
 mod refusals;

@@ -9,6 +9,7 @@ pub mod initialize;
 pub mod members;
 pub mod merge_intentions;
 pub mod namespaces;
+pub mod pod_signer;
 pub mod provider_health;
 pub mod prune;
 pub mod publish_server_ca;

@@ -7,3 +7,4 @@ pub mod consul;
 pub mod leader;
 pub mod proxy;
 pub mod server;
+pub mod service;

@@ -3,7 +3,6 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use carrack_api::service::{login::initial::InitialAuth, parse_uuid};
 use carrack_authority::{
     Command, State, WatchKey,
     acl::{AccessorId, Token},
@@ -12,9 +11,12 @@ use carrack_authority::{
     root::Ca,
 };
 use carrack_base::{config::FormationSettings, input_file::read_text, log};
-use carrack_daemon::server::{
-    context::ServerContext,
-    reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
+use carrack_daemon::{
+    server::{
+        context::ServerContext,
+        reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
+    },
+    service::{login::initial::InitialAuth, parse_uuid},
 };
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};

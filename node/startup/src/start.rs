@@ -6,10 +6,7 @@ use std::{
     sync::{Arc, Mutex, atomic::AtomicBool},
 };
 
-use carrack_api::{
-    audit_objects,
-    wan::{WanParts, WanService},
-};
+use carrack_api::wan::{WanParts, WanService};
 use carrack_authority::{
     intention::{Action, DefaultPolicy},
     member::Addresses,
@@ -23,7 +20,7 @@ use carrack_base::{
     tls::{clock::TlsClock, wan_dialer::WanDialer},
 };
 use carrack_daemon::{
-    audit::{AuditLog, AuditPorts},
+    audit::{AuditLog, AuditPorts, objects},
     backup::Backups,
     server::{
         agent_feed::{overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
@@ -242,7 +239,7 @@ impl ServerBuilder {
     ) -> Result<Option<Arc<AuditLog>>, StartError> {
         let ((files, checkpoint), workers) = (data.audit(), self.ports.workers.clone());
         let ports =
-            AuditPorts { files, checkpoint, workers, metrics: self.metrics.clone(), describe: audit_objects::describe };
+            AuditPorts { files, checkpoint, workers, metrics: self.metrics.clone(), describe: objects::describe };
         AuditLog::start(&self.config.audit, identity, ports).map_err(StartError::Audit)
     }
 

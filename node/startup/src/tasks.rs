@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Mutex};
 
-use carrack_api::service::login::extension::ExtendLoginsTask;
 use carrack_authority::federation::Datacenter;
 use carrack_base::{config::Recovery, tls::clock::TlsClock};
 use carrack_daemon::{
@@ -55,6 +54,7 @@ use carrack_daemon::{
         monitoring::{metrics_task::refresh_metrics, reports, reports::settings::shared_values},
         reconciler::{Task, run},
     },
+    service::login::extension::ExtendLoginsTask,
 };
 use carrack_federation::secondary::SecondaryStatus;
 use tokio::sync::watch;
@@ -266,5 +266,5 @@ pub(super) fn start_streams(
         tasks.spawn(audit.flush_periodically(replica.clone(), stopped.clone()));
     }
     tasks.spawn(refresh_metrics(context.clone(), stopped.clone()));
-    tasks.spawn(carrack_api::pod_signer::run(context.clone()));
+    tasks.spawn(carrack_daemon::leader::pod_signer::run(context.clone()));
 }

@@ -7,12 +7,11 @@ use axum::{
     http::{Method, StatusCode, header},
     response::{AppendHeaders, IntoResponse, Redirect, Response},
 };
-use carrack_api::service::parse_uuid;
 use carrack_client::{
     cluster::{SignInRequest, UiLink},
     endpoints::{CREATE_SIGN_IN_LINK, SIGN_IN},
 };
-use carrack_daemon::audit::trail::new_request_id;
+use carrack_daemon::{audit::trail::new_request_id, service::parse_uuid};
 use serde_json::json;
 use uuid::Uuid;
 

@@ -29,6 +29,7 @@ use carrack_daemon::{
         issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject},
         reconciler::PROPOSE_TIMEOUT,
     },
+    service::login::unix::{HostProgram, log_in_program},
 };
 use carrack_proto::{
     agent::{
@@ -46,7 +47,6 @@ use crate::{
     audited_rpc,
     http::{ApiState, error::HttpError, login::rpc_session},
     rpcs::{RpcStream, rpcs},
-    service::login::unix::{HostProgram, log_in_program},
 };
 
 /// How long opening an agent's stream waits for the agent's feature level to be committed.

@@ -19,6 +19,7 @@ use carrack_daemon::{
             NO_ROOM,
         },
     },
+    service::parse_uuid,
 };
 use carrack_proto::server::{SignRequest, SignResponse, certificates_server};
 use carrack_raft::{AppliedState, error_chain::format_chain};
@@ -29,7 +30,7 @@ use tonic::{
 };
 
 use super::agents::agent_process_id;
-use crate::{audited_rpc, rpcs::rpcs, service::parse_uuid};
+use crate::{audited_rpc, rpcs::rpcs};
 
 /// The maximum number of concurrent token lookups at the leader. An unauthenticated client can cause a round trip with
 /// each random UUID.

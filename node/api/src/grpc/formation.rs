@@ -3,23 +3,27 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use carrack_authority::audit::Actor;
-use carrack_authority::{Command, formation::EmptyServer, levels::JOIN_SECRETS, member::AdmitServer, spiffe::Name};
-use carrack_base::log;
-use carrack_daemon::audit::trail::RequestTrail;
-use carrack_daemon::server::{
-    context::ServerContext,
-    enroll::{
-        formation_client::empty_server_to_wire,
-        join_secret::{SecretHolder, authenticate},
-        replacement::remove_former_member,
-    },
-    reconciler::PROPOSE_TIMEOUT,
+use carrack_authority::{
+    Command, audit::Actor, formation::EmptyServer, levels::JOIN_SECRETS, member::AdmitServer, spiffe::Name,
 };
-use carrack_proto::server::JoinResponse;
+use carrack_base::log;
+use carrack_daemon::{
+    audit::trail::RequestTrail,
+    server::{
+        context::ServerContext,
+        enroll::{
+            formation_client::empty_server_to_wire,
+            join_secret::{SecretHolder, authenticate},
+            replacement::remove_former_member,
+        },
+        reconciler::PROPOSE_TIMEOUT,
+    },
+};
 use carrack_proto::server::{
-    ProbeResponse, SecretJoinRequest, SecretJoinResponse, SecretProof,
-    formation_server::{self, FormationServer},
+    JoinResponse, ProbeResponse, SecretJoinRequest, SecretJoinResponse, SecretProof,
+    formation_server::{
+        FormationServer, {self},
+    },
 };
 use carrack_raft::error_chain::describe;
 use tokio::{sync::watch, time::Instant};

@@ -11,7 +11,9 @@ use carrack_authority::{
     x509::pem,
 };
 use carrack_client::{ca::AgentLeaf, error_reason::ErrorReason, node::AgentSelf};
-use carrack_daemon::{agent::leaf_source::CachedLeaf, server::issuance::service::IssueError};
+use carrack_daemon::{
+    agent::leaf_source::CachedLeaf, server::issuance::service::IssueError, service::status::replica::ReplicaSummary,
+};
 use tokio::time::Instant;
 
 use super::{
@@ -25,7 +27,7 @@ use super::{
     },
     response::{ResponseBuilder, content_hash},
 };
-use crate::{http::response::Reply, service::status::replica::ReplicaSummary};
+use crate::http::response::Reply;
 
 /// `GET /v1/agent/connect/ca/leaf/<service>`
 pub(crate) async fn leaf(call: RequestContext) -> Reply<AgentLeaf> {

@@ -1,11 +1,9 @@
 //! Handlers that plan, apply and finish an import from Consul.
 
 use carrack_client::import::{ImportReport, MigrationStatus};
+use carrack_daemon::service::import;
 
-use crate::{
-    http::{request::context::RequestContext, response::Reply},
-    service::import,
-};
+use crate::http::{request::context::RequestContext, response::Reply};
 
 /// `POST /v1/carrack/import/consul/plan`
 pub(crate) async fn plan(call: RequestContext) -> Reply<ImportReport> {

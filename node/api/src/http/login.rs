@@ -13,7 +13,12 @@ use carrack_client::{
     cluster::{EmptyRequest, JoinToken},
     endpoints,
 };
-use carrack_daemon::audit::trail::RequestTrail;
+use carrack_daemon::{
+    audit::trail::RequestTrail,
+    service::login::{
+        LoginResult, LoginScope, {self},
+    },
+};
 
 use super::{
     ApiState,
@@ -22,10 +27,7 @@ use super::{
     request::{authorization::PathVariable, parameters::Parameters},
     routes::ROUTES,
 };
-use crate::{
-    http::{request::context::RequestContext, response::Reply},
-    service::login::{self, LoginResult, LoginScope},
-};
+use crate::http::{request::context::RequestContext, response::Reply};
 
 /// TTL of the one-time join token that an agent gets for its platform credential.
 const JOIN_TOKEN_TTL: Duration = Duration::from_secs(600);

@@ -12,6 +12,11 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::acl::{NamespaceContents, NamespaceEntry, NamespaceRequest};
+use carrack_daemon::service::{
+    acl::namespaces::{NamespaceDraft, default_namespace_entry, namespace_entry, new_record},
+    login::namespace_references,
+    random_uuid,
+};
 
 use super::{
     error::HttpError,
@@ -20,14 +25,7 @@ use super::{
         context::{RequestContext, StateView},
     },
 };
-use crate::{
-    http::{acl::annotations, response::Reply},
-    service::{
-        acl::namespaces::{NamespaceDraft, default_namespace_entry, namespace_entry, new_record},
-        login::namespace_references,
-        random_uuid,
-    },
-};
+use crate::http::{acl::annotations, response::Reply};
 
 /// `GET /v1/namespaces`
 pub(crate) async fn list(call: RequestContext) -> Reply<Vec<NamespaceEntry>> {

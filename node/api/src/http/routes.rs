@@ -9,7 +9,21 @@ use std::sync::LazyLock;
 use axum::http::Method;
 use carrack_authority::federation::Table;
 use carrack_client::endpoints::*;
-use carrack_daemon::{backup::ARCHIVE_BYTES_MAX, consul::EXPORT_BYTES_MAX};
+use carrack_daemon::{
+    backup::ARCHIVE_BYTES_MAX,
+    consul::EXPORT_BYTES_MAX,
+    service::{
+        ca_config::lost_keys,
+        compromise::{
+            exposure, {self},
+        },
+        import::finish::finish as finish_import,
+        login::dry_run,
+        rotation::{
+            meshes, root_csr, server_ca, {self as rotations},
+        },
+    },
+};
 
 use self::{builder::route, handler::service};
 pub use super::request::context::{NamespaceUse, Route, ServerRead};
@@ -38,13 +52,6 @@ use super::{
         context::RequestContext,
     },
     vault,
-};
-use crate::service::{
-    ca_config::lost_keys,
-    compromise::{self, exposure},
-    import::finish::finish as finish_import,
-    login::dry_run,
-    rotation::{self as rotations, meshes, root_csr, server_ca},
 };
 
 /// The route that creates the first management token. It must be called on a server's own machine.

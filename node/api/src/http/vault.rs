@@ -14,6 +14,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use carrack_client::vault::VaultResponse;
+use carrack_daemon::service::random_uuid;
 use serde::Serialize;
 use serde_json::json;
 
@@ -22,7 +23,7 @@ use super::{
     request::{context::RequestContext, parameters::Parameters},
     response::ResponseBuilder,
 };
-use crate::{http::response::Reply, service::random_uuid};
+use crate::http::response::Reply;
 
 /// The header in which Vault clients send their token.
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-vault-token");

@@ -2,8 +2,8 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use carrack_authority::audit::{Actor, LoginIdentity};
 use carrack_authority::{
+    audit::{Actor, LoginIdentity},
     spiffe::Identity,
     x509::dns_name::{DnsName, LINKERD_SERVICE},
 };

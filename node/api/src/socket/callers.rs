@@ -25,6 +25,7 @@ use carrack_daemon::{
         federation::forwarding::ForwardedRequest,
         grpc_client::{call_with_timeout, failure_reason},
     },
+    service::parse_uuid,
 };
 use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
 use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::TokenPermissions};
@@ -33,7 +34,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 use uuid::Uuid;
 
-use crate::{http::agent_api::forwarded_request::send_to_server, service::parse_uuid};
+use crate::http::agent_api::forwarded_request::send_to_server;
 
 /// Maximum number of programs whose tokens are cached. A host normally runs fewer.
 const CALLERS_MAX: usize = 1024;

@@ -24,12 +24,13 @@ use super::{
 };
 use crate::{
     http::{
-        self, ApiState, Listener,
+        ApiState, Listener,
         forwarding::{
             inbound::{Forwarder, handle_forwarded},
             outbound::wait_for_replication,
         },
         serve::DRAIN_TIMEOUT,
+        {self},
     },
     rpcs::rpcs,
 };

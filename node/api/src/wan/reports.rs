@@ -15,13 +15,17 @@ use carrack_proto::{
     server::{
         DatacenterReport, HandbackRequest, HandbackResponse, SupersedeRequest, SupersedeResponse, reports_server,
     },
-    stored::{self, Kind},
+    stored::{
+        Kind, {self},
+    },
 };
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
 use super::{PeerInterceptor, REQUEST_BYTES_MAX, WanParts, peer, quotas::DatacenterQuotas, record};
 use crate::{
-    http::{self, ApiState},
+    http::{
+        ApiState, {self},
+    },
     rpcs::rpcs,
 };
 

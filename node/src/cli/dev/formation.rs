@@ -3,10 +3,13 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use carrack_api::service::login::unix::UNIX;
 use carrack_authority::{issuer::IssuerPhase, spiffe::Name};
 use carrack_base::{
-    config::{self, Config, HostPort, Layers, Purpose, agent::SocketSettings},
+    config::{
+        Config, HostPort, Layers, Purpose,
+        agent::SocketSettings,
+        {self},
+    },
     data_directory::is_initialized,
     open_files::OpenFileLimit,
 };
@@ -18,6 +21,7 @@ use carrack_daemon::{
             agent_token::create_agent_token, federation_token::create_federation_token, join_token::create_join_token,
         },
     },
+    service::login::unix::UNIX,
 };
 use carrack_startup::{Agent, AgentOptions, AgentPorts, Server, StartMode, advertised_addresses};
 use tokio::time::{Instant, sleep};

@@ -2,16 +2,18 @@
 
 use std::path::PathBuf;
 
-use carrack_api::service::{
-    ServiceError,
-    login::export::{ExportedMethod, export_auth_methods},
-};
 use carrack_client::{
     Response,
     backup::{PromotionRequest, PromotionResponse},
     endpoints::{CREATE_BINDING_RULE, DELETE_AUTH_METHOD, LIST_AUTH_METHODS, PROMOTE_DATACENTER, WRITE_AUTH_METHOD},
 };
-use carrack_daemon::backup::recover::UnlockedBackup;
+use carrack_daemon::{
+    backup::recover::UnlockedBackup,
+    service::{
+        ServiceError,
+        login::export::{ExportedMethod, export_auth_methods},
+    },
+};
 use serde_json::json;
 
 use crate::cli::{

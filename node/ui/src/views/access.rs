@@ -1,10 +1,10 @@
 //! Read-only lists of tokens, policies, roles, auth methods and binding rules.
 
 use axum::{http::StatusCode, response::Response};
-use carrack_api::service::parse_uuid;
 use carrack_client::endpoints::{
     LIST_AUTH_METHODS, LIST_BINDING_RULES, LIST_POLICIES, LIST_ROLES, LIST_TOKENS, READ_POLICY,
 };
+use carrack_daemon::service::parse_uuid;
 use serde_json::{json, value::RawValue};
 
 use super::paginate;

@@ -7,12 +7,10 @@ use carrack_authority::{
     levels::ANNOTATIONS,
     spiffe::DEFAULT_NAMESPACE,
 };
+use carrack_daemon::service::acl::written_form::DEFAULT_PARTITION;
 use carrack_raft::ProposalResult;
 
-use crate::{
-    http::{error::HttpError, request::context::RequestContext},
-    service::acl::written_form::DEFAULT_PARTITION,
-};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// Writes an ACL object. Its annotations are dropped below the feature level that stores them.
 pub(crate) async fn propose(

@@ -15,18 +15,16 @@ use carrack_client::{
     acl::{BootstrapRequest, TokenEntry},
     value::Secret,
 };
+use carrack_daemon::service::{acl::tokens::chosen_uuid, random_uuid};
 use carrack_raft::error_chain::format_chain;
 use subtle::ConstantTimeEq;
 use uuid::Uuid;
 
 use super::tokens;
-use crate::{
-    http::{
-        error::HttpError,
-        request::{context::RequestContext, dns_rebinding::is_loopback},
-        response::Reply,
-    },
-    service::{acl::tokens::chosen_uuid, random_uuid},
+use crate::http::{
+    error::HttpError,
+    request::{context::RequestContext, dns_rebinding::is_loopback},
+    response::Reply,
 };
 
 /// `PUT /v1/acl/bootstrap`

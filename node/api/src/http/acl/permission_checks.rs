@@ -3,11 +3,9 @@
 
 use carrack_authority::{acl::rules::Resource, redacted::Redacted, spiffe::Name};
 use carrack_client::acl::{PermissionCheck, PermissionCheckResult};
+use carrack_daemon::service::acl::links::namespace;
 
-use crate::{
-    http::{error::HttpError, request::context::RequestContext, response::Reply},
-    service::acl::links::namespace,
-};
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// The maximum number of checks in one request, which matches Consul's limit.
 const CHECKS_MAX: usize = 64;

@@ -12,25 +12,23 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{PolicyEntry, PolicyRequest};
+use carrack_daemon::service::{
+    acl::{
+        entries::{policy_entry, policy_list_entry},
+        links::{check_policy_name, policy_named},
+        policies::PolicyDraft,
+    },
+    parse_id, random_uuid,
+};
 
-use crate::{
-    http::{
-        acl::annotations,
-        error::HttpError,
-        request::{
-            authorization::RequiredPermission,
-            context::{RequestContext, StateView},
-        },
-        response::Reply,
+use crate::http::{
+    acl::annotations,
+    error::HttpError,
+    request::{
+        authorization::RequiredPermission,
+        context::{RequestContext, StateView},
     },
-    service::{
-        acl::{
-            entries::{policy_entry, policy_list_entry},
-            links::{check_policy_name, policy_named},
-            policies::PolicyDraft,
-        },
-        parse_id, random_uuid,
-    },
+    response::Reply,
 };
 
 /// `GET /v1/acl/policies`

@@ -13,24 +13,22 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{RoleEntry, RoleRequest};
+use carrack_daemon::service::{
+    acl::{
+        links::{check_role_name, role_named},
+        roles::{RoleDraft, role_entry},
+    },
+    parse_id, parse_namespace, random_uuid,
+};
 
-use crate::{
-    http::{
-        acl::annotations,
-        error::HttpError,
-        request::{
-            authorization::RequiredPermission,
-            context::{RequestContext, StateView},
-        },
-        response::Reply,
+use crate::http::{
+    acl::annotations,
+    error::HttpError,
+    request::{
+        authorization::RequiredPermission,
+        context::{RequestContext, StateView},
     },
-    service::{
-        acl::{
-            links::{check_role_name, role_named},
-            roles::{RoleDraft, role_entry},
-        },
-        parse_id, parse_namespace, random_uuid,
-    },
+    response::Reply,
 };
 
 /// `GET /v1/acl/roles`

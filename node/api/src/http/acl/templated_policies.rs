@@ -10,13 +10,11 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_client::acl::{PolicyEntry, PolicyTemplate, TemplateVariables};
+use carrack_daemon::service::acl::{entries::policy_entry, links::non_empty};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
-use crate::{
-    http::{error::HttpError, request::context::RequestContext, response::Reply},
-    service::acl::{entries::policy_entry, links::non_empty},
-};
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// The placeholder for the name in a template.
 const NAME_PLACEHOLDER: &str = "{{.Name}}";

@@ -7,18 +7,16 @@ use carrack_authority::{
 };
 use carrack_base::keys::token_secrets::{KEY_BYTES, TokenCipherError};
 use carrack_client::acl::TokenSecretsSetting;
+use carrack_daemon::service::{ServiceError, acl::token_secrets::cipher, random_uuid};
 use carrack_integrations::provider::SealRecipients;
 use carrack_raft::error_chain::format_chain;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::{
-    http::{
-        error::HttpError,
-        request::context::{RequestContext, StateView, map_propose_error},
-        response::Reply,
-    },
-    service::{ServiceError, acl::token_secrets::cipher, random_uuid},
+use crate::http::{
+    error::HttpError,
+    request::context::{RequestContext, StateView, map_propose_error},
+    response::Reply,
 };
 
 /// `GET /v1/carrack/acl/token-secrets`

@@ -17,29 +17,27 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_client::acl::{CloneTokenRequest, TokenDetails, TokenEntry, TokenRequest};
+use carrack_daemon::service::{
+    acl::{
+        entries::{anonymous_token_entry, policy_exists, token_entry, with_secret},
+        token_secrets::{cipher, encrypt},
+        tokens::TokenDraft,
+        written_form,
+    },
+    parse_id, random_uuid,
+};
 use carrack_integrations::auth::kubernetes::account::Account;
 use uuid::Uuid;
 
 use super::{expanded_token::expand, token_secrets};
-use crate::{
-    http::{
-        acl::annotations,
-        error::HttpError,
-        request::{
-            authorization::RequiredPermission,
-            context::{RequestContext, StateView},
-        },
-        response::{Reply, ResponseBuilder},
+use crate::http::{
+    acl::annotations,
+    error::HttpError,
+    request::{
+        authorization::RequiredPermission,
+        context::{RequestContext, StateView},
     },
-    service::{
-        acl::{
-            entries::{anonymous_token_entry, policy_exists, token_entry, with_secret},
-            token_secrets::{cipher, encrypt},
-            tokens::TokenDraft,
-            written_form,
-        },
-        parse_id, random_uuid,
-    },
+    response::{Reply, ResponseBuilder},
 };
 
 /// The error message for an unknown accessor id. It omits the id, because users sometimes paste a secret in its place.

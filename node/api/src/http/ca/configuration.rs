@@ -4,18 +4,18 @@ use axum::body::Bytes;
 use carrack_authority::WatchKey;
 use carrack_base::json_body;
 use carrack_client::ca::{CaConfigPlan, CaConfigRequest, CaConfigResponse};
+use carrack_daemon::service::{
+    Session,
+    ca_config::{
+        CaConfigUpdate, ConfigOutcome, lost_keys, {self},
+    },
+    rotation::{Mode, post_quantum::CONFIRMATION},
+};
 
-use crate::{
-    http::{
-        error::HttpError,
-        request::context::RequestContext,
-        response::{Reply, ResponseBuilder},
-    },
-    service::{
-        Session,
-        ca_config::{self, CaConfigUpdate, ConfigOutcome, lost_keys},
-        rotation::{Mode, post_quantum::CONFIRMATION},
-    },
+use crate::http::{
+    error::HttpError,
+    request::context::RequestContext,
+    response::{Reply, ResponseBuilder},
 };
 
 /// `GET /v1/connect/ca/configuration`

@@ -8,14 +8,12 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::ca::{ReleasedDnsName, ServiceNamesEntry, ServiceNamesRequest};
+use carrack_daemon::service::{Session, parse_service};
 
-use crate::{
-    http::{
-        error::HttpError,
-        request::context::{RequestContext, StateView},
-        response::Reply,
-    },
-    service::{Session, parse_service},
+use crate::http::{
+    error::HttpError,
+    request::context::{RequestContext, StateView},
+    response::Reply,
 };
 
 /// The maximum number of attempts when a change conflicts with concurrent writes.

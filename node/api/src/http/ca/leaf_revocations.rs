@@ -20,24 +20,24 @@ use carrack_base::log;
 use carrack_client::ca::{
     BulkRevocationRequest, LeafRevocationRequest, LeafRevocations, RevokedLeaf, UnreachedDatacenter,
 };
-use carrack_daemon::server::federation::leaf_revocations::{FoundLeaf, LeafOwner, LeafSelector, REVOKED_AT_ONCE_MAX};
+use carrack_daemon::{
+    server::federation::leaf_revocations::{FoundLeaf, LeafOwner, LeafSelector, REVOKED_AT_ONCE_MAX},
+    service::{compromise::exposure::trusted_removed_datacenters, parse_uuid},
+};
 use futures::future::join_all;
 use serde_json::json;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::timeout;
 
 use super::leaves::serial;
-use crate::{
-    http::{
-        error::HttpError,
-        forwarding::outbound::{FORWARDED_RESPONSE_BYTES_MAX, ForwardableRequest},
-        request::{
-            context::{RequestContext, StateView},
-            parameters::PresentedSecret,
-        },
-        response::Reply,
+use crate::http::{
+    error::HttpError,
+    forwarding::outbound::{FORWARDED_RESPONSE_BYTES_MAX, ForwardableRequest},
+    request::{
+        context::{RequestContext, StateView},
+        parameters::PresentedSecret,
     },
-    service::{compromise::exposure::trusted_removed_datacenters, parse_uuid},
+    response::Reply,
 };
 
 /// How long the revocation of a secondary's own leaf waits for the primary.

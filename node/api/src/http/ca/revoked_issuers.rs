@@ -4,11 +4,9 @@
 use carrack_authority::{Command, WatchKey, revocation::RevokedIssuer};
 use carrack_base::log;
 use carrack_client::ca::{IssuerRevocationRequest, RevokedIssuerEntry};
+use carrack_daemon::service::compromise::exposure::key_id;
 
-use crate::{
-    http::{error::HttpError, request::context::RequestContext, response::Reply},
-    service::compromise::exposure::key_id,
-};
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/issuer-revocations`
 pub(crate) async fn revocations(call: RequestContext) -> Reply<Vec<RevokedIssuerEntry>> {

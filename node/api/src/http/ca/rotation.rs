@@ -7,14 +7,15 @@ use carrack_client::ca::{
     CaStatus, RootCsrRequest, RootCsrResponse, RootImportRequest, RootImportResponse, RotationControlRequest,
     RotationOptions, RotationPlan, RotationStartResponse,
 };
-
-use crate::{
-    http::{error::HttpError, request::context::RequestContext, response::Reply},
-    service::{
-        Session, ca_status,
-        rotation::{self, post_quantum::CONFIRMATION, root_csr},
+use carrack_daemon::service::{
+    Session, ca_status,
+    rotation::{
+        post_quantum::CONFIRMATION,
+        root_csr, {self},
     },
 };
+
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/ca`
 pub(crate) async fn status(call: RequestContext) -> Reply<CaStatus> {

@@ -12,16 +12,14 @@ use carrack_authority::{
 };
 use carrack_base::{jwt::document, log};
 use carrack_client::ca::{BundleRequest, FederatedBundleEntry};
+use carrack_daemon::service::Session;
 use carrack_integrations::auth::endpoint::check_bundle_url;
 use serde_json::Value;
 
-use crate::{
-    http::{
-        error::HttpError,
-        request::context::{RequestContext, StateView},
-        response::Reply,
-    },
-    service::Session,
+use crate::http::{
+    error::HttpError,
+    request::context::{RequestContext, StateView},
+    response::Reply,
 };
 
 /// The path at which other trust domains fetch this trust domain's bundle.

@@ -11,20 +11,17 @@ use axum::{
 };
 use carrack_authority::{State, acl::token::secret_digest, federation::Table, redacted::Redacted};
 use carrack_base::{json_body, log};
-use carrack_daemon::server::issuance::service::TOKEN_IS_STALE;
+use carrack_daemon::{server::issuance::service::TOKEN_IS_STALE, service::acl::tokens::TokenDraft};
 
 use super::outbound::{ForwardableRequest, REPLICATION_TIMEOUT, forwards_digest};
-use crate::{
-    http::{
-        error::HttpError,
-        request::{
-            authorization::{Caller, RequiredPermission},
-            context::{Route, ServerRead},
-            parameters::{Parameters, PresentedSecret},
-        },
-        state::ApiState,
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization::{Caller, RequiredPermission},
+        context::{Route, ServerRead},
+        parameters::{Parameters, PresentedSecret},
     },
-    service::acl::tokens::TokenDraft,
+    state::ApiState,
 };
 
 /// The status with which a secondary returns a request with a digest that only the primary can execute.

@@ -17,19 +17,17 @@ use carrack_authority::{
 };
 use carrack_base::jwt::document;
 use carrack_client::intention::{AuthorizeResponse, ConnectionRequest};
+use carrack_daemon::service::parse_service;
 use tokio::time::Instant;
 
-use crate::{
-    http::{
-        ca::leaves::serial,
-        error::HttpError,
-        request::{
-            authorization::RequiredPermission,
-            context::{RequestContext, map_read_error},
-        },
-        response::Reply,
+use crate::http::{
+    ca::leaves::serial,
+    error::HttpError,
+    request::{
+        authorization::RequiredPermission,
+        context::{RequestContext, map_read_error},
     },
-    service::parse_service,
+    response::Reply,
 };
 
 /// A request to authorize a connection from a client to a target service.

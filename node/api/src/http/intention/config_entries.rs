@@ -8,19 +8,17 @@ use carrack_authority::{
 };
 use carrack_base::json_body;
 use carrack_client::intention::{EntryDeletion, SERVICE_INTENTIONS};
+use carrack_daemon::service::{
+    ServiceError,
+    intention::{entries::config_entry, parse_entry},
+};
 use serde_json::Value;
 
 use super::writes::{check_writable, map_missing_namespace};
-use crate::{
-    http::{
-        error::HttpError,
-        request::context::{RequestContext, StateView},
-        response::Reply,
-    },
-    service::{
-        ServiceError,
-        intention::{entries::config_entry, parse_entry},
-    },
+use crate::http::{
+    error::HttpError,
+    request::context::{RequestContext, StateView},
+    response::Reply,
 };
 
 /// `GET /v1/config/service-intentions`

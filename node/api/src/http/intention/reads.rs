@@ -13,22 +13,20 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_client::intention::{CheckResponse, ExplainResponse, IntentionEntry};
+use carrack_daemon::service::{intention::entries::intention_entry, parse_id};
 use uuid::Uuid;
 
 use super::{
     authorize::partner_roots,
     parties::{party, source},
 };
-use crate::{
-    http::{
-        error::HttpError,
-        request::{
-            authorization::RequiredPermission,
-            context::{RequestContext, StateView},
-        },
-        response::Reply,
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization::RequiredPermission,
+        context::{RequestContext, StateView},
     },
-    service::{intention::entries::intention_entry, parse_id},
+    response::Reply,
 };
 
 /// Maximum number of names in one match request. Each name needs its own watcher.

@@ -7,21 +7,19 @@ use carrack_authority::{
     intention::{Intention, Party},
 };
 use carrack_client::intention::{IntentionIdResponse, IntentionRequest};
+use carrack_daemon::service::{
+    intention::{IntentionDraft, entries::entry_meta},
+    random_uuid,
+};
 
 use super::reads::{id, source_and_destination};
-use crate::{
-    http::{
-        error::HttpError,
-        request::{
-            authorization::RequiredPermission,
-            context::{RequestContext, StateView},
-        },
-        response::Reply,
+use crate::http::{
+    error::HttpError,
+    request::{
+        authorization::RequiredPermission,
+        context::{RequestContext, StateView},
     },
-    service::{
-        intention::{IntentionDraft, entries::entry_meta},
-        random_uuid,
-    },
+    response::Reply,
 };
 
 /// Names the object in the error that a secondary datacenter returns for an intention write.

@@ -5,20 +5,18 @@ use carrack_authority::{
     spiffe::DEFAULT_NAMESPACE, stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{AuthMethodRequest, MethodEntry};
+use carrack_daemon::service::login::{
+    auth_methods::{MethodDraft, method_list_entry, read_config},
+    kubernetes,
+    kubernetes::stored_settings,
+};
 use carrack_integrations::auth::kubernetes::KUBERNETES;
 
-use crate::{
-    http::{
-        acl::annotations,
-        error::HttpError,
-        request::context::{RequestContext, StateView, map_propose_error},
-        response::Reply,
-    },
-    service::login::{
-        auth_methods::{MethodDraft, method_list_entry, read_config},
-        kubernetes,
-        kubernetes::stored_settings,
-    },
+use crate::http::{
+    acl::annotations,
+    error::HttpError,
+    request::context::{RequestContext, StateView, map_propose_error},
+    response::Reply,
 };
 
 /// `GET /v1/acl/auth-methods`

@@ -5,22 +5,20 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{BindingRuleRequest, RuleEntry};
+use carrack_daemon::service::{
+    login::{
+        binding_rules::{RuleDraft, rule_entry, rule_warning},
+        unix,
+    },
+    parse_id, random_uuid,
+};
 use uuid::Uuid;
 
-use crate::{
-    http::{
-        acl::annotations,
-        error::HttpError,
-        request::context::{RequestContext, StateView},
-        response::Reply,
-    },
-    service::{
-        login::{
-            binding_rules::{RuleDraft, rule_entry, rule_warning},
-            unix,
-        },
-        parse_id, random_uuid,
-    },
+use crate::http::{
+    acl::annotations,
+    error::HttpError,
+    request::context::{RequestContext, StateView},
+    response::Reply,
 };
 
 /// `GET /v1/acl/binding-rules`

@@ -5,16 +5,14 @@ use carrack_client::{
     acl::LoginRequest,
     vault::{VaultAuth, VaultLoginRequest, VaultResponse},
 };
+use carrack_daemon::service::{
+    Session,
+    acl::entries::granted_names,
+    login::{LoginResult, LoginScope, log_in},
+};
 use serde_json::json;
 
-use crate::{
-    http::{error::HttpError, request::context::RequestContext, response::Reply, vault},
-    service::{
-        Session,
-        acl::entries::granted_names,
-        login::{LoginResult, LoginScope, log_in},
-    },
-};
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply, vault};
 
 /// `POST /v1/auth/<auth method>/login`
 pub(crate) async fn login(call: RequestContext, body: VaultLoginRequest) -> Reply<VaultResponse<(), VaultAuth>> {

@@ -12,16 +12,19 @@ use carrack_client::{
     backup::{DifferenceEntry, RestoreResponse},
     value::Archive,
 };
-use carrack_daemon::backup::{self, error::BackupError};
-use carrack_proto::stored::backup::BackupHead;
-
-use crate::{
-    http::{
-        error::HttpError,
-        request::context::RequestContext,
-        response::{Reply, ResponseBuilder},
+use carrack_daemon::{
+    backup::{
+        error::BackupError,
+        {self},
     },
     service::{ServiceError, random_uuid},
+};
+use carrack_proto::stored::backup::BackupHead;
+
+use crate::http::{
+    error::HttpError,
+    request::context::RequestContext,
+    response::{Reply, ResponseBuilder},
 };
 
 /// Maximum number of differences that a response lists.

@@ -10,14 +10,12 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::cluster::{ClockStatus, EmptyRequest, ServerClockEntry};
+use carrack_daemon::service::Session;
 use carrack_raft::VoterClocks;
 use tokio::time::{Instant, sleep};
 
 use super::raft;
-use crate::{
-    http::{error::HttpError, request::context::RequestContext, response::Reply},
-    service::Session,
-};
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// How long to wait for the leader to compare the servers' clocks and record the result.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);

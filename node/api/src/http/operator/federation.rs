@@ -4,19 +4,19 @@ pub(crate) mod confirmation;
 
 use carrack_authority::{Command, WatchKey, spiffe::Name};
 use carrack_client::federation::{FederationResponse, FederationToken, FederationTokenRequest};
-use carrack_daemon::server::enroll::{
-    federation_token::{ExternalAddresses, create_federation_token_via},
-    one_time_token::TOKEN_TTL_DEFAULT,
-};
-use zeroize::Zeroizing;
-
-use crate::{
-    http::{error::HttpError, request::context::RequestContext, response::Reply},
+use carrack_daemon::{
+    server::enroll::{
+        federation_token::{ExternalAddresses, create_federation_token_via},
+        one_time_token::TOKEN_TTL_DEFAULT,
+    },
     service::{
         Session,
         status::federation::{datacenter, secondary},
     },
 };
+use zeroize::Zeroizing;
+
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/federation`
 pub(crate) async fn list(call: RequestContext) -> Reply<FederationResponse> {

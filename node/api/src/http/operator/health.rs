@@ -15,21 +15,21 @@ use carrack_base::telemetry::{
     prometheus_text::MetricsFormat,
 };
 use carrack_client::{node::MetricsSummary, value::Text};
-use carrack_daemon::server::monitoring::{alerts, reports::settings};
-use tokio::time::Instant;
-
-use super::consul_metrics;
-use crate::{
-    http::{
-        error::HttpError,
-        request::context::RequestContext,
-        response::{Reply, ResponseBuilder},
-    },
+use carrack_daemon::{
+    server::monitoring::{alerts, reports::settings},
     service::status::{
         federation::time_since_last_reports,
         problems,
         readiness::{is_shared, not_ready_reasons},
     },
+};
+use tokio::time::Instant;
+
+use super::consul_metrics;
+use crate::http::{
+    error::HttpError,
+    request::context::RequestContext,
+    response::{Reply, ResponseBuilder},
 };
 
 /// The media type of plain-text responses.

@@ -9,22 +9,22 @@ use carrack_client::{
     cluster::{EmptyRequest, JoinToken, JoinTokenRequest, LeadershipTransfer},
     status::MemberEntry,
 };
-use carrack_daemon::server::{
-    cluster::{leadership_transfer, quorum_check::RemainingVoters},
-    enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
-    grpc_client::failure_reason,
+use carrack_daemon::{
+    server::{
+        cluster::{leadership_transfer, quorum_check::RemainingVoters},
+        enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
+        grpc_client::failure_reason,
+    },
+    service::status::{members, replica::ReplicaSummary},
 };
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::raft;
-use crate::{
-    http::{
-        error::HttpError,
-        request::context::{RequestContext, StateView},
-        response::Reply,
-    },
-    service::status::{members, replica::ReplicaSummary},
+use crate::http::{
+    error::HttpError,
+    request::context::{RequestContext, StateView},
+    response::Reply,
 };
 
 /// How long a removal request waits for the leader to complete the removal, which takes several steps.

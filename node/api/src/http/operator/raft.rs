@@ -6,12 +6,12 @@ use carrack_client::{
     node::GossipMember,
 };
 pub(crate) use carrack_daemon::server::cluster::quorum_check::name;
+use carrack_daemon::service::status::replica::ReplicaSummary;
 
-use super::agent_self::{self, MemberStatus, VERSION};
-use crate::{
-    http::{request::context::RequestContext, response::Reply},
-    service::status::replica::ReplicaSummary,
+use super::agent_self::{
+    MemberStatus, VERSION, {self},
 };
+use crate::http::{request::context::RequestContext, response::Reply};
 
 /// The Raft protocol version to report. All Consul releases that clients support use version 3.
 const RAFT_PROTOCOL: &str = "3";

@@ -3,17 +3,19 @@
 use carrack_authority::{Command, State, federation::Table, root::Ca, spiffe::Name, takeover::LostServers};
 use carrack_base::log;
 use carrack_client::backup::{PromotionRequest, PromotionResponse};
-use carrack_daemon::server::issuance::service::TOKEN_IS_STALE;
-use carrack_federation::takeover::promotion::{self, Promotion, PromotionError};
+use carrack_daemon::{
+    server::issuance::service::TOKEN_IS_STALE,
+    service::{ca_config::lost_keys, status::federation::last_contact},
+};
+use carrack_federation::takeover::promotion::{
+    Promotion, PromotionError, {self},
+};
 use zeroize::Zeroizing;
 
-use crate::{
-    http::{
-        error::HttpError,
-        request::{context::RequestContext, dns_rebinding::is_loopback},
-        response::Reply,
-    },
-    service::{ca_config::lost_keys, status::federation::last_contact},
+use crate::http::{
+    error::HttpError,
+    request::{context::RequestContext, dns_rebinding::is_loopback},
+    response::Reply,
 };
 
 /// `PUT /v1/carrack/promotion`

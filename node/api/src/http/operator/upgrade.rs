@@ -6,11 +6,9 @@ use carrack_authority::{
     plan::upgrade::{UpgradeProgress, upgrade},
 };
 use carrack_client::{cluster::EmptyRequest, status::UpgradeStatus};
+use carrack_daemon::service::status::upgrade_status;
 
-use crate::{
-    http::{error::HttpError, request::context::RequestContext, response::Reply},
-    service::status::upgrade_status,
-};
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/upgrade`
 pub(crate) async fn read(call: RequestContext) -> Reply<UpgradeStatus> {

@@ -14,7 +14,10 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_client::Operation;
-use carrack_daemon::audit::trail::{AuditAction, RequestTrail};
+use carrack_daemon::{
+    audit::trail::{AuditAction, RequestTrail},
+    service::status::readiness::superseded_problem,
+};
 use carrack_raft::{AppliedState, ProposalResult, ProposeError, ReadError, TooManyWatchers};
 use futures::future::{BoxFuture, select_all};
 use serde::Serialize;
@@ -28,13 +31,10 @@ use super::{
     parameters::{Consistency, Parameters},
     write_authorization::{Verdict, authorize},
 };
-use crate::{
-    http::{
-        error::{HttpError, RETRY_AFTER},
-        response::{Freshness, Reply, ResponseBuilder},
-        state::ApiState,
-    },
-    service::status::readiness::superseded_problem,
+use crate::http::{
+    error::{HttpError, RETRY_AFTER},
+    response::{Freshness, Reply, ResponseBuilder},
+    state::ApiState,
 };
 
 /// How long a linearizable read waits for the leader's confirmation. Matches Consul's `rpc_hold_timeout`.

@@ -9,13 +9,13 @@ use axum::{
 };
 use carrack_authority::{acl::token::secret_digest, id::Digest, redacted::Redacted, spiffe::Name};
 use carrack_base::{config::duration, expression::Expression, telemetry::prometheus_text::MetricsFormat};
-use carrack_daemon::server::federation::forwarding::AttestedCaller;
+use carrack_daemon::{server::federation::forwarding::AttestedCaller, service::parse_uuid};
 use carrack_raft::ports::Entropy;
 use serde_json::Value;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::{http::error::HttpError, service::parse_uuid};
+use crate::http::error::HttpError;
 
 /// Wait time of a blocking query that does not set `?wait=`.
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use carrack_authority::Command;
-use carrack_daemon::{audit::trail::RequestTrail, server::context::ServerContext};
+use carrack_daemon::{
+    audit::trail::RequestTrail,
+    server::context::ServerContext,
+    service::{ServiceError, Session, SessionView},
+};
 use carrack_raft::{AppliedState, ProposalResult};
 use futures::future::BoxFuture;
 
 use super::context::{RequestContext, StateView};
-use crate::{
-    http::error::{HttpError, RETRY_AFTER},
-    service::{ServiceError, Session, SessionView},
-};
+use crate::http::error::{HttpError, RETRY_AFTER};
 
 impl Session for RequestContext {
     fn server(&self) -> &Arc<ServerContext> {

@@ -12,9 +12,10 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
+use carrack_daemon::service::parse_namespace;
 
 use super::authorization::{Caller, RequiredPermission, RoutePermission};
-use crate::{http::error::HttpError, service::parse_namespace};
+use crate::http::error::HttpError;
 
 /// Whether an authorized command is proposed to the Raft log or skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,12 +4,10 @@
 use axum::http::StatusCode;
 use carrack_authority::root::Ca;
 use carrack_client::vault::VaultHealth;
+use carrack_daemon::service::status::{readiness::not_ready_reasons, replica::ReplicaSummary};
 
 use super::super::{error::HttpError, request::context::RequestContext, response::ResponseBuilder};
-use crate::{
-    http::response::Reply,
-    service::status::{readiness::not_ready_reasons, replica::ReplicaSummary},
-};
+use crate::http::response::Reply;
 
 /// The status codes that a client may request instead of the defaults.
 const STATUS_CODE_RANGE: std::ops::RangeInclusive<u64> = 200..=599;

@@ -6,14 +6,12 @@ use carrack_client::{
     cluster::EmptyRequest,
     vault::{VaultResponse, VaultTokenLookup},
 };
+use carrack_daemon::service::{acl::entries::granted_names, login::log_out};
 
 use super::respond;
-use crate::{
-    http::{
-        request::{context::RequestContext, parameters::PresentedSecret},
-        response::{Reply, ResponseBuilder},
-    },
-    service::{acl::entries::granted_names, login::log_out},
+use crate::http::{
+    request::{context::RequestContext, parameters::PresentedSecret},
+    response::{Reply, ResponseBuilder},
 };
 
 fn describe(token: &Token, state: &State, call: &RequestContext) -> VaultTokenLookup {

@@ -9,13 +9,11 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
 };
+use carrack_daemon::service::{parse_service, parse_uuid};
 use uuid::Uuid;
 
 use super::serial;
-use crate::{
-    http::{error::HttpError, request::context::RequestContext},
-    service::{parse_service, parse_uuid},
-};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// Agents renew a certificate at about half of its lifetime, so by this percentage the renewal is overdue.
 const RENEWED_BY_PERCENT: u32 = 75;

@@ -11,13 +11,13 @@ use carrack_authority::{
     rotation::STANDING_REPORT_INTERVAL,
 };
 use carrack_client::federation::{ConfirmationResponse, UnconfirmedDatacenter};
-use carrack_daemon::server::monitoring::reports::exchange::poll_peers;
-use tokio::time::{Instant, sleep, timeout};
-
-use crate::{
-    http::{error::HttpError, request::context::RequestContext, response::Reply},
+use carrack_daemon::{
+    server::monitoring::reports::exchange::poll_peers,
     service::{Session, status::federation::last_contact},
 };
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// How long the request waits for confirmations. A connected secondary confirms within two round trips and one commit.
 const WAIT_MAX: Duration = Duration::from_secs(5);

@@ -1,0 +1,35 @@
+//! Converts the auth methods in a backup to the request bodies that create them in another datacenter.
+
+use carrack_authority::{login::AuthMethod, spiffe::Name};
+use serde_json::{Value, json};
+
+use super::{auth_methods::method_entry, binding_rules::rule_entry, kubernetes, unix::UNIX};
+use crate::{backup::recover::UnlockedBackup, service::ServiceError};
+
+/// The request bodies for one auth method and its binding rules. `method` may contain a reviewer token.
+pub struct ExportedMethod {
+    pub name: Name,
+    pub method: Value,
+    pub rules: Vec<Value>,
+}
+
+/// Omits auth methods of type `unix`, because their rules refer to the users of the other datacenter's hosts.
+pub fn export_auth_methods(backup: &UnlockedBackup) -> Result<Vec<ExportedMethod>, ServiceError> {
+    let methods = backup.state.logins().methods().filter(|method| method.kind != UNIX);
+    methods.map(|method| export(backup, method)).collect()
+}
+
+fn export(backup: &UnlockedBackup, method: &AuthMethod) -> Result<ExportedMethod, ServiceError> {
+    let (state, name) = (&backup.state, method.name.clone());
+    let mut body = json!(method_entry(method, state));
+    if let Some((_, token)) = backup.secrets.reviewer_tokens.iter().find(|(it, _)| it.name == name) {
+        let token = token.as_ref().map(|token| token.as_str());
+        body["Config"] = kubernetes::config(&kubernetes::stored_settings(method)?, token)?;
+    }
+    let rules = state.logins().rules().filter(|rule| rule.method == name).map(|rule| {
+        let mut body = json!(rule_entry(rule, state));
+        body.as_object_mut().and_then(|fields| fields.remove("ID"));
+        body
+    });
+    Ok(ExportedMethod { rules: rules.collect(), name, method: body })
+}
