@@ -2,39 +2,24 @@
 //!
 //! The exit code is 0 on success, 1 on failure, 2 for a usage error, and 3 if `status --quiet` or `audit verify` finds a problem.
 
-pub mod acl;
+pub mod access;
 pub mod agent;
+pub mod certificates;
+pub mod cluster;
 
-mod audit;
-mod bundle;
 pub mod ca;
 pub mod client;
-pub mod clock;
 pub mod config;
 pub mod dev;
 pub mod error;
-pub mod federation;
 pub mod files;
 mod generated;
 mod id_prefixes;
-pub(crate) mod import;
 pub mod intention;
-pub mod issuance;
-mod jwt;
-pub mod leaf;
-pub mod login;
-pub mod members;
-pub mod namespace;
 pub mod output;
 pub mod probe;
 pub mod proxy;
 pub mod server;
-mod service;
-pub mod snapshot;
-pub mod status;
-pub mod token;
-mod ui;
-pub mod upgrade;
 
 use std::{
     collections::BTreeMap,
@@ -47,6 +32,7 @@ use std::{
     sync::LazyLock,
 };
 
+use access::{acl, audit, login, namespace, namespace::class::NamespaceClass, ui};
 #[cfg(test)]
 pub(crate) use ca::config::is_ca_config_key;
 use carrack_authority::id::FeatureLevel;
@@ -54,10 +40,11 @@ use carrack_base::{
     telemetry::logs,
     terminal_text::{multi_line, with_continuation_marks},
 };
+use certificates::{bundle, issuance, jwt, leaf, service};
 use clap::{Parser, Subcommand};
 use client::{Client, connection::ConnectionArgs};
+use cluster::{clock, federation, import, members, snapshot, status, token, upgrade};
 use error::{CliError, redaction::redact_secrets};
-use namespace::class::NamespaceClass;
 use output::{Format, Output, TableWidth};
 
 /// The text of `carrack --version`, on one line. It starts with the version number, which scripts read as the second

@@ -25,15 +25,17 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::{
-    acl::binding_rule::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
     client::{Client, split_page},
     error::CliError,
-    namespace::scope::{ServiceNameFormat, is_in_selected_namespace},
     output::{Format, Output, or_dash, visible, yes_or_no},
     server::{
         settings::{AgentFlags, ConfigArgs},
         token_text,
     },
+};
+use crate::cli::access::{
+    acl::binding_rule::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
+    namespace::scope::{ServiceNameFormat, is_in_selected_namespace},
 };
 
 const AGENTS_PER_PAGE: usize = 10_000;

@@ -39,9 +39,9 @@ use super::{
     client::Client,
     error::CliError,
     files,
-    leaf::inspect::Certificate,
     output::{Format, Output, visible, yes_or_no},
 };
+use crate::cli::certificates::leaf::inspect::Certificate;
 
 /// The subcommands of `carrack ca`.
 #[derive(Clone, Debug, Subcommand)]

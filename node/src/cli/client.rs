@@ -25,10 +25,9 @@ use self::connection::Connection;
 use super::{
     error::{CliError, ResponseIds},
     files,
-    leaf::inspect::NOT_PEM,
-    namespace::scope::NamespaceSelection,
     output::Output,
 };
+use crate::cli::{access::namespace::scope::NamespaceSelection, certificates::leaf::inspect::NOT_PEM};
 
 /// Time limit for transferring and processing a backup of the maximum size.
 pub(super) const BACKUP_TIMEOUT: Duration = Duration::from_secs(900);

@@ -11,7 +11,9 @@ mod sample;
 
 use std::{
     error::Error,
-    io::{self, Write},
+    io::{
+        Write, {self},
+    },
     path::PathBuf,
     sync::atomic::Ordering,
     time::Duration,

@@ -2,8 +2,12 @@
 //! so that no file is ever partially written.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions, Permissions},
-    io::{self, Write},
+    fs::{
+        DirBuilder, File, OpenOptions, Permissions, {self},
+    },
+    io::{
+        Write, {self},
+    },
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
@@ -11,7 +15,9 @@ use std::{
 use carrack_authority::{
     key::Der,
     x509::{
-        chain_file::{self, ChainFileError},
+        chain_file::{
+            ChainFileError, {self},
+        },
         pem::{CERTIFICATE, encode, encode_certificates},
     },
 };

@@ -15,13 +15,14 @@ use serde::de::DeserializeOwned;
 
 use super::{
     Command,
-    acl::{AclCommand, PolicyCommand, TokenCommand, binding_rule::RuleCommand, role::RoleCommand},
     ca::CaCommand,
     client::Client,
     error::CliError,
-    jwt::JwtCommand,
-    leaf::LeafCommand,
     output::{Output, table::PREFIX_DIGITS_MIN},
+};
+use crate::cli::{
+    access::acl::{AclCommand, PolicyCommand, TokenCommand, binding_rule::RuleCommand, role::RoleCommand},
+    certificates::{jwt::JwtCommand, leaf::LeafCommand},
 };
 
 /// The length of the shortest complete ID, a UUID.

@@ -23,9 +23,9 @@ use super::{
     client::Client,
     error::CliError,
     files,
-    namespace::scope::ServiceNameFormat,
     output::{Format, Output, or_dash, visible},
 };
+use crate::cli::access::namespace::scope::ServiceNameFormat;
 
 /// The subcommands of `carrack intention`.
 #[derive(Clone, Debug, Subcommand)]

@@ -3,7 +3,9 @@
 
 pub(crate) mod table;
 
-use std::io::{self, Write};
+use std::io::{
+    Write, {self},
+};
 
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use carrack_base::terminal_text::{escape_json, multi_line, with_continuation_marks};

@@ -10,12 +10,8 @@ use carrack_daemon::proxy::{ProxyOptions, UpstreamTarget};
 use clap::Args;
 
 use self::mesh_args::MeshArgs;
-use super::{
-    error::CliError,
-    namespace::scope::{NamespaceSelection, ServiceArg, ServiceNameFormat},
-    output::Output,
-    server::run,
-};
+use super::{error::CliError, output::Output, server::run};
+use crate::cli::access::namespace::scope::{NamespaceSelection, ServiceArg, ServiceNameFormat};
 
 /// The arguments of `carrack proxy`.
 #[derive(Clone, Debug, Args)]

@@ -9,10 +9,10 @@ use serde_json::json;
 
 use crate::cli::{
     client::Client,
+    cluster::snapshot::unlock,
     error::CliError,
     files,
     output::{Format, Output},
-    snapshot::unlock,
 };
 
 /// The arguments of `carrack ca restore-key`.

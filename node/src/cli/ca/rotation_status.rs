@@ -16,9 +16,9 @@ use carrack_client::{
 
 use super::rotation_watch::{ProbeArguments, RotationWatch};
 use crate::cli::{
+    access::namespace::scope::ServiceNameFormat,
     client::Client,
     error::CliError,
-    namespace::scope::ServiceNameFormat,
     output::{Format, Output, shell_quote, visible},
 };
 

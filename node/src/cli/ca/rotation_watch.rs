@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep};
 
 use super::rotation_status::{action_lines, awaited_line, fetch_draining, name_format, unattended_lines};
 use crate::cli::{
+    access::namespace::scope::ServiceNameFormat,
     client::Client,
     error::CliError,
-    namespace::scope::ServiceNameFormat,
     output::{Format, Merged, Output, visible},
     probe::{ProbeReporter, Prober, Target},
 };

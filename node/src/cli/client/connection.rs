@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 use carrack_authority::{redacted::Redacted, spiffe::Name};
 use carrack_base::config::CertificateFiles;
 
-use crate::cli::{error::CliError, files, namespace::scope::NamespaceSelection};
+use crate::cli::{access::namespace::scope::NamespaceSelection, error::CliError, files};
 
 /// The server address if no flag or variable sets one.
 const DEFAULT_ADDRESS: &str = "http://127.0.0.1:8500";

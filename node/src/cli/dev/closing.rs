@@ -8,7 +8,7 @@ use super::{
     CALLER, DevError, DevOptions, SERVICE,
     layout::{Dev, ENVIRONMENT},
 };
-use crate::cli::{output::shell_quote, ui::SignInLink};
+use crate::cli::{access::ui::SignInLink, output::shell_quote};
 
 impl Dev {
     pub(super) async fn print_summary(

@@ -15,12 +15,12 @@ use super::{
     layout::Dev,
 };
 use crate::cli::{
+    access::namespace::scope::ServiceNameFormat,
     ca::{
         rotation_status::fetch_from_primary,
         rotation_watch::{changed_lines, progress, remaining_leaf_lines},
     },
     client::Client,
-    namespace::scope::ServiceNameFormat,
     output::visible,
     probe::{ProbeReporter, ProbeResults, Prober, Target},
 };

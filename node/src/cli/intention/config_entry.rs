@@ -13,10 +13,10 @@ use carrack_client::{endpoints::WRITE_CONFIG_ENTRY, intention::SERVICE_INTENTION
 use serde_json::{Map, Value, json};
 
 use crate::cli::{
+    access::namespace::scope::ServiceNameFormat,
     client::Client,
     error::CliError,
     files,
-    namespace::scope::ServiceNameFormat,
     output::{Format, Output, visible},
 };
 

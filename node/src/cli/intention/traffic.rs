@@ -10,9 +10,9 @@ use clap::Args;
 use serde_json::json;
 
 use crate::cli::{
+    access::namespace::scope::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
     client::Client,
     error::CliError,
-    namespace::scope::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
     output::{Format, Output, visible},
 };
 

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use self::clusters::{Endpoints, keepalive_socket_options, with_http2};
 use super::mesh_args::MeshArgs;
 use crate::cli::{
+    access::namespace::scope::{NamespaceSelection, ServiceArg},
     error::CliError,
-    namespace::scope::{NamespaceSelection, ServiceArg},
     output::Output,
 };
 

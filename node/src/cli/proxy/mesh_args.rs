@@ -9,8 +9,8 @@ use carrack_daemon::proxy::{Upstream, UpstreamTarget, has_port};
 use clap::Args;
 
 use crate::cli::{
+    access::namespace::scope::{NamespaceSelection, ServiceArg},
     error::CliError,
-    namespace::scope::{NamespaceSelection, ServiceArg},
     output::Output,
 };
 

@@ -14,7 +14,9 @@ use carrack_base::{
     telemetry::{hardening::harden_process, logs},
 };
 use carrack_daemon::{
-    proxy::{self, ProxyOptions, ProxyPorts},
+    proxy::{
+        ProxyOptions, ProxyPorts, {self},
+    },
     server::{ServerPorts, cluster::leadership_transfer::transfer_before_shutdown},
 };
 use carrack_startup::{Agent, AgentPorts, Server, StartError, StartMode};

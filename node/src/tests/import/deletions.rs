@@ -13,7 +13,7 @@ use super::{IMPORT, export, id, import, jwt_method, plan, policy, token};
 use crate::{
     cli::{
         client::{Client, connection::Connection},
-        import::consul_api,
+        cluster::import::consul_api,
     },
     tests::datacenter::Datacenter,
 };

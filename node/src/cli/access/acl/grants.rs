@@ -1,0 +1,108 @@
+//! The flags and output formatting that ACL tokens and roles share: policies, service identities and node identities.
+
+use carrack_authority::spiffe::{Name, SpiffeError};
+use carrack_client::acl::{IdentityFields, Link, NodeIdentityEntry, ServiceIdentityEntry, TenancyFields};
+use clap::Args;
+
+use crate::cli::{
+    access::namespace::scope::{ServiceArg, ServiceNameFormat},
+    error::CliError,
+};
+
+/// The flags that grant permissions to a token or role.
+#[derive(Clone, Debug, Args)]
+pub struct GrantArgs {
+    /// Name of a policy to attach; can be repeated
+    #[arg(long = "policy", value_name = "NAME")]
+    pub policies: Vec<String>,
+    /// Service identity to grant, as NAME, or as NAME:DC,DC to limit it to those datacenters; can be repeated
+    #[arg(long = "service-identity", value_name = "NAME", value_parser = service_identity)]
+    pub service_identities: Vec<ServiceIdentityEntry>,
+    /// Node identity to grant, as NAME:DC; can be repeated
+    #[arg(long = "node-identity", value_name = "NAME:DC", value_parser = node_identity)]
+    pub node_identities: Vec<NodeIdentityEntry>,
+}
+
+fn service_identity(text: &str) -> Result<ServiceIdentityEntry, SpiffeError> {
+    let (service, datacenters) = text.split_once(':').unwrap_or((text, ""));
+    let names = datacenters.split(',').filter(|name| !name.is_empty());
+    let datacenters = names.map(|name| Name::parse("datacenter", name).map(|name| name.to_string()));
+    Ok(ServiceIdentityEntry {
+        service_name: service.parse::<ServiceArg>()?.to_string(),
+        datacenters: datacenters.collect::<Result<_, _>>()?,
+    })
+}
+
+fn node_identity(text: &str) -> Result<NodeIdentityEntry, String> {
+    let (node, datacenter) = text.split_once(':').ok_or("expected NAME:DC, a node name and its datacenter")?;
+    let name = |what, text| Name::parse(what, text).map(|name| name.to_string()).map_err(|error| error.to_string());
+    Ok(NodeIdentityEntry { node_name: name("node", node)?, datacenter: name("datacenter", datacenter)? })
+}
+
+impl GrantArgs {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.policies.is_empty() && self.service_identities.is_empty() && self.node_identities.is_empty()
+    }
+
+    /// Replaces those lists of a token or role for which the user has passed flags.
+    pub(crate) fn apply_to(&self, policies: &mut Vec<Link>, identities: &mut IdentityFields) {
+        replace_unless_empty(policies, links_by_name(&self.policies));
+        if !self.service_identities.is_empty() || !self.node_identities.is_empty() {
+            // New identities must also replace those that were written as templated policies.
+            (identities.service_identities, identities.node_identities) = identities.expanded();
+            identities.templated_policies.clear();
+            replace_unless_empty(&mut identities.service_identities, self.service_identities.clone());
+            replace_unless_empty(&mut identities.node_identities, self.node_identities.clone());
+        }
+    }
+}
+
+pub(crate) fn replace_unless_empty<T>(list: &mut Vec<T>, replacement: Vec<T>) {
+    if !replacement.is_empty() {
+        *list = replacement;
+    }
+}
+
+/// Replaces a field if the user has passed its flag.
+pub(crate) fn replace_if_set(field: &mut String, flag: Option<&String>) {
+    flag.into_iter().for_each(|text| field.clone_from(text));
+}
+
+/// Builds links that refer to policies or roles by name.
+pub(crate) fn links_by_name(names: &[String]) -> Vec<Link> {
+    names.iter().map(|name| Link { id: String::new(), name: name.clone() }).collect()
+}
+
+/// Fails if an `update` command has no flag that changes a field.
+pub(crate) fn require_change(has_change: bool) -> Result<(), CliError> {
+    let advice = "pass at least one flag to update; `--help` lists them";
+    has_change.then_some(()).ok_or_else(|| CliError::usage("no fields to update were specified", advice))
+}
+
+/// Returns the name of each linked policy or role, or its ID if the link has no name.
+pub(crate) fn link_names(links: &[Link]) -> Vec<String> {
+    links.iter().map(|link| if link.name.is_empty() { link.id.clone() } else { link.name.clone() }).collect()
+}
+
+/// Formats the service identities of a token or role. The server sends their names without the owner's namespace.
+pub(crate) fn format_service_identities(
+    identities: &IdentityFields,
+    owner: &TenancyFields,
+    spelling: ServiceNameFormat,
+) -> Vec<String> {
+    let text = |ServiceIdentityEntry { service_name, datacenters }| {
+        let service = spelling.format_in(owner.namespace.as_deref().unwrap_or_default(), &service_name);
+        if datacenters.is_empty() { service } else { format!("{service} in {}", datacenters.join(", ")) }
+    };
+    identities.expanded().0.into_iter().map(text).collect()
+}
+
+/// Formats the node identities of a token or role.
+pub(crate) fn format_node_identities(identities: &IdentityFields) -> Vec<String> {
+    identities
+        .expanded()
+        .1
+        .iter()
+        .map(|identity| format!("{} in {}", identity.node_name, identity.datacenter))
+        .collect()
+}

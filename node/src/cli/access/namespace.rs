@@ -1,0 +1,190 @@
+//! `carrack namespace`: manages namespaces, which give each team its own services, tokens, policies and intentions.
+
+pub(crate) mod class;
+pub mod scope;
+
+use carrack_authority::error_text::counted;
+use carrack_client::{
+    Response,
+    acl::{AclDefaults, NamespaceContents, NamespaceEntry, NamespaceRequest},
+    endpoints::{
+        CREATE_NAMESPACE, DELETE_NAMESPACE, LIST_NAMESPACES, READ_NAMESPACE, READ_NAMESPACE_CONTENTS, UPDATE_NAMESPACE,
+    },
+};
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use crate::cli::{
+    access::acl::grants::{link_names, links_by_name, replace_if_set, replace_unless_empty, require_change},
+    client::Client,
+    error::CliError,
+    output::{Format, LabeledValue, Output, or_dash},
+};
+
+/// The subcommands of `carrack namespace`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum NamespaceCommand {
+    /// Create a namespace. It has its own service names, and its administrators cannot grant permissions outside it
+    Create {
+        /// Name of the namespace: lowercase letters, digits and hyphens
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// Settings of the namespace.
+        #[command(flatten)]
+        settings: SettingArgs,
+    },
+    /// Show a namespace, including the progress of a pending deletion
+    Read {
+        /// Name of the namespace
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Update a namespace. Fields that you do not specify keep their values
+    Update {
+        /// Name of the namespace
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// Settings of the namespace.
+        #[command(flatten)]
+        settings: SettingArgs,
+    },
+    /// List namespaces
+    List,
+    /// Delete a namespace with its tokens, policies, roles and intentions
+    Delete {
+        /// Name of the namespace
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// Delete the namespace even if it is not empty
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+/// The flags that set the fields of a namespace.
+#[derive(Clone, Debug, Args)]
+pub struct SettingArgs {
+    /// Human-readable description
+    #[arg(long)]
+    pub description: Option<String>,
+    /// Policy from the `default` namespace to apply to all tokens in this namespace; a token's own rules take
+    /// precedence; can be repeated
+    #[arg(long = "default-policy", value_name = "NAME")]
+    pub policies: Vec<String>,
+    /// Role from the `default` namespace to apply to all tokens in this namespace; a token's own rules take precedence;
+    /// can be repeated
+    #[arg(long = "default-role", value_name = "NAME")]
+    pub roles: Vec<String>,
+}
+
+fn describe_contents(NamespaceContents { tokens, policies, roles, intentions, .. }: &NamespaceContents) -> String {
+    let counts = [(tokens, "token"), (policies, "policy"), (roles, "role"), (intentions, "intention")];
+    let [tokens, policies, roles, intentions] = counts.map(|(count, noun)| counted(*count as u64, noun));
+    format!("{tokens}, {policies}, {roles} and {intentions}")
+}
+
+impl NamespaceCommand {
+    pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        match self {
+            Self::Create { name, settings } => {
+                let mut body = NamespaceRequest { name: Some(name.clone()), ..NamespaceRequest::default() };
+                settings.apply_to(&mut body.description, &mut body.acls);
+                print(&client.send(CREATE_NAMESPACE.with_body(&body)).await?, output)
+            }
+            Self::Read { name } => read(name, client, output).await,
+            Self::Update { name, settings } => {
+                let found = client.send(READ_NAMESPACE.request().variable(name)).await?;
+                require_change(
+                    settings.description.is_some() || !settings.policies.is_empty() || !settings.roles.is_empty(),
+                )?;
+                let body = found.edited(|namespace| settings.apply_to(&mut namespace.description, &mut namespace.acls));
+                print(&client.send(UPDATE_NAMESPACE.with_json(&body).variable(name)).await?, output)
+            }
+            Self::List => list(client, output).await,
+            Self::Delete { name, force } => delete(name, *force, client, output).await,
+        }
+    }
+}
+
+impl SettingArgs {
+    /// Replaces the fields for which the user has passed flags.
+    fn apply_to(&self, description: &mut String, defaults: &mut AclDefaults) {
+        replace_if_set(description, self.description.as_ref());
+        replace_unless_empty(&mut defaults.policy_defaults, links_by_name(&self.policies));
+        replace_unless_empty(&mut defaults.role_defaults, links_by_name(&self.roles));
+    }
+}
+
+async fn content(name: &str, client: &Client) -> Result<NamespaceContents, CliError> {
+    Ok(client.send(READ_NAMESPACE_CONTENTS.request().variable(name)).await?.value)
+}
+
+fn print(namespace: &Response<NamespaceEntry>, output: &mut Output<'_>) -> Result<(), CliError> {
+    if output.format() == Format::Json {
+        return output.json(namespace);
+    }
+    output.labeled_values([
+        LabeledValue::text("Name", &namespace.name),
+        LabeledValue::text("Description", &namespace.description),
+        LabeledValue::list("Default policies", link_names(&namespace.acls.policy_defaults)),
+        LabeledValue::list("Default roles", link_names(&namespace.acls.role_defaults)),
+        LabeledValue::new("Deleted", namespace.deleted_at.clone()),
+        LabeledValue::new("Warning", namespace.warning.clone()),
+    ])
+}
+
+async fn read(name: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let namespace = client.send(READ_NAMESPACE.request().variable(name)).await?;
+    print(&namespace, output)?;
+    if namespace.deleted_at.is_some() && output.format() == Format::Table {
+        let waits = content(name, client).await?;
+        let unconfirmed = Some(waits.unconfirmed.join(", ")).filter(|text| !text.is_empty());
+        output.labeled_values([("Deletion not yet confirmed by", unconfirmed), ("Name reusable at", waits.free_at)])?;
+    }
+    Ok(())
+}
+
+async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let answer = client.send(LIST_NAMESPACES.request()).await?;
+    if output.format() == Format::Json {
+        return output.json(&answer);
+    }
+    let rows = answer.value.into_iter().map(|it| [it.name, or_dash(it.deleted_at), it.description]);
+    output.table(["Name", "Deleted", "Description"], rows)
+}
+
+async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let content = content(name, client).await?;
+    if !is_forced && content.tokens + content.policies + content.roles + content.intentions > 0 {
+        for reference in &content.login_references {
+            output.note(&format!("{reference} refers to the namespace `{name}`"));
+        }
+        let what = format!(
+            "the namespace `{name}` is not empty: deleting it would also delete {}",
+            describe_contents(&content)
+        );
+        return Err(CliError::usage(what, "add --force to delete the namespace and its contents"));
+    }
+    client.send(DELETE_NAMESPACE.request().variable(name)).await?;
+    if !content.login_references.is_empty() {
+        let remaining = self::content(name, client).await?.login_references;
+        for reference in &content.login_references {
+            output.note(&if remaining.contains(reference) {
+                format!(
+                    "{reference} still refers to the deleted namespace `{name}`, and would apply to a new \
+                     namespace with that name: update or delete this reference"
+                )
+            } else {
+                format!("{reference} was deleted with the namespace")
+            });
+        }
+    }
+    if output.format() == Format::Json {
+        return output.json(&json!({ "Deleted": name }));
+    }
+    output.line(&format!(
+        "The namespace `{name}` is deleted, along with {}. Authorization now denies service identities in that \
+         namespace. `carrack namespace read {name}` shows when the name can be reused.",
+        describe_contents(&content)
+    ))
+}

@@ -1,0 +1,37 @@
+//! `carrack ui`: prints a one-time link that signs in to the web UI.
+
+use carrack_client::{cluster::UiLink, endpoints::CREATE_UI_LINK};
+use serde::Serialize;
+
+use crate::cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output},
+};
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct SignInLink {
+    #[serde(rename = "URL")]
+    pub(crate) url: String,
+    expires_at: String,
+}
+
+impl SignInLink {
+    pub(crate) async fn create(client: &Client) -> Result<Self, CliError> {
+        let UiLink { path, expires_at } = client.send(CREATE_UI_LINK.request()).await?.value;
+        Ok(Self {
+            url: format!("{}/{}", client.address().trim_end_matches('/'), path.trim_start_matches('/')),
+            expires_at,
+        })
+    }
+}
+
+pub(crate) async fn run(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let link = SignInLink::create(client).await?;
+    if output.format() == Format::Json {
+        return output.json(&link);
+    }
+    output.note(&format!("this link signs in with your token; it works once, until {}", link.expires_at));
+    output.line(&link.url)
+}

@@ -1,0 +1,457 @@
+//! `carrack leaf get` and `carrack sign`: requests leaf certificates. The private key is generated locally and never
+//! leaves this host.
+
+pub(crate) mod csr_file;
+pub mod inspect;
+pub mod records;
+pub mod renewal;
+
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+};
+
+use carrack_authority::{
+    issuance::SLOT_BYTES_MAX,
+    key::KeyKind,
+    spiffe::{Identity, Name, SpiffeId, TrustDomain},
+    x509::{
+        CertificateFacts, RequestedName, build_csr,
+        pem::{
+            CERTIFICATE_REQUEST, {self},
+        },
+    },
+};
+use carrack_base::{
+    config::duration,
+    keys::{
+        aws_lc::AwsLcKeyFactory,
+        secret::{KeyFactory, SecretKey},
+    },
+    leaf_files::{CHAIN as CHAIN_FILE, ROOTS as ROOTS_FILE, key_file, leaf_file, lock_if_unmanaged},
+};
+use carrack_client::{
+    Response,
+    ca::{SignRequest, SignedCertificate},
+    endpoints::{LIST_ROOTS, LOG_OUT, READ_AGENT_SELF, SIGN_CSR},
+};
+use clap::{Args, Subcommand};
+use rustls_pki_types::{CertificateDer, pem::PemObject};
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use self::{
+    csr_file::{extract_csr, lacks_uri, omitted_key_usages},
+    records::{LeafListArgs, LeafRevokeArgs},
+    renewal::RenewalArgs,
+};
+use crate::cli::{
+    access::{
+        acl::binding_rule::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
+        namespace::scope::ServiceArg,
+    },
+    client::Client,
+    cluster::token::duration_text,
+    error::CliError,
+    files,
+    output::{Format, Merged, Output, shell_quote, visible},
+};
+
+/// The subcommands of `carrack leaf`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum LeafCommand {
+    /// Generate a private key, request a certificate for it, and write the key, certificate, chain and roots to files
+    Get(LeafGetArgs),
+    /// List the datacenter's unexpired leaf certificates, newest first
+    List(LeafListArgs),
+    /// Revoke a leaf certificate. The `authorize` endpoint rejects it in every datacenter until it expires
+    Revoke(LeafRevokeArgs),
+    /// List revoked leaf certificates
+    Revoked,
+}
+
+/// The arguments of `carrack leaf get`.
+#[derive(Clone, Debug, Args)]
+pub struct LeafGetArgs {
+    /// Name of the service
+    #[arg(value_name = "SERVICE")]
+    pub service: ServiceArg,
+    /// Directory to write the files to
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    pub out: PathBuf,
+    /// Key type: ec-p256, ec-p384, ed25519, rsa-2048, rsa-3072, rsa-4096, ml-dsa-44, ml-dsa-65 or ml-dsa-87
+    #[arg(long, value_name = "KIND", default_value = "ec-p256")]
+    pub key: KeyKind,
+    /// Options of the signing request.
+    #[command(flatten)]
+    pub request: RequestArgs,
+    /// Datacenter in the certificate's SPIFFE ID; default: the server's datacenter
+    #[arg(long, value_name = "NAME")]
+    pub datacenter: Option<String>,
+    /// Log in with this auth method and the platform's bearer token, instead of using an ACL token
+    #[arg(long, value_name = "METHOD", conflicts_with = "renew")]
+    pub login: Option<String>,
+    /// File with the bearer token for --login, a JWT signed by the platform
+    #[arg(long, value_name = "FILE", default_value = SERVICE_ACCOUNT_TOKEN, requires = "login")]
+    pub bearer_token_file: PathBuf,
+    /// Options for automatic renewal.
+    #[command(flatten)]
+    pub renewal: RenewalArgs,
+}
+
+/// The arguments of `carrack sign`.
+#[derive(Clone, Debug, Args)]
+pub struct SignArgs {
+    /// File with the CSR in PEM format
+    #[arg(long, value_name = "FILE")]
+    pub csr: PathBuf,
+    /// Options of the signing request.
+    #[command(flatten)]
+    pub request: RequestArgs,
+}
+
+/// The options that are sent with a CSR.
+#[derive(Clone, Debug, Args)]
+pub struct RequestArgs {
+    /// Name that distinguishes this certificate from others requested with the same token. A new certificate supersedes
+    /// the previous one in the same slot; default for `leaf get`: the host name and output directory
+    #[arg(long, value_name = "NAME")]
+    pub slot: Option<String>,
+    /// Lifetime of the certificate; at most the CA's LeafCertTTL
+    #[arg(long, value_name = "DURATION", value_parser = duration_text)]
+    pub ttl: Option<String>,
+}
+
+impl LeafCommand {
+    pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        match self {
+            Self::Get(arguments) => arguments.run(client, output).await,
+            Self::List(wanted) => records::list(wanted, client, output).await,
+            Self::Revoke(arguments) => records::revoke(arguments, client, output).await,
+            Self::Revoked => records::revoked(client, output).await,
+        }
+    }
+}
+
+impl LeafGetArgs {
+    pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        if self.renewal.renew {
+            return renewal::run(self, client).await;
+        }
+        // Fail early if another process manages the directory. The check is repeated when the files are written.
+        drop(self.ensure_unmanaged()?);
+        files::check_writable(&self.out)?;
+        let client = &self.log_in(client, output).await?;
+        let issued = async { self.sign(&self.identity(client).await?, client).await }.await;
+        if issued.is_err() && self.login.is_some() {
+            // Nothing else can use the token. If its deletion fails too, it expires on its own.
+            drop(client.unscoped().send(LOG_OUT.request()).await);
+        }
+        let (key, signed, served) = issued?;
+        let downgraded = self.existing_key_kind().filter(|kind| kind.is_post_quantum() && !self.key.is_post_quantum());
+        let written = self.write(&key, &served, &signed)?;
+        if let Some(kind) = downgraded {
+            output.note(&format!(
+                "the new {} key replaced a post-quantum key; to keep that type, repeat this command with `--key {kind}`",
+                self.key
+            ));
+        }
+        self.request.note_shortened_ttl(&signed, output);
+        print(&signed, &written, output)
+    }
+
+    /// Returns a client with the token from `--login`, or an unchanged client without that flag.
+    async fn log_in(&self, client: &Client, output: &mut Output<'_>) -> Result<Client, CliError> {
+        let Some(method) = self.login.clone() else { return Ok(client.clone()) };
+        let body = LoginCredentialArgs { method, bearer_token_file: self.bearer_token_file.clone() }.body()?;
+        let token = crate::cli::access::login::log_in(&body, &client.unscoped(), output).await?.value;
+        Ok(client.with_token(token.secret_id.unwrap_or_default().expose().to_owned()))
+    }
+
+    /// Returns the key type of the service's certificate in the output directory, if there is a readable one.
+    fn existing_key_kind(&self) -> Option<KeyKind> {
+        let path = Some(self.out.join(leaf_file(self.service.unresolved()))).filter(|path| path.is_file())?;
+        let chain = pem::decode_certificates(&files::text(&path).ok()?).ok()?;
+        Some(CertificateFacts::read(chain.first()?.as_bytes()).ok()?.public_key.kind)
+    }
+
+    /// Generates a key and requests a certificate for it. Returns the key, the server's response, and the leaf with its
+    /// chain in PEM.
+    pub(crate) async fn sign(
+        &self,
+        identity: &SpiffeId,
+        client: &Client,
+    ) -> Result<(SecretKey, SignedCertificate, String), CliError> {
+        let key = AwsLcKeyFactory.generate(self.key)?;
+        let csr = Csr::new(&key, identity)?;
+        let slot = self.request.slot.clone().or_else(|| default_slot(&self.out));
+        let request = RequestArgs { slot, ttl: self.request.ttl.clone() };
+        // The identity is already resolved, and a qualified name may be outside the selected namespace.
+        let signed = request.sign(&csr.pem, &client.unscoped()).await?.value;
+        let served = csr.check(&signed, identity)?;
+        Ok((key, signed, served))
+    }
+
+    pub(crate) async fn identity(&self, client: &Client) -> Result<SpiffeId, CliError> {
+        let (trust_domain, datacenter) = location(self.datacenter.as_ref(), client).await?;
+        Ok(SpiffeId::service(trust_domain, datacenter, self.service.resolve(client).await?))
+    }
+
+    /// Writes the roots and chain first, then the key and the leaf. A concurrent reader sees either the old key pair,
+    /// or a new key whose certificate follows immediately.
+    fn write(&self, key: &SecretKey, served: &str, signed: &SignedCertificate) -> Result<Vec<PathBuf>, CliError> {
+        let _held = self.ensure_unmanaged()?;
+        let key = key.to_pem();
+        let files: [(String, &[u8]); 4] = [
+            (ROOTS_FILE.into(), signed.roots_pem.as_bytes()),
+            (CHAIN_FILE.into(), signed.chain_pem.as_bytes()),
+            (key_file(self.service.unresolved()), key.as_bytes()),
+            (leaf_file(self.service.unresolved()), served.as_bytes()),
+        ];
+        files::write_all(&self.out, &files)
+    }
+
+    /// Fails if another process renews the files in the output directory. Overwriting them would lose their owner, mode
+    /// and additional formats.
+    fn ensure_unmanaged(&self) -> Result<Option<File>, CliError> {
+        lock_if_unmanaged(&self.out).map_err(|_| {
+            let what =
+                format!("the files in {} are managed by an agent or by `carrack leaf get --renew`", self.out.display());
+            CliError::usage(what, "use the existing files, or choose another directory with --out")
+        })
+    }
+}
+
+/// Returns the trust domain, and `datacenter` or else the server's datacenter.
+async fn location(datacenter: Option<&String>, client: &Client) -> Result<(TrustDomain, Name), CliError> {
+    let roots = client.send(LIST_ROOTS.request()).await?;
+    let datacenter = match datacenter {
+        Some(datacenter) => datacenter.clone(),
+        // Any token may read this route, so a service's token needs no permission to read the status.
+        None => client.send(READ_AGENT_SELF.request()).await?.value.config.datacenter,
+    };
+    let unusable = |error: carrack_authority::spiffe::SpiffeError| {
+        CliError::usage(error.to_string(), "check --datacenter against `carrack status`")
+    };
+    let trust_domain: TrustDomain = roots.trust_domain.parse().map_err(unusable)?;
+    let datacenter = Name::parse("datacenter", &datacenter).map_err(unusable)?;
+    Ok((trust_domain, datacenter))
+}
+
+/// Derives a slot name from the host and output directory. The next certificate written there supersedes this one, so a
+/// root rotation does not wait for an overwritten certificate.
+fn default_slot(directory: &Path) -> Option<String> {
+    let directory = std::fs::canonicalize(directory).or_else(|_| std::path::absolute(directory)).ok()?;
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let location = format!("{host}:{}", directory.display());
+    let is_short = location.len() <= SLOT_BYTES_MAX && location.bytes().all(|byte| byte.is_ascii_graphic());
+    Some(if is_short { location } else { format!("{:x}", Sha256::digest(location))[..32].to_owned() })
+}
+
+impl RequestArgs {
+    /// Prints a note if the certificate's lifetime is shorter than `--ttl`.
+    fn note_shortened_ttl(&self, signed: &SignedCertificate, output: &mut Output<'_>) {
+        let leaf = pem::decode_certificates(&signed.cert_pem).ok().and_then(|chain| chain.into_iter().next());
+        let facts = leaf.and_then(|leaf| CertificateFacts::read(leaf.as_bytes()).ok());
+        // The lifetime includes the backdating, so an uncapped certificate is never shorter than its TTL.
+        let lifetime = facts.map(|facts| facts.not_after.since(facts.not_before));
+        if let Some((ttl, lifetime)) = self.ttl.as_ref().zip(lifetime)
+            && duration::parse(ttl).is_ok_and(|ttl| lifetime < ttl)
+        {
+            output.note(&format!(
+                "the certificate expires at {}, sooner than --ttl {ttl}; the CA's LeafCertTTL and the issuer's expiry \
+                 limit its lifetime",
+                signed.valid_before
+            ));
+        }
+    }
+
+    async fn sign(&self, csr: &str, client: &Client) -> Result<Response<SignedCertificate>, CliError> {
+        let body = SignRequest { csr: Some(csr.into()), slot: self.slot.clone(), ttl: self.ttl.as_ref().into() };
+        client.send(SIGN_CSR.with_body(&body)).await
+    }
+}
+
+impl SignArgs {
+    pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let csr = files::pem(&self.csr, CERTIFICATE_REQUEST)?;
+        let what = || self.csr.display().to_string();
+        let csr = extract_csr(&csr).map_err(|why| CliError::Certificate { what: what(), why: why.into() })?;
+        let answer = self.request.sign(&csr, client).await;
+        if matches!(answer, Err(CliError::Refused { status: 400, .. }))
+            && lacks_uri(&csr)
+            && output.format() == Format::Table
+            && let Ok((trust_domain, datacenter)) = location(None, client).await
+        {
+            let namespace = client.listed_namespace().unwrap_or_else(Name::default_namespace);
+            output.note(&format!(
+                "the CSR has no URI SAN; with OpenSSL, add -addext \
+                 subjectAltName=URI:spiffe://{trust_domain}/ns/{namespace}/dc/{datacenter}/svc/SERVICE"
+            ));
+        }
+        let signed = answer?;
+        self.request.note_shortened_ttl(&signed, output);
+        let left_out = omitted_key_usages(&csr, &signed.cert_pem);
+        if output.format() == Format::Json {
+            let added = (!left_out.is_empty()).then(|| json!({ "LeftOut": left_out }));
+            return output.json(&Merged { base: &signed, added });
+        }
+        output.text(&leaf_with_chain(&what(), &signed)?)?;
+        if !left_out.is_empty() {
+            // Use standard error, because standard output is the certificate and is usually redirected to a file.
+            let text = format!(
+                "the issued certificate does not have the following key usages, which the CSR requested: {}",
+                left_out.join(", ")
+            );
+            output.note(&text);
+        }
+        Ok(())
+    }
+}
+
+/// A CSR and its public key.
+struct Csr {
+    pem: String,
+    public_key: Vec<u8>,
+}
+
+impl Csr {
+    fn new(key: &SecretKey, identity: &SpiffeId) -> Result<Self, CliError> {
+        let failed = |source| CliError::Setup { what: "the CSR", source };
+        let signer = AwsLcKeyFactory.signer(key).map_err(|error| failed(error.into()))?;
+        let der = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(identity.clone())));
+        let pem = pem::encode(CERTIFICATE_REQUEST, &der.map_err(|error| failed(error.into()))?);
+        Ok(Self { pem, public_key: signer.public_key().spki.as_bytes().to_vec() })
+    }
+
+    /// Checks that the response matches this CSR's key and identity. Returns the leaf followed by its chain, in PEM.
+    fn check(&self, signed: &SignedCertificate, identity: &SpiffeId) -> Result<String, CliError> {
+        let refused = |why: String| CliError::Certificate { what: "the server's response".into(), why };
+        let leaf = CertificateDer::from_pem_slice(signed.cert_pem.as_bytes());
+        let leaf = leaf.map_err(|_| refused("the response contains no leaf certificate".into()))?;
+        let (_, leaf) = X509Certificate::from_der(&leaf).map_err(|error| refused(error.to_string()))?;
+        if leaf.public_key().raw != self.public_key {
+            return Err(refused("the certificate is for a different public key".into()));
+        }
+        if signed.spiffe_id != identity.to_string() {
+            return Err(refused(format!(
+                "the request was for {identity}, but the certificate is for {}",
+                signed.spiffe_id
+            )));
+        }
+        leaf_with_chain("the server's response", signed)
+    }
+}
+
+/// Returns the leaf followed by its intermediates, as a TLS server presents them. Some responses already append the
+/// chain to the leaf, so only the first certificate of `cert_pem` is used.
+fn leaf_with_chain(what: &str, signed: &SignedCertificate) -> Result<String, CliError> {
+    let end = "-----END CERTIFICATE-----";
+    let Some(position) = signed.cert_pem.find(end) else {
+        return Err(CliError::Certificate { what: what.into(), why: "the server returned no leaf certificate".into() });
+    };
+    Ok(format!("{}\n{}", &signed.cert_pem[..position + end.len()], signed.chain_pem))
+}
+
+fn print(signed: &SignedCertificate, written: &[PathBuf], output: &mut Output<'_>) -> Result<(), CliError> {
+    let shown = |path: &Path| path.display().to_string();
+    if output.format() == Format::Json {
+        return output.json(&json!({
+            "SpiffeID": signed.spiffe_id,
+            "SerialNumber": signed.serial_number,
+            "ValidAfter": signed.valid_after,
+            "ValidBefore": signed.valid_before,
+            "Files": written.iter().map(|path| shown(path)).collect::<Vec<_>>(),
+        }));
+    }
+    output.labeled_values([
+        ("Identity", Some(signed.spiffe_id.clone())),
+        ("Serial", Some(signed.serial_number.clone())),
+        ("Valid until", Some(signed.valid_before.clone())),
+    ])?;
+    if let [roots, chain, key, leaf] = written {
+        output.line("")?;
+        output.labeled_values([
+            ("Key", Some(shown(key))),
+            ("Leaf and issuer", Some(shown(leaf))),
+            ("Issuer", Some(shown(chain))),
+            ("Roots", Some(shown(roots))),
+        ])?;
+        let word = |path: &Path| shell_quote(&shown(path));
+        let check = format!("openssl verify -CAfile {} -untrusted {} {}", word(roots), word(chain), word(leaf));
+        output.line(&format!("\nTo verify the certificate: {}", visible(&check)))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn identity(service: &str) -> SpiffeId {
+        let name = |text| Name::parse("name", text).expect("a name");
+        SpiffeId::service("example.org".parse().expect("a trust domain"), name("dc1"), name(service))
+    }
+
+    fn signed(pair: &rcgen::KeyPair, identity: &SpiffeId) -> SignedCertificate {
+        let params = rcgen::CertificateParams::default();
+        let certificate = params.self_signed(pair).expect("a certificate").pem();
+        SignedCertificate {
+            serial_number: "01".into(),
+            cert_pem: certificate.clone(),
+            chain_pem: certificate.clone(),
+            roots_pem: certificate,
+            spiffe_id: identity.to_string(),
+            valid_after: String::new(),
+            valid_before: String::new(),
+        }
+    }
+
+    #[test]
+    fn a_request_is_made_for_each_kind_of_key() {
+        for kind in KeyKind::ALL {
+            let key = AwsLcKeyFactory.generate(kind).expect("a key");
+            let csr = Csr::new(&key, &identity("web")).expect("a CSR");
+            let verified = carrack_authority::x509::VerifiedCsr::verify_pem(&csr.pem, &Default::default());
+            assert_eq!(verified.expect("a valid CSR").public_key().spki.as_bytes(), csr.public_key);
+            // rcgen cannot load an ML-DSA key.
+            if kind.is_post_quantum() {
+                continue;
+            }
+            let pair = rcgen::KeyPair::from_pem(&key.to_pem()).expect("the same key");
+            assert!(csr.check(&signed(&pair, &identity("web")), &identity("web")).is_ok(), "{kind}");
+        }
+    }
+
+    #[test]
+    fn a_directory_has_one_slot_however_it_is_written() {
+        let location = tempfile::tempdir().expect("a directory");
+        let slot = default_slot(location.path()).expect("a slot");
+        assert_eq!(default_slot(&location.path().join(".")), Some(slot.clone()));
+        assert_ne!(default_slot(&location.path().join("other")), Some(slot));
+        let long = default_slot(Path::new(&"/\u{e9}".repeat(200))).expect("a slot");
+        assert!(long.len() <= SLOT_BYTES_MAX && long.is_ascii(), "{long}");
+    }
+
+    #[test]
+    fn a_leaf_for_another_key_or_identity_is_refused() {
+        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key");
+        let csr = Csr::new(&key, &identity("web")).expect("a CSR");
+        let other = rcgen::KeyPair::generate().expect("a key");
+        let error = csr.check(&signed(&other, &identity("web")), &identity("web")).expect_err("another key");
+        assert!(matches!(&error, CliError::Certificate { why, .. } if why.contains("key")), "{error}");
+        let own = rcgen::KeyPair::from_pem(&key.to_pem()).expect("the same key");
+        assert!(csr.check(&signed(&own, &identity("db")), &identity("web")).is_err());
+    }
+
+    #[test]
+    fn leaf_and_chain_are_written_once_even_if_the_answer_repeats_the_chain() {
+        let pair = rcgen::KeyPair::generate().expect("a key");
+        let mut signed = signed(&pair, &identity("web"));
+        signed.cert_pem.push_str(&signed.chain_pem.clone());
+        let served = leaf_with_chain("test", &signed).expect("it has a leaf");
+        assert_eq!(served.matches("BEGIN CERTIFICATE").count(), 2);
+        assert!(served.contains("-----END CERTIFICATE-----\n-----BEGIN CERTIFICATE-----"));
+    }
+}

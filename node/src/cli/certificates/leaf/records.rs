@@ -1,0 +1,295 @@
+//! `carrack leaf list|revoke|revoked`: lists the certificates that a datacenter has issued, revokes them, and lists
+//! revocations.
+
+use carrack_authority::spiffe::SpiffeId;
+use carrack_client::{
+    Preserved,
+    ca::{
+        BulkRevocationRequest, IssuanceEntry, LeafEntry, LeafRevocationRequest, LeafRevocations, LeavesResponse,
+        RevocationEntry, RevokedLeaf,
+    },
+    endpoints::{LIST_LEAVES, LIST_REVOCATIONS, REVOKE_LEAF, REVOKE_LEAVES},
+};
+use carrack_daemon::server::federation::leaf_revocations::REVOKED_AT_ONCE_MAX;
+use clap::{ArgGroup, Args};
+use serde_json::json;
+use uuid::Uuid;
+
+use crate::cli::{
+    access::namespace::scope::{ServiceArg, is_identity_in_selected_namespace, outside_namespace},
+    ca::confirmation::{Change, Confirmation},
+    certificates::issuance,
+    client::{Client, split_page},
+    error::CliError,
+    id_prefixes::is_prefix,
+    output::{Format, Output, or_dash, visible},
+};
+
+const REVOCATIONS_PER_PAGE: usize = 1000;
+
+/// The filters of `carrack leaf list`.
+#[derive(Clone, Debug, Args)]
+pub struct LeafListArgs {
+    /// Show only certificates of this service
+    #[arg(long, value_name = "NAME")]
+    pub service: Option<ServiceArg>,
+    /// Show only certificates requested with the token that has this accessor ID
+    #[arg(long, value_name = "ID")]
+    pub accessor: Option<String>,
+    /// Show only certificates signed by the issuer with this key ID
+    #[arg(long, value_name = "ID")]
+    pub issuer: Option<String>,
+    /// Show only certificates under the root with this key ID
+    #[arg(long, value_name = "ID")]
+    pub root: Option<String>,
+    /// Datacenter whose certificates to list; default: the server's datacenter
+    #[arg(long, value_name = "NAME")]
+    pub datacenter: Option<String>,
+}
+
+/// The arguments of `carrack leaf revoke`.
+#[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("revoked").required(true).args(["serial", "serial_number", "spiffe_id", "accessor"])))]
+pub struct LeafRevokeArgs {
+    /// Serial number of the certificate
+    #[arg(value_name = "SERIAL")]
+    pub serial: Option<String>,
+    /// Serial number of the certificate, as a flag instead of the positional argument
+    #[arg(long = "serial", value_name = "SERIAL")]
+    pub serial_number: Option<String>,
+    /// Revoke all unexpired certificates with this SPIFFE ID, in every datacenter
+    #[arg(long, value_name = "ID", conflicts_with = "until")]
+    pub spiffe_id: Option<SpiffeId>,
+    /// Revoke all unexpired certificates that were issued for the token with this accessor ID, in every datacenter
+    #[arg(long, value_name = "ACCESSOR", conflicts_with = "until", value_parser = accessor)]
+    pub accessor: Option<String>,
+    /// Human-readable reason
+    #[arg(long, value_name = "TEXT", default_value = "")]
+    pub reason: String,
+    /// Expiry time of the certificate (RFC 3339); required if another datacenter issued it
+    #[arg(long, value_name = "TIME")]
+    pub until: Option<String>,
+}
+
+fn accessor(text: &str) -> Result<String, uuid::Error> {
+    if is_prefix(text) { Ok(text.into()) } else { Uuid::try_parse(text).map(|id| id.to_string()) }
+}
+
+/// Prints the unexpired certificates, newest first.
+pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let service = match &wanted.service {
+        Some(service) => Some(service.resolve(client).await?.to_string()),
+        None => None,
+    };
+    let namespace = client.listed_namespace().filter(|_| service.is_none()).map(|namespace| namespace.to_string());
+    let query = [
+        ("service", &service),
+        ("namespace", &namespace),
+        ("accessor", &wanted.accessor),
+        ("issuer", &wanted.issuer),
+        ("root", &wanted.root),
+        ("dc", &wanted.datacenter),
+    ];
+    let request = |before: Option<&String>| {
+        let filtered =
+            query.iter().fold(LIST_LEAVES.request(), |request, (name, value)| request.optional(name, value.as_ref()));
+        filtered.optional("before", before)
+    };
+    let split = |page: LeavesResponse<Preserved<LeafEntry>>| {
+        let before = page.leaves.last().filter(|_| page.is_truncated).map(|last| last.sequence.to_string());
+        (page.leaves, before)
+    };
+    // The query already selects the service or namespace. A qualified service may be outside the selected namespace.
+    let leaves = client.unscoped().read_pages(request, split, output).await?;
+    if output.format() == Format::Json {
+        return output.json(&leaves);
+    }
+    let rows = leaves.into_iter().map(|Preserved { value: leaf, .. }| {
+        let status = match (leaf.revoked, leaf.superseded) {
+            (true, _) => "revoked",
+            (false, true) => "superseded",
+            (false, false) => "current",
+        };
+        [leaf.serial_number, leaf.identity, leaf.grant, leaf.holder, or_dash(leaf.root), leaf.not_after, status.into()]
+    });
+    output.table(["Serial", "Identity", "Authorized by", "Held by", "Root", "Valid until", "Status"], rows)
+}
+
+/// Revokes the certificates that the arguments select.
+pub(crate) async fn revoke(
+    arguments: &LeafRevokeArgs,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    // Revocations and the issuance log are not namespaced, so the namespace is checked on the client and not sent.
+    let client = &client.unscoped();
+    match (arguments.serial.as_ref().or(arguments.serial_number.as_ref()), &arguments.spiffe_id, &arguments.accessor) {
+        (Some(serial), ..) => revoke_one(serial, arguments, client, output).await,
+        (None, Some(id), _) => {
+            let id = id.to_string();
+            if !is_identity_in_selected_namespace(&id, client) {
+                return Err(outside_namespace(&id, client));
+            }
+            let body = BulkRevocationRequest { spiffe_id: Some(id.clone()), ..BulkRevocationRequest::default() };
+            revoke_all(body, |record| record.identity == id, arguments, client, output).await
+        }
+        (None, None, accessor) => {
+            let grant = format!("token {}", accessor.as_deref().unwrap_or_default());
+            let fits = |record: &IssuanceEntry| {
+                record.grant == grant && is_identity_in_selected_namespace(&record.identity, client)
+            };
+            if let Some(namespace) = client.listed_namespace() {
+                output.note(&format!("this command revokes only certificates in the namespace `{namespace}`"));
+            }
+            let body = BulkRevocationRequest { accessor_id: accessor.clone(), ..BulkRevocationRequest::default() };
+            revoke_all(body, fits, arguments, client, output).await
+        }
+    }
+}
+
+/// Revokes one certificate. Without `--until`, its expiry is looked up in this datacenter's issuance log.
+async fn revoke_one(
+    serial: &str,
+    arguments: &LeafRevokeArgs,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let leaf = if arguments.until.is_none() || client.listed_namespace().is_some() {
+        client.send(LIST_LEAVES.request().query("serial", serial)).await?.value.leaves.into_iter().next()
+    } else {
+        None
+    };
+    match (&leaf, client.selection().non_default()) {
+        (Some(leaf), _) if !is_identity_in_selected_namespace(&leaf.identity, client) => {
+            return Err(outside_namespace(&format!("the certificate of {}", visible(&leaf.identity)), client));
+        }
+        (None, Some(namespace)) => {
+            return Err(CliError::usage(
+                format!(
+                    "cannot verify that the certificate is in the namespace `{namespace}`: this datacenter has no \
+                     record of it"
+                ),
+                "run the command in the datacenter that issued the certificate, or pass --namespace '*' to skip \
+                 the namespace check",
+            ));
+        }
+        (Some(_), _) | (None, None) => {}
+    }
+    let until = arguments.until.clone().or_else(|| leaf.map(|leaf| leaf.not_after));
+    write_revocation(serial, until.as_deref(), &arguments.reason, client).await?;
+    let confirmation = Confirmation::wait(Change::LeafRevocation, client).await;
+    if output.format() == Format::Json {
+        return output.json(&confirmation.added_to(json!({ "Revoked": serial })));
+    }
+    let serial = visible(serial);
+    output.line(&format!(
+        "The certificate {serial} is revoked. The `authorize` endpoint rejects it {}.",
+        confirmation.scope()
+    ))?;
+    confirmation.print(output)?;
+    output.line(
+        "TLS peers that do not call the `authorize` endpoint trust the revoked certificate until it expires. An \
+         agent or `carrack leaf get --renew` replaces the certificate within a minute, unless you delete the \
+         token that requested it.",
+    )
+}
+
+async fn write_revocation(serial: &str, until: Option<&str>, reason: &str, client: &Client) -> Result<(), CliError> {
+    let body = LeafRevocationRequest {
+        serial_number: Some(serial.into()),
+        not_after: until.map(str::to_owned),
+        reason: reason.into(),
+    };
+    client.send(REVOKE_LEAF.with_body(&body)).await.map(drop)
+}
+
+/// Revokes one by one the certificates in this datacenter's issuance log that satisfy `fits`. This works below feature
+/// level 4. After an error, the result has the certificates that were revoked before it.
+async fn revoke_each(
+    fits: impl Fn(&IssuanceEntry) -> bool,
+    reason: &str,
+    client: &Client,
+    result: &mut LeafRevocations,
+) -> Result<(), CliError> {
+    let found = issuance::find(fits, REVOKED_AT_ONCE_MAX, client).await?;
+    result.is_truncated = found.len() == REVOKED_AT_ONCE_MAX;
+    for IssuanceEntry { serial, identity, not_after, .. } in found {
+        write_revocation(&serial, Some(&not_after), reason, client).await?;
+        result.revoked.push(RevokedLeaf { serial_number: serial, identity, not_after });
+    }
+    Ok(())
+}
+
+/// Revokes the unexpired certificates of the identity or token in `body`. `fits` selects the same certificates, for
+/// servers that cannot do that.
+async fn revoke_all(
+    mut body: BulkRevocationRequest,
+    fits: impl Fn(&IssuanceEntry) -> bool,
+    arguments: &LeafRevokeArgs,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    body.reason.clone_from(&arguments.reason);
+    body.namespace = client.listed_namespace().map(|namespace| namespace.to_string());
+    let (mut result, mut outcome) = (LeafRevocations::default(), Ok(()));
+    match client.send(REVOKE_LEAVES.with_body(&body)).await {
+        Ok(answer) => result = answer.value,
+        Err(CliError::Refused { status: status @ (404 | 405 | 409), text, .. }) => {
+            let text = if status == 409 { &text } else { "a server runs an older release" };
+            output.note(&format!(
+                "searching only this datacenter ({text}); run this command in the other datacenters too"
+            ));
+            outcome = revoke_each(fits, &arguments.reason, client, &mut result).await;
+        }
+        Err(error) => return Err(error),
+    }
+    for other in &result.unreached_datacenters {
+        output.note(&format!(
+            "datacenter {} was not searched, so its certificates are NOT revoked: {}",
+            other.name, other.reason
+        ));
+    }
+    if result.revoked.is_empty() {
+        outcome?;
+        let within = client.listed_namespace().map(|name| format!(" for the namespace `{name}`")).unwrap_or_default();
+        return Err(CliError::usage(
+            format!(
+                "the searched issuance logs have no unexpired leaf certificate with that identity or token{within}"
+            ),
+            "check with `carrack leaf list`",
+        ));
+    }
+    let confirmation = Confirmation::wait(Change::LeafRevocation, client).await;
+    if output.format() == Format::Json {
+        output.json(&confirmation.added_to(&result))?;
+        return outcome;
+    }
+    let row = |leaf: RevokedLeaf| [leaf.serial_number, leaf.identity, leaf.not_after];
+    output.table(["Revoked", "Identity", "Valid until"], result.revoked.into_iter().map(row))?;
+    confirmation.print(output)?;
+    if result.is_truncated && outcome.is_ok() {
+        let text = format!(
+            "revoked {REVOKED_AT_ONCE_MAX} certificates, which is the limit for one command, and more may match; \
+             run it again, or revoke their issuers with `carrack ca revoke --issuer`"
+        );
+        return Err(CliError::Pending { text });
+    }
+    output.line(
+        "\nAgents and `leaf get --renew` replace their revoked certificates within a minute. Anyone who has the \
+         ACL token can request new certificates, so delete the token to stop access. TLS peers that do not call \
+         the `authorize` endpoint trust the revoked certificates until they expire.",
+    )?;
+    outcome
+}
+
+/// Prints the revoked certificates.
+pub(crate) async fn revoked(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let split = split_page(REVOCATIONS_PER_PAGE, |entry: &Preserved<RevocationEntry>| entry.serial_number.clone());
+    let revoked = client.read_pages(|after| LIST_REVOCATIONS.request().optional("after", after), split, output).await?;
+    if output.format() == Format::Json {
+        return output.json(&revoked);
+    }
+    let rows =
+        revoked.into_iter().map(|Preserved { value: it, .. }| [it.serial_number, it.revoked_at, it.until, it.reason]);
+    output.table(["Serial", "Revoked", "Expires", "Reason"], rows)
+}

@@ -1,0 +1,191 @@
+//! `carrack federation promote`: makes a secondary datacenter the primary.
+
+use std::path::PathBuf;
+
+use carrack_client::{
+    Response,
+    backup::{PromotionRequest, PromotionResponse},
+    endpoints::{CREATE_BINDING_RULE, DELETE_AUTH_METHOD, LIST_AUTH_METHODS, PROMOTE_DATACENTER, WRITE_AUTH_METHOD},
+};
+use carrack_daemon::{
+    backup::recover::UnlockedBackup,
+    service::{
+        ServiceError,
+        login::export::{ExportedMethod, export_auth_methods},
+    },
+};
+use serde_json::json;
+
+use crate::cli::{
+    ca::{restore_key, rotation::required_actions},
+    client::Client,
+    cluster::snapshot::unlock,
+    error::CliError,
+    output::{Format, Output},
+};
+
+/// The arguments of `carrack federation promote`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct PromoteArguments {
+    /// Dry run: show what the promotion would do
+    #[arg(long)]
+    plan: bool,
+    /// Backup of the lost primary that contains the key of the active root, or the settings of its CA provider. Without
+    /// it, the root is replaced
+    #[arg(long, value_name = "FILE", requires = "recovery_key")]
+    snapshot: Option<PathBuf>,
+    /// age key file of a recovery recipient of that backup
+    #[arg(long, value_name = "FILE", requires = "snapshot")]
+    recovery_key: Option<PathBuf>,
+    /// Also copy the auth methods and binding rules from that backup, except for names that already exist here
+    #[arg(long, requires = "snapshot")]
+    auth_methods: bool,
+}
+
+impl PromoteArguments {
+    pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let mut response = promote(true, None, client).await?;
+        let plan = response.value.clone();
+        let backup = self.snapshot.as_deref().zip(self.recovery_key.as_deref());
+        let backup = backup.map(|(file, recovery_key)| unlock(file, recovery_key)).transpose()?;
+        let is_of_primary = |backup: &UnlockedBackup| backup.head.cluster.to_string() == plan.former_primary_cluster_id;
+        if self.auth_methods && !backup.as_ref().is_some_and(is_of_primary) {
+            let what = format!("the backup is not of the former primary `{}` of this federation", plan.former_primary);
+            return Err(CliError::usage(what, "use a backup of that datacenter, or remove --auth-methods"));
+        }
+        if !plan.promoted {
+            let key = backup.as_ref().map(|backup| root_key(backup, &plan.root_id)).transpose()?;
+            response = promote(self.plan, key.flatten(), client).await?;
+        }
+        if let Some(backup) = &backup {
+            if !response.has_root_key && !self.plan {
+                response = restore_key(client, backup, &response, output).await?;
+            }
+            // A plan does not test the CA provider's settings in the backup.
+            let has_root_key = self.plan && restore_key::request(backup, &response.root_id).is_some();
+            response.value.has_root_key |= has_root_key;
+            if is_of_primary(backup) {
+                self.copy_auth_methods(client, backup, output).await?;
+            }
+        }
+        if output.format() == Format::Json {
+            let mut printed = json!(response);
+            printed["HasRootKey"] = response.has_root_key.into();
+            return output.json(&printed);
+        }
+        print(&response, &plan, output)?;
+        if self.plan {
+            return if response.promoted { output.line("Nothing was changed.") } else { Ok(()) };
+        }
+        required_actions(client).await.iter().try_for_each(|line| output.line(line))
+    }
+
+    async fn copy_auth_methods(
+        &self,
+        client: &Client,
+        backup: &UnlockedBackup,
+        output: &mut Output<'_>,
+    ) -> Result<(), CliError> {
+        let unreadable = |error: ServiceError| CliError::usage(error.to_string(), "create the auth methods by hand");
+        let (methods, client) = (export_auth_methods(backup).map_err(unreadable)?, client.unscoped());
+        if methods.is_empty() {
+            return Ok(());
+        }
+        let existing = client.send(LIST_AUTH_METHODS.request()).await?;
+        for ExportedMethod { name, method, rules } in methods {
+            if existing.iter().any(|it| it.name == name.as_str()) {
+                output.note(&format!("the auth method {name} already exists here, so the backup's is not copied"));
+            } else if !self.auth_methods {
+                output.note(&format!("the backup has the auth method {name}; add --auth-methods to copy it"));
+            } else if self.plan {
+                output.note(&format!("the auth method {name} would be copied"));
+            } else {
+                client.send(WRITE_AUTH_METHOD.with_json(&method)).await?;
+                for rule in &rules {
+                    if let Err(error) = client.send(CREATE_BINDING_RULE.with_json(rule)).await {
+                        // A repeated command would skip a method that has only some of its rules.
+                        client.send(DELETE_AUTH_METHOD.request().variable(&name)).await?;
+                        return Err(error);
+                    }
+                }
+                output.note(&format!("copied the auth method {name} with its binding rules"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the private key of the root `id` from the backup, or `None` if a CA provider in the backup holds it.
+fn root_key(backup: &UnlockedBackup, id: &str) -> Result<Option<String>, CliError> {
+    Ok(restore_key::request(backup, id).ok_or_else(|| missing_key(backup, id))?.private_key)
+}
+
+async fn promote(
+    plan: bool,
+    private_key: Option<String>,
+    client: &Client,
+) -> Result<Response<PromotionResponse>, CliError> {
+    client.send(PROMOTE_DATACENTER.with_body(&PromotionRequest { plan, private_key })).await
+}
+
+/// Supplies the active root's key to the promoted datacenter, and returns the new description of the promotion.
+async fn restore_key(
+    client: &Client,
+    backup: &UnlockedBackup,
+    promotion: &PromotionResponse,
+    output: &mut Output<'_>,
+) -> Result<Response<PromotionResponse>, CliError> {
+    let restored = restore_key::restore(client, backup, &promotion.root_id).await;
+    if !matches!(restored, Ok(true)) {
+        output.note(&format!("{} is the primary, but does not have the root's key yet", promotion.datacenter));
+    }
+    if !restored? {
+        return Err(missing_key(backup, &promotion.root_id));
+    }
+    promote(true, None, client).await
+}
+
+fn missing_key(backup: &UnlockedBackup, id: &str) -> CliError {
+    let (datacenter, cluster) = (&backup.head.datacenter, backup.head.cluster);
+    CliError::usage(
+        format!(
+            "the backup of datacenter {datacenter} (cluster {cluster}) does not contain the key of the active root {id}"
+        ),
+        "use a backup of this federation's primary from after the last rotation, or promote without --snapshot",
+    )
+}
+
+fn print(response: &PromotionResponse, plan: &PromotionResponse, output: &mut Output<'_>) -> Result<(), CliError> {
+    let PromotionResponse { datacenter, former_primary, promoted, root_id, has_root_key, rotation, reattach, .. } =
+        response;
+    output.line(&match promoted {
+        true => format!("Datacenter {datacenter} is now the primary, and has replaced {former_primary}."),
+        false => format!("Datacenter {datacenter} would replace {former_primary} as the primary. Nothing was changed."),
+    })?;
+    if response.primary_reachable {
+        output.line(&format!("- {former_primary} is reachable. Stop its servers before the promotion."))?;
+    }
+    if let Some(time) = &plan.last_contact {
+        output.line(&format!("- The last contact with {former_primary} was at {time}."))?;
+    }
+    if let Some(time) = &plan.replicated_until {
+        output.line(&format!("- Changes in {former_primary} after {time} may be missing."))?;
+    }
+    output.line(&match (has_root_key, rotation) {
+        (true, _) => format!("- The root {root_id} stays active, and {datacenter} has its key."),
+        (false, Some(rotation)) => format!(
+            "- The key of root {root_id} is lost. Rotation {rotation} replaces that root without cross-signing, after \
+             every datacenter has the new root. TLS peers without an agent need the new trust bundle."
+        ),
+        (false, None) => format!(
+            "- The key of root {root_id} is lost, so that root must be replaced without cross-signing. After the \
+             promotion, `carrack status` shows whether you need to start that rotation."
+        ),
+    })?;
+    reattach.iter().try_for_each(|name| {
+        output.line(&format!(
+            "- Reattach {name}: run `carrack federation token --datacenter {name}` in {datacenter}, and restart one \
+             server of {name} with `--join-primary TOKEN`."
+        ))
+    })
+}

@@ -1,0 +1,155 @@
+//! `carrack snapshot`: saves, inspects, restores and recovers backups of a datacenter.
+
+mod inspect;
+mod recover;
+
+use std::{
+    io::Read,
+    path::{Path, PathBuf},
+};
+
+use carrack_authority::error_text::counted;
+use carrack_base::input_file::read_bytes_from;
+use carrack_client::{
+    backup::RestoreResponse,
+    endpoints::{PLAN_RESTORE, READ_LEADER, RESTORE_BACKUP, SAVE_BACKUP},
+};
+use carrack_daemon::backup::{ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, file::Backup, may_be_archive};
+use clap::Subcommand;
+use serde_json::json;
+
+pub(in crate::cli) use self::recover::unlock;
+use self::{inspect::InspectArguments, recover::RecoverArguments};
+use crate::cli::{
+    client::{BACKUP_TIMEOUT, Client},
+    error::CliError,
+    files,
+    output::{Format, Output},
+};
+
+/// The subcommands of `carrack snapshot`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum SnapshotCommand {
+    /// Save a consistent backup of the datacenter to a file. Requires a management token
+    Save {
+        /// File to write. An existing file is replaced only after the new backup has been verified
+        file: PathBuf,
+        /// Save the state of the contacted server even if there is no leader; it may lack recent changes
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Verify a backup without contacting a server, and show what it contains
+    Inspect(InspectArguments),
+    /// Undo a bad change: restore policies, roles, intentions, auth methods, binding rules and DNS names from a backup
+    /// into the running datacenter. Tokens, certificates, roots and servers do not change. Requires a management token
+    Restore {
+        /// Backup of this datacenter, or - for standard input
+        file: PathBuf,
+        /// Dry run: show what the restore would change
+        #[arg(long)]
+        plan: bool,
+    },
+    /// Recover a datacenter that has lost all its servers: write a data directory from a backup, without contacting
+    /// a server. Takes the settings of `carrack server`
+    Recover(Box<RecoverArguments>),
+}
+
+impl SnapshotCommand {
+    pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        match self {
+            Self::Save { file, stale } => save(file, *stale, client, output).await,
+            Self::Inspect(_) | Self::Recover(_) => {
+                unreachable!("commands that need no server are dispatched before the client is created")
+            }
+            Self::Restore { file, plan } => restore(file, *plan, client, output).await,
+        }
+    }
+}
+
+/// Reads a backup. Of any other file it returns only the first bytes, which the verification then rejects.
+fn read_archive(path: &Path) -> Result<Vec<u8>, CliError> {
+    files::read_with(path, ARCHIVE_BYTES_MAX, |source| {
+        let mut start = Vec::new();
+        source.take(START_BYTES as u64).read_to_end(&mut start)?;
+        if !may_be_archive(&start) {
+            return Ok(start);
+        }
+        read_bytes_from(start.chain(source), ARCHIVE_BYTES_MAX).map(|mut bytes| std::mem::take(&mut *bytes))
+    })
+}
+
+fn unusable(path: &Path) -> impl Fn(BackupError) -> CliError {
+    move |source| CliError::Backup { what: path.display().to_string(), source: Box::new(source) }
+}
+
+async fn save(path: &Path, is_stale: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    // The backup is renamed into place, which would replace a device or a pipe instead of writing to it.
+    let is_special = path == Path::new(files::STANDARD_INPUT) || path.metadata().is_ok_and(|found| !found.is_file());
+    let name = path.file_name().and_then(|name| name.to_str());
+    let Some(name) = name.filter(|name| !is_special && path.to_string_lossy().ends_with(name)) else {
+        let what = format!("{} is not the name of a regular file", path.display());
+        return Err(CliError::usage(what, "name the backup file, for example `carrack snapshot save backup.snap`"));
+    };
+    let request = SAVE_BACKUP.request().flag("stale", is_stale).timeout(BACKUP_TIMEOUT);
+    let archive = client.send_raw(request.response_limit(ARCHIVE_BYTES_MAX)).await?.into_bytes();
+    let what = format!("the response of the server at {}", client.address());
+    let head = Backup::verify(&archive).map_err(|source| CliError::Backup { what, source: Box::new(source) })?.head;
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    files::write_all(directory, &[(name.to_owned(), &archive)])?;
+    if output.format() == Format::Json {
+        return output.json(&json!({
+            "File": path.display().to_string(),
+            "Datacenter": head.datacenter.as_str(),
+            "Index": head.index,
+            "TakenAt": head.taken_at.floor_to_second().to_string(),
+            "Bytes": archive.len(),
+        }));
+    }
+    output.line(&format!(
+        "Saved and verified {}: datacenter {} at Raft index {}, {} bytes.",
+        path.display(),
+        head.datacenter,
+        head.index,
+        archive.len()
+    ))
+}
+
+async fn restore(path: &Path, is_plan: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let archive = read_archive(path)?;
+    Backup::verify(&archive).map_err(unusable(path))?;
+    let mut answer = client.upload_backup(if is_plan { &PLAN_RESTORE } else { &RESTORE_BACKUP }, archive).await;
+    if let Err(CliError::Refused { status: 413, text, .. }) = &mut answer {
+        let leader = client.send(READ_LEADER.request()).await.ok();
+        let host = leader.as_ref().and_then(|leader| leader.rsplit_once(':')).map_or("SERVER", |it| it.0);
+        text.push_str(&format!(
+            ". An agent forwards only small backups, so send this one to a server, for example with `--http-addr \
+             https://{host}:8501`"
+        ));
+    }
+    let answer = answer?;
+    if output.format() == Format::Json {
+        return output.json(&answer);
+    }
+    let RestoreResponse { datacenter, taken_at, secondary, created, updated, deleted, skipped, differences, .. } =
+        answer.value;
+    let unlisted = (created + updated + deleted + skipped).saturating_sub(differences.len());
+    if !differences.is_empty() {
+        let rows = differences.into_iter().map(|it| [it.action, it.kind, it.name, it.note.unwrap_or_default()]);
+        output.table(["Action", "Kind", "Name", "Note"], rows)?;
+        output.line(&if unlisted > 0 { format!("... and {unlisted} more\n") } else { String::new() })?;
+    }
+    let backup = format!("the backup of {datacenter} from {taken_at}");
+    output.line(&match (created + updated + deleted, is_plan) {
+        (0, _) => format!("There is nothing to restore from {backup}."),
+        (_, true) => format!(
+            "Restoring {backup} would create {created}, update {updated} and delete {}. Nothing was changed.",
+            counted(deleted as u64, "record")
+        ),
+        (_, false) => format!("Restored {backup}: {created} created, {updated} updated, {deleted} deleted."),
+    })?;
+    if secondary {
+        output
+            .note("a secondary datacenter restores only its auth methods and binding rules; the primary has the rest");
+    }
+    Ok(())
+}
