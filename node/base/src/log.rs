@@ -11,14 +11,8 @@ pub use crate::{log_debug as debug, log_error as error, log_info as info, log_wa
 
 /// Maximum length of a log target, twice the longest current module path. A longer target is a compile error.
 const TARGET_BYTES_MAX: usize = 128;
-/// Maps the start of a module path to the prefix that replaces it in log targets. The first match applies.
-const TARGET_PREFIXES: [(&str, &str); 10] = [
-    // These modules keep the targets that they have in released versions.
-    ("carrack_daemon::leader::pod_signer", "carrack::api::pod_signer"),
-    ("carrack_daemon::service::import", "carrack::api::http::import"),
-    ("carrack_daemon::service::login", "carrack::api::http::login"),
-    ("carrack_daemon::service::status", "carrack::api::http::operator"),
-    ("carrack_daemon::service", "carrack::api::http::ca"),
+/// Maps each crate name to the prefix that replaces it in log targets.
+const TARGET_PREFIXES: [(&str, &str); 5] = [
     ("carrack_api", "carrack::api"),
     ("carrack_startup", "carrack::startup"),
     ("carrack_base", "carrack"),

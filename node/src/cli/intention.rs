@@ -116,10 +116,10 @@ impl IntentionCommand {
             Self::Check(pair) => pair.check(client, output).await,
             Self::Match { service, source } => list_matching(service, *source, client, output).await,
             Self::List => {
-                let answer = client.list(LIST_INTENTIONS.request()).await?;
+                let response = client.list(LIST_INTENTIONS.request()).await?;
                 match output.format() {
-                    Format::Json => output.json(&answer),
-                    Format::Table => print(answer.value, client, output).await,
+                    Format::Json => output.json(&response),
+                    Format::Table => print(response.value, client, output).await,
                 }
             }
             Self::Delete(pair) => pair.delete(client, output).await,
@@ -140,12 +140,12 @@ impl PairArgs {
     }
 
     async fn check(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let answer = client.send(self.select(CHECK_INTENTION.request())).await?;
+        let response = client.send(self.select(CHECK_INTENTION.request())).await?;
         if output.format() == Format::Json {
-            return output.json(&answer);
+            return output.json(&response);
         }
 
-        output.line(&format!("{}: {}", visible(&self.describe()), decision_label(answer.allowed)))
+        output.line(&format!("{}: {}", visible(&self.describe()), decision_label(response.allowed)))
     }
 
     /// Deletes the intention. It is read first because the delete route also succeeds if it does not exist.
@@ -185,10 +185,10 @@ const fn decision_label(is_allowed: bool) -> &'static str {
 impl CreateArgs {
     async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         client.send(self.pair.select(WRITE_INTENTION.with_body(&self.body()?))).await?;
-        let answer = client.send(self.pair.select(READ_INTENTION.request())).await?;
+        let response = client.send(self.pair.select(READ_INTENTION.request())).await?;
         match output.format() {
-            Format::Json => output.json(&answer),
-            Format::Table => print(vec![answer.value], client, output).await,
+            Format::Json => output.json(&response),
+            Format::Table => print(vec![response.value], client, output).await,
         }
     }
 
@@ -218,12 +218,12 @@ impl ExplainArgs {
             .select(EXPLAIN_INTENTION.request())
             .optional("path", self.path.as_ref())
             .optional("method", self.method.as_ref());
-        let answer =
+        let response =
             client.send(self.headers.iter().fold(request, |request, header| request.query("header", header))).await?;
         if output.format() == Format::Json {
-            return output.json(&answer);
+            return output.json(&response);
         }
-        let explained = answer.value;
+        let explained = response.value;
         output.line(&format!("{}: {}", visible(&self.pair.describe()), decision_label(explained.allowed)))?;
         output.line(&visible(&explained.reason))?;
         if !explained.detail.is_empty() {

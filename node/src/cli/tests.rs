@@ -319,7 +319,7 @@ fn a_plan_of_a_rotation_says_what_each_step_needs_and_changes_nothing() {
     });
     let server = Canned::start(vec![
         ("GET /v1/carrack/ca", 200, status.to_string()),
-        ("GET /v1/carrack/members", 200, json!([{}, {}, {}]).to_string()),
+        ("GET /v1/carrack/members", 200, json!([1, 2, 3].map(|id| member("a", id, "follower"))).to_string()),
         ("GET /v1/connect/ca/configuration", 200, json!({ "Config": { "CSRMaxPerSecond": 50 } }).to_string()),
     ]);
     expect![[r#"
@@ -387,7 +387,7 @@ fn a_token_is_made_with_policies_and_services_and_its_secret_is_shown() {
     let printed = server.output(&arguments);
     assert!(printed.contains("SecretID     S") && printed.contains("web in dc1"), "{printed}");
     let body = json!({
-        "Description": "", "Policies": [{ "Name": "p" }], "Local": false, "ExpirationTTL": "1h",
+        "Policies": [{ "ID": "", "Name": "p" }], "Local": false, "ExpirationTTL": "1h",
         "ServiceIdentities": [{ "ServiceName": "web", "Datacenters": ["dc1"] }],
     });
     assert_eq!(server.seen()[0].2, body);
@@ -512,7 +512,7 @@ fn intention(source: &str, destination: &str, action: &str, precedence: u8) -> V
 #[test]
 fn an_intention_is_made_by_its_names_and_shown() {
     let exact = "/v1/connect/intentions/exact?source=%2A&destination=db";
-    let read = "GET /v1/connect/intentions/exact?source=*&destination=db";
+    let read = "GET /v1/connect/intentions/exact?source=%2A&destination=db";
     let (put, delete) = (format!("PUT {exact}").leak(), format!("DELETE {exact}").leak());
     let server = Canned::start(vec![
         (put, 200, "true".into()),
@@ -524,7 +524,7 @@ fn an_intention_is_made_by_its_names_and_shown() {
         *       db           deny    8           -
     "#]]
     .assert_eq(&server.output(&["intention", "create", "--deny", "*", "db"]));
-    assert_eq!(server.seen()[0].2, json!({ "Action": "deny", "Description": "" }));
+    assert_eq!(server.seen()[0].2, json!({ "Action": "deny" }));
     assert_eq!(server.output(&["intention", "delete", "*", "db"]), "The intention * => db was deleted.\n");
     let (code, _, errors) = server.run(&["intention", "create", "*", "db"]);
     assert_eq!(code, ExitCode::from(2));
@@ -545,7 +545,7 @@ fn an_explanation_names_what_decides_and_what_it_beats() {
     });
     let server = Canned::start(vec![
         (
-            "GET /v1/carrack/intention/explain?source=web&destination=db&path=%2Fadmin&method=PUT&header=X%3A+1",
+            "GET /v1/carrack/intention/explain?source=web&destination=db&path=%2Fadmin&method=PUT&header=X%3A%201",
             200,
             explained.to_string(),
         ),

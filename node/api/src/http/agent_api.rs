@@ -25,13 +25,15 @@ use carrack_base::{
     telemetry::{metrics::Metrics, traffic::Traffic},
     tls::peer::ConnectionSlot,
 };
-use carrack_daemon::agent::{
-    data_directory::AgentIdentity,
-    leaf_cache::LeafCache,
-    server_connection::ServerLink,
-    state_cache::{CacheLookupError, StateCache},
+use carrack_daemon::{
+    agent::{
+        data_directory::AgentIdentity,
+        leaf_cache::LeafCache,
+        server_connection::ServerLink,
+        state_cache::{CacheLookupError, StateCache},
+    },
+    audit::trail::RequestSource,
 };
-use carrack_daemon::audit::trail::RequestSource;
 use carrack_proto::convert::agent::TokenPermissions;
 use carrack_raft::ports::Entropy;
 use futures::future::BoxFuture;
@@ -108,16 +110,16 @@ pub(crate) type Route = (&'static [Method], &'static str, Handler);
 /// on a server.
 pub static ROUTES: &[Route] = &[
     // py-consul uses PUT for this route.
-    (&[Method::POST, Method::PUT], "/v1/agent/connect/authorize", |call| Box::pin(authorize::handle(call))),
-    (&[Method::GET], "/v1/agent/connect/ca/roots", |call| Box::pin(roots::read(call))),
-    (&[Method::GET], "/v1/connect/ca/roots", |call| Box::pin(roots::read(call))),
-    (&[Method::GET], "/v1/agent/connect/ca/leaf/{service}", |call| Box::pin(leaf::read(call))),
-    (&[Method::GET], "/v1/agent/self", |call| Box::pin(cache::about(call))),
-    (&[Method::GET], "/v1/agent/metrics", |call| Box::pin(health::agent_metrics(call))),
-    (&[Method::GET], "/v1/carrack/agent/cache", |call| Box::pin(cache::read(call))),
-    (&[Method::GET], "/metrics", |call| Box::pin(health::metrics(call))),
-    (&[Method::GET], "/livez", |call| Box::pin(health::live(call))),
-    (&[Method::GET], "/readyz", |call| Box::pin(health::ready(call))),
+    (&[Method::POST, Method::PUT], "/v1/agent/connect/authorize", |request| Box::pin(authorize::handle(request))),
+    (&[Method::GET], "/v1/agent/connect/ca/roots", |request| Box::pin(roots::read(request))),
+    (&[Method::GET], "/v1/connect/ca/roots", |request| Box::pin(roots::read(request))),
+    (&[Method::GET], "/v1/agent/connect/ca/leaf/{service}", |request| Box::pin(leaf::read(request))),
+    (&[Method::GET], "/v1/agent/self", |request| Box::pin(cache::about(request))),
+    (&[Method::GET], "/v1/agent/metrics", |request| Box::pin(health::agent_metrics(request))),
+    (&[Method::GET], "/v1/carrack/agent/cache", |request| Box::pin(cache::read(request))),
+    (&[Method::GET], "/metrics", |request| Box::pin(health::metrics(request))),
+    (&[Method::GET], "/livez", |request| Box::pin(health::live(request))),
+    (&[Method::GET], "/readyz", |request| Box::pin(health::ready(request))),
 ];
 
 /// Returns the router for the agent's HTTP listener.
@@ -125,8 +127,8 @@ pub fn router(api_state: &Arc<AgentApiState>) -> axum::Router {
     let mut router = axum::Router::new();
     for route in ROUTES {
         let (api_state, path) = (api_state.clone(), route.1);
-        let answer = move |request: Request| respond(api_state.clone(), Some(route), request);
-        router = router.route(path, any(answer));
+        let response = move |request: Request| respond(api_state.clone(), Some(route), request);
+        router = router.route(path, any(response));
     }
     let api_state = api_state.clone();
     router.fallback(move |request: Request| respond(api_state.clone(), None, request))
@@ -137,13 +139,13 @@ pub fn monitoring_router(api_state: &Arc<AgentApiState>) -> axum::Router {
     let mut router = axum::Router::new();
     for (_, path, handler) in ROUTES.iter().filter(|(_, path, _)| super::operator::health::PATHS.contains(path)) {
         let api_state = api_state.clone();
-        let answer = move |request: Request| async move {
+        let response = move |request: Request| async move {
             let parameters =
                 Parameters::read(request.uri(), request.headers(), api_state.identity.datacenter.as_str())?;
             handler(AgentRequestContext { api_state, parameters, variable: None, body: Bytes::new(), place: None })
                 .await
         };
-        router = router.route(path, get(answer));
+        router = router.route(path, get(response));
     }
     router
 }

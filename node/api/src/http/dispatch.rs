@@ -189,17 +189,17 @@ async fn admit(
     if matches!(route.audit, AuditAction::Always(_)) && route.permission.permission().is_some() {
         trail.admit(&api_state.context).await.map_err(map_propose_error)?;
     }
-    let call = RequestContext { api_state, route, peer, parameters, variable, body, trail };
+    let admitted = RequestContext { api_state, route, peer, parameters, variable, body, trail };
     Ok(match secondary {
-        Some(secondary) => AdmittedRequest::ForSecondary(call, secondary),
+        Some(secondary) => AdmittedRequest::ForSecondary(admitted, secondary),
         // Requests that other datacenters forwarded can be forwarded again. They cannot loop, because only a secondary
         // forwards them, and only to the primary.
         None if route.falls_back_to_primary => {
-            let request = ForwardableRequest::new(parts, call.body.clone(), call.trail.source.clone());
-            let fallback = Box::new((request, call.parameters.clone()));
-            AdmittedRequest::LocalOrPrimary(call, fallback)
+            let request = ForwardableRequest::new(parts, admitted.body.clone(), admitted.trail.source.clone());
+            let fallback = Box::new((request, admitted.parameters.clone()));
+            AdmittedRequest::LocalOrPrimary(admitted, fallback)
         }
-        None => AdmittedRequest::Local(call),
+        None => AdmittedRequest::Local(admitted),
     })
 }
 
@@ -323,15 +323,15 @@ async fn answer(
 ) -> Result<Response, HttpError> {
     match admitting.await? {
         AdmittedRequest::Forwarded(response) => Ok(response),
-        AdmittedRequest::Local(call) => (call.route.handler)(call).await,
-        AdmittedRequest::LocalOrPrimary(call, passage) => Box::pin(handle_or_forward(call, *passage)).await,
-        AdmittedRequest::ForSecondary(call, secondary) => Box::pin(handle_for_secondary(call, secondary)).await,
+        AdmittedRequest::Local(request) => (request.route.handler)(request).await,
+        AdmittedRequest::LocalOrPrimary(request, passage) => Box::pin(handle_or_forward(request, *passage)).await,
+        AdmittedRequest::ForSecondary(request, secondary) => Box::pin(handle_for_secondary(request, secondary)).await,
     }
 }
 
-async fn handle_for_secondary(call: RequestContext, secondary: String) -> Result<Response, HttpError> {
-    let (api_state, route) = (call.api_state.clone(), call.route);
-    let response = (route.handler)(call).await?;
+async fn handle_for_secondary(request: RequestContext, secondary: String) -> Result<Response, HttpError> {
+    let (api_state, route) = (request.api_state.clone(), request.route);
+    let response = (route.handler)(request).await?;
     if let Some(table) = route.table {
         remote::wait_for_secondary(&api_state, &secondary, table).await;
     }
@@ -339,11 +339,11 @@ async fn handle_for_secondary(call: RequestContext, secondary: String) -> Result
 }
 
 async fn handle_or_forward(
-    call: RequestContext,
+    request: RequestContext,
     (passage, parameters): (ForwardableRequest, Parameters),
 ) -> Result<Response, HttpError> {
-    let (api_state, route, trail) = (call.api_state.clone(), call.route, call.trail.clone());
-    let answered = (route.handler)(call).await;
+    let (api_state, route, trail) = (request.api_state.clone(), request.route, request.trail.clone());
+    let answered = (route.handler)(request).await;
     match primary_to_forward_to(&api_state, &answered) {
         Some(primary) if has_local_token(&api_state, &parameters) => Err(local_token_error(&primary, answered)),
         Some(primary) => {

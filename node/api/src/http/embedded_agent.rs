@@ -30,28 +30,28 @@ use super::{
 use crate::http::response::Reply;
 
 /// `GET /v1/agent/connect/ca/leaf/<service>`
-pub(crate) async fn leaf(call: RequestContext) -> Reply<AgentLeaf> {
-    if !call.peer.is_some_and(is_loopback) {
+pub(crate) async fn leaf(request: RequestContext) -> Reply<AgentLeaf> {
+    if !request.peer.is_some_and(is_loopback) {
         let text = "this route returns a private key, so it accepts only loopback clients; generate the key where it is \
              used, and request a certificate with `carrack leaf get` or PUT /v1/carrack/sign";
         return Err(HttpError::PermissionDenied(text.into()));
     }
-    let service = call.service()?;
-    let deadline = Instant::now() + call.wait();
+    let service = request.service()?;
+    let deadline = Instant::now() + request.wait();
     loop {
-        let view = call.local_view()?;
+        let view = request.local_view()?;
         let token = view.token()?;
-        let served = call.api_state.leaves.leaf(token.accessor, service).await.map_err(map_issue_error)?;
+        let served = request.api_state.leaves.leaf(token.accessor, service).await.map_err(map_issue_error)?;
         let leaf = LeafResponse::new(service, &served.leaf);
-        if leaf.has_changed(&call.parameters) || Instant::now() >= deadline {
+        if leaf.has_changed(&request.parameters) || Instant::now() >= deadline {
             // Issuance can take seconds, so the token is checked again before the server sends a private key.
-            let age = call.local_view()?.freshness.staleness();
-            return leaf.respond(&call.parameters, served.is_hit.then_some(age));
+            let age = request.local_view()?.freshness.staleness();
+            return leaf.respond(&request.parameters, served.is_hit.then_some(age));
         }
         let (accessor, index) = (token.accessor, served.leaf.index);
         tokio::select! {
-            () = call.api_state.leaves.wait_newer(accessor, service, index, deadline) => {}
-            changed = call.token_changed(&view, deadline) => changed?,
+            () = request.api_state.leaves.wait_newer(accessor, service, index, deadline) => {}
+            changed = request.token_changed(&view, deadline) => changed?,
         }
     }
 }
@@ -131,42 +131,42 @@ pub(crate) fn map_issue_error(error: IssueError) -> HttpError {
 
 /// `GET /v1/agent/self`: returns the datacenter to any authenticated caller. A caller with `agent:read` on this node
 /// also gets the node's details.
-pub(crate) async fn agent_self(call: RequestContext) -> Reply<AgentSelf> {
-    let view = call.local_view()?;
-    let own = &call.api_state.context.identity;
+pub(crate) async fn agent_self(request: RequestContext) -> Reply<AgentSelf> {
+    let view = request.local_view()?;
+    let own = &request.api_state.context.identity;
     if view.caller.require(RequiredPermission::AgentRead(&own.name), view.state()).is_err() {
-        return call.json(&datacenter_only(&own.datacenter));
+        return request.json(&datacenter_only(&own.datacenter));
     }
-    let (state, standing) = (view.state(), ReplicaSummary::capture(&call.api_state.context.replica));
+    let (state, summary) = (view.state(), ReplicaSummary::capture(&request.api_state.context.replica));
     let member = match state.member(own.node) {
-        Some(member) => raft::gossip_member(member, state, &standing, own.node),
+        Some(member) => raft::gossip_member(member, state, &summary, own.node),
         None => gossip_member(&own.name, "", "consul", own.datacenter.as_str(), MemberStatus::Leaving),
     };
     let primary = state.primary().unwrap_or(&own.datacenter).to_string();
-    let stats = [("consul", server_stats(&standing, state)), ("raft", raft_stats(&standing))];
-    call.json(&describe(&own.datacenter, primary, Some(own.node), member, stats))
+    let stats = [("consul", server_stats(&summary, state)), ("raft", raft_stats(&summary))];
+    request.json(&describe(&own.datacenter, primary, Some(own.node), member, stats))
 }
 
-fn server_stats(standing: &ReplicaSummary, state: &State) -> BTreeMap<&'static str, String> {
-    let leader = standing.leader.and_then(|leader| state.member(leader));
+fn server_stats(summary: &ReplicaSummary, state: &State) -> BTreeMap<&'static str, String> {
+    let leader = summary.leader.and_then(|leader| state.member(leader));
     BTreeMap::from([
         ("server", true.to_string()),
-        ("leader", standing.is_leader().to_string()),
+        ("leader", summary.is_leader().to_string()),
         ("leader_addr", leader.map(|leader| leader.addresses.raft.clone()).unwrap_or_default()),
         ("known_datacenters", (state.datacenters().count() + 1).to_string()),
     ])
 }
 
-fn raft_stats(standing: &ReplicaSummary) -> BTreeMap<&'static str, String> {
-    let role = standing.role();
-    let is_voter = standing.voters.contains(&standing.node);
+fn raft_stats(summary: &ReplicaSummary) -> BTreeMap<&'static str, String> {
+    let role = summary.role();
+    let is_voter = summary.voters.contains(&summary.node);
     BTreeMap::from([
         ("state", role[..1].to_uppercase() + &role[1..]),
-        ("term", standing.term.to_string()),
-        ("last_log_index", standing.last_log.to_string()),
-        ("commit_index", standing.committed.to_string()),
-        ("applied_index", standing.applied.to_string()),
-        ("last_snapshot_index", standing.snapshot.to_string()),
-        ("num_peers", (standing.voters.len() - usize::from(is_voter)).to_string()),
+        ("term", summary.term.to_string()),
+        ("last_log_index", summary.last_log.to_string()),
+        ("commit_index", summary.committed.to_string()),
+        ("applied_index", summary.applied.to_string()),
+        ("last_snapshot_index", summary.snapshot.to_string()),
+        ("num_peers", (summary.voters.len() - usize::from(is_voter)).to_string()),
     ])
 }

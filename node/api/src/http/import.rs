@@ -6,16 +6,16 @@ use carrack_daemon::service::import;
 use crate::http::{request::context::RequestContext, response::Reply};
 
 /// `POST /v1/carrack/import/consul/plan`
-pub(crate) async fn plan(call: RequestContext) -> Reply<ImportReport> {
-    call.json(&import::plan(&call, call.body.clone()).await?)
+pub(crate) async fn plan(request: RequestContext) -> Reply<ImportReport> {
+    request.json(&import::plan(&request, request.body.clone()).await?)
 }
 
 /// `PUT /v1/carrack/import/consul`
-pub(crate) async fn apply(call: RequestContext) -> Reply<ImportReport> {
-    call.json(&import::apply(&call, call.body.clone()).await?)
+pub(crate) async fn apply(request: RequestContext) -> Reply<ImportReport> {
+    request.json(&import::apply(&request, request.body.clone()).await?)
 }
 
 /// `GET /v1/carrack/import`
-pub(crate) async fn status(call: RequestContext) -> Reply<MigrationStatus> {
-    call.json(&import::finish::status(call.committed_view().await?.state()))
+pub(crate) async fn status(request: RequestContext) -> Reply<MigrationStatus> {
+    request.json(&import::finish::status(request.committed_view().await?.state()))
 }

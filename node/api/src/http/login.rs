@@ -35,38 +35,39 @@ const JOIN_TOKEN_TTL: Duration = Duration::from_secs(600);
 const LISTED_MAX: usize = 1000;
 
 /// `POST /v1/acl/login`
-pub(crate) async fn login(call: RequestContext, body: LoginRequest) -> Reply<TokenEntry> {
-    let scope = LoginScope { namespace: call.parameters.explicit_namespace.as_ref(), role: None };
-    let LoginResult { token, secret, index, note } = login::log_in(&call, &body, scope).await?;
-    Ok(new_token_response(&call, token, &secret, index).await?.with_note(note))
+pub(crate) async fn login(request: RequestContext, body: LoginRequest) -> Reply<TokenEntry> {
+    let scope = LoginScope { namespace: request.parameters.explicit_namespace.as_ref(), role: None };
+    let LoginResult { token, secret, index, note } = login::log_in(&request, &body, scope).await?;
+    Ok(new_token_response(&request, token, &secret, index).await?.with_note(note))
 }
 
 /// `POST /v1/carrack/agent-login`
-pub(crate) async fn agent_login(call: RequestContext, body: LoginRequest) -> Reply<JoinToken> {
-    agent_token(&call, login::agent::bound_node(&call, &body).await?, JOIN_TOKEN_TTL).await
+pub(crate) async fn agent_login(request: RequestContext, body: LoginRequest) -> Reply<JoinToken> {
+    agent_token(&request, login::agent::bound_node(&request, &body).await?, JOIN_TOKEN_TTL).await
 }
 
 /// `POST /v1/acl/logout`
-pub(crate) async fn logout(call: RequestContext, _: EmptyRequest) -> Reply<bool> {
-    login::log_out(&call).await?;
-    call.respond_true()
+pub(crate) async fn logout(request: RequestContext, _: EmptyRequest) -> Reply<bool> {
+    login::log_out(&request).await?;
+    request.respond_true()
 }
 
 /// `GET /v1/carrack/acl/unchecked-logins/<method>`: lists the tokens of an auth method that are extended regardless of
 /// its binding rules, because the attributes of their logins are not recorded.
-pub(crate) async fn unchecked(call: RequestContext) -> Reply<UncheckedLogins> {
-    let method = call.name("auth method")?;
-    call.read(WatchKey::Tokens, |view| {
-        let mut tokens = view.state().unchecked_logins(&method);
-        let count = tokens.len();
-        tokens.retain(|token| view.has_acl_access(view.state().namespace_of(token).as_str(), false));
-        let entry = |it: &Arc<Token>| UncheckedLogin {
-            accessor_id: it.accessor.to_string(),
-            description: it.description.clone(),
-        };
-        Ok(UncheckedLogins { count, tokens: tokens.into_iter().take(LISTED_MAX).map(entry).collect() })
-    })
-    .await
+pub(crate) async fn unchecked(request: RequestContext) -> Reply<UncheckedLogins> {
+    let method = request.name("auth method")?;
+    request
+        .read(WatchKey::Tokens, |view| {
+            let mut tokens = view.state().unchecked_logins(&method);
+            let count = tokens.len();
+            tokens.retain(|token| view.has_acl_access(view.state().namespace_of(token).as_str(), false));
+            let entry = |it: &Arc<Token>| UncheckedLogin {
+                accessor_id: it.accessor.to_string(),
+                description: it.description.clone(),
+            };
+            Ok(UncheckedLogins { count, tokens: tokens.into_iter().take(LISTED_MAX).map(entry).collect() })
+        })
+        .await
 }
 
 /// Returns the session for the agent's `LogIn` RPC. Like a login over HTTP, it needs no token.

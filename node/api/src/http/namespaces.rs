@@ -28,8 +28,8 @@ use super::{
 use crate::http::{acl::annotations, response::Reply};
 
 /// `GET /v1/namespaces`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<NamespaceEntry>> {
-    let (view, index) = call.watched(WatchKey::Policies).await?;
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<NamespaceEntry>> {
+    let (view, index) = request.watched(WatchKey::Policies).await?;
     let is_seen = |name: &str| {
         let name = Name::parse_namespace(name);
         name.is_ok_and(|name| view.caller.require(RequiredPermission::NamespaceRead(&name), view.state()).is_ok())
@@ -37,51 +37,51 @@ pub(crate) async fn list(call: RequestContext) -> Reply<Vec<NamespaceEntry>> {
     let built_in = is_seen(DEFAULT_NAMESPACE).then(default_namespace_entry);
     let others = view.state().namespaces().filter(|role| is_seen(role.namespace()));
     let entries: Vec<_> = built_in.into_iter().chain(others.map(|role| namespace_entry(role, view.state()))).collect();
-    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness))
+    Ok(request.json(&entries)?.with_index(index).with_freshness(view.freshness))
 }
 
 /// `GET /v1/namespace/<name>`
-pub(crate) async fn read(call: RequestContext) -> Reply<NamespaceEntry> {
-    let name = call.named_namespace()?;
+pub(crate) async fn read(request: RequestContext) -> Reply<NamespaceEntry> {
+    let name = request.named_namespace()?;
     let read = |view: &StateView| {
         if name.is_default() {
             return Ok(default_namespace_entry());
         }
         find_namespace(view.state(), name).map(|role| namespace_entry(role, view.state()))
     };
-    call.read(WatchKey::Policies, read).await
+    request.read(WatchKey::Policies, read).await
 }
 
 /// `PUT /v1/namespace`
-pub(crate) async fn create(call: RequestContext, body: NamespaceRequest) -> Reply<NamespaceEntry> {
+pub(crate) async fn create(request: RequestContext, body: NamespaceRequest) -> Reply<NamespaceEntry> {
     let draft = NamespaceDraft::new(body)?;
     let name =
         draft.name.clone().ok_or_else(|| HttpError::BadRequest("Must specify a Name for the Namespace".into()))?;
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::NamespaceWrite(&name), view.state())?;
     view.state().require_primary("a namespace")?;
     view.state().require_namespaces()?;
     if name.is_default() || view.state().namespace(name.as_str()).is_some() {
         return Err(name_unavailable_error(&view, &name));
     }
-    let new = new_record(RoleId(random_uuid(&call.api_state.context)), name.as_str());
+    let new = new_record(RoleId(random_uuid(&request.api_state.context)), name.as_str());
     let form = draft.form.clone();
     let role = draft.into_role(view.state(), new)?;
     let warning = namespace_references::creation_warning(name.as_str(), view.state())?;
-    let entry = put(&call, role, form).await?;
+    let entry = put(&request, role, form).await?;
     if let Some(warning) = &warning {
         log::warn!("{warning}");
     }
-    call.json(&NamespaceEntry { warning, ..entry })
+    request.json(&NamespaceEntry { warning, ..entry })
 }
 
 /// `PUT /v1/namespace/<name>`
-pub(crate) async fn update(call: RequestContext, body: NamespaceRequest) -> Reply<NamespaceEntry> {
-    let (name, draft) = (call.named_namespace()?, NamespaceDraft::new(body)?);
+pub(crate) async fn update(request: RequestContext, body: NamespaceRequest) -> Reply<NamespaceEntry> {
+    let (name, draft) = (request.named_namespace()?, NamespaceDraft::new(body)?);
     if draft.name.as_ref().is_some_and(|other| other != name) {
         return Err(HttpError::BadRequest("Namespace name in URL and payload do not match".into()));
     }
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     view.state().require_primary("a namespace")?;
     if name.is_default() {
         let text =
@@ -94,13 +94,13 @@ pub(crate) async fn update(call: RequestContext, body: NamespaceRequest) -> Repl
     }
     let form = draft.form.clone();
     let role = draft.into_role(view.state(), former)?;
-    call.json(&put(&call, role, form).await?)
+    request.json(&put(&request, role, form).await?)
 }
 
 /// `DELETE /v1/namespace/<name>`
-pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
-    let name = call.named_namespace()?;
-    let view = call.committed_view().await?;
+pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
+    let name = request.named_namespace()?;
+    let view = request.committed_view().await?;
     view.state().require_primary("a namespace")?;
     if name.is_default() {
         return Err(HttpError::BadRequest("Cannot delete the `default` namespace: it is built in".into()));
@@ -109,15 +109,15 @@ pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
     if role.is_live_namespace() {
         role.of_namespace.get_or_insert_default().deletion = Some(Deletion::default());
         let expected = role.modified;
-        call.propose(Command::PutRole { expected, role: Box::new(role) }).await?;
+        request.propose(Command::PutRole { expected, role: Box::new(role) }).await?;
         log::warn!(namespace = %Redacted::new(name.as_str()), accessor = view.caller.accessor().map(log::display), "deleted a namespace and all its contents");
     }
-    call.respond_true()
+    request.respond_true()
 }
 
 /// `GET /v1/carrack/namespace/<name>`
-pub(crate) async fn content(call: RequestContext) -> Reply<NamespaceContents> {
-    let name = call.named_namespace()?;
+pub(crate) async fn content(request: RequestContext) -> Reply<NamespaceContents> {
+    let name = request.named_namespace()?;
     if name.is_default() {
         let text = "cannot count the contents of the `default` namespace: it is built in and cannot be deleted";
         return Err(HttpError::BadRequest(text.into()));
@@ -136,12 +136,13 @@ pub(crate) async fn content(call: RequestContext) -> Reply<NamespaceContents> {
             if may_read { namespace_references::find(name.as_str(), view.state())? } else { Vec::new() };
         Ok(NamespaceContents { tokens, policies, roles, intentions, login_references, unconfirmed, free_at })
     };
-    call.read(WatchKey::Policies, read).await
+    request.read(WatchKey::Policies, read).await
 }
 
-async fn put(call: &RequestContext, role: Role, form: WrittenForm) -> Result<NamespaceEntry, HttpError> {
-    let proposed = annotations::propose(call, role.modified, AclObject::Role(role.clone()).annotated(form)).await?;
-    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
+async fn put(request: &RequestContext, role: Role, form: WrittenForm) -> Result<NamespaceEntry, HttpError> {
+    let proposed = annotations::propose(request, role.modified, AclObject::Role(role.clone()).annotated(form)).await?;
+    let applied =
+        request.state_after(proposed.index).await.unwrap_or_else(|| request.api_state.context.replica.state());
     let written = applied.state.namespace(role.namespace()).cloned().unwrap_or_else(|| role.into());
     Ok(namespace_entry(&written, &applied.state))
 }

@@ -15,6 +15,15 @@ use super::{
 const INTRODUCTION: &str = "The HTTP API of carrack's servers and agents. In a request, field names are matched \
      ignoring case and underscores, and an unknown field is an error. Later releases may add fields to any response.";
 
+/// The media types that responses can have in addition to that of their Rust type.
+static OTHER_MEDIA_TYPES: [(&Operation, &str); 5] = [
+    (&endpoints::LIST_ROOTS.operation, "application/pem-certificate-chain"),
+    (&endpoints::LIST_AGENT_ROOTS.operation, "application/pem-certificate-chain"),
+    (&endpoints::READ_AGENT_METRICS.operation, "application/openmetrics-text"),
+    (&endpoints::READ_METRICS.operation, "application/openmetrics-text"),
+    (&endpoints::SAVE_BACKUP.operation, "application/x-gzip"),
+];
+
 /// `GET /v1/carrack/openapi.json`
 pub(crate) async fn read(_: RequestContext) -> Reply<Value> {
     // The route is public, so a request must not cost more than a copy.
@@ -142,11 +151,8 @@ impl Generators {
             Some(content) => responses["200"]["content"] = content,
             None => *responses = json!({ "204": responses["200"], "default": responses["default"] }),
         }
-        for Parameter { name, .. } in operation.parameters {
-            let selected = [("pem", "application/pem-certificate-chain"), ("format", "text/plain")];
-            if let Some((_, media_type)) = selected.into_iter().find(|(selector, _)| selector == name) {
-                responses["200"]["content"][media_type] = json!({ "schema": { "type": "string" } });
-            }
+        if let Some((_, media_type)) = OTHER_MEDIA_TYPES.iter().find(|(it, _)| it.name == operation.name) {
+            responses["200"]["content"][media_type] = json!({ "schema": { "type": "string" } });
         }
         if operation.name == endpoints::REMOVE_MEMBER.operation.name {
             responses["202"] = json!({ "description": "The reason why the removal is pending.", "content": content(json!({ "type": "string" })) });

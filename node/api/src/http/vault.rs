@@ -34,13 +34,13 @@ const ROOT_NAMESPACE: &str = "root";
 
 /// Builds a Vault response. A login has its payload in `auth`, and the other routes in `data`.
 pub(crate) fn respond<Data: Serialize, Auth: Serialize>(
-    call: &RequestContext,
+    request: &RequestContext,
     data: Data,
     auth: Auth,
     warnings: Vec<String>,
 ) -> Reply<VaultResponse<Data, Auth>> {
     let response = VaultResponse {
-        request_id: random_uuid(&call.api_state.context).to_string(),
+        request_id: random_uuid(&request.api_state.context).to_string(),
         lease_id: String::new(),
         renewable: false,
         lease_duration: 0,
@@ -49,7 +49,7 @@ pub(crate) fn respond<Data: Serialize, Auth: Serialize>(
         warnings: (!warnings.is_empty()).then_some(warnings),
         auth,
     };
-    Ok(ResponseBuilder::json(&response, call.parameters.is_pretty)?.with_no_store())
+    Ok(ResponseBuilder::json(&response, request.parameters.is_pretty)?.with_no_store())
 }
 
 /// Converts an error to a response in Vault's format.

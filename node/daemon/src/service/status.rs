@@ -31,34 +31,34 @@ use crate::{
 const LOGIN_TASKS: [&str; 3] = [service_accounts::NAME, publish_server_ca::NAME, reviewer_tokens::NAME];
 
 pub fn read(context: &ServerContext, state: &State) -> StatusResponse {
-    let (own, standing) = (&context.identity, ReplicaSummary::capture(&context.replica));
-    let leader = standing.leader.map(|node| LeaderEntry { node_id: node.0, node_name: server_name(state, node) });
+    let (own, summary) = (&context.identity, ReplicaSummary::capture(&context.replica));
+    let leader = summary.leader.map(|node| LeaderEntry { node_id: node.0, node_name: server_name(state, node) });
     let issuances = state.issuances();
-    let (errors, problems) = (problems::task_errors(context, &standing), problems::list(context, state));
+    let (errors, problems) = (problems::task_errors(context, &summary), problems::list(context, state));
     StatusResponse {
         datacenter: own.datacenter.to_string(),
         trust_domain: own.trust_domain.to_string(),
         cluster_id: own.cluster.to_string(),
         node_id: own.node.0,
         node_name: own.name.to_string(),
-        role: standing.role().into(),
-        term: standing.term,
+        role: summary.role().into(),
+        term: summary.term,
         leader,
-        last_log_index: standing.last_log,
-        committed_index: standing.committed,
-        applied_index: standing.applied,
-        snapshot_index: standing.snapshot,
-        snapshot_transfers: snapshot_transfers::entries(state, &standing),
+        last_log_index: summary.last_log,
+        committed_index: summary.committed,
+        applied_index: summary.applied,
+        snapshot_index: summary.snapshot,
+        snapshot_transfers: snapshot_transfers::entries(state, &summary),
         feature_level: state.feature_level().0,
         upgrade: Some(upgrade(state)).filter(UpgradeProgress::is_in_progress).as_ref().map(upgrade_status),
         log_time: context.now().to_string(),
-        clock_ready: standing.is_clock_ready,
+        clock_ready: summary.is_clock_ready,
         halted: state.is_halted(),
         issuance_count: issuances.length(),
         issuance_head: issuances.head().to_string(),
         issuance_live: issuances.unexpired(),
         current_leaves: issuances.current(),
-        members: members(state, &standing),
+        members: members(state, &summary),
         secondary: federation::secondary(context, state),
         bundle: Some(bundle(state)),
         ca: Some(ca(state, errors.into_iter().find(|(task, _)| !LOGIN_TASKS.contains(task)).map(|(_, text)| text))),
@@ -131,23 +131,23 @@ pub fn upgrade_status(upgrade: &UpgradeProgress) -> UpgradeStatus {
 }
 
 /// Returns the servers, ordered by node ID.
-pub fn members(state: &State, standing: &ReplicaSummary) -> Vec<MemberEntry> {
-    state.members().map(|member| member_entry(state, member, standing)).collect()
+pub fn members(state: &State, summary: &ReplicaSummary) -> Vec<MemberEntry> {
+    state.members().map(|member| member_entry(state, member, summary)).collect()
 }
 
-fn member_entry(state: &State, member: &Member, standing: &ReplicaSummary) -> MemberEntry {
+fn member_entry(state: &State, member: &Member, summary: &ReplicaSummary) -> MemberEntry {
     MemberEntry {
         node_id: member.node.0,
         node_name: member.name.to_string(),
         raft_address: member.addresses.raft.clone(),
         grpc_address: member.addresses.grpc.clone(),
-        role: standing.role_of(member.node).into(),
-        voter: standing.voters.contains(&member.node),
+        role: summary.role_of(member.node).into(),
+        voter: summary.voters.contains(&member.node),
         leaving: member.is_leaving,
         feature_level: member.supports.0,
         certificate_expiry: member.certificate.as_ref().map(|certificate| certificate.not_after.to_string()),
-        reachable: standing.is_reachable(member.node),
-        replication_lag: standing.lag_of(member.node),
+        reachable: summary.is_reachable(member.node),
+        replication_lag: summary.lag_of(member.node),
         admitted_by: state.admitted_by(member.node).map(|creator| creator.to_string()),
     }
 }

@@ -459,12 +459,14 @@ fn print_policy(policy: &Response<PolicyEntry>, output: &mut Output<'_>) -> Resu
 }
 
 async fn list_policies(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.list(LIST_POLICIES.request()).await?;
+    let response = client.list(LIST_POLICIES.request()).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&response);
     }
-    let rows =
-        answer.value.into_iter().map(|policy| (policy.tenancy.namespace, [policy.id, policy.name, policy.description]));
+    let rows = response
+        .value
+        .into_iter()
+        .map(|policy| (policy.tenancy.namespace, [policy.id, policy.name, policy.description]));
     print_list(["ID", "Name", "Description"], rows, client, output)
 }
 

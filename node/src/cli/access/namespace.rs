@@ -145,11 +145,11 @@ async fn read(name: &str, client: &Client, output: &mut Output<'_>) -> Result<()
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.send(LIST_NAMESPACES.request()).await?;
+    let response = client.send(LIST_NAMESPACES.request()).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&response);
     }
-    let rows = answer.value.into_iter().map(|it| [it.name, or_dash(it.deleted_at), it.description]);
+    let rows = response.value.into_iter().map(|it| [it.name, or_dash(it.deleted_at), it.description]);
     output.table(["Name", "Deleted", "Description"], rows)
 }
 

@@ -86,11 +86,11 @@ impl BundleCommand {
                 }
             }
             Self::List => {
-                let answer = client.send(LIST_BUNDLES.request()).await?;
+                let response = client.send(LIST_BUNDLES.request()).await?;
                 if output.format() == Format::Json {
-                    return output.json(&answer);
+                    return output.json(&response);
                 }
-                let rows = answer.value.into_iter().map(|entry| {
+                let rows = response.value.into_iter().map(|entry| {
                     let (roots, keys) = (entry.roots.to_string(), entry.jwt_keys.to_string());
                     [
                         entry.trust_domain,

@@ -55,21 +55,21 @@ impl JwtCommand {
                     audience: audience.clone(),
                     ttl: Some(ttl).into(),
                 };
-                let answer = client.send(SIGN_JWT_SVID.with_body(&body)).await?;
+                let response = client.send(SIGN_JWT_SVID.with_body(&body)).await?;
                 if duration::parse(ttl).is_ok_and(|ttl| ttl > JWT_SVID_TTL_MAX) {
                     output.note(&format!("a JWT-SVID is valid for at most {}", duration::format(JWT_SVID_TTL_MAX)));
                 }
                 if output.format() == Format::Json {
-                    return output.json(&answer);
+                    return output.json(&response);
                 }
-                output.line(&answer.svid)
+                output.line(&response.svid)
             }
             Self::Keys => {
-                let answer = client.send(LIST_JWT_KEYS.request()).await?;
+                let response = client.send(LIST_JWT_KEYS.request()).await?;
                 if output.format() == Format::Json {
-                    return output.json(&answer);
+                    return output.json(&response);
                 }
-                let rows = answer.value.into_iter().map(|key| {
+                let rows = response.value.into_iter().map(|key| {
                     let waits = Some(key.unconfirmed.join(", ")).filter(|text| !text.is_empty());
                     let server = format!("{} in {}", key.server_id, key.datacenter);
                     [key.id, server, key.algorithm, key.signs_until, or_dash(waits)]

@@ -278,8 +278,8 @@ impl SignArgs {
         let csr = files::pem(&self.csr, CERTIFICATE_REQUEST)?;
         let what = || self.csr.display().to_string();
         let csr = extract_csr(&csr).map_err(|why| CliError::Certificate { what: what(), why: why.into() })?;
-        let answer = self.request.sign(&csr, client).await;
-        if matches!(answer, Err(CliError::Refused { status: 400, .. }))
+        let response = self.request.sign(&csr, client).await;
+        if matches!(response, Err(CliError::Refused { status: 400, .. }))
             && lacks_uri(&csr)
             && output.format() == Format::Table
             && let Ok((trust_domain, datacenter)) = location(None, client).await
@@ -290,7 +290,7 @@ impl SignArgs {
                  subjectAltName=URI:spiffe://{trust_domain}/ns/{namespace}/dc/{datacenter}/svc/SERVICE"
             ));
         }
-        let signed = answer?;
+        let signed = response?;
         self.request.note_shortened_ttl(&signed, output);
         let left_out = omitted_key_usages(&csr, &signed.cert_pem);
         if output.format() == Format::Json {

@@ -64,10 +64,10 @@ async fn disable_join_secret(client: &Client, output: &mut Output<'_>) -> Result
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.send(LIST_MEMBERS.request()).await?;
+    let response = client.send(LIST_MEMBERS.request()).await?;
     match output.format() {
-        Format::Json => output.json(&answer),
-        Format::Table => print(&answer, output),
+        Format::Json => output.json(&response),
+        Format::Table => print(&response, output),
     }
 }
 

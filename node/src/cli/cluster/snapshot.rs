@@ -117,8 +117,8 @@ async fn save(path: &Path, is_stale: bool, client: &Client, output: &mut Output<
 async fn restore(path: &Path, is_plan: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let archive = read_archive(path)?;
     Backup::verify(&archive).map_err(unusable(path))?;
-    let mut answer = client.upload_backup(if is_plan { &PLAN_RESTORE } else { &RESTORE_BACKUP }, archive).await;
-    if let Err(CliError::Refused { status: 413, text, .. }) = &mut answer {
+    let mut response = client.upload_backup(if is_plan { &PLAN_RESTORE } else { &RESTORE_BACKUP }, archive).await;
+    if let Err(CliError::Refused { status: 413, text, .. }) = &mut response {
         let leader = client.send(READ_LEADER.request()).await.ok();
         let host = leader.as_ref().and_then(|leader| leader.rsplit_once(':')).map_or("SERVER", |it| it.0);
         text.push_str(&format!(
@@ -126,12 +126,12 @@ async fn restore(path: &Path, is_plan: bool, client: &Client, output: &mut Outpu
              https://{host}:8501`"
         ));
     }
-    let answer = answer?;
+    let response = response?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&response);
     }
     let RestoreResponse { datacenter, taken_at, secondary, created, updated, deleted, skipped, differences, .. } =
-        answer.value;
+        response.value;
     let unlisted = (created + updated + deleted + skipped).saturating_sub(differences.len());
     if !differences.is_empty() {
         let rows = differences.into_iter().map(|it| [it.action, it.kind, it.name, it.note.unwrap_or_default()]);

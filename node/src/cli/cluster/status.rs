@@ -15,11 +15,11 @@ use crate::cli::{
 
 /// Fetches the server's status and prints it.
 pub async fn run(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.send(READ_STATUS.request()).await?;
+    let response = client.send(READ_STATUS.request()).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&response);
     }
-    print(&answer, output)
+    print(&response, output)
 }
 
 /// Prints only the problems. Returns [`CliError::Problems`] if there are any.
@@ -189,11 +189,11 @@ mod tests {
 
     /// Returns the text printed next to `Snapshot` for a status response with these transfers.
     fn printed(all: &[serde_json::Value]) -> Option<String> {
-        let answer = serde_json::json!({
+        let response = serde_json::json!({
             "Datacenter": "dc1", "TrustDomain": "example.org", "NodeId": 1, "NodeName": "a", "Role": "leader", "Term": 2,
             "SnapshotTransfers": all,
         });
-        let status: StatusResponse = serde_json::from_value(answer).unwrap();
+        let status: StatusResponse = serde_json::from_value(response).unwrap();
         let mut bytes = Vec::<u8>::new();
         print(&status, &mut Output::new(Format::Table, &mut bytes)).unwrap();
         let text = String::from_utf8(bytes).unwrap();

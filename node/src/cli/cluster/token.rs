@@ -63,11 +63,11 @@ impl TokenCommand {
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.send(LIST_UNUSED_TOKENS.request()).await?;
+    let response = client.send(LIST_UNUSED_TOKENS.request()).await?;
     if output.format() == Format::Json {
-        return output.json(&answer);
+        return output.json(&response);
     }
-    let rows = answer.value.into_iter().map(|token| [token.id, token.kind, token.name, token.expires_at]);
+    let rows = response.value.into_iter().map(|token| [token.id, token.kind, token.name, token.expires_at]);
     output.table(["ID", "Kind", "Name", "Valid until"], rows)
 }
 

@@ -95,9 +95,9 @@ impl WatchedWorkload {
         let mut known = None;
         loop {
             let pause = match client.read_changed(request(), known.as_deref(), BLOCKING_WAIT).await {
-                Ok((answer, hash)) => {
+                Ok((response, hash)) => {
                     let is_new = hash.is_some() && hash != known;
-                    self.with_state(|state| take(state, Ok(answer)));
+                    self.with_state(|state| take(state, Ok(response)));
                     known = hash;
                     if is_new { PAUSE } else { RETRY }
                 }
@@ -115,8 +115,8 @@ impl WatchedWorkload {
 }
 
 impl WorkloadState {
-    fn update_leaf(&mut self, answer: Result<AgentLeaf, String>) {
-        self.leaf_error = match answer {
+    fn update_leaf(&mut self, response: Result<AgentLeaf, String>) {
+        self.leaf_error = match response {
             Ok(leaf) => {
                 self.leaf = Some(leaf);
                 self.unusable = self.rebuild().err();
@@ -126,8 +126,8 @@ impl WorkloadState {
         };
     }
 
-    fn update_roots(&mut self, answer: Result<RootsResponse, String>) {
-        self.roots_error = match answer {
+    fn update_roots(&mut self, response: Result<RootsResponse, String>) {
+        self.roots_error = match response {
             Ok(roots) => {
                 self.roots = Some(roots);
                 self.unusable = self.rebuild().err();

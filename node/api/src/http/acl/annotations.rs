@@ -14,21 +14,21 @@ use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// Writes an ACL object. Its annotations are dropped below the feature level that stores them.
 pub(crate) async fn propose(
-    call: &RequestContext,
+    request: &RequestContext,
     expected: Revision,
     mut object: AnnotatedObject,
 ) -> Result<ProposalResult, HttpError> {
     // Terraform's provider sends these fields only as query parameters for some resources.
-    object.annotations.form.names_namespace |= call.parameters.text("ns") == Some(DEFAULT_NAMESPACE);
-    object.annotations.form.names_partition |= call.parameters.text("partition") == Some(DEFAULT_PARTITION);
-    let applied = call.api_state.context.replica.state();
+    object.annotations.form.names_namespace |= request.parameters.text("ns") == Some(DEFAULT_NAMESPACE);
+    object.annotations.form.names_partition |= request.parameters.text("partition") == Some(DEFAULT_PARTITION);
+    let applied = request.api_state.context.replica.state();
     let is_annotated =
         object.annotations != Annotations::default() || applied.state.acl().annotations(&object.object.id()).is_some();
     if !is_annotated || !applied.state.supports(ANNOTATIONS) {
-        return call.propose(object.object.into_command(expected)).await;
+        return request.propose(object.object.into_command(expected)).await;
     }
-    let proposed = call.propose(Command::PutAnnotated { expected, object: Box::new(object) }).await?;
+    let proposed = request.propose(Command::PutAnnotated { expected, object: Box::new(object) }).await?;
     // The response reads the annotations from this server's state.
-    call.state_after(proposed.index).await;
+    request.state_after(proposed.index).await;
     Ok(proposed)
 }

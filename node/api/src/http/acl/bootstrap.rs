@@ -28,38 +28,38 @@ use crate::http::{
 };
 
 /// `PUT /v1/acl/bootstrap`
-pub(crate) async fn bootstrap(call: RequestContext, body: BootstrapRequest) -> Reply<TokenEntry> {
+pub(crate) async fn bootstrap(request: RequestContext, body: BootstrapRequest) -> Reply<TokenEntry> {
     let secret = chosen_uuid("BootstrapSecret", body.bootstrap_secret.as_ref().map(Secret::expose), None)?;
-    let applied = call.api_state.context.replica.state();
+    let applied = request.api_state.context.replica.state();
     applied.state.require_primary("the first management token")?;
-    require_operator(&call)?;
+    require_operator(&request)?;
     // If the local state shows that ACLs are already bootstrapped, reject without proposing a command.
     let reset = match applied.state.acl().bootstrapped() {
         bootstrapped if bootstrapped == Revision::default() => None,
-        bootstrapped => Some(read_reset_index(&call, bootstrapped)?),
+        bootstrapped => Some(read_reset_index(&request, bootstrapped)?),
     };
-    let secret = secret.unwrap_or_else(|| random_uuid(&call.api_state.context));
-    let token = Token::initial_management(AccessorId(random_uuid(&call.api_state.context)), &secret, call.now());
+    let secret = secret.unwrap_or_else(|| random_uuid(&request.api_state.context));
+    let token = Token::initial_management(AccessorId(random_uuid(&request.api_state.context)), &secret, request.now());
     let command = Command::BootstrapAcl { token: token.clone(), reset };
-    let proposed = call.propose(command).await?;
-    if let Err(error) = call.api_state.context.data.delete_bootstrap_files() {
+    let proposed = request.propose(command).await?;
+    if let Err(error) = request.api_state.context.data.delete_bootstrap_files() {
         log::warn!(
             error = format_chain(&error),
             "cannot delete the ACL bootstrap secret or reset file from the data directory: delete it manually"
         );
     }
-    log::warn!(accessor = %token.accessor, is_reset = reset.is_some(), peer = call.peer.map(log::display), "created the initial management token");
-    tokens::new_token_response(&call, token, &secret, proposed.index).await
+    log::warn!(accessor = %token.accessor, is_reset = reset.is_some(), peer = request.peer.map(log::display), "created the initial management token");
+    tokens::new_token_response(&request, token, &secret, proposed.index).await
 }
 
 /// Checks that the client is on this machine, or presents the secret that the first server wrote to its data directory.
 /// A request that a proxy forwarded does not count as local.
-fn require_operator(call: &RequestContext) -> Result<(), HttpError> {
-    if call.peer.is_some_and(is_loopback) && !call.parameters.is_passed_on {
+fn require_operator(request: &RequestContext) -> Result<(), HttpError> {
+    if request.peer.is_some_and(is_loopback) && !request.parameters.is_passed_on {
         return Ok(());
     }
-    let stored = call.api_state.context.data.bootstrap_secret().map_err(data_directory_error)?;
-    let presented = call.parameters.bootstrap_secret.as_ref().and_then(|secret| secret.as_uuid());
+    let stored = request.api_state.context.data.bootstrap_secret().map_err(data_directory_error)?;
+    let presented = request.parameters.bootstrap_secret.as_ref().and_then(|secret| secret.as_uuid());
     let is_equal = |(stored, presented): (Uuid, Uuid)| bool::from(stored.as_bytes().ct_eq(presented.as_bytes()));
     if stored.zip(presented).is_some_and(is_equal) {
         return Ok(());
@@ -73,9 +73,9 @@ fn require_operator(call: &RequestContext) -> Result<(), HttpError> {
 
 /// Returns the reset index that allows another bootstrap, if an operator has written it to the reset file in the data
 /// directory.
-fn read_reset_index(call: &RequestContext, bootstrapped: Revision) -> Result<u64, HttpError> {
+fn read_reset_index(request: &RequestContext, bootstrapped: Revision) -> Result<u64, HttpError> {
     let refused = || HttpError::from(Rejection::AclBootstrapped { reset_index: bootstrapped.0 });
-    let text = call.api_state.context.data.bootstrap_reset().map_err(data_directory_error)?.ok_or_else(refused)?;
+    let text = request.api_state.context.data.bootstrap_reset().map_err(data_directory_error)?.ok_or_else(refused)?;
     let text = text.trim_start_matches('\u{feff}').trim();
     match text.parse() {
         Ok(index) if index == bootstrapped.0 => Ok(index),

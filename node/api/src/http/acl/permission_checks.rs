@@ -12,16 +12,16 @@ const CHECKS_MAX: usize = 64;
 
 /// `POST /v1/internal/acl/authorize`
 pub(crate) async fn check_permissions(
-    call: RequestContext,
+    request: RequestContext,
     body: Vec<PermissionCheck>,
 ) -> Reply<Vec<PermissionCheckResult>> {
     if body.len() > CHECKS_MAX {
         let text = format!("Refusing to process more than {CHECKS_MAX} authorizations at once");
         return Err(HttpError::BadRequest(text));
     }
-    let here = call.namespace()?;
+    let here = request.namespace()?;
     let read = body.into_iter().map(|check| read(check, &here)).collect::<Result<Vec<_>, _>>()?;
-    let view = call.view().await?;
+    let view = request.view().await?;
     let authorizer = view.state().authorizer(view.token()?);
     let results = read.into_iter().map(|(mut result, resource, within)| {
         result.allow = authorizer
@@ -30,7 +30,7 @@ pub(crate) async fn check_permissions(
         Ok(result)
     });
     let results = results.collect::<Result<Vec<_>, HttpError>>()?;
-    Ok(call.json(&results)?.with_freshness(view.freshness))
+    Ok(request.json(&results)?.with_freshness(view.freshness))
 }
 
 fn read(check: PermissionCheck, here: &Name) -> Result<(PermissionCheckResult, Resource, Name), HttpError> {

@@ -32,9 +32,9 @@ use crate::http::{
 };
 
 /// `GET /v1/acl/policies`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<PolicyEntry>> {
-    let (view, index) = call.watched(WatchKey::Policies).await?;
-    let (acl, namespaces) = (view.state().acl(), call.listed_namespaces(&view));
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<PolicyEntry>> {
+    let (view, index) = request.watched(WatchKey::Policies).await?;
+    let (acl, namespaces) = (view.state().acl(), request.listed_namespaces(&view));
     let entries: Vec<_> = match namespaces.single() {
         Some(namespace) => {
             let (mut ids, _) = acl.namespace_contents(namespace.as_str());
@@ -51,84 +51,90 @@ pub(crate) async fn list(call: RequestContext) -> Reply<Vec<PolicyEntry>> {
                 .collect()
         }
     };
-    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(namespaces.is_filtered()))
+    Ok(request.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(namespaces.is_filtered()))
 }
 
 /// `GET /v1/acl/policy/<id>`
-pub(crate) async fn read(call: RequestContext) -> Reply<PolicyEntry> {
-    let id = id(&call)?;
-    call.read(WatchKey::Policies, |view| find_policy(view, id, false).map(|policy| policy_entry(policy, view.state())))
+pub(crate) async fn read(request: RequestContext) -> Reply<PolicyEntry> {
+    let id = id(&request)?;
+    request
+        .read(WatchKey::Policies, |view| find_policy(view, id, false).map(|policy| policy_entry(policy, view.state())))
         .await
 }
 
 /// `GET /v1/acl/policy/name/<name>`
-pub(crate) async fn read_by_name(call: RequestContext) -> Reply<PolicyEntry> {
-    read_named(&call, call.text()).await
+pub(crate) async fn read_by_name(request: RequestContext) -> Reply<PolicyEntry> {
+    read_named(&request, request.text()).await
 }
 
 /// `GET /v1/acl/policy/name/builtin/global-read-only`
-pub(crate) async fn read_global_read_only(call: RequestContext) -> Reply<PolicyEntry> {
-    read_named(&call, GLOBAL_READ_ONLY).await
+pub(crate) async fn read_global_read_only(request: RequestContext) -> Reply<PolicyEntry> {
+    read_named(&request, GLOBAL_READ_ONLY).await
 }
 
-async fn read_named(call: &RequestContext, name: &str) -> Reply<PolicyEntry> {
-    let namespace = call.namespace()?;
+async fn read_named(request: &RequestContext, name: &str) -> Reply<PolicyEntry> {
+    let namespace = request.namespace()?;
     let read = |view: &StateView| {
         let policy = policy_named(name, view.state(), &namespace);
         policy
             .map(|policy| policy_entry(policy, view.state()))
             .ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this name")))
     };
-    call.read(WatchKey::Policies, read).await
+    request.read(WatchKey::Policies, read).await
 }
 
 /// `PUT /v1/acl/policy`
-pub(crate) async fn create(call: RequestContext, body: PolicyRequest) -> Reply<PolicyEntry> {
-    let draft = PolicyDraft::new(body, || Ok(call.namespace()?))?;
+pub(crate) async fn create(request: RequestContext, body: PolicyRequest) -> Reply<PolicyEntry> {
+    let draft = PolicyDraft::new(body, || Ok(request.namespace()?))?;
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("Cannot specify the ID when creating a new policy".into()));
     }
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::AclWrite(&draft.namespace), view.state())?;
     view.state().require_primary("a policy")?;
     check_policy_name(&draft.policy.name, None, view.state())?;
-    let id = PolicyId(random_uuid(&call.api_state.context));
-    put(&call, id, None, draft).await
+    let id = PolicyId(random_uuid(&request.api_state.context));
+    put(&request, id, None, draft).await
 }
 
 /// `PUT /v1/acl/policy/<id>`
-pub(crate) async fn update(call: RequestContext, body: PolicyRequest) -> Reply<PolicyEntry> {
-    let id = id(&call)?;
-    let view = call.committed_view().await?;
+pub(crate) async fn update(request: RequestContext, body: PolicyRequest) -> Reply<PolicyEntry> {
+    let id = id(&request)?;
+    let view = request.committed_view().await?;
     let former = find_policy(&view, id, true);
     // Validate the body first, so that its errors do not depend on whether the policy exists.
     let namespace = former.as_ref().ok().and_then(|policy| Name::parse_namespace(policy.namespace()).ok());
-    let draft = PolicyDraft::new(body, || Ok(namespace.map_or_else(|| call.namespace(), Ok)?))?;
+    let draft = PolicyDraft::new(body, || Ok(namespace.map_or_else(|| request.namespace(), Ok)?))?;
     let former = former?;
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("Policy ID in URL and payload do not match".into()));
     }
     view.state().require_primary("a policy")?;
     check_policy_name(&draft.policy.name, Some(former), view.state())?;
-    put(&call, id, Some(former), draft).await
+    put(&request, id, Some(former), draft).await
 }
 
 /// `DELETE /v1/acl/policy/<id>`
-pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
-    let policy = id(&call)?;
+pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
+    let policy = id(&request)?;
     if policy == PolicyId::GLOBAL_MANAGEMENT {
         let text = "Delete operation not permitted on the builtin global-management policy";
         return Err(HttpError::BadRequest(text.into()));
     }
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     if view.state().acl().policy(policy).is_some() {
         find_policy(&view, policy, true)?;
     }
-    call.propose(Command::DeletePolicy { policy }).await?;
-    call.respond_true()
+    request.propose(Command::DeletePolicy { policy }).await?;
+    request.respond_true()
 }
 
-async fn put(call: &RequestContext, id: PolicyId, former: Option<&Policy>, draft: PolicyDraft) -> Reply<PolicyEntry> {
+async fn put(
+    request: &RequestContext,
+    id: PolicyId,
+    former: Option<&Policy>,
+    draft: PolicyDraft,
+) -> Reply<PolicyEntry> {
     let (created, expected) = former.map(|former| (former.created, former.modified)).unwrap_or_default();
     let (policy, warnings) = (Policy { id, created, ..draft.policy }, draft.warnings);
     let object = AclObject::Policy(policy.clone()).annotated(draft.form);
@@ -138,7 +144,7 @@ async fn put(call: &RequestContext, id: PolicyId, former: Option<&Policy>, draft
         Rejection::BuiltIn { .. } => expected == Revision::default(),
         _ => false,
     };
-    let proposed = annotations::propose(call, expected, object).await.map_err(|error| match error {
+    let proposed = annotations::propose(request, expected, object).await.map_err(|error| match error {
         HttpError::Rejected(rejection) if is_name_taken(&rejection) => {
             let name = Redacted::new(split(&policy.name).1);
             let text = format!("Invalid Policy: A Policy with Name \"{name}\" already exists");
@@ -148,12 +154,13 @@ async fn put(call: &RequestContext, id: PolicyId, former: Option<&Policy>, draft
     })?;
     let modified = Revision(proposed.index);
     let created = if expected == Revision::default() { modified } else { policy.created };
-    let policy = policy_entry(&Policy { created, modified, ..policy }, &call.api_state.context.replica.state().state);
-    call.json(&PolicyEntry { warnings, ..policy })
+    let policy =
+        policy_entry(&Policy { created, modified, ..policy }, &request.api_state.context.replica.state().state);
+    request.json(&PolicyEntry { warnings, ..policy })
 }
 
-fn id(call: &RequestContext) -> Result<PolicyId, HttpError> {
-    Ok(PolicyId(parse_id("policy's ID", call.text())?))
+fn id(request: &RequestContext) -> Result<PolicyId, HttpError> {
+    Ok(PolicyId(parse_id("policy's ID", request.text())?))
 }
 
 /// Returns the policy if the caller may read ACLs in its namespace, or write them if `is_written` is set.

@@ -9,8 +9,8 @@ use crate::http::{request::context::RequestContext, response::Reply};
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// `GET /v1/acl/replication`
-pub(crate) async fn read(call: RequestContext) -> Reply<AclReplicationStatus> {
-    let view = call.local_view()?;
+pub(crate) async fn read(request: RequestContext) -> Reply<AclReplicationStatus> {
+    let view = request.local_view()?;
     let state = view.state();
     let primary = state.primary();
     let [policies, tokens] = [Table::Policies, Table::Tokens].map(|table| state.replication_progress(table));
@@ -27,5 +27,5 @@ pub(crate) async fn read(call: RequestContext) -> Reply<AclReplicationStatus> {
         last_success: if contact == Timestamp::EPOCH { NEVER.into() } else { contact.to_string() },
         last_error: NEVER.into(),
     };
-    call.json(&replication)
+    request.json(&replication)
 }

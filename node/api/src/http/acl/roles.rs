@@ -32,11 +32,11 @@ use crate::http::{
 };
 
 /// `GET /v1/acl/roles`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<RoleEntry>> {
-    let policy = call.parameters.text("policy");
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<RoleEntry>> {
+    let policy = request.parameters.text("policy");
     let policy = policy.map(|id| parse_id("policy", id).map(PolicyId)).transpose()?;
-    let (view, index) = call.watched(WatchKey::Policies).await?;
-    let (acl, namespaces) = (view.state().acl(), call.listed_namespaces(&view));
+    let (view, index) = request.watched(WatchKey::Policies).await?;
+    let (acl, namespaces) = (view.state().acl(), request.listed_namespaces(&view));
     let roles: Vec<_> = match namespaces.single() {
         Some(namespace) => {
             let (_, mut ids) = acl.namespace_contents(namespace.as_str());
@@ -48,52 +48,52 @@ pub(crate) async fn list(call: RequestContext) -> Reply<Vec<RoleEntry>> {
     let roles = roles.into_iter().filter(|role| role.of_namespace.is_none());
     let roles = roles.filter(|role| policy.is_none_or(|policy| role.policies.contains(&policy)));
     let entries: Vec<_> = roles.map(|role| role_entry(role, view.state())).collect();
-    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(namespaces.is_filtered()))
+    Ok(request.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(namespaces.is_filtered()))
 }
 
 /// `GET /v1/acl/role/<id>`
-pub(crate) async fn read(call: RequestContext) -> Reply<RoleEntry> {
-    let id = id(&call)?;
-    call.read(WatchKey::Policies, |view| find_role(view, id, false).map(|role| role_entry(role, view.state()))).await
+pub(crate) async fn read(request: RequestContext) -> Reply<RoleEntry> {
+    let id = id(&request)?;
+    request.read(WatchKey::Policies, |view| find_role(view, id, false).map(|role| role_entry(role, view.state()))).await
 }
 
 /// `GET /v1/acl/role/name/<name>`
-pub(crate) async fn read_by_name(call: RequestContext) -> Reply<RoleEntry> {
-    let namespace = call.namespace()?;
+pub(crate) async fn read_by_name(request: RequestContext) -> Reply<RoleEntry> {
+    let namespace = request.namespace()?;
     let read = |view: &StateView| {
-        let role = role_named(call.text(), view.state(), &namespace);
+        let role = role_named(request.text(), view.state(), &namespace);
         let role = role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this name")))?;
         Ok(role_entry(role, view.state()))
     };
-    call.read(WatchKey::Policies, read).await
+    request.read(WatchKey::Policies, read).await
 }
 
 /// `PUT /v1/acl/role`
-pub(crate) async fn create(call: RequestContext, body: RoleRequest) -> Reply<RoleEntry> {
+pub(crate) async fn create(request: RequestContext, body: RoleRequest) -> Reply<RoleEntry> {
     let draft = RoleDraft::new(body)?;
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("Cannot specify the ID when creating a new role".into()));
     }
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     view.state().require(ROLES)?;
-    let namespace = draft.namespace.clone().map_or_else(|| call.namespace(), Ok)?;
+    let namespace = draft.namespace.clone().map_or_else(|| request.namespace(), Ok)?;
     view.caller.require(RequiredPermission::AclWrite(&namespace), view.state())?;
     view.state().require_primary("a role")?;
-    let id = RoleId(random_uuid(&call.api_state.context));
+    let id = RoleId(random_uuid(&request.api_state.context));
     let (created, modified) = (Revision::default(), Revision::default());
     let form = draft.form.clone();
     let role = draft.into_role(view.state(), &namespace, &[], |draft| Role { id, created, modified, ..draft })?;
     check_role_name(&role.name, None, view.state())?;
-    put(&call, Revision::default(), role, form).await
+    put(&request, Revision::default(), role, form).await
 }
 
 /// `PUT /v1/acl/role/<id>`
-pub(crate) async fn update(call: RequestContext, body: RoleRequest) -> Reply<RoleEntry> {
-    let (id, draft) = (id(&call)?, RoleDraft::new(body)?);
+pub(crate) async fn update(request: RequestContext, body: RoleRequest) -> Reply<RoleEntry> {
+    let (id, draft) = (id(&request)?, RoleDraft::new(body)?);
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("Role ID in URL and payload do not match".into()));
     }
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     let former = find_role(&view, id, true)?;
     view.state().require_primary("a role")?;
     let namespace = parse_namespace(former.namespace())?;
@@ -105,27 +105,27 @@ pub(crate) async fn update(call: RequestContext, body: RoleRequest) -> Reply<Rol
     let role =
         draft.into_role(view.state(), &namespace, &former.policies, |draft| Role { id, created, modified, ..draft })?;
     check_role_name(&role.name, Some(former), view.state())?;
-    put(&call, modified, role, form).await
+    put(&request, modified, role, form).await
 }
 
 /// `DELETE /v1/acl/role/<id>`
-pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
-    let role = id(&call)?;
-    let view = call.committed_view().await?;
+pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
+    let role = id(&request)?;
+    let view = request.committed_view().await?;
     view.state().require_primary("a role")?;
     if view.state().acl().role(role).is_some() {
         find_role(&view, role, true)?;
     }
     // Roles cannot exist below this feature level, so there is nothing to delete.
     if view.state().supports(ROLES) {
-        call.propose(Command::DeleteRole { role }).await?;
+        request.propose(Command::DeleteRole { role }).await?;
     }
-    call.respond_true()
+    request.respond_true()
 }
 
-async fn put(call: &RequestContext, expected: Revision, role: Role, form: WrittenForm) -> Reply<RoleEntry> {
+async fn put(request: &RequestContext, expected: Revision, role: Role, form: WrittenForm) -> Reply<RoleEntry> {
     let object = AclObject::Role(role.clone()).annotated(form);
-    let proposed = annotations::propose(call, expected, object).await.map_err(|error| match error {
+    let proposed = annotations::propose(request, expected, object).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::AlreadyExists { .. }) => {
             let name = Redacted::new(split(&role.name).1);
             HttpError::BadRequest(format!("Invalid Role: A Role with Name \"{name}\" already exists"))
@@ -134,12 +134,13 @@ async fn put(call: &RequestContext, expected: Revision, role: Role, form: Writte
     })?;
     let modified = Revision(proposed.index);
     let created = if expected == Revision::default() { modified } else { role.created };
-    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
-    call.json(&role_entry(&Role { created, modified, ..role }, &applied.state))
+    let applied =
+        request.state_after(proposed.index).await.unwrap_or_else(|| request.api_state.context.replica.state());
+    request.json(&role_entry(&Role { created, modified, ..role }, &applied.state))
 }
 
-fn id(call: &RequestContext) -> Result<RoleId, HttpError> {
-    Ok(RoleId(parse_id("role's ID", call.text())?))
+fn id(request: &RequestContext) -> Result<RoleId, HttpError> {
+    Ok(RoleId(parse_id("role's ID", request.text())?))
 }
 
 /// Returns the role if the caller may read ACLs in its namespace, or write them if `is_written` is set.

@@ -40,25 +40,25 @@ static TEMPLATES: LazyLock<[PolicyTemplate; 2]> = LazyLock::new(|| {
 });
 
 /// `GET /v1/acl/templated-policies`
-pub(crate) async fn list(call: RequestContext) -> Reply<BTreeMap<String, PolicyTemplate>> {
-    call.view().await?;
+pub(crate) async fn list(request: RequestContext) -> Reply<BTreeMap<String, PolicyTemplate>> {
+    request.view().await?;
     let all: BTreeMap<_, _> =
         TEMPLATES.iter().map(|template| (template.template_name.clone(), template.clone())).collect();
-    call.json(&all)
+    request.json(&all)
 }
 
 /// `GET /v1/acl/templated-policy/name/<name>`
-pub(crate) async fn read(call: RequestContext) -> Reply<PolicyTemplate> {
-    call.view().await?;
-    call.json(find_template(call.text())?)
+pub(crate) async fn read(request: RequestContext) -> Reply<PolicyTemplate> {
+    request.view().await?;
+    request.json(find_template(request.text())?)
 }
 
 /// `POST /v1/acl/templated-policy/preview/<name>`
-pub(crate) async fn preview(call: RequestContext, body: TemplateVariables) -> Reply<PolicyEntry> {
-    let template = find_template(call.text())?;
+pub(crate) async fn preview(request: RequestContext, body: TemplateVariables) -> Reply<PolicyEntry> {
+    let template = find_template(request.text())?;
     let name = non_empty(body.name).ok_or_else(|| HttpError::BadRequest("the variable Name is missing".into()))?;
     let name = Name::parse("Name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
-    let view = call.view().await?;
+    let view = request.view().await?;
     let source = template.template.replace(NAME_PLACEHOLDER, name.as_str());
     let rules = parse_rules(&source).map_err(|error| HttpError::Internal(error.to_string()))?.rules;
     let digest = Sha256::digest(&source);
@@ -73,7 +73,7 @@ pub(crate) async fn preview(call: RequestContext, body: TemplateVariables) -> Re
         created: Revision::default(),
         modified: Revision::default(),
     };
-    call.json(&policy_entry(&policy, view.state()))
+    request.json(&policy_entry(&policy, view.state()))
 }
 
 /// Returns the template with this name. The `builtin/` prefix is optional: Consul clients do not escape the slash, so

@@ -20,42 +20,42 @@ use crate::http::{
 };
 
 /// `GET /v1/carrack/acl/token-secrets`
-pub(crate) async fn read_setting(call: RequestContext) -> Reply<TokenSecretsSetting> {
-    let is_readable = call.view().await?.state().acl().secret_key().is_some();
-    call.json(&TokenSecretsSetting { readable: Some(is_readable) })
+pub(crate) async fn read_setting(request: RequestContext) -> Reply<TokenSecretsSetting> {
+    let is_readable = request.view().await?.state().acl().secret_key().is_some();
+    request.json(&TokenSecretsSetting { readable: Some(is_readable) })
 }
 
 /// `PUT /v1/carrack/acl/token-secrets`
-pub(crate) async fn write_setting(call: RequestContext, body: TokenSecretsSetting) -> Reply<TokenSecretsSetting> {
+pub(crate) async fn write_setting(request: RequestContext, body: TokenSecretsSetting) -> Reply<TokenSecretsSetting> {
     let is_readable =
         body.readable.ok_or_else(|| HttpError::BadRequest("Readable is required: set it to true or false".into()))?;
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     let current = view.state().acl().secret_key();
     if is_readable != current.is_some() {
         view.state().require(ANNOTATIONS)?;
-        let key = is_readable.then(|| generate_key(&call, view.state())).transpose()?;
+        let key = is_readable.then(|| generate_key(&request, view.state())).transpose()?;
         let expected = current.map(|key| key.modified).unwrap_or_default();
-        call.propose(Command::SetTokenSecretKey { expected, key }).await?;
+        request.propose(Command::SetTokenSecretKey { expected, key }).await?;
     }
-    call.json(&TokenSecretsSetting { readable: Some(is_readable) })
+    request.json(&TokenSecretsSetting { readable: Some(is_readable) })
 }
 
-fn generate_key(call: &RequestContext, state: &State) -> Result<Box<TokenSecretKey>, HttpError> {
-    let (context, mut key) = (&call.api_state.context, Zeroizing::new([0; KEY_BYTES]));
+fn generate_key(request: &RequestContext, state: &State) -> Result<Box<TokenSecretKey>, HttpError> {
+    let (context, mut key) = (&request.api_state.context, Zeroizing::new([0; KEY_BYTES]));
     context.entropy.fill(&mut *key);
     let recovery = state.cluster().and_then(|cluster| cluster.recovery.clone());
     let sealed = context.builtin.seal_bytes(&*key, &SealRecipients { slots: state.sealing_slots(), recovery });
     let sealed = sealed.map_err(|error| HttpError::Internal(format_chain(&error)))?;
-    Ok(Box::new(TokenSecretKey { id: random_uuid(&call.api_state.context), sealed, modified: Default::default() }))
+    Ok(Box::new(TokenSecretKey { id: random_uuid(&request.api_state.context), sealed, modified: Default::default() }))
 }
 
 /// Returns a token's secret if it is stored and the caller may write the token. The audit log records the disclosure.
 pub(crate) async fn disclose(
-    call: &RequestContext,
+    request: &RequestContext,
     view: &StateView,
     token: &Token,
 ) -> Result<Option<Uuid>, HttpError> {
-    let (context, state) = (&call.api_state.context, view.state());
+    let (context, state) = (&request.api_state.context, view.state());
     let stored =
         state.acl().annotations(&AclObjectId::Token(token.accessor)).and_then(|annotations| annotations.secret);
     let Some(stored) = stored.filter(|_| view.has_acl_access(state.namespace_of(token).as_str(), true)) else {
@@ -68,6 +68,6 @@ pub(crate) async fn disclose(
         return Ok(None);
     }
     let target = ("token/{accessor}", token.accessor.to_string());
-    call.trail.record_disclosure(context, "token.read-secret", target).await.map_err(map_propose_error)?;
+    request.trail.record_disclosure(context, "token.read-secret", target).await.map_err(map_propose_error)?;
     Ok(Some(secret))
 }

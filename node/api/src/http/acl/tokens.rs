@@ -44,33 +44,33 @@ use crate::http::{
 const NOT_FOUND: &str = "no token has this accessor ID";
 
 /// `GET /v1/acl/tokens`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<TokenEntry>> {
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<TokenEntry>> {
     let id = |kind: &str| {
-        let id = call.parameters.text(kind);
+        let id = request.parameters.text(kind);
         id.map(|id| parse_id(kind, id)).transpose()
     };
     let (policy, role) = (id("policy")?, id("role")?);
-    let (service, method) = (call.parameters.text("servicename"), call.parameters.text("authmethod"));
+    let (service, method) = (request.parameters.text("servicename"), request.parameters.text("authmethod"));
     let is_wanted = |token: &Token| {
         policy.is_none_or(|policy| token.policies.iter().any(|id| id.0 == policy))
             && role.is_none_or(|role| token.roles.iter().any(|id| id.0 == role))
             && method.is_none_or(|method| token.auth_method.as_ref().is_some_and(|own| own.as_str() == method))
             && service.is_none_or(|service| token.service_identities.iter().any(|own| own.service.local() == service))
     };
-    let (mut view, mut index) = call.watched(WatchKey::Tokens).await?;
+    let (mut view, mut index) = request.watched(WatchKey::Tokens).await?;
     let is_whole = policy.is_none() && role.is_none() && service.is_none() && method.is_none();
     // An unfiltered list can be shared with concurrent requests.
-    let is_shared = is_whole && !call.parameters.has_filter();
-    if is_whole && call.parameters.index > 0 && call.api_state.token_lists.throttle().await {
+    let is_shared = is_whole && !request.parameters.has_filter();
+    if is_whole && request.parameters.index > 0 && request.api_state.token_lists.throttle().await {
         // Read the state again, so that the response includes the changes stored during the wait.
-        view = call.view().await?;
+        view = request.view().await?;
         index = view.state().modified(&WatchKey::Tokens).0.max(index);
     }
-    let is_shared = is_shared && call.listed_namespace().is_default() && !call.parameters.is_of_every_namespace;
-    let (state, namespaces) = (view.state(), call.listed_namespaces(&view));
+    let is_shared = is_shared && request.listed_namespace().is_default() && !request.parameters.is_of_every_namespace;
+    let (state, namespaces) = (view.state(), request.listed_namespaces(&view));
     let has_anonymous = is_whole && namespaces.includes(DEFAULT_NAMESPACE);
     let anonymous = has_anonymous.then(|| anonymous_token_entry(view.state())).into_iter();
-    let is_shown = |token: &Token| !(is_whole && token.is_anonymous()) && is_unexpired(token, call.now());
+    let is_shown = |token: &Token| !(is_whole && token.is_anonymous()) && is_unexpired(token, request.now());
     let is_there = |token: &Token| namespaces.includes(state.namespace_of(token).as_str());
     let record = namespaces.single().map(|name| state.namespace(name.as_str()).map(|record| record.id));
     // Tokens are indexed by role, and a namespace is stored as a role, so use that index instead of a full scan.
@@ -83,10 +83,10 @@ pub(crate) async fn list(call: RequestContext) -> Reply<Vec<TokenEntry>> {
     let entries = || anonymous.chain(tokens.map(|token| token_entry(token, view.state()))).collect();
     let response = match is_shared {
         true => {
-            let list = call.api_state.token_lists.list(view.state(), call.parameters.is_pretty, entries).await?;
+            let list = request.api_state.token_lists.list(view.state(), request.parameters.is_pretty, entries).await?;
             ResponseBuilder::new("application/json", Bytes::from_owner(SharedTokenList(list)))
         }
-        false => call.json::<Vec<_>>(&entries())?,
+        false => request.json::<Vec<_>>(&entries())?,
     };
     Ok(response.with_index(index).with_freshness(view.freshness).with_filtered(namespaces.is_filtered()))
 }
@@ -101,33 +101,33 @@ impl AsRef<[u8]> for SharedTokenList {
 }
 
 /// `GET /v1/acl/token/<accessor>`
-pub(crate) async fn read(call: RequestContext) -> Reply<TokenDetails> {
-    let accessor = accessor(&call)?;
-    let is_expanded = call.parameters.has("expanded") && call.parameters.text("expanded") != Some("false");
+pub(crate) async fn read(request: RequestContext) -> Reply<TokenDetails> {
+    let accessor = accessor(&request)?;
+    let is_expanded = request.parameters.has("expanded") && request.parameters.text("expanded") != Some("false");
     let keys = [WatchKey::Token(accessor), WatchKey::Policies];
-    let (view, index) = call.watched_any(if is_expanded { &keys } else { &keys[..1] }).await?;
-    let token = find_token(&view, accessor, call.now(), false)?;
-    let secret = token_secrets::disclose(&call, &view, token).await?;
+    let (view, index) = request.watched_any(if is_expanded { &keys } else { &keys[..1] }).await?;
+    let token = find_token(&view, accessor, request.now(), false)?;
+    let secret = token_secrets::disclose(&request, &view, token).await?;
     let entry = match &secret {
         Some(secret) => with_secret(token_entry(token, view.state()), secret),
         None if token.is_anonymous() => anonymous_token_entry(view.state()),
         None => token_entry(token, view.state()),
     };
-    let expansion = is_expanded.then(|| expand(token, view.state(), &call.api_state.context.identity.name));
-    let response = call.json(&TokenDetails { token: entry, expansion })?;
+    let expansion = is_expanded.then(|| expand(token, view.state(), &request.api_state.context.identity.name));
+    let response = request.json(&TokenDetails { token: entry, expansion })?;
     let response = if secret.is_some() { response.with_no_store() } else { response };
     Ok(response.with_index(index).with_freshness(view.freshness))
 }
 
 /// `GET /v1/acl/token/self`
-pub(crate) async fn read_own(call: RequestContext) -> Reply<TokenEntry> {
-    let mut view = call.view().await?;
-    if call.parameters.index > 0 {
+pub(crate) async fn read_own(request: RequestContext) -> Reply<TokenEntry> {
+    let mut view = request.view().await?;
+    if request.parameters.index > 0 {
         let own = WatchKey::Token(view.token()?.accessor);
-        (view, _) = call.watched(own).await?;
+        (view, _) = request.watched(own).await?;
     }
     let token = view.token()?;
-    let response = call.json(&token_entry(token, view.state()))?;
+    let response = request.json(&token_entry(token, view.state()))?;
     Ok(response.with_index(token.modified.0).with_freshness(view.freshness))
 }
 
@@ -135,29 +135,29 @@ pub(crate) async fn read_own(call: RequestContext) -> Reply<TokenEntry> {
 const GLOBAL_TOKEN: &str = "a global token (one that is not `Local` and is valid in every datacenter)";
 
 /// `PUT /v1/acl/token`
-pub(crate) async fn create(call: RequestContext, body: TokenRequest) -> Reply<TokenEntry> {
+pub(crate) async fn create(request: RequestContext, body: TokenRequest) -> Reply<TokenEntry> {
     let draft = TokenDraft::new(body)?;
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     if draft.is_local != Some(true) {
         // Check this before resolving links, because they may exist in the primary and not be replicated here yet.
         view.state().require_primary(GLOBAL_TOKEN)?;
     }
     let (accessor, secret) = (draft.accessor, draft.secret);
     let (accessor, secret) = (
-        accessor.unwrap_or_else(|| random_uuid(&call.api_state.context)),
-        secret.unwrap_or_else(|| random_uuid(&call.api_state.context)),
+        accessor.unwrap_or_else(|| random_uuid(&request.api_state.context)),
+        secret.unwrap_or_else(|| random_uuid(&request.api_state.context)),
     );
-    let namespace = draft.namespace.clone().map_or_else(|| call.namespace(), Ok)?;
+    let namespace = draft.namespace.clone().map_or_else(|| request.namespace(), Ok)?;
     view.caller.require(RequiredPermission::AclWrite(&namespace), view.state())?;
     let form = draft.form.clone();
-    let token = draft.into_new(view.state(), &namespace, accessor, &secret, call.now())?;
-    create_and_respond(&call, &view, token, form, &secret).await
+    let token = draft.into_new(view.state(), &namespace, accessor, &secret, request.now())?;
+    create_and_respond(&request, &view, token, form, &secret).await
 }
 
 /// `PUT /v1/acl/token/<accessor>/clone`
-pub(crate) async fn clone(call: RequestContext, body: CloneTokenRequest) -> Reply<TokenEntry> {
-    let view = call.committed_view().await?;
-    let former = find_token(&view, accessor(&call)?, call.now(), true)?;
+pub(crate) async fn clone(request: RequestContext, body: CloneTokenRequest) -> Reply<TokenEntry> {
+    let view = request.committed_view().await?;
+    let former = find_token(&view, accessor(&request)?, request.now(), true)?;
     if former.is_anonymous() {
         return Err(HttpError::BadRequest(
             "the anonymous token cannot be cloned: create a new token with its policies".into(),
@@ -166,9 +166,9 @@ pub(crate) async fn clone(call: RequestContext, body: CloneTokenRequest) -> Repl
     if former.auth_method.is_some() {
         return Err(HttpError::BadRequest("Cannot clone a token created from an auth method".into()));
     }
-    let secret = random_uuid(&call.api_state.context);
+    let secret = random_uuid(&request.api_state.context);
     let clone = Token {
-        accessor: AccessorId(random_uuid(&call.api_state.context)),
+        accessor: AccessorId(random_uuid(&request.api_state.context)),
         secret: secret_digest(&secret),
         description: body.description.unwrap_or_else(|| former.description.clone()),
         policies: former.policies.iter().copied().filter(|id| policy_exists(*id, view.state())).collect(),
@@ -178,14 +178,14 @@ pub(crate) async fn clone(call: RequestContext, body: CloneTokenRequest) -> Repl
         ..Token::clone(former)
     };
     let form = written_form::stored(view.state(), &AclObjectId::Token(former.accessor));
-    create_and_respond(&call, &view, clone, form, &secret).await
+    create_and_respond(&request, &view, clone, form, &secret).await
 }
 
 /// `PUT /v1/acl/token/<accessor>`
-pub(crate) async fn update(call: RequestContext, body: TokenRequest) -> Reply<TokenEntry> {
+pub(crate) async fn update(request: RequestContext, body: TokenRequest) -> Reply<TokenEntry> {
     let draft = TokenDraft::new(body)?;
-    let view = call.committed_view().await?;
-    let former = find_token(&view, accessor(&call)?, call.now(), true)?;
+    let view = request.committed_view().await?;
+    let former = find_token(&view, accessor(&request)?, request.now(), true)?;
     if !former.is_local {
         view.state().require_primary(GLOBAL_TOKEN)?;
     }
@@ -195,47 +195,47 @@ pub(crate) async fn update(call: RequestContext, body: TokenRequest) -> Reply<To
     let (expected, form) = (former.modified, draft.form.clone());
     let token = draft.into_updated(view.state(), former)?;
     check_description(former, &token.description)?;
-    let proposed = annotations::propose(&call, expected, AclObject::Token(token.clone()).annotated(form)).await?;
+    let proposed = annotations::propose(&request, expected, AclObject::Token(token.clone()).annotated(form)).await?;
     let token = Token { modified: Revision(proposed.index), ..token };
-    call.json(&token_entry(&token, &call.api_state.context.replica.state().state))
+    request.json(&token_entry(&token, &request.api_state.context.replica.state().state))
 }
 
 /// `DELETE /v1/acl/token/<accessor>`
-pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
-    let accessor = accessor(&call)?;
+pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
+    let accessor = accessor(&request)?;
     if accessor == AccessorId::ANONYMOUS {
         return Err(HttpError::BadRequest("Delete operation not permitted on the anonymous token".into()));
     }
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     if view.caller.accessor() == Some(accessor) {
         return Err(HttpError::BadRequest("Deletion of the request's authorization token is not permitted".into()));
     }
-    if view.state().acl().token(accessor, call.now()).is_some() {
-        find_token(&view, accessor, call.now(), true)?;
+    if view.state().acl().token(accessor, request.now()).is_some() {
+        find_token(&view, accessor, request.now(), true)?;
     }
-    call.propose(Command::DeleteToken { accessor }).await?;
-    call.respond_true()
+    request.propose(Command::DeleteToken { accessor }).await?;
+    request.respond_true()
 }
 
 /// Creates the token, and returns it with its secret.
 async fn create_and_respond(
-    call: &RequestContext,
+    request: &RequestContext,
     view: &StateView,
     token: Token,
     form: WrittenForm,
     secret: &Uuid,
 ) -> Reply<TokenEntry> {
-    let context = &call.api_state.context;
+    let context = &request.api_state.context;
     let cipher = cipher(context, view.state())?;
     let encrypted = encrypt(context, cipher.as_ref(), token.accessor, secret)?;
-    let index = commit_new(call, &token, Annotations { form, secret: encrypted }).await?;
-    new_token_response(call, token, secret, index).await
+    let index = commit_new(request, &token, Annotations { form, secret: encrypted }).await?;
+    new_token_response(request, token, secret, index).await
 }
 
 /// Creates the token, and returns the index of its log entry.
-async fn commit_new(call: &RequestContext, token: &Token, annotations: Annotations) -> Result<u64, HttpError> {
+async fn commit_new(request: &RequestContext, token: &Token, annotations: Annotations) -> Result<u64, HttpError> {
     let object = AnnotatedObject { object: AclObject::Token(token.clone()), annotations };
-    let proposed = annotations::propose(call, Revision::default(), object).await.map_err(|error| match error {
+    let proposed = annotations::propose(request, Revision::default(), object).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::Conflict { .. }) => {
             HttpError::BadRequest("Invalid Token: AccessorID is already in use".into())
         }
@@ -250,25 +250,25 @@ async fn commit_new(call: &RequestContext, token: &Token, annotations: Annotatio
 /// Returns the response for a token that was created at `index`. Its times come from the state, or from `token` if this
 /// server has not applied the entry yet.
 pub(crate) async fn new_token_response(
-    call: &RequestContext,
+    request: &RequestContext,
     token: Token,
     secret: &Uuid,
     index: u64,
 ) -> Reply<TokenEntry> {
-    let applied = call.state_after(index).await;
-    let stored = applied.as_ref().and_then(|applied| applied.state.acl().token(token.accessor, call.now()));
+    let applied = request.state_after(index).await;
+    let stored = applied.as_ref().and_then(|applied| applied.state.acl().token(token.accessor, request.now()));
     let entry = match (&applied, stored) {
         (Some(applied), Some(stored)) => token_entry(stored, &applied.state),
         _ => {
-            let local = call.api_state.context.replica.state();
+            let local = request.api_state.context.replica.state();
             token_entry(&Token { created: Revision(index), modified: Revision(index), ..token }, &local.state)
         }
     };
-    Ok(call.json(&with_secret(entry, secret))?.with_no_store())
+    Ok(request.json(&with_secret(entry, secret))?.with_no_store())
 }
 
-fn accessor(call: &RequestContext) -> Result<AccessorId, HttpError> {
-    Ok(AccessorId(parse_id("token's accessor ID", call.text())?))
+fn accessor(request: &RequestContext) -> Result<AccessorId, HttpError> {
+    Ok(AccessorId(parse_id("token's accessor ID", request.text())?))
 }
 
 /// Rejects a description that changes the service account noted in it. The leader reads that note to delete the tokens

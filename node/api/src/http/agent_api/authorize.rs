@@ -97,30 +97,30 @@ impl AgentApiState {
     }
 }
 
-pub(super) async fn handle(call: AgentRequestContext) -> Result<Response, HttpError> {
-    let namespace = call.namespace().await?;
+pub(super) async fn handle(request: AgentRequestContext) -> Result<Response, HttpError> {
+    let namespace = request.namespace().await?;
     let question =
-        AuthorizeRequest::new(json_body::decode(&call.body)?, &namespace, &call.api_state.identity.trust_domain)?;
-    call.require(&question.required_permissions()).await?;
-    let secret = call.parameters.secret.as_ref().and_then(|secret| secret.as_uuid());
-    let told = call.api_state.authorization_data(&question, secret).await.map_err(map_lookup_error)?;
+        AuthorizeRequest::new(json_body::decode(&request.body)?, &namespace, &request.api_state.identity.trust_domain)?;
+    request.require(&question.required_permissions()).await?;
+    let secret = request.parameters.secret.as_ref().and_then(|secret| secret.as_uuid());
+    let told = request.api_state.authorization_data(&question, secret).await.map_err(map_lookup_error)?;
     // Check again after the wait: the agent may have been suspended, or the token may have been deleted.
-    call.require(&question.required_permissions()).await?;
+    request.require(&question.required_permissions()).await?;
     question.check_client_path(|partner| {
         let is_named =
             question.client.source().is_some_and(|source| told.intentions.matching(&source).next().is_some());
         is_named
-            || call
+            || request
                 .api_state
                 .state_cache
                 .bundle()
                 .is_some_and(|bundle| bundle.told.federated_bundles.contains_key(partner))
     })?;
-    let answered = call.api_state.decide(&question, &told, None);
+    let answered = request.api_state.decide(&question, &told, None);
     let answered = answered.ok_or_else(|| {
         HttpError::Unavailable("this agent has not received the trust bundle from a server yet".into())
     })?;
-    call.api_state.record_traffic(&question, &answered);
-    let answer = ResponseBuilder::json(&AuthorizeResponse::from(answered), call.parameters.is_pretty)?;
-    Ok(answer.with_cache(Some(call.age())).into_response())
+    request.api_state.record_traffic(&question, &answered);
+    let response = ResponseBuilder::json(&AuthorizeResponse::from(answered), request.parameters.is_pretty)?;
+    Ok(response.with_cache(Some(request.age())).into_response())
 }

@@ -15,37 +15,39 @@ use crate::http::{
 
 /// `GET /v1/agent/self`. Clients read it to learn the datacenter. A token with `agent:read` also gets details about
 /// this agent.
-pub(super) async fn about(call: AgentRequestContext) -> Result<Response, HttpError> {
-    let (permissions, own) = (call.permissions().await?, &call.api_state.identity);
+pub(super) async fn about(request: AgentRequestContext) -> Result<Response, HttpError> {
+    let (permissions, own) = (request.permissions().await?, &request.api_state.identity);
     if RequiredPermission::AgentRead(&own.node).check(permissions.accessor, &permissions.authorizer).is_err() {
-        return Ok(ResponseBuilder::json(&datacenter_only(&own.datacenter), call.parameters.is_pretty)?.into_response());
+        return Ok(
+            ResponseBuilder::json(&datacenter_only(&own.datacenter), request.parameters.is_pretty)?.into_response()
+        );
     }
-    let primary = call.api_state.state_cache.bundle().map(|bundle| bundle.told.primary.to_string());
+    let primary = request.api_state.state_cache.bundle().map(|bundle| bundle.told.primary.to_string());
 
-    let (address, datacenter) = (call.api_state.address.to_string(), own.datacenter.as_str());
+    let (address, datacenter) = (request.api_state.address.to_string(), own.datacenter.as_str());
     let mut member = gossip_member(&own.node, &address, "node", datacenter, MemberStatus::Alive);
     member.tags.insert("build".into(), VERSION.into());
-    let servers = call.api_state.state_cache.bundle().map_or(0, |bundle| bundle.told.servers.len());
+    let servers = request.api_state.state_cache.bundle().map_or(0, |bundle| bundle.told.servers.len());
     let consul = BTreeMap::from([("server", false.to_string()), ("known_servers", servers.to_string())]);
     let about = describe(&own.datacenter, primary.unwrap_or_default(), None, member, [("consul", consul)]);
-    Ok(ResponseBuilder::json(&about, call.parameters.is_pretty)?.into_response())
+    Ok(ResponseBuilder::json(&about, request.parameters.is_pretty)?.into_response())
 }
 
 /// `GET /v1/carrack/agent/cache`. Requires `agent:read` while the agent is serving.
-pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpError> {
-    let api_state = &call.api_state;
+pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpError> {
+    let api_state = &request.api_state;
     // An agent that is not serving cannot check tokens, but that is when operators need this route. It then responds
     // without a token check, and omits the leaves.
     let not_serving = api_state.state_cache.stale_reason().or_else(|| api_state.staleness_error());
     if not_serving.is_none() {
-        call.require_agent_read().await?;
+        request.require_agent_read().await?;
     }
     let (contact, bundle) = (api_state.state_cache.last_contact(), api_state.state_cache.bundle());
     let leaves = api_state
         .leaves
         .list()
         .into_iter()
-        .filter(|cached| call.parameters.covers_namespace(cached.service.namespace()));
+        .filter(|cached| request.parameters.covers_namespace(cached.service.namespace()));
     let leaves = leaves.map(|cached| CachedLeaf {
         service: cached.service.to_string(),
         accessor: cached.token.to_string(),
@@ -67,5 +69,5 @@ pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpErro
         roots: bundle.map_or(0, |bundle| bundle.roots().len()),
         tokens: api_state.state_cache.token_count(),
     };
-    Ok(ResponseBuilder::json(&cache, call.parameters.is_pretty)?.into_response())
+    Ok(ResponseBuilder::json(&cache, request.parameters.is_pretty)?.into_response())
 }

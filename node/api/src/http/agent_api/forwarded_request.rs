@@ -46,7 +46,7 @@ pub(crate) async fn send_to_server(
     };
     let answered = timeout(duration, answering).await;
     let answered = answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server did not respond in time")));
-    let answer = answered.map_err(|status| match status.code() {
+    let response = answered.map_err(|status| match status.code() {
         Code::Unimplemented => HttpError::NotOffered(
             "the servers of this agent run an older release that does not accept forwarded requests; send the \
              request directly to a server"
@@ -57,6 +57,6 @@ pub(crate) async fn send_to_server(
         _ if is_write => HttpError::OutcomeUnknown(failure_reason(&status)),
         _ => HttpError::Unavailable(failure_reason(&status)),
     })?;
-    let answered = call_response_from_wire(&answer).and_then(response_from_wire);
+    let answered = call_response_from_wire(&response).and_then(response_from_wire);
     answered.map_err(|error| HttpError::Internal(format!("the server's response cannot be read: {error}")))
 }

@@ -20,8 +20,8 @@ pub(super) async fn live(_call: AgentRequestContext) -> Result<Response, HttpErr
 }
 
 /// `GET /readyz`: returns 503 with the reason while the agent is not ready to serve.
-pub(super) async fn ready(call: AgentRequestContext) -> Result<Response, HttpError> {
-    let state_cache = &call.api_state.state_cache;
+pub(super) async fn ready(request: AgentRequestContext) -> Result<Response, HttpError> {
+    let state_cache = &request.api_state.state_cache;
     match state_cache.stale_reason().or_else(|| state_cache.clock_problem()) {
         None => Ok(ResponseBuilder::<()>::new(TEXT, Body::from("ok\n")).into_response()),
         Some(reason) => {
@@ -32,17 +32,17 @@ pub(super) async fn ready(call: AgentRequestContext) -> Result<Response, HttpErr
 }
 
 /// `GET /metrics`
-pub(super) async fn metrics(call: AgentRequestContext) -> Result<Response, HttpError> {
-    update_gauges(&call.api_state);
-    metrics_response(&call.api_state.metrics, call.api_state.state_cache.now(), call.parameters.metrics_form)
+pub(super) async fn metrics(request: AgentRequestContext) -> Result<Response, HttpError> {
+    update_gauges(&request.api_state);
+    metrics_response(&request.api_state.metrics, request.api_state.state_cache.now(), request.parameters.metrics_form)
         .map(ResponseBuilder::<()>::into_response)
 }
 
 /// `GET /v1/agent/metrics`
-pub(super) async fn agent_metrics(call: AgentRequestContext) -> Result<Response, HttpError> {
-    call.require_agent_read().await?;
-    update_gauges(&call.api_state);
-    consul_metrics::respond(&call.api_state.metrics, call.api_state.state_cache.now(), &call.parameters)
+pub(super) async fn agent_metrics(request: AgentRequestContext) -> Result<Response, HttpError> {
+    request.require_agent_read().await?;
+    update_gauges(&request.api_state);
+    consul_metrics::respond(&request.api_state.metrics, request.api_state.state_cache.now(), &request.parameters)
         .map(ResponseBuilder::into_response)
 }
 

@@ -13,29 +13,29 @@ use crate::http::{
 };
 
 /// `GET /v1/agent/connect/ca/leaf/<service>`
-pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpError> {
-    let service = authorization::parse_path_service(call.variable.as_deref().unwrap_or_default())?;
-    let service = service.within(&call.namespace().await?);
-    let deadline = Instant::now() + call.wait_time();
+pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpError> {
+    let service = authorization::parse_path_service(request.variable.as_deref().unwrap_or_default())?;
+    let service = service.within(&request.namespace().await?);
+    let deadline = Instant::now() + request.wait_time();
     loop {
-        let token = authorize_service(&call, &service).await?;
-        let served = call.api_state.leaves.leaf(token, &service).await.map_err(map_issue_error)?;
+        let token = authorize_service(&request, &service).await?;
+        let served = request.api_state.leaves.leaf(token, &service).await.map_err(map_issue_error)?;
         let leaf = LeafResponse::new(&service, &served.leaf);
-        if leaf.has_changed(&call.parameters) || Instant::now() >= deadline {
+        if leaf.has_changed(&request.parameters) || Instant::now() >= deadline {
             // Authorize again before returning the key, because the token may have changed during issuance.
-            authorize_service(&call, &service).await?;
+            authorize_service(&request, &service).await?;
             return leaf
-                .respond(&call.parameters, served.is_hit.then(|| call.age()))
+                .respond(&request.parameters, served.is_hit.then(|| request.age()))
                 .map(ResponseBuilder::into_response);
         }
         tokio::select! {
-            () = call.api_state.leaves.wait_newer(token, &service, served.leaf.index, deadline) => {}
-            () = call.permissions_changed() => {}
+            () = request.api_state.leaves.wait_newer(token, &service, served.leaf.index, deadline) => {}
+            () = request.permissions_changed() => {}
         }
     }
 }
 
 /// Checks that the caller's token has `service:write` on `service`, and returns its accessor id.
-async fn authorize_service(call: &AgentRequestContext, service: &Name) -> Result<AccessorId, HttpError> {
-    call.require(&[RequiredPermission::ServiceWrite(service)]).await.map(|rights| rights.accessor)
+async fn authorize_service(request: &AgentRequestContext, service: &Name) -> Result<AccessorId, HttpError> {
+    request.require(&[RequiredPermission::ServiceWrite(service)]).await.map(|rights| rights.accessor)
 }

@@ -7,11 +7,11 @@ use super::AgentRequestContext;
 use crate::http::{ca::roots::AgentBundle, error::HttpError};
 
 /// `GET /v1/agent/connect/ca/roots`, `GET /v1/connect/ca/roots`
-pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpError> {
-    let deadline = Instant::now() + call.wait_time();
-    let mut bundles = call.api_state.state_cache.bundles();
+pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpError> {
+    let deadline = Instant::now() + request.wait_time();
+    let mut bundles = request.api_state.state_cache.bundles();
     loop {
-        call.check_fresh()?;
+        request.check_fresh()?;
         let held = bundles.borrow_and_update().clone();
         let held = held.ok_or_else(|| {
             HttpError::Unavailable("this agent has not received the trust bundle from a server yet".into())
@@ -21,9 +21,9 @@ pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpErro
             cluster: held.told.cluster.to_string(),
             roots: held.roots().iter().collect(),
             index: held.revision.0,
-            freshness: call.freshness(),
+            freshness: request.freshness(),
         };
-        if let Some(response) = bundle.respond(&call.parameters, Instant::now() >= deadline)? {
+        if let Some(response) = bundle.respond(&request.parameters, Instant::now() >= deadline)? {
             return Ok(response.into_response());
         }
         // The next iteration handles both a new bundle and the timeout.

@@ -19,17 +19,17 @@ use crate::http::{
 };
 
 /// `GET /v1/connect/ca/configuration`
-pub(crate) async fn read(call: RequestContext) -> Reply<CaConfigResponse> {
-    call.read(WatchKey::CaConfig, |view| Ok(ca_config::read(call.server(), view.state()))).await
+pub(crate) async fn read(request: RequestContext) -> Reply<CaConfigResponse> {
+    request.read(WatchKey::CaConfig, |view| Ok(ca_config::read(request.server(), view.state()))).await
 }
 
 /// `PUT /v1/connect/ca/configuration`. As in Consul, the response to a write has no body.
-pub(crate) async fn write(call: RequestContext, body: CaConfigRequest) -> Reply<Option<CaConfigPlan>> {
-    let (update, parameters) = (CaConfigUpdate::new(body)?, &call.parameters);
+pub(crate) async fn write(request: RequestContext, body: CaConfigRequest) -> Reply<Option<CaConfigPlan>> {
+    let (update, parameters) = (CaConfigUpdate::new(body)?, &request.parameters);
     let apply = Mode::Apply { allows_post_quantum: parameters.flag(CONFIRMATION)? };
     let mode = if parameters.flag("plan")? { Mode::Plan } else { apply };
-    match ca_config::write_update(&call, &update, parameters.number("cas")?, mode).await? {
-        ConfigOutcome::Planned(plan) => call.json(&Some(plan)),
+    match ca_config::write_update(&request, &update, parameters.number("cas")?, mode).await? {
+        ConfigOutcome::Planned(plan) => request.json(&Some(plan)),
         ConfigOutcome::Applied { rotation, warnings } => {
             let response = ResponseBuilder::empty().with_warnings(&warnings)?;
             Ok(rotation.into_iter().fold(response, |response, id| response.with_rotation(id.0)))

@@ -33,16 +33,16 @@ fn entry(record: &ServiceNames, state: &State) -> ServiceNamesEntry {
 }
 
 /// `GET /v1/carrack/service-names`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<ServiceNamesEntry>> {
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<ServiceNamesEntry>> {
     let read = |view: &StateView| {
         let records = view.state().named_services().all();
-        let records = records.filter(|record| call.parameters.covers_namespace(record.service.namespace()));
+        let records = records.filter(|record| request.parameters.covers_namespace(record.service.namespace()));
         let mut entries: Vec<ServiceNamesEntry> = records.map(|record| entry(record, view.state())).collect();
         entries.retain(|entry| !entry.dns_names.is_empty() || !entry.released.is_empty());
         entries.sort_by(|one, other| one.service.cmp(&other.service));
         Ok(entries)
     };
-    call.read(WatchKey::ServiceNames, read).await
+    request.read(WatchKey::ServiceNames, read).await
 }
 
 /// A requested change of a service's DNS names.
@@ -91,25 +91,25 @@ fn dns_names(texts: Vec<String>) -> Result<BTreeSet<DnsName>, HttpError> {
 }
 
 /// `PUT /v1/carrack/service-names`
-pub(crate) async fn change(call: RequestContext, body: ServiceNamesRequest) -> Reply<ServiceNamesEntry> {
-    let wanted = DnsNamesUpdate::new(body, &call.listed_namespace())?;
+pub(crate) async fn change(request: RequestContext, body: ServiceNamesRequest) -> Reply<ServiceNamesEntry> {
+    let wanted = DnsNamesUpdate::new(body, &request.listed_namespace())?;
     let mut tries = 0;
     loop {
-        let view = call.committed_view().await?;
+        let view = request.committed_view().await?;
         view.state().require_primary("a service's DNS names")?;
         let allowed = wanted.add.iter().try_for_each(|name| check_name_under_roots(view.state(), name));
         allowed.map_err(HttpError::BadRequest)?;
         tries += 1;
-        match call.propose(wanted.command(view.state())).await {
+        match request.propose(wanted.command(view.state())).await {
             Err(HttpError::Rejected(Rejection::Conflict { .. })) if tries < ATTEMPTS_MAX => {}
             Err(error) => return Err(error),
             Ok(proposed) => {
                 let (service, accessor) = (&wanted.service, view.caller.accessor());
                 log::info!(%service, accessor = accessor.map(log::display), "a service's DNS names were changed");
-                let applied = call.latest_state_after(proposed.index).await;
+                let applied = request.latest_state_after(proposed.index).await;
                 let found = applied.state.named_services().for_service(service);
                 let empty = || ServiceNamesEntry { service: service.to_string(), ..ServiceNamesEntry::default() };
-                return call.json(&found.map_or_else(empty, |record| entry(record, &applied.state)));
+                return request.json(&found.map_or_else(empty, |record| entry(record, &applied.state)));
             }
         }
     }

@@ -14,21 +14,21 @@ const PAGE_RECORDS_MAX: u64 = 1000;
 
 /// `GET /v1/carrack/issuance`. A blocking query waits only while there is no record after `after`, so a client that is
 /// behind gets the next page immediately.
-pub(crate) async fn read(call: RequestContext) -> Reply<IssuanceLogPage> {
-    let after = call.parameters.number("after")?.unwrap_or(0);
-    let limit = call.parameters.number("limit")?.unwrap_or(PAGE_RECORDS_MAX).clamp(1, PAGE_RECORDS_MAX);
+pub(crate) async fn read(request: RequestContext) -> Reply<IssuanceLogPage> {
+    let after = request.parameters.number("after")?.unwrap_or(0);
+    let limit = request.parameters.number("limit")?.unwrap_or(PAGE_RECORDS_MAX).clamp(1, PAGE_RECORDS_MAX);
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let deadline = Instant::now() + call.wait();
+    let deadline = Instant::now() + request.wait();
     loop {
-        let view = call.view().await?;
+        let view = request.view().await?;
         let page = page(view.state(), after, limit);
         let changed = view.state().modified(&WatchKey::Issuances);
-        if call.parameters.index == 0 || !page.records.is_empty() || Instant::now() >= deadline {
-            return Ok(call.json(&page)?.with_index(changed.0).with_freshness(view.freshness));
+        if request.parameters.index == 0 || !page.records.is_empty() || Instant::now() >= deadline {
+            return Ok(request.json(&page)?.with_index(changed.0).with_freshness(view.freshness));
         }
         tokio::select! {
-            changed = call.wait_for(WatchKey::Issuances, changed, deadline) => changed?,
-            changed = call.token_changed(&view, deadline) => changed?,
+            changed = request.wait_for(WatchKey::Issuances, changed, deadline) => changed?,
+            changed = request.token_changed(&view, deadline) => changed?,
         }
     }
 }

@@ -28,12 +28,12 @@ pub(crate) const OPENID_CONFIGURATION_PATH: &str = "/.well-known/openid-configur
 pub(crate) const JWKS_PATH: &str = "/.well-known/jwks.json";
 
 /// `PUT /v1/carrack/jwt-svid`. The request is authorized like a request for a leaf.
-pub(crate) async fn sign(call: RequestContext, body: JwtSvidRequest) -> Reply<JwtSvidResponse> {
+pub(crate) async fn sign(request: RequestContext, body: JwtSvidRequest) -> Reply<JwtSvidResponse> {
     let bad = |text: String| HttpError::BadRequest(text);
     let (named, audiences, ttl) = (body.service, body.audience, body.ttl.non_zero());
     let named =
         named.ok_or_else(|| bad("Service is missing: set it to the service that the JWT-SVID is for".into()))?;
-    let service = parse_service("Service", &named, &call.namespace()?)?;
+    let service = parse_service("Service", &named, &request.namespace()?)?;
     if audiences.is_empty() || audiences.iter().any(String::is_empty) {
         return Err(bad("Audience is missing: set it to a list of the intended recipients of the JWT-SVID".into()));
     }
@@ -42,13 +42,13 @@ pub(crate) async fn sign(call: RequestContext, body: JwtSvidRequest) -> Reply<Jw
         return Err(bad(format!("Audience is invalid: {most}")));
     }
     // Unlike a leaf, a JWT-SVID is not checked again by a commit, so the local state must have caught up.
-    let context = &call.api_state.context;
+    let context = &request.api_state.context;
     context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.map_err(map_read_error)?;
-    let accessor = call.local_view()?.token()?.accessor;
-    let request = SvidRequest { accessor, service, audiences, ttl };
-    let svid = context.issuance_service.sign_svid(&context.svids, request).await.map_err(map_issue_error)?;
+    let accessor = request.local_view()?.token()?.accessor;
+    let svid_request = SvidRequest { accessor, service, audiences, ttl };
+    let svid = context.issuance_service.sign_svid(&context.svids, svid_request).await.map_err(map_issue_error)?;
     let (spiffe_id, expires_at) = (svid.subject.to_string(), svid.expires_at.to_string());
-    Ok(call.json(&JwtSvidResponse { svid: svid.text, spiffe_id, expires_at })?.with_no_store())
+    Ok(request.json(&JwtSvidResponse { svid: svid.text, spiffe_id, expires_at })?.with_no_store())
 }
 
 fn entry(key: &JwtKey) -> JwtKeyEntry {
@@ -66,38 +66,38 @@ fn entry(key: &JwtKey) -> JwtKeyEntry {
 }
 
 /// `GET /v1/carrack/jwt-keys`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<JwtKeyEntry>> {
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<JwtKeyEntry>> {
     let read = |view: &StateView| Ok(view.state().jwt_keys().map(|key| entry(key)).collect::<Vec<_>>());
-    call.read(WatchKey::JwtKeys, read).await
+    request.read(WatchKey::JwtKeys, read).await
 }
 
 /// `DELETE /v1/carrack/jwt-keys/<id>`: revokes a key, so that the JWT-SVIDs that it signed are rejected.
-pub(crate) async fn revoke(call: RequestContext) -> Reply<bool> {
-    let key: KeyId = call.text().parse().map_err(|_| {
+pub(crate) async fn revoke(request: RequestContext) -> Reply<bool> {
+    let key: KeyId = request.text().parse().map_err(|_| {
         HttpError::BadRequest("a key id must have 40 hexadecimal digits: run `carrack jwt keys` to list the ids".into())
     })?;
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     view.state().require_primary("a JWT signing key")?;
     if view.state().jwt_key(&key).is_none() {
         return Err(HttpError::NotFound(format!("there is no JWT signing key {}", jwk::key_id(&key))));
     }
-    call.propose(Command::DeleteJwtKey { key }).await?;
+    request.propose(Command::DeleteJwtKey { key }).await?;
     log::warn!(%key, accessor = view.caller.accessor().map(log::display), "a JWT signing key was revoked");
-    call.respond_true()
+    request.respond_true()
 }
 
 /// `GET /.well-known/openid-configuration` (OpenID Connect Discovery 1.0, section 4)
-pub(crate) async fn configuration(call: RequestContext) -> Reply<Value> {
-    let issuer = call.api_state.context.svids.issuer.as_ref().ok_or_else(|| {
+pub(crate) async fn configuration(request: RequestContext) -> Reply<Value> {
+    let issuer = request.api_state.context.svids.issuer.as_ref().ok_or_else(|| {
         HttpError::NotFound(
             "`jwt.issuer` is not set on this server: set it to the https:// URL that OpenID Connect clients use \
              for discovery, without /.well-known/openid-configuration"
                 .into(),
         )
     })?;
-    let view = call.local_view()?;
+    let view = request.local_view()?;
     let mut algorithms: Vec<&str> = view.state().jwt_keys().map(|key| jwk::algorithm(key.public_key.kind)).collect();
-    algorithms.push(jwk::algorithm(call.api_state.context.svids.keys.kind()));
+    algorithms.push(jwk::algorithm(request.api_state.context.svids.keys.kind()));
     algorithms.sort_unstable();
     algorithms.dedup();
     let document = json!({
@@ -108,14 +108,14 @@ pub(crate) async fn configuration(call: RequestContext) -> Reply<Value> {
         "subject_types_supported": ["public"],
         "id_token_signing_alg_values_supported": algorithms,
     });
-    call.json(&document)
+    request.json(&document)
 }
 
 /// `GET /.well-known/jwks.json`
-pub(crate) async fn keys(call: RequestContext) -> Reply<Value> {
-    let view = call.local_view()?;
+pub(crate) async fn keys(request: RequestContext) -> Reply<Value> {
+    let view = request.local_view()?;
     super::roots::check_not_on_hold(view.state())?;
     let keys = view.state().jwt_keys().filter(|key| can_sign_jwts(key.public_key.kind));
     let keys: Vec<Value> = keys.map(|key| jwk::for_oidc(&key.public_key)).collect();
-    call.json(&json!({ "keys": keys }))
+    request.json(&json!({ "keys": keys }))
 }

@@ -48,7 +48,7 @@ const UNSUPPORTED: [StatusCode; 3] = [StatusCode::NOT_FOUND, StatusCode::METHOD_
 /// `PUT /v1/carrack/revocation`: revokes a leaf in all datacenters. A secondary commits the revocation of
 /// its own leaf, and the primary commits all others. Only the issuing datacenter knows when a leaf expires, so the
 /// request must give `NotAfter` for the leaf of another one.
-pub(crate) async fn revoke(call: RequestContext, body: LeafRevocationRequest) -> Reply<bool> {
+pub(crate) async fn revoke(request: RequestContext, body: LeafRevocationRequest) -> Reply<bool> {
     let LeafRevocationRequest { serial_number: number, not_after: until, reason } = body;
     let number = number.ok_or_else(|| HttpError::BadRequest("SerialNumber is missing".into()))?;
     let serial = serial(&number)?;
@@ -58,7 +58,7 @@ pub(crate) async fn revoke(call: RequestContext, body: LeafRevocationRequest) ->
             HttpError::BadRequest("NotAfter must be an RFC 3339 time, such as 2027-01-31T12:00:00Z".into())
         })
     });
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     let recorded = view.state().issuances().find(&serial).map(|record| record.issuance.not_after);
     let is_local = recorded.is_some() && view.state().primary().is_some() && view.state().supports(LEAF_REVOCATIONS);
     let until = match (until.transpose()?, recorded) {
@@ -80,59 +80,59 @@ pub(crate) async fn revoke(call: RequestContext, body: LeafRevocationRequest) ->
         }
     };
     if !is_local {
-        call.propose(Command::RevokeLeaf { serial, until, reason }).await?;
-        return call.respond_true();
+        request.propose(Command::RevokeLeaf { serial, until, reason }).await?;
+        return request.respond_true();
     }
-    call.propose(Command::RevokeLeaves(vec![Revocation::new(serial, until, &reason)])).await?;
-    if is_from_primary(&call) {
-        return call.respond_true();
+    request.propose(Command::RevokeLeaves(vec![Revocation::new(serial, until, &reason)])).await?;
+    if is_from_primary(&request) {
+        return request.respond_true();
     }
     // The leader forwards the revocation in any case. This also reaches an older primary, and its audit log.
     let body = json!({ "SerialNumber": number, "NotAfter": until.to_string(), "Reason": reason });
-    let sent = timeout(FORWARD_WAIT, send_to_primary(&call, &view, body.to_string().into())).await;
+    let sent = timeout(FORWARD_WAIT, send_to_primary(&request, &view, body.to_string().into())).await;
     if !sent.is_ok_and(|sent| sent.is_ok_and(|response| response.status().is_success())) {
         log::warn!(%serial, "revoked a certificate in this datacenter; the leader forwards that to the primary");
     }
-    call.respond_true()
+    request.respond_true()
 }
 
 /// Returns whether the primary has forwarded the request with a digest, which cannot be sent back.
-const fn is_from_primary(call: &RequestContext) -> bool {
-    matches!(call.parameters.secret, Some(PresentedSecret::Digest(_)))
+const fn is_from_primary(request: &RequestContext) -> bool {
+    matches!(request.parameters.secret, Some(PresentedSecret::Digest(_)))
 }
 
 /// Sends the request on to the primary, with another body.
-async fn send_to_primary(call: &RequestContext, view: &StateView, body: Bytes) -> Result<Response, HttpError> {
+async fn send_to_primary(request: &RequestContext, view: &StateView, body: Bytes) -> Result<Response, HttpError> {
     let Some(primary) = view.state().primary().filter(|_| view.token().is_ok_and(|token| !token.is_local)) else {
         return Err(HttpError::PermissionDenied("the token is local to this datacenter".into()));
     };
-    let request = Request::put(call.route.path).body(()).map_err(|error| HttpError::Internal(error.to_string()))?;
-    let request = ForwardableRequest::new(request.into_parts().0, body, call.trail.source.clone());
-    request.forward_to(&call.api_state, call.route, &call.parameters, primary.as_str()).await
+    let head = Request::put(request.route.path).body(()).map_err(|error| HttpError::Internal(error.to_string()))?;
+    let forwarded = ForwardableRequest::new(head.into_parts().0, body, request.trail.source.clone());
+    forwarded.forward_to(&request.api_state, request.route, &request.parameters, primary.as_str()).await
 }
 
 /// `PUT /v1/carrack/revocations`: revokes the unexpired leaves of an identity or a token. A secondary revokes its own
 /// leaves first. The primary then searches every datacenter.
-pub(crate) async fn revoke_all(call: RequestContext, body: BulkRevocationRequest) -> Reply<LeafRevocations> {
+pub(crate) async fn revoke_all(request: RequestContext, body: BulkRevocationRequest) -> Reply<LeafRevocations> {
     let (selector, reason) = read_selector(body)?;
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     let state = view.state();
     if !state.supports(LEAF_REVOCATIONS) {
         state.require_primary("a revocation")?;
         state.require(LEAF_REVOCATIONS)?;
     }
-    if is_from_primary(&call) && view.token().is_ok_and(|token| !token.is_local) {
+    if is_from_primary(&request) && view.token().is_ok_and(|token| !token.is_local) {
         state.require_primary("a revocation")?;
     }
     let mut result = LeafRevocations::default();
-    commit(&call, selector.search(state, call.now()), &reason, &mut result).await?;
+    commit(&request, selector.search(state, request.now()), &reason, &mut result).await?;
     let unreached = |name: &Name, reason: String| UnreachedDatacenter { name: name.to_string(), reason };
     if state.primary().is_none() {
-        let channels = &call.api_state.context.wan;
+        let channels = &request.api_state.context.wan;
         let found = join_all(state.datacenters().map(|other| selector.search_in(channels, other))).await;
         for (other, found) in state.datacenters().zip(found) {
             match found {
-                Ok(leaves) => commit(&call, leaves, &reason, &mut result).await?,
+                Ok(leaves) => commit(&request, leaves, &reason, &mut result).await?,
                 Err(reason) => result.unreached_datacenters.push(unreached(&other.name, reason)),
             }
         }
@@ -141,9 +141,9 @@ pub(crate) async fn revoke_all(call: RequestContext, body: BulkRevocationRequest
         result.unreached_datacenters.extend(
             removed.map(|it| unreached(&it.name, "it has been removed; see `carrack ca revoke --datacenter`".into())),
         );
-        return call.json(&result);
+        return request.json(&result);
     }
-    let response = match send_to_primary(&call, &view, call.body.clone()).await {
+    let response = match send_to_primary(&request, &view, request.body.clone()).await {
         // The primary cannot search other datacenters yet, so the client must revoke each leaf itself.
         Ok(response) if UNSUPPORTED.contains(&response.status()) => return Ok(response.into()),
         Ok(response) => read_response(response).await,
@@ -155,14 +155,14 @@ pub(crate) async fn revoke_all(call: RequestContext, body: BulkRevocationRequest
             result.revoked.extend(all.revoked.into_iter().filter(|leaf| !own.contains(&leaf.serial_number)));
             result.is_truncated |= all.is_truncated;
             result.unreached_datacenters = all.unreached_datacenters;
-            result.unreached_datacenters.retain(|it| it.name != call.api_state.context.identity.datacenter.as_str());
+            result.unreached_datacenters.retain(|it| it.name != request.api_state.context.identity.datacenter.as_str());
         }
         Err(reason) => {
             let reason = format!("only the primary can search it: {reason}");
             result.unreached_datacenters.extend(state.datacenters().map(|it| unreached(&it.name, reason.clone())));
         }
     }
-    call.json(&result)
+    request.json(&result)
 }
 
 fn read_selector(body: BulkRevocationRequest) -> Result<(LeafSelector, String), HttpError> {
@@ -181,12 +181,12 @@ fn read_selector(body: BulkRevocationRequest) -> Result<(LeafSelector, String), 
 
 /// Revokes the leaves of one datacenter, and adds them to `result`. Only newly revoked leaves count towards the limit.
 async fn commit(
-    call: &RequestContext,
+    request: &RequestContext,
     leaves: Vec<FoundLeaf>,
     reason: &str,
     result: &mut LeafRevocations,
 ) -> Result<(), HttpError> {
-    let applied = call.api_state.context.replica.state();
+    let applied = request.api_state.context.replica.state();
     let is_new = |leaf: &FoundLeaf| applied.state.revocations().find_by_serial(&leaf.serial).is_none();
     result.is_truncated |= leaves.len() == REVOKED_AT_ONCE_MAX && leaves.iter().all(is_new);
     let mut new = Vec::new();
@@ -201,7 +201,7 @@ async fn commit(
         }
     }
     for batch in new.chunks(REVOCATIONS_PER_BATCH_MAX) {
-        call.propose(Command::RevokeLeaves(batch.to_vec())).await?;
+        request.propose(Command::RevokeLeaves(batch.to_vec())).await?;
     }
     Ok(())
 }

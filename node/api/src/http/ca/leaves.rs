@@ -22,20 +22,20 @@ fn root_of(state: &State, record: &IssuanceRecord) -> Option<String> {
 }
 
 /// `GET /v1/carrack/leaves`. Lists the newest leaves first.
-pub(crate) async fn list(call: RequestContext) -> Reply<LeavesResponse> {
-    let filter = LeafFilter::read(&call)?;
-    let limit = call.parameters.parsed("limit", |text| {
+pub(crate) async fn list(request: RequestContext) -> Reply<LeavesResponse> {
+    let filter = LeafFilter::read(&request)?;
+    let limit = request.parameters.parsed("limit", |text| {
         let limit = text.parse().ok().filter(|limit| (1..=LEAVES_PER_RESPONSE_MAX).contains(limit));
         limit.ok_or("expected a number from 1 to 1000")
     })?;
-    let view = call.view().await?;
+    let view = request.view().await?;
     let state = view.state();
-    let mut found = filter.search(state, call.now());
+    let mut found = filter.search(state, request.now());
     let leaves =
         Vec::from_iter(found.by_ref().take(limit.unwrap_or(LEAVES_PER_RESPONSE_MAX)).map(|it| entry(state, it)));
     let is_truncated = found.next().is_some();
     let index = state.modified(&WatchKey::Issuances).0;
-    Ok(call.json(&LeavesResponse { leaves, is_truncated })?.with_index(index).with_freshness(view.freshness))
+    Ok(request.json(&LeavesResponse { leaves, is_truncated })?.with_index(index).with_freshness(view.freshness))
 }
 
 fn entry(state: &State, record: &IssuanceRecord) -> LeafEntry {
@@ -56,13 +56,14 @@ fn entry(state: &State, record: &IssuanceRecord) -> LeafEntry {
 }
 
 /// `GET /v1/carrack/revocations?after=<serial>`
-pub(crate) async fn revocations(call: RequestContext) -> Reply<Vec<RevocationEntry>> {
-    let after = call.parameters.text("after").map(serial).transpose()?.map(|serial| RevocationKey::new(&serial));
-    call.read(WatchKey::Revocations, |view| {
-        let shown = view.state().revocations().after(after).take(LEAVES_PER_RESPONSE_MAX);
-        Ok(shown.map(|revoked| revocation(revoked)).collect::<Vec<_>>())
-    })
-    .await
+pub(crate) async fn revocations(request: RequestContext) -> Reply<Vec<RevocationEntry>> {
+    let after = request.parameters.text("after").map(serial).transpose()?.map(|serial| RevocationKey::new(&serial));
+    request
+        .read(WatchKey::Revocations, |view| {
+            let shown = view.state().revocations().after(after).take(LEAVES_PER_RESPONSE_MAX);
+            Ok(shown.map(|revoked| revocation(revoked)).collect::<Vec<_>>())
+        })
+        .await
 }
 
 fn revocation(revoked: &Revocation) -> RevocationEntry {
@@ -76,15 +77,16 @@ fn revocation(revoked: &Revocation) -> RevocationEntry {
 
 /// `GET /v1/carrack/revocation?serial=<serial>`: lets the holder of a leaf check whether it is revoked. Verifiers
 /// receive the same information.
-pub(crate) async fn revocation_status(call: RequestContext) -> Reply<RevocationStatus> {
-    let number = call.parameters.text("serial");
+pub(crate) async fn revocation_status(request: RequestContext) -> Reply<RevocationStatus> {
+    let number = request.parameters.text("serial");
     let serial =
         serial(number.ok_or_else(|| HttpError::BadRequest("the query parameter `serial` is missing".into()))?)?;
-    call.read(WatchKey::Revocations, |view| {
-        let is_revoked = view.state().revocations().find_by_serial(&serial).is_some();
-        Ok(RevocationStatus { serial_number: serial.to_string(), revoked: is_revoked })
-    })
-    .await
+    request
+        .read(WatchKey::Revocations, |view| {
+            let is_revoked = view.state().revocations().find_by_serial(&serial).is_some();
+            Ok(RevocationStatus { serial_number: serial.to_string(), revoked: is_revoked })
+        })
+        .await
 }
 
 /// Parses a serial number: pairs of hexadecimal digits, with or without colons.

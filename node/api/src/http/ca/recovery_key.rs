@@ -19,26 +19,26 @@ const RESEAL_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `GET /v1/carrack/ca/recovery-key`
-pub(crate) async fn read(call: RequestContext) -> Reply<RecoveryKeyResponse> {
-    let view = call.view().await?;
-    Ok(call.json(&describe(view.state()))?.with_freshness(view.freshness))
+pub(crate) async fn read(request: RequestContext) -> Reply<RecoveryKeyResponse> {
+    let view = request.view().await?;
+    Ok(request.json(&describe(view.state()))?.with_freshness(view.freshness))
 }
 
 /// `PUT /v1/carrack/ca/recovery-key`
-pub(crate) async fn replace(call: RequestContext, body: RecoveryKeyRequest) -> Reply<RecoveryKeyResponse> {
+pub(crate) async fn replace(request: RequestContext, body: RecoveryKeyRequest) -> Reply<RecoveryKeyResponse> {
     let parse = |text: &String| text.trim().parse::<Recipient>().map(|recipient| recipient.to_string());
     let recipients = body.recipients.iter().map(parse).collect::<Result<BTreeSet<_>, _>>();
     let recipients = recipients.map_err(|error| HttpError::BadRequest(error.to_string()))?;
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     let listed = Vec::from_iter(recipients.iter().cloned()).join(", ");
-    call.propose(Command::SetRecoveryRecipients { recipients }).await?;
+    request.propose(Command::SetRecoveryRecipients { recipients }).await?;
     let accessor = view.caller.accessor().map(log::display);
     log::warn!(accessor, recipients = listed, "an operator replaced the recovery recipients");
     let deadline = Instant::now() + RESEAL_TIMEOUT;
     loop {
-        let response = describe(call.committed_view().await?.state());
+        let response = describe(request.committed_view().await?.state());
         if response.pending.is_empty() || Instant::now() >= deadline {
-            return call.json(&response);
+            return request.json(&response);
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -9,12 +9,13 @@ use carrack_daemon::service::compromise::exposure::key_id;
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/issuer-revocations`
-pub(crate) async fn revocations(call: RequestContext) -> Reply<Vec<RevokedIssuerEntry>> {
-    call.read(WatchKey::RevokedIssuers, |view| {
-        let all = view.state().revoked_issuers().all();
-        Ok(all.map(|revoked| entry(revoked)).collect::<Vec<_>>())
-    })
-    .await
+pub(crate) async fn revocations(request: RequestContext) -> Reply<Vec<RevokedIssuerEntry>> {
+    request
+        .read(WatchKey::RevokedIssuers, |view| {
+            let all = view.state().revoked_issuers().all();
+            Ok(all.map(|revoked| entry(revoked)).collect::<Vec<_>>())
+        })
+        .await
 }
 
 fn entry(revoked: &RevokedIssuer) -> RevokedIssuerEntry {
@@ -29,14 +30,14 @@ fn entry(revoked: &RevokedIssuer) -> RevokedIssuerEntry {
 
 /// `PUT /v1/carrack/issuer-revocation`: revokes an issuer of any datacenter. Runs in the primary. The issuer's server
 /// then requests a new issuer.
-pub(crate) async fn revoke(call: RequestContext, body: IssuerRevocationRequest) -> Reply<bool> {
+pub(crate) async fn revoke(request: RequestContext, body: IssuerRevocationRequest) -> Reply<bool> {
     let IssuerRevocationRequest { issuer_id: issuer, reason, force: is_forced } = body;
     let issuer = issuer.ok_or_else(|| {
         HttpError::BadRequest("IssuerID is missing: `carrack status` shows the ids of the issuers".into())
     })?;
     let issuer = key_id("IssuerID", &issuer)?;
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     log::warn!(%issuer, is_forced, accessor = view.caller.accessor().map(log::display), "an operator is revoking an issuer");
-    call.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await?;
-    call.respond_true()
+    request.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await?;
+    request.respond_true()
 }

@@ -12,8 +12,8 @@ use carrack_client::ca::SealedRoot;
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/ca/sealed-root`
-pub(crate) async fn read(call: RequestContext) -> Reply<SealedRoot> {
-    let view = call.committed_view().await?;
+pub(crate) async fn read(request: RequestContext) -> Reply<SealedRoot> {
+    let view = request.committed_view().await?;
     let state = view.state();
     state.require_primary("the root key")?;
     let active = state.roots(Ca::Mesh).active();
@@ -32,7 +32,7 @@ pub(crate) async fn read(call: RequestContext) -> Reply<SealedRoot> {
         return Err(HttpError::Conflict(text.into()));
     };
     log::warn!(root = %stored.id, accessor = view.caller.accessor().map(log::display), "exporting the sealed key (encrypted private key) of the active root");
-    call.json(&SealedRoot {
+    request.json(&SealedRoot {
         id: stored.id.to_string(),
         root_cert: as_supplied(stored),
         sealed_key: STANDARD.encode(sealed.ciphertext.as_bytes()),

@@ -19,20 +19,20 @@ const PEM_CHAIN: &str = "application/pem-certificate-chain";
 const ROOTS_WATCH_KEY: WatchKey = WatchKey::Roots(Ca::Mesh);
 
 /// `GET /v1/connect/ca/roots`
-pub(crate) async fn read(call: RequestContext) -> Reply<RootsResponse> {
-    if !call.parameters.flag("pem")? {
-        return call.read(ROOTS_WATCH_KEY, |view| roots(view.state())).await;
+pub(crate) async fn read(request: RequestContext) -> Reply<RootsResponse> {
+    if !request.parameters.flag("pem")? {
+        return request.read(ROOTS_WATCH_KEY, |view| roots(view.state())).await;
     }
-    let (view, index) = call.watched(ROOTS_WATCH_KEY).await?;
+    let (view, index) = request.watched(ROOTS_WATCH_KEY).await?;
     let response = ResponseBuilder::new(PEM_CHAIN, Body::from(bundle_pem(view.state())?));
     Ok(response.with_index(index).with_freshness(view.freshness))
 }
 
 /// `GET /v1/agent/connect/ca/roots`. Reads this server's local applied state, without contacting the leader.
-pub(crate) async fn read_as_agent(call: RequestContext) -> Reply<RootsResponse> {
-    let deadline = Instant::now() + call.wait();
+pub(crate) async fn read_as_agent(request: RequestContext) -> Reply<RootsResponse> {
+    let deadline = Instant::now() + request.wait();
     loop {
-        let view = call.local_view()?;
+        let view = request.local_view()?;
         let (state, index) = (view.state(), view.state().modified(&ROOTS_WATCH_KEY));
         check_not_on_hold(state)?;
         let (trust_domain, cluster) = cluster_names(state);
@@ -44,10 +44,10 @@ pub(crate) async fn read_as_agent(call: RequestContext) -> Reply<RootsResponse> 
             index: index.0,
             freshness: view.freshness,
         };
-        if let Some(response) = bundle.respond(&call.parameters, Instant::now() >= deadline)? {
+        if let Some(response) = bundle.respond(&request.parameters, Instant::now() >= deadline)? {
             return Ok(response);
         }
-        call.wait_for(ROOTS_WATCH_KEY, index, deadline).await?;
+        request.wait_for(ROOTS_WATCH_KEY, index, deadline).await?;
     }
 }
 

@@ -18,57 +18,57 @@ use carrack_daemon::service::{
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/ca`
-pub(crate) async fn status(call: RequestContext) -> Reply<CaStatus> {
-    let view = call.view().await?;
-    let status = ca_status::read(call.server(), view.state())?;
-    Ok(call.json(&status)?.with_index(view.state().index()).with_freshness(view.freshness))
+pub(crate) async fn status(request: RequestContext) -> Reply<CaStatus> {
+    let view = request.view().await?;
+    let status = ca_status::read(request.server(), view.state())?;
+    Ok(request.json(&status)?.with_index(view.state().index()).with_freshness(view.freshness))
 }
 
 /// `PUT /v1/carrack/ca/rotation`
-pub(crate) async fn start(call: RequestContext, body: RotationOptions) -> Reply<RotationStartResponse> {
-    let started = rotation::start(&call, body, call.parameters.flag(CONFIRMATION)?).await?;
-    Ok(call.json(&started)?.with_index(started.id))
+pub(crate) async fn start(request: RequestContext, body: RotationOptions) -> Reply<RotationStartResponse> {
+    let started = rotation::start(&request, body, request.parameters.flag(CONFIRMATION)?).await?;
+    Ok(request.json(&started)?.with_index(started.id))
 }
 
 /// `GET /v1/carrack/ca/rotation`
-pub(crate) async fn plan(call: RequestContext) -> Reply<RotationPlan> {
+pub(crate) async fn plan(request: RequestContext) -> Reply<RotationPlan> {
     let options = RotationOptions {
-        key_type: call.parameters.text("key-type").map(Into::into),
-        force_without_cross_signing: call.parameters.flag("without-cross-signing")?,
-        skip_partner_wait: call.parameters.flag("skip-partner-wait")?,
-        allow_self_signed: call.parameters.flag("allow-self-signed")?,
+        key_type: request.parameters.text("key-type").map(Into::into),
+        force_without_cross_signing: request.parameters.flag("without-cross-signing")?,
+        skip_partner_wait: request.parameters.flag("skip-partner-wait")?,
+        allow_self_signed: request.parameters.flag("allow-self-signed")?,
         ..RotationOptions::default()
     };
-    let view = call.view().await?;
-    Ok(call.json(&rotation::plan(&call, view.state(), options).await?)?.with_freshness(view.freshness))
+    let view = request.view().await?;
+    Ok(request.json(&rotation::plan(&request, view.state(), options).await?)?.with_freshness(view.freshness))
 }
 
 /// `PUT /v1/carrack/ca/rotation/{id}`
-pub(crate) async fn control(call: RequestContext, body: RotationControlRequest) -> Reply<bool> {
-    let id = call.text().parse().ok().filter(|id| *id > 0).ok_or_else(|| {
+pub(crate) async fn control(request: RequestContext, body: RotationControlRequest) -> Reply<bool> {
+    let id = request.text().parse().ok().filter(|id| *id > 0).ok_or_else(|| {
         let text = "the rotation id in the path must be a positive integer: `carrack ca status` shows the id";
         HttpError::BadRequest(text.into())
     })?;
-    rotation::control(&call, Revision(id), body).await?;
-    call.respond_true()
+    rotation::control(&request, Revision(id), body).await?;
+    request.respond_true()
 }
 
 /// `GET /v1/carrack/ca/root-request`
-pub(crate) async fn read_root_csr(call: RequestContext) -> Reply<RootCsrResponse> {
-    let view = call.view().await?;
-    Ok(call.json(&root_csr::read(view.state())?)?.with_freshness(view.freshness))
+pub(crate) async fn read_root_csr(request: RequestContext) -> Reply<RootCsrResponse> {
+    let view = request.view().await?;
+    Ok(request.json(&root_csr::read(view.state())?)?.with_freshness(view.freshness))
 }
 
 /// `DELETE /v1/carrack/ca/root-request`
-pub(crate) async fn discard_root_csr(call: RequestContext) -> Reply<bool> {
-    root_csr::discard(&call).await?;
-    call.respond_true()
+pub(crate) async fn discard_root_csr(request: RequestContext) -> Reply<bool> {
+    root_csr::discard(&request).await?;
+    request.respond_true()
 }
 
 /// `PUT /v1/carrack/ca/root-certificate`
-pub(crate) async fn import_root(call: RequestContext, body: RootImportRequest) -> Reply<RootImportResponse> {
-    let imported = root_csr::import(&call, body, call.parameters.flag(CONFIRMATION)?).await?;
-    Ok(imported.id.into_iter().fold(call.json(&imported)?, |response, id| response.with_index(id)))
+pub(crate) async fn import_root(request: RequestContext, body: RootImportRequest) -> Reply<RootImportResponse> {
+    let imported = root_csr::import(&request, body, request.parameters.flag(CONFIRMATION)?).await?;
+    Ok(imported.id.into_iter().fold(request.json(&imported)?, |response, id| response.with_index(id)))
 }
 
 /// Returns the body to forward to another datacenter. Rejects a request with provider settings, because HSM credentials

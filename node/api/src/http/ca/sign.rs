@@ -23,15 +23,15 @@ const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
 
 /// `PUT /v1/carrack/sign`: signs a CSR. The token is authorized against the identity in the CSR, both here and again
 /// when the Raft log applies the issuance record.
-pub(crate) async fn sign(call: RequestContext, body: SignRequest) -> Reply<SignedCertificate> {
+pub(crate) async fn sign(request: RequestContext, body: SignRequest) -> Reply<SignedCertificate> {
     let csr = body.csr.ok_or_else(|| {
         HttpError::BadRequest("Csr is missing: set it to a PEM-encoded certificate signing request".into())
     })?;
     let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX);
     let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is invalid: {error}")))?;
-    let token = call.local_view()?.token()?.clone();
+    let token = request.local_view()?.token()?.clone();
     let holder = Keeper::Login(token.accessor);
-    let request = IssueRequest {
+    let issue_request = IssueRequest {
         subject: LeafSubject::Csr(csr.as_bytes().to_vec()),
         granted: IssuanceCredential::Token(token),
         keeper: holder,
@@ -39,10 +39,10 @@ pub(crate) async fn sign(call: RequestContext, body: SignRequest) -> Reply<Signe
         ttl: body.ttl.non_zero(),
         dns_names: DnsNameSelection::All,
     };
-    let issued = call.api_state.context.issuance_service.issue(request).await.map_err(map_issue_error)?;
+    let issued = request.api_state.context.issuance_service.issue(issue_request).await.map_err(map_issue_error)?;
     // The state machine has already authorized the token. This read only fetches the trusted roots for the response.
-    let applied = call.api_state.context.replica.state();
-    Ok(call.json(&sign_response(&issued, &applied.state)?)?.with_index(issued.index))
+    let applied = request.api_state.context.replica.state();
+    Ok(request.json(&sign_response(&issued, &applied.state)?)?.with_index(issued.index))
 }
 
 fn sign_response(issued: &RecordedLeaf, state: &State) -> Result<SignedCertificate, HttpError> {
@@ -64,15 +64,15 @@ fn certificate_pem(certificate: &Der) -> String {
 }
 
 /// `PUT /v1/carrack/halt`
-pub(crate) async fn halt(call: RequestContext, body: HaltRequest) -> Reply<bool> {
+pub(crate) async fn halt(request: RequestContext, body: HaltRequest) -> Reply<bool> {
     let halted =
         body.halted.ok_or_else(|| HttpError::BadRequest("Halted is missing: set it to true or false".into()))?;
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     log::warn!(
         halted,
         accessor = view.caller.accessor().map(log::display),
         "an operator requested to halt or resume certificate issuance"
     );
-    call.propose(Command::SetHalt { halted }).await?;
-    call.respond_true()
+    request.propose(Command::SetHalt { halted }).await?;
+    request.respond_true()
 }

@@ -26,10 +26,10 @@ use crate::http::{
 pub(crate) const BUNDLE: &str = "/v1/carrack/bundle";
 
 /// `GET /v1/carrack/bundle`: returns the trust bundle in the SPIFFE bundle format. Requires no token.
-pub(crate) async fn read_own(call: RequestContext) -> Reply<Value> {
-    let view = call.local_view()?;
+pub(crate) async fn read_own(request: RequestContext) -> Reply<Value> {
+    let view = request.local_view()?;
     super::roots::check_not_on_hold(view.state())?;
-    call.json(&own_document(view.state(), call.api_state.context.refresh_hint))
+    request.json(&own_document(view.state(), request.api_state.context.refresh_hint))
 }
 
 fn own_document(state: &State, refresh_hint: Duration) -> Value {
@@ -62,15 +62,15 @@ fn entry(bundle: &FederatedBundle, fetch_error: Option<String>) -> FederatedBund
 }
 
 /// `GET /v1/carrack/bundles`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<FederatedBundleEntry>> {
-    let errors = &call.api_state.context.bundle_errors;
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<FederatedBundleEntry>> {
+    let errors = &request.api_state.context.bundle_errors;
     let read = |view: &StateView| {
         let all = view.state().federated_bundles();
         let mut all: Vec<FederatedBundleEntry> = all.map(|bundle| entry(bundle, errors.last_error(bundle))).collect();
         all.sort_by(|one, other| one.trust_domain.cmp(&other.trust_domain));
         Ok(all)
     };
-    call.read(WatchKey::FederatedBundles, read).await
+    request.read(WatchKey::FederatedBundles, read).await
 }
 
 /// The parsed body of a request to set a federated trust domain's bundle or bundle endpoint.
@@ -146,10 +146,10 @@ fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Res
 
 /// `PUT /v1/carrack/bundles/<trust domain>`: creates or updates a federated bundle. Fields that the request omits keep
 /// their values.
-pub(crate) async fn put(call: RequestContext, body: BundleRequest) -> Reply<FederatedBundleEntry> {
-    let trust_domain = trust_domain(&call)?;
+pub(crate) async fn put(request: RequestContext, body: BundleRequest) -> Reply<FederatedBundleEntry> {
+    let trust_domain = trust_domain(&request)?;
     let wanted = BundleUpdate::new(body)?;
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     view.state().require_primary("a bundle of another trust domain")?;
     let former = view.state().federated_bundle(&trust_domain);
     let document = wanted.document.or_else(|| former.map(|former| former.document.clone())).unwrap_or_default();
@@ -168,29 +168,29 @@ pub(crate) async fn put(call: RequestContext, body: BundleRequest) -> Reply<Fede
         created: Revision::default(),
         modified: Revision::default(),
     };
-    let proposed = call.propose(Command::PutFederatedBundle { expected, bundle: Box::new(bundle.clone()) }).await?;
+    let proposed = request.propose(Command::PutFederatedBundle { expected, bundle: Box::new(bundle.clone()) }).await?;
     log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "stored the trust bundle of a federated trust domain");
-    let applied = call.latest_state_after(proposed.index).await;
+    let applied = request.latest_state_after(proposed.index).await;
     let stored = applied.state.federated_bundle(&trust_domain).map_or(&bundle, |stored| stored);
-    call.json(&FederatedBundleEntry { ignored: wanted.ignored, ..entry(stored, None) })
+    request.json(&FederatedBundleEntry { ignored: wanted.ignored, ..entry(stored, None) })
 }
 
 /// `DELETE /v1/carrack/bundles/<trust domain>`
-pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
-    let trust_domain = trust_domain(&call)?;
-    let view = call.committed_view().await?;
+pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
+    let trust_domain = trust_domain(&request)?;
+    let view = request.committed_view().await?;
     view.state().require_primary("a bundle of another trust domain")?;
     if view.state().federated_bundle(&trust_domain).is_none() {
         return Err(HttpError::NotFound("no bundle is configured for this trust domain".into()));
     }
-    call.propose(Command::DeleteFederatedBundle { trust_domain: trust_domain.clone() }).await?;
+    request.propose(Command::DeleteFederatedBundle { trust_domain: trust_domain.clone() }).await?;
     log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "deleted the bundle of a federated \
         trust domain; that trust domain is no longer trusted");
-    call.respond_true()
+    request.respond_true()
 }
 
-fn trust_domain(call: &RequestContext) -> Result<TrustDomain, HttpError> {
-    let text = call.text();
+fn trust_domain(request: &RequestContext) -> Result<TrustDomain, HttpError> {
+    let text = request.text();
     let text = text.strip_prefix("spiffe://").unwrap_or(text);
     text.parse().map_err(|error| HttpError::BadRequest(format!("{error}")))
 }

@@ -174,11 +174,11 @@ pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handles the request on a server. Once the server has caught up after startup, it decides from its applied state and
 /// needs no quorum.
-pub(crate) async fn handle(call: RequestContext, body: ConnectionRequest) -> Reply<AuthorizeResponse> {
-    let trust_domain = &call.api_state.context.identity.trust_domain;
-    let question = AuthorizeRequest::new(body, &call.namespace()?, trust_domain)?;
-    call.api_state.context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.map_err(map_read_error)?;
-    let view = call.local_view()?;
+pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> Reply<AuthorizeResponse> {
+    let trust_domain = &request.api_state.context.identity.trust_domain;
+    let question = AuthorizeRequest::new(body, &request.namespace()?, trust_domain)?;
+    request.api_state.context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.map_err(map_read_error)?;
+    let view = request.local_view()?;
     question.required_permissions().into_iter().try_for_each(|need| view.caller.require(need, view.state()))?;
     let state = view.state();
     crate::http::ca::roots::check_not_on_hold(state)?;
@@ -193,7 +193,7 @@ pub(crate) async fn handle(call: RequestContext, body: ConnectionRequest) -> Rep
     };
     let known = AuthorizationContext {
         trust_domain,
-        default: call.api_state.context.default_policy,
+        default: request.api_state.context.default_policy,
         revocation: question
             .serial
             .and_then(|serial| state.revocations().find_by_serial(&serial))
@@ -202,7 +202,7 @@ pub(crate) async fn handle(call: RequestContext, body: ConnectionRequest) -> Rep
         deleted_namespace: question.deleted_namespace(|name| state.is_namespace_deleted(name)),
         roots: &roots,
         issuers: &if is_any_revoked { question.issuers(|| state.issuer_certificates()) } else { Vec::new() },
-        now: call.now(),
+        now: request.now(),
     };
     let rows: Vec<_> = match question.client.source() {
         Some(source) => state.intentions().matching(&source, &question.target).collect(),
@@ -210,8 +210,8 @@ pub(crate) async fn handle(call: RequestContext, body: ConnectionRequest) -> Rep
     };
     question.check_client_path(|partner| !rows.is_empty() || state.federated_bundle(partner).is_some())?;
     let answered = decide(rows.iter().map(|row| &***row), &question.connection(None), &known);
-    call.api_state.context.metrics.count_decision(answered.is_allowed, answered.ground);
-    Ok(call.json(&AuthorizeResponse::from(answered))?.with_freshness(view.freshness))
+    request.api_state.context.metrics.count_decision(answered.is_allowed, answered.ground);
+    Ok(request.json(&AuthorizeResponse::from(answered))?.with_freshness(view.freshness))
 }
 
 #[cfg(test)]

@@ -22,76 +22,81 @@ use crate::http::{
 };
 
 /// `GET /v1/config/service-intentions`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<EntryDraft>> {
-    let (view, index) = call.watched(WatchKey::Intentions).await?;
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<EntryDraft>> {
+    let (view, index) = request.watched(WatchKey::Intentions).await?;
     let readable = view.state().authorizer(view.token()?);
     let destinations: Vec<&Party> = view.state().intentions().destinations().collect();
-    let namespace = call.listed_namespace();
+    let namespace = request.listed_namespace();
     let is_requested = |destination: &&&Party| {
-        call.parameters.is_of_every_namespace || ["*", namespace.as_str()].contains(&destination.namespace())
+        request.parameters.is_of_every_namespace || ["*", namespace.as_str()].contains(&destination.namespace())
     };
     let shown = destinations.iter().filter(is_requested).filter(|destination| readable.intention_read(destination));
     let entries: Vec<_> = shown.filter_map(|destination| config_entry(view.state(), destination)).collect();
     let is_filtered = entries.len() < destinations.len();
-    let answer = call.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(is_filtered);
-    Ok(answer)
+    let response = request.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(is_filtered);
+    Ok(response)
 }
 
 /// `GET /v1/config/service-intentions/<name>`
-pub(crate) async fn read(call: RequestContext) -> Reply<EntryDraft> {
-    let destination = call.destination()?;
+pub(crate) async fn read(request: RequestContext) -> Reply<EntryDraft> {
+    let destination = request.destination()?;
     let read = |view: &StateView| {
         // The error does not echo the name, because users paste secrets where names belong.
         let text = format!("Config entry not found for \"{SERVICE_INTENTIONS}\": this destination has no intentions");
         config_entry(view.state(), destination).ok_or(HttpError::NotFound(text))
     };
-    call.read(WatchKey::for_destination(destination), read).await
+    request.read(WatchKey::for_destination(destination), read).await
 }
 
 /// `PUT /v1/config`
-pub(crate) async fn apply(call: RequestContext) -> Reply<bool> {
-    let body = if call.body.trim_ascii().is_empty() { Value::Null } else { json_body::parse(&call.body)? };
+pub(crate) async fn apply(request: RequestContext) -> Reply<bool> {
+    let body = if request.body.trim_ascii().is_empty() { Value::Null } else { json_body::parse(&request.body)? };
     let mut entry = parse_entry(body).map_err(|error| match error {
         ServiceError::Body(error) => HttpError::BadBody(error.to_string()),
         error => error.into(),
     })?;
     if entry.namespace.is_empty() && !entry.name.contains('/') {
-        entry.namespace = call.namespace()?.to_string();
+        entry.namespace = request.namespace()?.to_string();
     }
     let mut rows = entry.verify().map_err(ServiceError::from)?;
     // A valid entry has at least one intention.
     let destination = rows.first().map_or(Party::Any, |row| row.destination.clone());
-    let expected = cas_index(&call)?;
-    refuse_cas_in_secondary(call.committed_view().await?.state(), expected)?;
-    let (view, destination) = check_writable(&call, &destination).await?;
+    let expected = cas_index(&request)?;
+    refuse_cas_in_secondary(request.committed_view().await?.state(), expected)?;
+    let (view, destination) = check_writable(&request, &destination).await?;
     // Compare the index here, because the state machine accepts an unchanged entry without checking its index.
     if expected.is_some_and(|expected| expected != view.state().destination_revision(&destination)) {
-        call.trail.set_failure("the check-and-set index does not match the entry's");
-        return call.json(&false);
+        request.trail.set_failure("the check-and-set index does not match the entry's");
+        return request.json(&false);
     }
     rows.iter_mut().for_each(|row| row.destination.clone_from(&destination));
     let command = Command::PutServiceIntentions { expected, destination, intentions: rows };
-    let is_written = propose_cas(&call, command, expected).await?;
-    call.json(&is_written)
+    let is_written = propose_cas(&request, command, expected).await?;
+    request.json(&is_written)
 }
 
 /// `DELETE /v1/config/service-intentions/<name>`
-pub(crate) async fn delete(call: RequestContext) -> Reply<EntryDeletion> {
-    let expected = cas_index(&call)?;
-    refuse_cas_in_secondary(call.committed_view().await?.state(), expected)?;
-    let (_, destination) = check_writable(&call, call.destination()?).await?;
-    let is_written = propose_cas(&call, Command::DeleteServiceIntentions { expected, destination }, expected).await?;
-    call.json(&expected.map_or(EntryDeletion::Unconditional {}, |_| EntryDeletion::CheckAndSet(is_written)))
+pub(crate) async fn delete(request: RequestContext) -> Reply<EntryDeletion> {
+    let expected = cas_index(&request)?;
+    refuse_cas_in_secondary(request.committed_view().await?.state(), expected)?;
+    let (_, destination) = check_writable(&request, request.destination()?).await?;
+    let is_written =
+        propose_cas(&request, Command::DeleteServiceIntentions { expected, destination }, expected).await?;
+    request.json(&expected.map_or(EntryDeletion::Unconditional {}, |_| EntryDeletion::CheckAndSet(is_written)))
 }
 
 /// Returns the index from `?cas=` (check-and-set). Zero means that the entry must not exist.
-fn cas_index(call: &RequestContext) -> Result<Option<Revision>, HttpError> {
-    Ok(call.parameters.number("cas")?.map(Revision))
+fn cas_index(request: &RequestContext) -> Result<Option<Revision>, HttpError> {
+    Ok(request.parameters.number("cas")?.map(Revision))
 }
 
 /// Proposes a write. Returns `false` if the check-and-set index did not match.
-async fn propose_cas(call: &RequestContext, command: Command, expected: Option<Revision>) -> Result<bool, HttpError> {
-    match call.propose(command).await {
+async fn propose_cas(
+    request: &RequestContext,
+    command: Command,
+    expected: Option<Revision>,
+) -> Result<bool, HttpError> {
+    match request.propose(command).await {
         Ok(_) => Ok(true),
         Err(HttpError::Rejected(Rejection::Conflict { .. })) if expected.is_some() => Ok(false),
         Err(error) => Err(map_missing_namespace(error)),

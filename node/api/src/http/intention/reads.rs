@@ -35,34 +35,34 @@ const MATCHED_NAMES_MAX: usize = 32;
 const HEADERS_MAX: usize = 32;
 
 /// `GET /v1/connect/intentions`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<IntentionEntry>> {
-    let (view, index) = call.watched(WatchKey::Intentions).await?;
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<IntentionEntry>> {
+    let (view, index) = request.watched(WatchKey::Intentions).await?;
     let readable = view.state().authorizer(view.token()?);
     let all = view.state().intentions();
     let is_readable =
         |row: &&Intention| readable.intention_read(&row.source) || readable.intention_read(&row.destination);
-    let namespace = call.listed_namespace();
+    let namespace = request.listed_namespace();
     let is_requested = |end: &Party| matches!(end.namespace(), "*") || end.namespace() == namespace.as_str();
     let is_requested = |row: &&Intention| {
-        call.parameters.is_of_every_namespace || is_requested(&row.destination) || is_requested(&row.source)
+        request.parameters.is_of_every_namespace || is_requested(&row.destination) || is_requested(&row.source)
     };
     let mut rows: Vec<&Intention> = all.all().map(|row| &**row).filter(is_requested).filter(is_readable).collect();
     rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
     let is_filtered = rows.len() < all.count();
     let entries: Vec<_> = rows.into_iter().map(intention_entry).collect();
-    let answer = call.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(is_filtered);
-    Ok(answer)
+    let response = request.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(is_filtered);
+    Ok(response)
 }
 
 /// `GET /v1/connect/intentions/match`
-pub(crate) async fn matching(call: RequestContext) -> Reply<BTreeMap<String, Vec<IntentionEntry>>> {
-    let is_by_source = match call.parameters.text("by") {
+pub(crate) async fn matching(request: RequestContext) -> Reply<BTreeMap<String, Vec<IntentionEntry>>> {
+    let is_by_source = match request.parameters.text("by") {
         Some("source") => true,
         Some("destination") => false,
         None => return Err(bad("required query parameter 'by' not set")),
         Some(_) => return Err(bad("'by' parameter must be one of 'source' or 'destination'")),
     };
-    let names: Vec<&str> = call.parameters.texts("name").collect();
+    let names: Vec<&str> = request.parameters.texts("name").collect();
     if names.is_empty() {
         return Err(bad("required query parameter 'name' not set"));
     }
@@ -71,7 +71,7 @@ pub(crate) async fn matching(call: RequestContext) -> Reply<BTreeMap<String, Vec
             format!("the request has {} names, but at most {MATCHED_NAMES_MAX} can be matched together", names.len());
         return Err(HttpError::BadRequest(text));
     }
-    let namespace = call.namespace()?;
+    let namespace = request.namespace()?;
     let parties = names.iter().map(|name| match is_by_source {
         true => source("name", name, &namespace),
         false => party("name", name, &namespace),
@@ -82,13 +82,13 @@ pub(crate) async fn matching(call: RequestContext) -> Reply<BTreeMap<String, Vec
         true => BTreeSet::from([WatchKey::Intentions]),
         false => parties.iter().map(WatchKey::for_destination).chain([WatchKey::IntentionsOfAny]).collect(),
     };
-    let (view, index) = call.watched_any(&keys.into_iter().collect::<Vec<_>>()).await?;
+    let (view, index) = request.watched_any(&keys.into_iter().collect::<Vec<_>>()).await?;
     let mut matches = BTreeMap::new();
     for (name, party) in names.into_iter().zip(&parties) {
         view.caller.require(RequiredPermission::IntentionRead(party), view.state())?;
         matches.insert(name.to_owned(), matching_one(&view, is_by_source, party));
     }
-    Ok(call.json(&matches)?.with_index(index).with_freshness(view.freshness))
+    Ok(request.json(&matches)?.with_index(index).with_freshness(view.freshness))
 }
 
 fn matching_one(view: &StateView, is_by_source: bool, party: &Party) -> Vec<IntentionEntry> {
@@ -110,26 +110,26 @@ fn matching_one(view: &StateView, is_by_source: bool, party: &Party) -> Vec<Inte
 }
 
 /// `GET /v1/connect/intentions/check`
-pub(crate) async fn check(call: RequestContext) -> Reply<CheckResponse> {
-    if let Some(kind) = call.parameters.text("source-type").filter(|kind| *kind != "consul") {
+pub(crate) async fn check(request: RequestContext) -> Reply<CheckResponse> {
+    if let Some(kind) = request.parameters.text("source-type").filter(|kind| *kind != "consul") {
         return Err(HttpError::BadRequest(format!("unsupported SourceType: \"{}\"", Redacted::new(kind))));
     }
-    let (party, destination) = (required_source(&call)?, required_service(&call, "destination")?);
+    let (party, destination) = (required_source(&request)?, required_service(&request, "destination")?);
     let source = Source::from_party(&party).ok_or_else(|| bad("source must name a single service, not a wildcard"))?;
-    let view = call.view().await?;
+    let view = request.view().await?;
     view.caller.require(RequiredPermission::ServiceRead(&destination), view.state())?;
     let rows: Vec<_> = view.state().intentions().matching(&source, &destination).collect();
-    let default = call.api_state.context.default_policy;
+    let default = request.api_state.context.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, None, default);
-    let allowed = decision.is_allowed && untrusted_source(&call, view.state(), &party).is_none();
-    let answer = call.json(&CheckResponse { allowed })?.with_freshness(view.freshness);
-    Ok(answer)
+    let allowed = decision.is_allowed && untrusted_source(&request, view.state(), &party).is_none();
+    let response = request.json(&CheckResponse { allowed })?.with_freshness(view.freshness);
+    Ok(response)
 }
 
 /// Returns a denial reason if the source's trust domain has no trusted root. `authorize` denies such a source
 /// regardless of intentions.
-fn untrusted_source(call: &RequestContext, state: &State, source: &Party) -> Option<String> {
-    let (id, ours) = (source.full_id()?, &call.api_state.context.identity.trust_domain);
+fn untrusted_source(request: &RequestContext, state: &State, source: &Party) -> Option<String> {
+    let (id, ours) = (source.full_id()?, &request.api_state.context.identity.trust_domain);
     (id.trust_domain() != ours && partner_roots(state, id.trust_domain()).is_empty()).then(|| not_federated(&id, ours))
 }
 
@@ -159,24 +159,24 @@ fn explanation(decision: &Decision<'_>, source: &Source<'_>, default: DefaultPol
 }
 
 /// `GET /v1/carrack/intention/explain`
-pub(crate) async fn explain(call: RequestContext) -> Reply<ExplainResponse> {
-    let (party, destination) = (required_source(&call)?, required_service(&call, "destination")?);
+pub(crate) async fn explain(request: RequestContext) -> Reply<ExplainResponse> {
+    let (party, destination) = (required_source(&request)?, required_service(&request, "destination")?);
     let source = Source::from_party(&party).ok_or_else(|| bad("source must name a single service, not a wildcard"))?;
-    let request = request(&call)?;
+    let evaluated = http_request(&request)?;
     let bundles = matches!(source, Source::FullId(_)).then_some(WatchKey::FederatedBundles);
     let keys: Vec<WatchKey> = WatchKey::intentions_matching(&destination).into_iter().chain(bundles).collect();
-    let (view, index) = call.watched_any(&keys).await?;
+    let (view, index) = request.watched_any(&keys).await?;
     view.caller.require(RequiredPermission::IntentionRead(&Party::Service(destination.clone())), view.state())?;
     let rows: Vec<_> = view.state().intentions().matching(&source, &destination).collect();
-    let default = call.api_state.context.default_policy;
-    let decision = decide(rows.iter().map(|row| &***row), &source, &destination, request.as_ref(), default);
+    let default = request.api_state.context.default_policy;
+    let decision = decide(rows.iter().map(|row| &***row), &source, &destination, evaluated.as_ref(), default);
     let similar_source = similar_source(view.state(), &party, &destination);
     let mut explained = ExplainResponse { similar_source, ..explanation(&decision, &source, default) };
-    if let Some(reason) = untrusted_source(&call, view.state(), &party) {
+    if let Some(reason) = untrusted_source(&request, view.state(), &party) {
         explained = ExplainResponse { allowed: false, reason, detail: String::new(), ..explained };
     }
-    let answer = call.json(&explained)?.with_index(index).with_freshness(view.freshness);
-    Ok(answer)
+    let response = request.json(&explained)?.with_index(index).with_freshness(view.freshness);
+    Ok(response)
 }
 
 /// Returns a source that has an intention for this destination and whose name differs from `source` only in letter
@@ -192,10 +192,10 @@ fn similar_source(state: &State, source: &Party, destination: &Name) -> Option<S
 
 /// Builds the HTTP request to evaluate from the `path`, `method` and `header` parameters. Returns `None` if there is no
 /// `path`.
-fn request(call: &RequestContext) -> Result<Option<Request>, HttpError> {
-    let headers: Vec<&str> = call.parameters.texts("header").collect();
-    let Some(path) = call.parameters.text("path") else {
-        let is_alone = call.parameters.text("method").is_none() && headers.is_empty();
+fn http_request(request: &RequestContext) -> Result<Option<Request>, HttpError> {
+    let headers: Vec<&str> = request.parameters.texts("header").collect();
+    let Some(path) = request.parameters.text("path") else {
+        let is_alone = request.parameters.text("method").is_none() && headers.is_empty();
         return if is_alone {
             Ok(None)
         } else {
@@ -213,35 +213,35 @@ fn request(call: &RequestContext) -> Result<Option<Request>, HttpError> {
     let pairs = headers.iter().map(|header| separator(header).map(|index| (&header[..index], &header[index + 1..])));
     let pairs: Option<Vec<(&str, &str)>> = pairs.collect();
     let pairs = pairs.ok_or_else(|| bad("a `header` parameter must have the form `Name: value`"))?;
-    let method = call.parameters.text("method").unwrap_or("GET");
+    let method = request.parameters.text("method").unwrap_or("GET");
     Ok(Some(Request::new(method, path, pairs, VerifiedClaims::new())))
 }
 
 /// `GET /v1/connect/intentions/exact`
-pub(crate) async fn read_exact(call: RequestContext) -> Reply<IntentionEntry> {
-    let (source, destination) = source_and_destination(&call)?;
+pub(crate) async fn read_exact(request: RequestContext) -> Reply<IntentionEntry> {
+    let (source, destination) = source_and_destination(&request)?;
     let read = |view: &StateView| {
         let found = view.state().intentions().between(&destination, &source);
         // Do not reveal whether the intention exists to a caller that can read neither its source nor its destination.
         require_read_on_either(view, &source, &destination)?;
         found.map(|row| intention_entry(row)).ok_or(HttpError::IntentionNotFound)
     };
-    call.read(WatchKey::for_destination(&destination), read).await
+    request.read(WatchKey::for_destination(&destination), read).await
 }
 
 /// `GET /v1/connect/intentions/<uuid>`
-pub(crate) async fn read(call: RequestContext) -> Reply<IntentionEntry> {
-    let id = id(&call)?;
+pub(crate) async fn read(request: RequestContext) -> Reply<IntentionEntry> {
+    let id = id(&request)?;
     let found = |view: &StateView| {
         let row = view.state().intentions().find_by_legacy_id(id).cloned();
         // Do not reveal whether the intention exists to a caller that can read neither its source nor its destination.
         let row = row.filter(|row| view.is_visible(require_read_on_either(view, &row.source, &row.destination)));
-        let is_covered = |end: &Party| call.parameters.covers_namespace(end.namespace());
+        let is_covered = |end: &Party| request.parameters.covers_namespace(end.namespace());
         let row = row.filter(|row| is_covered(&row.source) || is_covered(&row.destination));
         row.ok_or(HttpError::IntentionNotFound)
     };
-    let destination = found(&call.view().await?)?.destination.clone();
-    call.read(WatchKey::for_destination(&destination), |view| Ok(intention_entry(&*found(view)?))).await
+    let destination = found(&request.view().await?)?.destination.clone();
+    request.read(WatchKey::for_destination(&destination), |view| Ok(intention_entry(&*found(view)?))).await
 }
 
 /// Requires `intention:read` on either the source or the destination, as Consul does.
@@ -251,19 +251,19 @@ fn require_read_on_either(view: &StateView, source: &Party, destination: &Party)
 }
 
 /// Parses the `source` and `destination` query parameters.
-pub(crate) fn source_and_destination(call: &RequestContext) -> Result<(Party, Party), HttpError> {
-    let namespace = call.namespace()?;
-    let read = |name: &'static str| party(name, required(call, name)?, &namespace);
-    Ok((source("source", required(call, "source")?, &namespace)?, read("destination")?))
+pub(crate) fn source_and_destination(request: &RequestContext) -> Result<(Party, Party), HttpError> {
+    let namespace = request.namespace()?;
+    let read = |name: &'static str| party(name, required(request, name)?, &namespace);
+    Ok((source("source", required(request, "source")?, &namespace)?, read("destination")?))
 }
 
 /// Parses the intention ID in the path.
-pub(crate) fn id(call: &RequestContext) -> Result<Uuid, HttpError> {
-    Ok(parse_id("intention's ID", call.text())?)
+pub(crate) fn id(request: &RequestContext) -> Result<Uuid, HttpError> {
+    Ok(parse_id("intention's ID", request.text())?)
 }
 
-fn required<'a>(call: &'a RequestContext, name: &str) -> Result<&'a str, HttpError> {
-    let text = call.parameters.text(name);
+fn required<'a>(request: &'a RequestContext, name: &str) -> Result<&'a str, HttpError> {
+    let text = request.parameters.text(name);
     text.ok_or_else(|| HttpError::BadRequest(format!("required query parameter '{name}' not set")))
 }
 
@@ -274,17 +274,17 @@ fn single_source(what: &str, text: &str, namespace: &Name) -> Result<Party, Http
     if party.is_wildcard() { service(what, text, namespace).map(Party::Service) } else { Ok(party) }
 }
 
-fn required_source(call: &RequestContext) -> Result<Party, HttpError> {
-    match single_source("source", required(call, "source")?, &call.namespace()?)? {
-        Party::Foreign(id) if *id.trust_domain() == call.api_state.context.identity.trust_domain => {
+fn required_source(request: &RequestContext) -> Result<Party, HttpError> {
+    match single_source("source", required(request, "source")?, &request.namespace()?)? {
+        Party::Foreign(id) if *id.trust_domain() == request.api_state.context.identity.trust_domain => {
             Err(HttpError::BadRequest(format!("source is invalid: {OWN_FULL_ID}")))
         }
         party => Ok(party),
     }
 }
 
-fn required_service(call: &RequestContext, name: &str) -> Result<Name, HttpError> {
-    service(name, required(call, name)?, &call.namespace()?)
+fn required_service(request: &RequestContext, name: &str) -> Result<Name, HttpError> {
+    service(name, required(request, name)?, &request.namespace()?)
 }
 
 fn service(what: &str, text: &str, namespace: &Name) -> Result<Name, HttpError> {

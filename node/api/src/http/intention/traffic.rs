@@ -60,15 +60,15 @@ pub(crate) const ROWS: &[&str] = &[
 ];
 
 /// `GET /v1/carrack/edges`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<TrafficEdge>> {
-    let (default, ours) = (call.api_state.context.default_policy, &call.api_state.context.identity.trust_domain);
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<TrafficEdge>> {
+    let (default, ours) = (request.api_state.context.default_policy, &request.api_state.context.identity.trust_domain);
     let read = |view: &StateView| {
         // Omit the traffic of deleted namespaces, so that it does not produce suggested intentions.
         let all = view.state().flows().all().filter(|flow| {
             flow.seen.namespaces(ours).all(|name| view.state().has_namespace(name))
-                && flow.seen.namespaces(ours).any(|name| call.parameters.covers_namespace(name))
+                && flow.seen.namespaces(ours).any(|name| request.parameters.covers_namespace(name))
         });
         Ok(all.map(|flow: &Arc<Flow>| traffic_edge(flow, view.state(), ours, default)).collect::<Vec<_>>())
     };
-    call.read(WatchKey::Flows, read).await
+    request.read(WatchKey::Flows, read).await
 }

@@ -26,8 +26,8 @@ use crate::http::{
 const AN_INTENTION: &str = "an intention";
 
 /// `PUT /v1/connect/intentions/exact`
-pub(crate) async fn put_exact(call: RequestContext, body: IntentionRequest) -> Reply<bool> {
-    let (source, destination) = source_and_destination(&call)?;
+pub(crate) async fn put_exact(request: RequestContext, body: IntentionRequest) -> Reply<bool> {
+    let (source, destination) = source_and_destination(&request)?;
     // As in Consul, the query selects the source and destination. Names in the body are ignored.
     let mut draft = IntentionDraft::new(body)?;
     if !draft.meta.is_empty() {
@@ -36,70 +36,70 @@ pub(crate) async fn put_exact(call: RequestContext, body: IntentionRequest) -> R
     }
     draft.row.set_source(&source);
     let verified = draft.verify(destination.as_str(), &draft.meta)?;
-    let (view, destination) = check_writable(&call, &destination).await?;
+    let (view, destination) = check_writable(&request, &destination).await?;
     let former = view.state().intentions().exact(&destination, &source);
     // If Consul's deprecated API created the existing intention, it becomes a regular one and takes the config entry's
     // `Meta`.
     let meta = former.filter(|former| former.legacy_id.is_none()).map(|former| former.meta.clone());
     let meta = meta.unwrap_or_else(|| entry_meta(view.state(), &destination));
     let expected = former.map_or_else(Revision::default, |former| former.modified);
-    put(&call, expected, Intention { meta, destination, ..verified }).await?;
-    call.respond_true()
+    put(&request, expected, Intention { meta, destination, ..verified }).await?;
+    request.respond_true()
 }
 
 /// `DELETE /v1/connect/intentions/exact`
-pub(crate) async fn delete_exact(call: RequestContext) -> Reply<bool> {
-    let (source, destination) = source_and_destination(&call)?;
-    let (_, destination) = check_writable(&call, &destination).await?;
-    call.propose(Command::DeleteIntention { destination, source }).await?;
-    call.respond_true()
+pub(crate) async fn delete_exact(request: RequestContext) -> Reply<bool> {
+    let (source, destination) = source_and_destination(&request)?;
+    let (_, destination) = check_writable(&request, &destination).await?;
+    request.propose(Command::DeleteIntention { destination, source }).await?;
+    request.respond_true()
 }
 
 /// `POST /v1/connect/intentions`
-pub(crate) async fn create(call: RequestContext, body: IntentionRequest) -> Reply<IntentionIdResponse> {
+pub(crate) async fn create(request: RequestContext, body: IntentionRequest) -> Reply<IntentionIdResponse> {
     let mut draft = IntentionDraft::new(body)?;
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("ID must be empty when creating a new intention".into()));
     }
-    let id = random_uuid(&call.api_state.context);
+    let id = random_uuid(&request.api_state.context);
     draft.row.legacy_id = Some(id);
-    draft.qualify_destination(&call.namespace()?);
+    draft.qualify_destination(&request.namespace()?);
     let mut verified = verified_with_meta(&mut draft, None)?;
-    let (view, destination) = check_writable(&call, &verified.destination).await?;
+    let (view, destination) = check_writable(&request, &verified.destination).await?;
     verified.destination = destination;
     refuse_duplicate(view.state(), &verified)?;
     let (source, destination) = (verified.source.clone(), verified.destination.clone());
-    put(&call, Revision::default(), verified).await.map_err(|error| match error {
+    put(&request, Revision::default(), verified).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::Conflict { .. }) => duplicate(&source, &destination),
         error => error,
     })?;
-    call.json(&IntentionIdResponse { id: id.to_string() })
+    request.json(&IntentionIdResponse { id: id.to_string() })
 }
 
 /// `PUT /v1/connect/intentions/<uuid>`
-pub(crate) async fn update(call: RequestContext, body: IntentionRequest) -> Reply<IntentionIdResponse> {
-    let id = id(&call)?;
+pub(crate) async fn update(request: RequestContext, body: IntentionRequest) -> Reply<IntentionIdResponse> {
+    let id = id(&request)?;
     let mut draft = IntentionDraft::new(body)?;
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("Intention ID in URL and payload do not match".into()));
     }
-    let view = call.committed_view().await?;
-    let former = find_writable_by_id(&call, &view, id)?;
+    let view = request.committed_view().await?;
+    let former = find_writable_by_id(&request, &view, id)?;
     view.state().require_primary(AN_INTENTION)?;
     draft.check_same(&former.source, &former.destination)?;
     draft.row.legacy_id = Some(id);
     let verified = verified_with_meta(&mut draft, Some(former))?;
-    put(&call, former.modified, verified).await?;
-    call.json(&IntentionIdResponse { id: id.to_string() })
+    put(&request, former.modified, verified).await?;
+    request.json(&IntentionIdResponse { id: id.to_string() })
 }
 
 /// `DELETE /v1/connect/intentions/<uuid>`
-pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
-    let id = id(&call)?;
-    let view = call.committed_view().await?;
-    let Intention { destination, source, .. } = find_writable_by_id(&call, &view, id)?.clone();
-    call.propose(Command::DeleteIntention { destination, source }).await?;
-    call.respond_true()
+pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
+    let id = id(&request)?;
+    let view = request.committed_view().await?;
+    let Intention { destination, source, .. } = find_writable_by_id(&request, &view, id)?.clone();
+    request.propose(Command::DeleteIntention { destination, source }).await?;
+    request.respond_true()
 }
 
 /// Checks that the caller may write this destination's intentions and that this is the primary datacenter. Returns the
@@ -107,10 +107,10 @@ pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
 ///
 /// The stored name may differ in letter case, which is safe because the permission check is case-insensitive.
 pub(crate) async fn check_writable(
-    call: &RequestContext,
+    request: &RequestContext,
     destination: &Party,
 ) -> Result<(StateView, Party), HttpError> {
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::IntentionWrite(destination), view.state())?;
     view.state().require_primary(AN_INTENTION)?;
     let known = view.state().intentions().stored_spelling(destination);
@@ -128,8 +128,8 @@ pub(crate) fn map_missing_namespace(error: HttpError) -> HttpError {
     }
 }
 
-async fn put(call: &RequestContext, expected: Revision, intention: Intention) -> Result<(), HttpError> {
-    let put = call.propose(Command::PutIntention { expected, intention: Box::new(intention) }).await;
+async fn put(request: &RequestContext, expected: Revision, intention: Intention) -> Result<(), HttpError> {
+    let put = request.propose(Command::PutIntention { expected, intention: Box::new(intention) }).await;
     put.map(drop).map_err(map_missing_namespace)
 }
 
@@ -144,12 +144,12 @@ fn verified_with_meta(draft: &mut IntentionDraft, former: Option<&Intention>) ->
 }
 
 fn find_writable_by_id<'a>(
-    call: &RequestContext,
+    request: &RequestContext,
     view: &'a StateView,
     id: uuid::Uuid,
 ) -> Result<&'a Intention, HttpError> {
     let found = view.state().intentions().find_by_legacy_id(id);
-    let found = found.filter(|found| call.parameters.covers_namespace(found.destination.namespace()));
+    let found = found.filter(|found| request.parameters.covers_namespace(found.destination.namespace()));
     // Do not reveal whether the intention exists to a caller that cannot write it.
     let found = found.filter(|found| {
         view.is_visible(view.caller.require(RequiredPermission::IntentionWrite(&found.destination), view.state()))

@@ -20,59 +20,60 @@ use crate::http::{
 };
 
 /// `GET /v1/acl/auth-methods`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<MethodEntry>> {
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<MethodEntry>> {
     let list = |view: &StateView| {
         Ok(view.state().logins().methods().map(|it| method_list_entry(it, view.state())).collect::<Vec<_>>())
     };
-    call.read(WatchKey::Policies, list).await
+    request.read(WatchKey::Policies, list).await
 }
 
 /// `GET /v1/acl/auth-method/<name>`
-pub(crate) async fn read(call: RequestContext) -> Reply<MethodEntry> {
-    let name = call.name("auth method")?;
-    let (view, index) = call.watched(WatchKey::Policies).await?;
+pub(crate) async fn read(request: RequestContext) -> Reply<MethodEntry> {
+    let name = request.name("auth method")?;
+    let (view, index) = request.watched(WatchKey::Policies).await?;
     let method = view.state().logins().method(&name);
     let method = method.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")))?;
-    let entry = entry_for_caller(&call, &view, method, view.state()).await?;
-    Ok(call.json(&entry)?.with_index(index).with_freshness(view.freshness).with_no_store())
+    let entry = entry_for_caller(&request, &view, method, view.state()).await?;
+    Ok(request.json(&entry)?.with_index(index).with_freshness(view.freshness).with_no_store())
 }
 
 /// `PUT /v1/acl/auth-method`: creates the auth method, or updates the existing one with the same name.
-pub(crate) async fn put(call: RequestContext, body: AuthMethodRequest) -> Reply<MethodEntry> {
+pub(crate) async fn put(request: RequestContext, body: AuthMethodRequest) -> Reply<MethodEntry> {
     let draft = MethodDraft::new(body, None)?;
-    write(&call, draft).await
+    write(&request, draft).await
 }
 
 /// `PUT /v1/acl/auth-method/<name>`
-pub(crate) async fn update(call: RequestContext, body: AuthMethodRequest) -> Reply<MethodEntry> {
-    let name = call.name("auth method")?;
+pub(crate) async fn update(request: RequestContext, body: AuthMethodRequest) -> Reply<MethodEntry> {
+    let name = request.name("auth method")?;
     let draft = MethodDraft::new(body, Some(&name))?;
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     if view.state().logins().method(&name).is_none() {
         return Err(HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")));
     }
-    write(&call, draft).await
+    write(&request, draft).await
 }
 
 /// `DELETE /v1/acl/auth-method/<name>`
-pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
-    let name = call.name("auth method")?;
+pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
+    let name = request.name("auth method")?;
     // An unknown name may be a pasted secret, which must not reach the Raft log.
-    if call.committed_view().await?.state().logins().method(&name).is_some() {
-        call.propose(Command::DeleteAuthMethod { name }).await?;
+    if request.committed_view().await?.state().logins().method(&name).is_some() {
+        request.propose(Command::DeleteAuthMethod { name }).await?;
     }
-    call.respond_true()
+    request.respond_true()
 }
 
-async fn write(call: &RequestContext, draft: MethodDraft) -> Reply<MethodEntry> {
-    let view = call.committed_view().await?;
+async fn write(request: &RequestContext, draft: MethodDraft) -> Reply<MethodEntry> {
+    let view = request.committed_view().await?;
     view.state().require(LOGINS)?;
     let form = draft.form.clone();
-    let (method, warning) = draft.into_method(&call.api_state.context, view.state()).await?;
+    let (method, warning) = draft.into_method(&request.api_state.context, view.state()).await?;
     let expected = view.state().logins().method(&method.name).map(|former| former.modified).unwrap_or_default();
     let name = method.name.clone();
-    let proposed = annotations::propose(call, expected, AclObject::AuthMethod(method).annotated(form)).await?;
-    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
+    let proposed = annotations::propose(request, expected, AclObject::AuthMethod(method).annotated(form)).await?;
+    let applied =
+        request.state_after(proposed.index).await.unwrap_or_else(|| request.api_state.context.replica.state());
     let written = applied.state.logins().method(&name);
     let written = written.ok_or_else(|| {
         HttpError::OutcomeUnknown(
@@ -80,18 +81,18 @@ async fn write(call: &RequestContext, draft: MethodDraft) -> Reply<MethodEntry> 
         )
     })?;
     let mut warnings =
-        if written.kind == KUBERNETES { kubernetes::warnings(call, &applied.state, written)? } else { Vec::new() };
+        if written.kind == KUBERNETES { kubernetes::warnings(request, &applied.state, written)? } else { Vec::new() };
     // This warning goes last, because it may end with a Kubernetes manifest to apply.
     warnings.extend(warning);
     let warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
-    let entry = MethodEntry { warning, ..entry_for_caller(call, &view, written, &applied.state).await? };
-    Ok(call.json(&entry)?.with_no_store())
+    let entry = MethodEntry { warning, ..entry_for_caller(request, &view, written, &applied.state).await? };
+    Ok(request.json(&entry)?.with_no_store())
 }
 
 /// Returns an auth method with its settings. A reviewer token is included only if the caller may write the auth method,
 /// and the audit log then records the disclosure.
 async fn entry_for_caller(
-    call: &RequestContext,
+    request: &RequestContext,
     view: &StateView,
     method: &AuthMethod,
     state: &State,
@@ -103,13 +104,13 @@ async fn entry_for_caller(
     let settings = stored_settings(method)?;
     let may_read = view.has_acl_access(DEFAULT_NAMESPACE, true);
     let token = if may_read {
-        call.api_state.context.kubernetes.unseal_reviewer_token(&method.name, &settings).ok().flatten()
+        request.api_state.context.kubernetes.unseal_reviewer_token(&method.name, &settings).ok().flatten()
     } else {
         None
     };
     if token.is_some() {
         let target = ("auth-method/{name}", method.name.to_string());
-        let recorded = call.trail.record_disclosure(&call.api_state.context, "auth-method.read-secret", target);
+        let recorded = request.trail.record_disclosure(&request.api_state.context, "auth-method.read-secret", target);
         recorded.await.map_err(map_propose_error)?;
     }
     Ok(entry(kubernetes::config(&settings, token.as_ref().map(|token| token.as_str()))?))

@@ -22,39 +22,39 @@ use crate::http::{
 };
 
 /// `GET /v1/acl/binding-rules`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<RuleEntry>> {
-    let method = call.parameters.text("authmethod");
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<RuleEntry>> {
+    let method = request.parameters.text("authmethod");
     let list = |view: &StateView| {
         let rules = view.state().logins().rules();
         let rules = rules.filter(|rule| method.is_none_or(|method| rule.method.as_str() == method));
         Ok(rules.map(|rule| rule_entry(rule, view.state())).collect::<Vec<_>>())
     };
-    call.read(WatchKey::Policies, list).await
+    request.read(WatchKey::Policies, list).await
 }
 
 /// `GET /v1/acl/binding-rule/<id>`
-pub(crate) async fn read(call: RequestContext) -> Reply<RuleEntry> {
-    let id = id(&call)?;
-    call.read(WatchKey::Policies, |view| Ok(rule_entry(find_rule(view.state(), id)?, view.state()))).await
+pub(crate) async fn read(request: RequestContext) -> Reply<RuleEntry> {
+    let id = id(&request)?;
+    request.read(WatchKey::Policies, |view| Ok(rule_entry(find_rule(view.state(), id)?, view.state()))).await
 }
 
 /// `PUT /v1/acl/binding-rule`
-pub(crate) async fn create(call: RequestContext, body: BindingRuleRequest) -> Reply<RuleEntry> {
+pub(crate) async fn create(request: RequestContext, body: BindingRuleRequest) -> Reply<RuleEntry> {
     let draft = RuleDraft::new(body)?;
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("Cannot specify the ID when creating a new binding rule".into()));
     }
-    let id = random_uuid(&call.api_state.context);
-    write(&call, Revision::default(), id, draft).await
+    let id = random_uuid(&request.api_state.context);
+    write(&request, Revision::default(), id, draft).await
 }
 
 /// `PUT /v1/acl/binding-rule/<id>`
-pub(crate) async fn update(call: RequestContext, body: BindingRuleRequest) -> Reply<RuleEntry> {
-    let (id, mut draft) = (id(&call)?, RuleDraft::new(body)?);
+pub(crate) async fn update(request: RequestContext, body: BindingRuleRequest) -> Reply<RuleEntry> {
+    let (id, mut draft) = (id(&request)?, RuleDraft::new(body)?);
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("BindingRule ID in URL and payload do not match".into()));
     }
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     let former = find_rule(view.state(), id)?;
     if draft.method.as_ref().is_some_and(|method| *method != former.method) {
         return Err(HttpError::BadRequest(
@@ -62,42 +62,43 @@ pub(crate) async fn update(call: RequestContext, body: BindingRuleRequest) -> Re
         ));
     }
     draft.method = Some(former.method.clone());
-    write(&call, former.modified, id, draft).await
+    write(&request, former.modified, id, draft).await
 }
 
 /// `DELETE /v1/acl/binding-rule/<id>`
-pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
-    let id = id(&call)?;
+pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
+    let id = id(&request)?;
     // An unknown ID may be a pasted secret, which must not reach the Raft log.
-    if call.committed_view().await?.state().logins().rule(&id).is_some() {
-        call.propose(Command::DeleteBindingRule { id }).await?;
+    if request.committed_view().await?.state().logins().rule(&id).is_some() {
+        request.propose(Command::DeleteBindingRule { id }).await?;
     }
-    call.respond_true()
+    request.respond_true()
 }
 
-async fn write(call: &RequestContext, expected: Revision, id: Uuid, draft: RuleDraft) -> Reply<RuleEntry> {
-    let view = call.committed_view().await?;
+async fn write(request: &RequestContext, expected: Revision, id: Uuid, draft: RuleDraft) -> Reply<RuleEntry> {
+    let view = request.committed_view().await?;
     view.state().require(LOGINS)?;
     if let Some(name) = &draft.method {
-        unix::ensure_built_in(call, view.state(), name).await?;
+        unix::ensure_built_in(request, view.state(), name).await?;
     }
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     let form = draft.form.clone();
     let rule = draft.into_rule(view.state(), id)?;
     let warning = rule_warning(&rule, view.state());
-    let proposed = annotations::propose(call, expected, AclObject::BindingRule(rule).annotated(form)).await?;
-    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
+    let proposed = annotations::propose(request, expected, AclObject::BindingRule(rule).annotated(form)).await?;
+    let applied =
+        request.state_after(proposed.index).await.unwrap_or_else(|| request.api_state.context.replica.state());
     let written = applied.state.logins().rule(&id);
     let written = written.ok_or_else(|| {
         HttpError::OutcomeUnknown(
             "the binding rule was deleted concurrently, or this server has not applied the write yet".into(),
         )
     })?;
-    call.json(&RuleEntry { warning, ..rule_entry(written, &applied.state) })
+    request.json(&RuleEntry { warning, ..rule_entry(written, &applied.state) })
 }
 
-fn id(call: &RequestContext) -> Result<Uuid, HttpError> {
-    Ok(parse_id("binding rule's ID", call.text())?)
+fn id(request: &RequestContext) -> Result<Uuid, HttpError> {
+    Ok(parse_id("binding rule's ID", request.text())?)
 }
 
 fn find_rule(state: &State, id: Uuid) -> Result<&BindingRule, HttpError> {

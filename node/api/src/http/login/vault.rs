@@ -15,7 +15,7 @@ use serde_json::json;
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply, vault};
 
 /// `POST /v1/auth/<auth method>/login`
-pub(crate) async fn login(call: RequestContext, body: VaultLoginRequest) -> Reply<VaultResponse<(), VaultAuth>> {
+pub(crate) async fn login(request: RequestContext, body: VaultLoginRequest) -> Reply<VaultResponse<(), VaultAuth>> {
     let unsupported = [
         (body.role_id, "AppRole"),
         (body.secret_id, "AppRole"),
@@ -33,10 +33,10 @@ pub(crate) async fn login(call: RequestContext, body: VaultLoginRequest) -> Repl
     let role = body.role.ok_or_else(|| lacks("role"))?;
     let jwt = body.jwt.ok_or_else(|| lacks("jwt"))?;
     let login =
-        LoginRequest { auth_method: Some(call.text().into()), bearer_token: Some(jwt), ..LoginRequest::default() };
-    let scope = LoginScope { namespace: call.parameters.explicit_namespace.as_ref(), role: Some(&role) };
-    let LoginResult { token, secret, index, note } = log_in(&call, &login, scope).await?;
-    let applied = call.latest_state_after(index).await;
+        LoginRequest { auth_method: Some(request.text().into()), bearer_token: Some(jwt), ..LoginRequest::default() };
+    let scope = LoginScope { namespace: request.parameters.explicit_namespace.as_ref(), role: Some(&role) };
+    let LoginResult { token, secret, index, note } = log_in(&request, &login, scope).await?;
+    let applied = request.latest_state_after(index).await;
     let policies = granted_names(&token, &applied.state);
     let auth = VaultAuth {
         client_token: secret.to_string().into(),
@@ -44,10 +44,10 @@ pub(crate) async fn login(call: RequestContext, body: VaultLoginRequest) -> Repl
         token_policies: policies.clone(),
         policies,
         metadata: json!({ "role": role }),
-        lease_duration: token.expires_at.map_or(0, |end| end.since(call.now()).as_secs()),
+        lease_duration: token.expires_at.map_or(0, |end| end.since(request.now()).as_secs()),
         token_type: "service".into(),
         orphan: true,
         ..VaultAuth::default()
     };
-    vault::respond(&call, (), auth, note.into_iter().collect())
+    vault::respond(&request, (), auth, note.into_iter().collect())
 }

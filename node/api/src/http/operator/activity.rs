@@ -5,15 +5,15 @@ use carrack_daemon::server::monitoring::denial_history::{minutes_ago, per_minute
 
 use crate::http::{request::context::RequestContext, response::Reply};
 
-pub(crate) async fn read(call: RequestContext) -> Reply<Activity> {
-    let (view, now, context) = (call.local_view()?, call.now(), &call.api_state.context);
+pub(crate) async fn read(request: RequestContext) -> Reply<Activity> {
+    let (view, now, context) = (request.local_view()?, request.now(), &request.api_state.context);
     let times = view.state().issuances().before(u64::MAX).map(|record| record.recorded_at);
     let issued = times.take_while(|time| *time > now || minutes_ago(*time, now).is_some()).map(|time| (time, 1));
     let activity = Activity {
         time: now.to_string(),
-        issued: per_minute(issued, now).into(),
-        denied_connections: context.denied_connections.last_hour(now).into(),
-        denied_requests: context.denied_requests.last_hour(now).into(),
+        issued: per_minute(issued, now),
+        denied_connections: context.denied_connections.last_hour(now),
+        denied_requests: context.denied_requests.last_hour(now),
     };
-    Ok(call.json(&activity)?.with_freshness(view.freshness))
+    Ok(request.json(&activity)?.with_freshness(view.freshness))
 }

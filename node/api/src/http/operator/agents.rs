@@ -18,17 +18,17 @@ use crate::http::{error::HttpError, request::context::RequestContext, response::
 pub const AGENTS_LISTED_MAX: usize = 10_000;
 
 /// `PUT /v1/carrack/agent-token`
-pub(crate) async fn create_token(call: RequestContext, body: JoinTokenRequest) -> Reply<JoinToken> {
+pub(crate) async fn create_token(request: RequestContext, body: JoinTokenRequest) -> Reply<JoinToken> {
     let name = body.node_name.ok_or_else(|| {
         HttpError::BadRequest("NodeName is missing: an agent token must name the host that it is for".into())
     })?;
     let name = Name::parse("node name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
-    agent_token(&call, name, body.ttl.non_zero().unwrap_or(TOKEN_TTL_DEFAULT)).await
+    agent_token(&request, name, body.ttl.non_zero().unwrap_or(TOKEN_TTL_DEFAULT)).await
 }
 
 /// Creates a one-time agent token for a host, and returns it in a response.
-pub(crate) async fn agent_token(call: &RequestContext, name: Name, ttl: Duration) -> Reply<JoinToken> {
-    let view = call.committed_view().await?;
+pub(crate) async fn agent_token(request: &RequestContext, name: Name, ttl: Duration) -> Reply<JoinToken> {
+    let view = request.committed_view().await?;
     let warning = view.state().agent(&name).map(|agent| {
         format!(
             "an agent named `{name}` already joined at {}. A new agent that joins with this token replaces the \
@@ -36,7 +36,7 @@ pub(crate) async fn agent_token(call: &RequestContext, name: Name, ttl: Duration
             agent.joined_at
         )
     });
-    let (token, expires_at) = create_agent_token(&call.api_state.context, name, ttl, Some(&call.trail)).await?;
+    let (token, expires_at) = create_agent_token(&request.api_state.context, name, ttl, Some(&request.trail)).await?;
     let text = token.expose_text();
     let command = Zeroizing::new(format!("carrack agent --join {}", *text));
     let entry = JoinToken {
@@ -46,15 +46,15 @@ pub(crate) async fn agent_token(call: &RequestContext, name: Name, ttl: Duration
         command: command.into(),
         warning,
     };
-    Ok(call.json(&entry)?.with_no_store())
+    Ok(request.json(&entry)?.with_no_store())
 }
 
 /// `GET /v1/carrack/agents?after=<node>`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<AgentEntry>> {
-    let (view, index) = call.watched(WatchKey::Agents).await?;
-    let connected = call.api_state.context.agents.by_key();
-    let entries = entries(view.state(), &connected, call.parameters.text("after").unwrap_or_default());
-    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness))
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<AgentEntry>> {
+    let (view, index) = request.watched(WatchKey::Agents).await?;
+    let connected = request.api_state.context.agents.by_key();
+    let entries = entries(view.state(), &connected, request.parameters.text("after").unwrap_or_default());
+    Ok(request.json(&entries)?.with_index(index).with_freshness(view.freshness))
 }
 
 fn entries(state: &State, connected: &BTreeMap<Digest, ConnectedAgent>, after: &str) -> Vec<AgentEntry> {
@@ -72,9 +72,9 @@ fn entries(state: &State, connected: &BTreeMap<Digest, ConnectedAgent>, after: &
 }
 
 /// `DELETE /v1/carrack/agents/<node>`
-pub(crate) async fn remove(call: RequestContext) -> Reply<bool> {
-    let view = call.committed_view().await?;
-    let node = call.name("node name")?;
+pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
+    let view = request.committed_view().await?;
+    let node = request.name("node name")?;
     let agent = view.state().agent(&node);
     let agent = agent.ok_or_else(|| {
         HttpError::NotFound(format!(
@@ -82,6 +82,6 @@ pub(crate) async fn remove(call: RequestContext) -> Reply<bool> {
             Redacted::new(node.as_str())
         ))
     })?;
-    call.propose(Command::RemoveAgent { node: node.clone(), expected: agent.modified }).await?;
-    call.respond_true()
+    request.propose(Command::RemoveAgent { node: node.clone(), expected: agent.modified }).await?;
+    request.respond_true()
 }

@@ -10,45 +10,45 @@ use carrack_daemon::audit::{
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/audit`
-pub(crate) async fn servers(call: RequestContext) -> Reply<AuditServers> {
-    let view = call.local_view()?;
+pub(crate) async fn servers(request: RequestContext) -> Reply<AuditServers> {
+    let view = request.local_view()?;
     let servers = view.state().members().map(|member| member.name.to_string()).collect();
     let node_ids = Some(view.state().members().map(|member| (member.name.to_string(), member.node.0)).collect());
-    let datacenter = call.api_state.context.identity.datacenter.to_string();
-    call.json(&AuditServers { datacenter, servers, node_ids })
+    let datacenter = request.api_state.context.identity.datacenter.to_string();
+    request.json(&AuditServers { datacenter, servers, node_ids })
 }
 
 /// `GET /v1/carrack/audit/{server}`
-pub(crate) async fn read(call: RequestContext) -> Reply<AuditPage> {
+pub(crate) async fn read(request: RequestContext) -> Reply<AuditPage> {
     let time = |text: &str| parse_time(text).ok_or("expected an RFC 3339 time, such as 2030-01-02T15:04:05Z");
-    let text = |name| call.parameters.text(name).map(str::to_owned);
+    let text = |name| request.parameters.text(name).map(str::to_owned);
     let filter = Filter {
-        since: call.parameters.parsed("since", time)?,
-        until: call.parameters.parsed("until", time)?,
+        since: request.parameters.parsed("since", time)?,
+        until: request.parameters.parsed("until", time)?,
         actor: text("actor"),
         action: text("action"),
         target: text("target"),
         request_id: text("request-id"),
     };
-    let log = call.parameters.parsed("log", str::parse)?.unwrap_or_default();
-    let newest = call.parameters.parsed("newest", |text| text.parse().map_err(|_| "expected a positive number"))?;
+    let log = request.parameters.parsed("log", str::parse)?.unwrap_or_default();
+    let newest = request.parameters.parsed("newest", |text| text.parse().map_err(|_| "expected a positive number"))?;
     let start = if newest.is_some() { Cursor::END } else { Cursor::default() };
-    let cursor = call.parameters.parsed("cursor", str::parse)?.unwrap_or(start);
-    let server = call.local_view()?.state().members().find(|member| member.name.as_str() == call.text()).cloned();
+    let cursor = request.parameters.parsed("cursor", str::parse)?.unwrap_or(start);
+    let server = request.local_view()?.state().members().find(|member| member.name.as_str() == request.text()).cloned();
     let server = server.ok_or_else(|| {
-        let name = Redacted::new(call.text());
+        let name = Redacted::new(request.text());
         HttpError::NotFound(format!(
             "this datacenter has no server `{name}`; `GET /v1/carrack/audit` lists its servers"
         ))
     })?;
     // Below that level, no server has an archive, and an older one would reject its name.
-    if log == LogName::Archive && !call.local_view()?.state().supports(AUDIT_ACTORS) {
+    if log == LogName::Archive && !request.local_view()?.state().supports(AUDIT_ACTORS) {
         let empty = AuditPage { lines: Vec::new(), cursor: cursor.to_string(), has_more: false };
-        return call.json(&empty);
+        return request.json(&empty);
     }
-    let page = query::read(&call.api_state.context, &server, Query { log, cursor, filter, newest }).await;
+    let page = query::read(&request.api_state.context, &server, Query { log, cursor, filter, newest }).await;
     let Page { lines, cursor, has_more } = page.map_err(|reason| {
         HttpError::Unavailable(format!("cannot read the audit log of server {}: {reason}", server.name))
     })?;
-    Ok(call.json(&AuditPage { lines, cursor: cursor.to_string(), has_more })?.with_no_store())
+    Ok(request.json(&AuditPage { lines, cursor: cursor.to_string(), has_more })?.with_no_store())
 }

@@ -33,36 +33,36 @@ const DIFFERENCES_LISTED_MAX: usize = 10_000;
 const ATTEMPTS_MAX: usize = 5;
 
 /// `GET /v1/snapshot`
-pub(crate) async fn save(call: RequestContext) -> Reply<Archive> {
-    let view = call.view().await?;
+pub(crate) async fn save(request: RequestContext) -> Reply<Archive> {
+    let view = request.view().await?;
     let index = view.state().index();
-    let archive = backup::save(&call.api_state.context, view.state().clone()).await?;
+    let archive = backup::save(&request.api_state.context, view.state().clone()).await?;
     log::info!(accessor = view.caller.accessor().map(log::display), index, "an operator downloaded a backup");
     let response = ResponseBuilder::new("application/x-gzip", archive);
     Ok(response.with_index(index).with_freshness(view.freshness).with_no_store())
 }
 
 /// `POST /v1/carrack/snapshot/plan`
-pub(crate) async fn plan(call: RequestContext) -> Reply<RestoreResponse> {
-    let (head, saved) = load(&call).await?;
-    let (response, _) = plan_from_committed_state(&call, &head, &saved).await?;
-    call.json(&response)
+pub(crate) async fn plan(request: RequestContext) -> Reply<RestoreResponse> {
+    let (head, saved) = load(&request).await?;
+    let (response, _) = plan_from_committed_state(&request, &head, &saved).await?;
+    request.json(&response)
 }
 
 /// `PUT /v1/snapshot`
-pub(crate) async fn restore(call: RequestContext) -> Reply<RestoreResponse> {
-    let (head, saved) = load(&call).await?;
-    let accessor = call.local_view()?.caller.accessor();
+pub(crate) async fn restore(request: RequestContext) -> Reply<RestoreResponse> {
+    let (head, saved) = load(&request).await?;
+    let accessor = request.local_view()?.caller.accessor();
     for _ in 0..ATTEMPTS_MAX {
-        let (response, commands) = plan_from_committed_state(&call, &head, &saved).await?;
-        match propose_all(&call, commands).await {
+        let (response, commands) = plan_from_committed_state(&request, &head, &saved).await?;
+        match propose_all(&request, commands).await {
             Err(HttpError::Rejected(Rejection::Conflict { .. })) => {}
             Err(error) => return Err(error),
             Ok(index) => {
                 let RestoreResponse { created, updated, deleted, .. } = response;
                 let (accessor, taken_at) = (accessor.map(log::display), log::display(head.taken_at));
                 log::warn!(accessor, taken_at, index, created, updated, deleted, "an operator restored a backup");
-                return call.json(&RestoreResponse { index, ..response });
+                return request.json(&RestoreResponse { index, ..response });
             }
         }
     }
@@ -74,20 +74,20 @@ pub(crate) async fn restore(call: RequestContext) -> Reply<RestoreResponse> {
 }
 
 /// Verifies and decodes the backup in the request body.
-async fn load(call: &RequestContext) -> Result<(BackupHead, State), HttpError> {
-    let (current, archive) = (call.committed_view().await?.state().clone(), call.body.clone());
+async fn load(request: &RequestContext) -> Result<(BackupHead, State), HttpError> {
+    let (current, archive) = (request.committed_view().await?.state().clone(), request.body.clone());
     current.require(BACKUPS)?;
-    Ok(call.api_state.context.backups.exclusively(move || backup::restore::load(&archive, &current)).await?)
+    Ok(request.api_state.context.backups.exclusively(move || backup::restore::load(&archive, &current)).await?)
 }
 
 async fn plan_from_committed_state(
-    call: &RequestContext,
+    request: &RequestContext,
     head: &BackupHead,
     saved: &State,
 ) -> Result<(RestoreResponse, Vec<Command>), HttpError> {
-    let context = &call.api_state.context;
-    let (current, head, saved) = (call.committed_view().await?.state().clone(), head.clone(), saved.clone());
-    let (kubernetes, id) = (context.kubernetes.clone(), random_uuid(&call.api_state.context));
+    let context = &request.api_state.context;
+    let (current, head, saved) = (request.committed_view().await?.state().clone(), head.clone(), saved.clone());
+    let (kubernetes, id) = (context.kubernetes.clone(), random_uuid(&request.api_state.context));
     let planned = context.backups.exclusively(move || {
         let plan = backup::restore::plan(&current, &saved, &kubernetes);
         Ok((describe(&head, &current, plan.differences), backup::restore::commands(&current, id, plan.changes)?))
@@ -96,13 +96,13 @@ async fn plan_from_committed_state(
 }
 
 /// Proposes the commands in order. Returns the Raft index of the last one, once this server has applied it.
-async fn propose_all(call: &RequestContext, commands: Vec<Command>) -> Result<Option<u64>, HttpError> {
+async fn propose_all(request: &RequestContext, commands: Vec<Command>) -> Result<Option<u64>, HttpError> {
     let mut index = None;
     for command in commands {
-        index = Some(call.propose(command).await?.index);
+        index = Some(request.propose(command).await?.index);
     }
     if let Some(index) = index {
-        call.state_after(index).await;
+        request.state_after(index).await;
     }
     Ok(index)
 }

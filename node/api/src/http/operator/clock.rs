@@ -42,15 +42,15 @@ fn entry(state: &State, now: Timestamp, clocks: &VoterClocks) -> ClockStatus {
 }
 
 /// `GET /v1/carrack/clock`
-pub(crate) async fn read(call: RequestContext) -> Reply<ClockStatus> {
-    let clocks = call.api_state.context.replica.voter_clocks().await;
-    let view = call.committed_view().await?;
-    call.json(&entry(view.state(), call.now(), &clocks))
+pub(crate) async fn read(request: RequestContext) -> Reply<ClockStatus> {
+    let clocks = request.api_state.context.replica.voter_clocks().await;
+    let view = request.committed_view().await?;
+    request.json(&entry(view.state(), request.now(), &clocks))
 }
 
 /// `PUT /v1/carrack/clock/set-back`
-pub(crate) async fn set_back(call: RequestContext, _: EmptyRequest) -> Reply<ClockStatus> {
-    let clocks = call.api_state.context.replica.voter_clocks().await;
+pub(crate) async fn set_back(request: RequestContext, _: EmptyRequest) -> Reply<ClockStatus> {
+    let clocks = request.api_state.context.replica.voter_clocks().await;
     let Some(agreed) = clocks.agreed else {
         return Err(HttpError::Conflict(format!(
             "cannot set the cluster time back: the clocks of a majority of the {} voters must agree within 5 s, \
@@ -63,14 +63,14 @@ pub(crate) async fn set_back(call: RequestContext, _: EmptyRequest) -> Reply<Clo
     // offset, so wait for that.
     let until = Instant::now() + RECORD_TIMEOUT;
     loop {
-        let state = &call.api_state.context.replica.state().state;
-        if matches_recorded_skew(state.clock(), call.now(), agreed) || Instant::now() >= until {
+        let state = &request.api_state.context.replica.state().state;
+        if matches_recorded_skew(state.clock(), request.now(), agreed) || Instant::now() >= until {
             break;
         }
         sleep(POLL_INTERVAL).await;
     }
-    let set = call.propose(Command::SetTimeBack { clocks: agreed }).await?;
-    let applied = call.latest_state_after(set.index).await;
+    let set = request.propose(Command::SetTimeBack { clocks: agreed }).await?;
+    let applied = request.latest_state_after(set.index).await;
     log::warn!(log_time = %applied.state.now(), "an operator set the cluster time back to match the servers' clocks");
-    call.json(&entry(&applied.state, applied.cluster_time(), &clocks))
+    request.json(&entry(&applied.state, applied.cluster_time(), &clocks))
 }

@@ -19,24 +19,28 @@ use zeroize::Zeroizing;
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/federation`
-pub(crate) async fn list(call: RequestContext) -> Reply<FederationResponse> {
-    let view = call.view().await?;
+pub(crate) async fn list(request: RequestContext) -> Reply<FederationResponse> {
+    let view = request.view().await?;
     let own = view.state().own_datacenter().ok_or(HttpError::NoLeader)?;
     let entry = FederationResponse {
         datacenter: own.name.to_string(),
         primary: view.state().primary().unwrap_or(&own.name).to_string(),
-        trust_domain: call.api_state.context.identity.trust_domain.to_string(),
+        trust_domain: request.api_state.context.identity.trust_domain.to_string(),
         cluster_id: own.cluster.to_string(),
         wan_addresses: own.wan_addresses,
-        datacenters: view.state().datacenters().map(|other| datacenter(call.server(), view.state(), other)).collect(),
-        secondary: secondary(call.server(), view.state()),
+        datacenters: view
+            .state()
+            .datacenters()
+            .map(|other| datacenter(request.server(), view.state(), other))
+            .collect(),
+        secondary: secondary(request.server(), view.state()),
     };
     let index = view.state().modified(&WatchKey::Datacenters).0.max(1);
-    Ok(call.json(&entry)?.with_index(index).with_freshness(view.freshness))
+    Ok(request.json(&entry)?.with_index(index).with_freshness(view.freshness))
 }
 
 /// `PUT /v1/carrack/federation/token`
-pub(crate) async fn create_token(call: RequestContext, body: FederationTokenRequest) -> Reply<FederationToken> {
+pub(crate) async fn create_token(request: RequestContext, body: FederationTokenRequest) -> Reply<FederationToken> {
     let ttl = body.ttl.non_zero().unwrap_or(TOKEN_TTL_DEFAULT);
     let external = ExternalAddresses { grpc: body.external_addresses, wan: body.external_wan_addresses };
     let name = body.datacenter.ok_or_else(|| {
@@ -45,9 +49,9 @@ pub(crate) async fn create_token(call: RequestContext, body: FederationTokenRequ
         )
     })?;
     let name = Name::parse("datacenter", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
-    call.committed_view().await?;
+    request.committed_view().await?;
     let (token, expires_at) =
-        create_federation_token_via(call.server(), name, ttl, &external, Some(&call.trail)).await?;
+        create_federation_token_via(request.server(), name, ttl, &external, Some(&request.trail)).await?;
     let text = token.expose_text();
     let datacenter = token.datacenter.to_string();
     let command = Zeroizing::new(format!(
@@ -56,13 +60,13 @@ pub(crate) async fn create_token(call: RequestContext, body: FederationTokenRequ
     ));
     let entry =
         FederationToken { token: text.into(), datacenter, expires_at: expires_at.to_string(), command: command.into() };
-    Ok(call.json(&entry)?.with_no_store())
+    Ok(request.json(&entry)?.with_no_store())
 }
 
 /// `DELETE /v1/carrack/federation/{datacenter}`
-pub(crate) async fn remove(call: RequestContext) -> Reply<bool> {
-    let name = call.name("datacenter")?;
-    call.committed_view().await?;
-    call.propose(Command::RemoveDatacenter { name }).await?;
-    call.respond_true()
+pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
+    let name = request.name("datacenter")?;
+    request.committed_view().await?;
+    request.propose(Command::RemoveDatacenter { name }).await?;
+    request.respond_true()
 }

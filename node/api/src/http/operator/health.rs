@@ -56,10 +56,10 @@ pub(crate) async fn live(_call: RequestContext) -> Reply<Text> {
 
 /// `GET /readyz`: returns 503 with the reasons if this server cannot issue certificates. With `?api`, it ignores the
 /// conditions that all servers share. Older releases ignore that parameter, so a probe can use it with any of them.
-pub(crate) async fn ready(call: RequestContext) -> Reply<Text> {
-    let (context, applied) = (&call.api_state.context, call.api_state.context.replica.state());
+pub(crate) async fn ready(request: RequestContext) -> Reply<Text> {
+    let (context, applied) = (&request.api_state.context, request.api_state.context.replica.state());
     let mut reasons = not_ready_reasons(context, &applied.state);
-    if call.parameters.has("api") {
+    if request.parameters.has("api") {
         reasons.retain(|reason| !is_shared(reason.code, &applied.state));
     }
     if reasons.is_empty() {
@@ -70,20 +70,20 @@ pub(crate) async fn ready(call: RequestContext) -> Reply<Text> {
 }
 
 /// `GET /metrics`
-pub(crate) async fn metrics(call: RequestContext) -> Reply<Text> {
-    update_gauges(&call);
-    metrics_response(&call.api_state.context.metrics, call.now(), call.parameters.metrics_form)
+pub(crate) async fn metrics(request: RequestContext) -> Reply<Text> {
+    update_gauges(&request);
+    metrics_response(&request.api_state.context.metrics, request.now(), request.parameters.metrics_form)
 }
 
 /// `GET /v1/agent/metrics`
-pub(crate) async fn agent_metrics(call: RequestContext) -> Reply<MetricsSummary> {
-    update_gauges(&call);
-    consul_metrics::respond(&call.api_state.context.metrics, call.now(), &call.parameters)
+pub(crate) async fn agent_metrics(request: RequestContext) -> Reply<MetricsSummary> {
+    update_gauges(&request);
+    consul_metrics::respond(&request.api_state.context.metrics, request.now(), &request.parameters)
 }
 
 /// Updates the gauges that are computed only when metrics are scraped.
-fn update_gauges(call: &RequestContext) {
-    let api_state = &call.api_state;
+fn update_gauges(request: &RequestContext) {
+    let api_state = &request.api_state;
     let agents = &api_state.context.agents;
     let (context, metrics) = (&api_state.context, &api_state.context.metrics);
     metrics.set_agent_streams(agents.stream_count(), agents.topic_count());

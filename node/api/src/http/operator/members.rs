@@ -31,41 +31,41 @@ use crate::http::{
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// `GET /v1/carrack/members`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<MemberEntry>> {
-    let (view, index) = call.watched(WatchKey::Members).await?;
-    let entries = members(view.state(), &ReplicaSummary::capture(&call.api_state.context.replica));
-    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness))
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<MemberEntry>> {
+    let (view, index) = request.watched(WatchKey::Members).await?;
+    let entries = members(view.state(), &ReplicaSummary::capture(&request.api_state.context.replica));
+    Ok(request.json(&entries)?.with_index(index).with_freshness(view.freshness))
 }
 
 /// `DELETE /v1/carrack/members/<name or id>`: removes a server. Responds with `true` once the removal is complete, or
 /// with status 202 and an explanation if it is still pending.
-pub(crate) async fn remove(call: RequestContext) -> Reply<bool> {
-    let view = call.committed_view().await?;
-    let node = resolve_server(&view, call.text())?;
+pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
+    let view = request.committed_view().await?;
+    let node = resolve_server(&view, request.text())?;
     let is_requested = view.state().member(node).is_none_or(|member| member.is_leaving);
-    if !is_requested && let Some(reason) = removal_block_reason(&call, node).await {
+    if !is_requested && let Some(reason) = removal_block_reason(&request, node).await {
         let name = raft::name(view.state(), node);
         return Err(HttpError::Conflict(format!("cannot remove {name}; keep it running: {reason}")));
     }
-    call.propose(Command::RequestRemoval { node }).await?;
-    if wait_for_removal(&call, node).await? {
-        return call.respond_true();
+    request.propose(Command::RequestRemoval { node }).await?;
+    if wait_for_removal(&request, node).await? {
+        return request.respond_true();
     }
     let name = raft::name(view.state(), node);
     // The peers of a server that has just been removed refuse it, which would look like an outage.
-    let is_own_removal = node == call.api_state.context.identity.node;
-    let reason = if is_own_removal { None } else { removal_block_reason(&call, node).await };
+    let is_own_removal = node == request.api_state.context.identity.node;
+    let reason = if is_own_removal { None } else { removal_block_reason(&request, node).await };
     let reason = reason.unwrap_or_else(|| "run `carrack status` on the leader to see what blocks the removal".into());
     let text = format!(
         "{name} is not removed yet, keep it running: {reason}. The removal is recorded and continues automatically; \
          `carrack members list` shows {name} until it is complete"
     );
-    Ok(call.json(&text)?.with_status(StatusCode::ACCEPTED).into_response().into())
+    Ok(request.json(&text)?.with_status(StatusCode::ACCEPTED).into_response().into())
 }
 
 /// Returns the reason why removing `node` is unsafe now, or `None` if it is safe.
-async fn removal_block_reason(call: &RequestContext, node: NodeId) -> Option<String> {
-    let replica = &call.api_state.context.replica;
+async fn removal_block_reason(request: &RequestContext, node: NodeId) -> Option<String> {
+    let replica = &request.api_state.context.replica;
     let voters = replica.subscribe().borrow().membership.voters.clone();
     if !voters.contains(&node) {
         return None;
@@ -89,13 +89,13 @@ fn resolve_server(view: &StateView, text: &str) -> Result<NodeId, HttpError> {
     })
 }
 
-async fn wait_for_removal(call: &RequestContext, node: NodeId) -> Result<bool, HttpError> {
+async fn wait_for_removal(request: &RequestContext, node: NodeId) -> Result<bool, HttpError> {
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
-    let replica = &call.api_state.context.replica;
+    let replica = &request.api_state.context.replica;
     loop {
         let applied = replica.state();
         // A server does not receive the entry that removes it, and learns of its removal from its peers.
-        let is_own_removal = node == replica.node() && call.api_state.context.removal_reason().is_some();
+        let is_own_removal = node == replica.node() && request.api_state.context.removal_reason().is_some();
         if is_own_removal || applied.state.member(node).is_none() {
             return Ok(true);
         }
@@ -103,45 +103,46 @@ async fn wait_for_removal(call: &RequestContext, node: NodeId) -> Result<bool, H
             return Ok(false);
         }
         let seen = applied.state.modified(&WatchKey::Members);
-        call.wait_for(WatchKey::Members, seen, deadline.min(Instant::now() + Duration::from_millis(250))).await?;
+        request.wait_for(WatchKey::Members, seen, deadline.min(Instant::now() + Duration::from_millis(250))).await?;
     }
 }
 
 /// `POST /v1/operator/raft/transfer-leader`: transfers leadership to the server in `?id=`, or to any suitable voter.
-pub(crate) async fn transfer_leader(call: RequestContext, _: EmptyRequest) -> Reply<LeadershipTransfer> {
-    let view = call.committed_view().await?;
-    let target = call.parameters.text("id").filter(|text| !text.is_empty());
+pub(crate) async fn transfer_leader(request: RequestContext, _: EmptyRequest) -> Reply<LeadershipTransfer> {
+    let view = request.committed_view().await?;
+    let target = request.parameters.text("id").filter(|text| !text.is_empty());
     let target = target.map(|text| resolve_server(&view, text)).transpose()?;
-    let former = call.api_state.context.replica.subscribe().borrow().leader;
-    let leader = leadership_transfer::transfer(&call.api_state.context, target).await.map_err(|status| {
+    let former = request.api_state.context.replica.subscribe().borrow().leader;
+    let leader = leadership_transfer::transfer(&request.api_state.context, target).await.map_err(|status| {
         let error =
             if status.code() == tonic::Code::FailedPrecondition { HttpError::Conflict } else { HttpError::Unavailable };
         error(format!("cannot transfer leadership: {}", failure_reason(&status)))
     })?;
     if former != Some(leader) {
-        call.trail.set_effect();
+        request.trail.set_effect();
     }
     let leader = raft::name(view.state(), leader);
-    call.trail.set_target("server/{name}", Some(leader.clone()));
+    request.trail.set_target("server/{name}", Some(leader.clone()));
     log::info!(leader, accessor = view.caller.accessor().map(log::display), "an operator transferred leadership");
-    call.json(&LeadershipTransfer { success: true, leader })
+    request.json(&LeadershipTransfer { success: true, leader })
 }
 
 /// `DELETE /v1/carrack/join-secret`
-pub(crate) async fn disable_join_secret(call: RequestContext) -> Reply<bool> {
-    call.propose(Command::DisableJoinSecret).await?;
-    call.respond_true()
+pub(crate) async fn disable_join_secret(request: RequestContext) -> Reply<bool> {
+    request.propose(Command::DisableJoinSecret).await?;
+    request.respond_true()
 }
 
 /// `PUT /v1/carrack/join-token`
-pub(crate) async fn issue_join_token(call: RequestContext, body: JoinTokenRequest) -> Reply<JoinToken> {
+pub(crate) async fn issue_join_token(request: RequestContext, body: JoinTokenRequest) -> Reply<JoinToken> {
     let ttl = body.ttl.non_zero().unwrap_or(TOKEN_TTL_DEFAULT);
     let name = body.node_name.ok_or_else(|| {
         HttpError::BadRequest("NodeName is missing: a join token must name the server that it is for".into())
     })?;
     let name = Name::parse("node name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
-    let creator = call.committed_view().await?.caller.accessor();
-    let (token, expires_at) = create_join_token(&call.api_state.context, name, ttl, creator, Some(&call.trail)).await?;
+    let creator = request.committed_view().await?.caller.accessor();
+    let (token, expires_at) =
+        create_join_token(&request.api_state.context, name, ttl, creator, Some(&request.trail)).await?;
     let accessor = creator.map(|creator| creator.to_string()).unwrap_or_default();
     log::warn!(
         node = %Redacted::new(token.node_name.as_str()), %expires_at, accessor,
@@ -156,5 +157,5 @@ pub(crate) async fn issue_join_token(call: RequestContext, body: JoinTokenReques
         command: command.into(),
         warning: None,
     };
-    Ok(call.json(&entry)?.with_no_store())
+    Ok(request.json(&entry)?.with_no_store())
 }

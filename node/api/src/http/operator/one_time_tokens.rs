@@ -16,9 +16,9 @@ fn id(token: &UnusedToken) -> String {
 }
 
 /// `GET /v1/carrack/unused-tokens`
-pub(crate) async fn list(call: RequestContext) -> Reply<Vec<UnusedTokenEntry>> {
+pub(crate) async fn list(request: RequestContext) -> Reply<Vec<UnusedTokenEntry>> {
     let keys = [WatchKey::JoinTokens, WatchKey::FederationTokens, WatchKey::AgentTokens];
-    let (view, index) = call.watched_any(&keys).await?;
+    let (view, index) = request.watched_any(&keys).await?;
     let entries = view.state().unused_tokens().map(|token| UnusedTokenEntry {
         id: id(&token),
         kind: token.joiner.token_kind().into(),
@@ -27,19 +27,19 @@ pub(crate) async fn list(call: RequestContext) -> Reply<Vec<UnusedTokenEntry>> {
         create_index: token.created.0,
     });
     let entries: Vec<_> = entries.collect();
-    Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness))
+    Ok(request.json(&entries)?.with_index(index).with_freshness(view.freshness))
 }
 
 /// `DELETE /v1/carrack/unused-tokens/<id>`
-pub(crate) async fn delete(call: RequestContext) -> Reply<bool> {
-    let view = call.committed_view().await?;
-    let found = view.state().unused_tokens().find(|token| id(token) == call.text());
+pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
+    let view = request.committed_view().await?;
+    let found = view.state().unused_tokens().find(|token| id(token) == request.text());
     let found = found.ok_or_else(|| {
         let text = "no unused token has this ID; run `carrack token list` to see the unused tokens";
         HttpError::NotFound(text.into())
     })?;
     let (kind, name) = (found.joiner, &found.name);
     log::info!(kind = kind.token_kind(), %name, accessor = view.caller.accessor().map(log::display), "deleting an unused one-time token");
-    call.propose(Command::DeleteUnusedToken { secret: found.secret }).await?;
-    call.respond_true()
+    request.propose(Command::DeleteUnusedToken { secret: found.secret }).await?;
+    request.respond_true()
 }

@@ -17,47 +17,47 @@ use crate::http::{request::context::RequestContext, response::Reply};
 const RAFT_PROTOCOL: &str = "3";
 
 /// `GET /v1/status/leader`: returns the leader's address, or an empty string if no leader is known.
-pub(crate) async fn leader(call: RequestContext) -> Reply<String> {
-    let view = call.local_view()?;
-    let standing = ReplicaSummary::capture(&call.api_state.context.replica);
-    let address = standing.leader.map(|leader| address(&standing, view.state(), leader)).unwrap_or_default();
-    call.json(&address)
+pub(crate) async fn leader(request: RequestContext) -> Reply<String> {
+    let view = request.local_view()?;
+    let summary = ReplicaSummary::capture(&request.api_state.context.replica);
+    let address = summary.leader.map(|leader| address(&summary, view.state(), leader)).unwrap_or_default();
+    request.json(&address)
 }
 
 /// `GET /v1/status/peers`: returns the addresses of the voters.
-pub(crate) async fn peers(call: RequestContext) -> Reply<Vec<String>> {
-    let view = call.local_view()?;
-    let standing = ReplicaSummary::capture(&call.api_state.context.replica);
-    let addresses: Vec<_> = standing.voters.iter().map(|node| address(&standing, view.state(), *node)).collect();
-    call.json(&addresses)
+pub(crate) async fn peers(request: RequestContext) -> Reply<Vec<String>> {
+    let view = request.local_view()?;
+    let summary = ReplicaSummary::capture(&request.api_state.context.replica);
+    let addresses: Vec<_> = summary.voters.iter().map(|node| address(&summary, view.state(), *node)).collect();
+    request.json(&addresses)
 }
 
 /// `GET /v1/catalog/datacenters`: returns the datacenter names, with the local one first.
-pub(crate) async fn datacenters(call: RequestContext) -> Reply<Vec<String>> {
-    let view = call.local_view()?;
+pub(crate) async fn datacenters(request: RequestContext) -> Reply<Vec<String>> {
+    let view = request.local_view()?;
     let own = view.state().cluster().map(|cluster| cluster.datacenter.to_string());
     let others = view.state().datacenters().map(|other| other.name.to_string());
     let names: Vec<String> = own.into_iter().chain(others).collect();
-    call.json(&names)
+    request.json(&names)
 }
 
 /// `GET /v1/agent/members`: returns the servers that the caller may read, in the format that Consul clients expect.
 /// Agents are listed at `/v1/carrack/agents`.
-pub(crate) async fn gossip_members(call: RequestContext) -> Reply<Vec<GossipMember>> {
-    let view = call.local_view()?;
-    let (state, standing) = (view.state(), ReplicaSummary::capture(&call.api_state.context.replica));
+pub(crate) async fn gossip_members(request: RequestContext) -> Reply<Vec<GossipMember>> {
+    let view = request.local_view()?;
+    let (state, summary) = (view.state(), ReplicaSummary::capture(&request.api_state.context.replica));
     let permissions = state.authorizer(view.token()?);
-    let own = call.api_state.context.identity.node;
+    let own = request.api_state.context.identity.node;
     let readable = state.members().filter(|member| permissions.node_read(&member.name));
-    let members: Vec<_> = readable.map(|member| gossip_member(member, state, &standing, own)).collect();
-    call.json(&members)
+    let members: Vec<_> = readable.map(|member| gossip_member(member, state, &summary, own)).collect();
+    request.json(&members)
 }
 
 /// Converts a server to a Consul gossip member. Only the local server (`own`) gets a `build` tag, because the versions
 /// of other servers are unknown.
-pub(crate) fn gossip_member(member: &Member, state: &State, standing: &ReplicaSummary, own: NodeId) -> GossipMember {
+pub(crate) fn gossip_member(member: &Member, state: &State, summary: &ReplicaSummary, own: NodeId) -> GossipMember {
     let datacenter = state.cluster().map(|cluster| cluster.datacenter.to_string()).unwrap_or_default();
-    let status = match standing.is_reachable(member.node) {
+    let status = match summary.is_reachable(member.node) {
         Some(false) => MemberStatus::Failed,
         _ if member.is_leaving => MemberStatus::Leaving,
         _ => MemberStatus::Alive,
@@ -69,23 +69,23 @@ pub(crate) fn gossip_member(member: &Member, state: &State, standing: &ReplicaSu
 }
 
 /// `GET /v1/operator/raft/configuration`
-pub(crate) async fn raft_configuration(call: RequestContext) -> Reply<RaftConfiguration> {
-    let view = call.view().await?;
-    let standing = ReplicaSummary::capture(&call.api_state.context.replica);
-    let servers = standing.voters.iter().chain(&standing.learners).map(|node| RaftServer {
+pub(crate) async fn raft_configuration(request: RequestContext) -> Reply<RaftConfiguration> {
+    let view = request.view().await?;
+    let summary = ReplicaSummary::capture(&request.api_state.context.replica);
+    let servers = summary.voters.iter().chain(&summary.learners).map(|node| RaftServer {
         id: node.to_string(),
         node: name(view.state(), *node),
-        address: address(&standing, view.state(), *node),
-        leader: standing.leader == Some(*node),
+        address: address(&summary, view.state(), *node),
+        leader: summary.leader == Some(*node),
         protocol_version: RAFT_PROTOCOL.into(),
-        voter: standing.voters.contains(node),
-        last_index: standing.last_index_of(*node),
+        voter: summary.voters.contains(node),
+        last_index: summary.last_index_of(*node),
     });
     let configuration = RaftConfiguration { servers: servers.collect(), index: view.applied.index };
-    Ok(call.json(&configuration)?.with_freshness(view.freshness))
+    Ok(request.json(&configuration)?.with_freshness(view.freshness))
 }
 
-fn address(standing: &ReplicaSummary, state: &State, node: NodeId) -> String {
+fn address(summary: &ReplicaSummary, state: &State, node: NodeId) -> String {
     let recorded = state.member(node).map(|member| member.addresses.raft.clone());
-    recorded.or_else(|| standing.addresses.get(&node).cloned()).unwrap_or_default()
+    recorded.or_else(|| summary.addresses.get(&node).cloned()).unwrap_or_default()
 }

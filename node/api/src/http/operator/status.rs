@@ -5,7 +5,7 @@ use carrack_daemon::service::{Session, status};
 
 use crate::http::{request::context::RequestContext, response::Reply};
 
-pub(crate) async fn read(call: RequestContext) -> Reply<StatusResponse> {
-    let view = call.local_view()?;
-    Ok(call.json(&status::read(call.server(), view.state()))?.with_freshness(view.freshness))
+pub(crate) async fn read(request: RequestContext) -> Reply<StatusResponse> {
+    let view = request.local_view()?;
+    Ok(request.json(&status::read(request.server(), view.state()))?.with_freshness(view.freshness))
 }

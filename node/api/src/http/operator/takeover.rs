@@ -19,16 +19,16 @@ use crate::http::{
 };
 
 /// `PUT /v1/carrack/promotion`
-pub(crate) async fn promote(call: RequestContext, body: PromotionRequest) -> Reply<PromotionResponse> {
+pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> Reply<PromotionResponse> {
     let (is_plan, root_key) = (body.plan, body.private_key.map(Zeroizing::new));
-    let (view, context) = (call.committed_view().await?, &call.api_state.context);
+    let (view, context) = (request.committed_view().await?, &request.api_state.context);
     let state = view.state();
-    let is_local = call.peer.is_some_and(is_loopback) && !call.parameters.is_passed_on;
-    if !is_local && state.is_stale(view.token()?, call.now(), context.token_staleness_max) {
+    let is_local = request.peer.is_some_and(is_loopback) && !request.parameters.is_passed_on;
+    if !is_local && state.is_stale(view.token()?, request.now(), context.token_staleness_max) {
         return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
     }
-    if let Some(response) = promoted(&call, state) {
-        return call.json(&response);
+    if let Some(response) = promoted(&request, state) {
+        return request.json(&response);
     }
     let review = promotion::review(&*context.others, state, is_plan).await;
     let Promotion { root, primary, is_primary_reachable: primary_reachable } = review.map_err(|error| match error {
@@ -36,7 +36,7 @@ pub(crate) async fn promote(call: RequestContext, body: PromotionRequest) -> Rep
         PromotionError::UnknownPrimary => HttpError::NoLeader,
         conflict => HttpError::Conflict(conflict.to_string()),
     })?;
-    let root_key = root_key.map(|pem| lost_keys::seal_key(&call, state, &root, &pem)).transpose()?;
+    let root_key = root_key.map(|pem| lost_keys::seal_key(&request, state, &root, &pem)).transpose()?;
     let root_key = root_key.map(|sealed| (root.made.id, sealed));
     if is_plan {
         let replicated_until = Table::ALL.iter().map(|table| state.replication_progress(*table).heard_at).min();
@@ -54,24 +54,24 @@ pub(crate) async fn promote(call: RequestContext, body: PromotionRequest) -> Rep
             rotation: None,
             reattach: others.map(|other| other.name.to_string()).collect(),
         };
-        return call.json(&plan);
+        return request.json(&plan);
     }
-    call.propose(Command::Promote { root_key }).await?;
+    request.propose(Command::Promote { root_key }).await?;
     let accessor = view.caller.accessor().map(log::display);
     log::warn!(accessor, former_primary = %primary.name, "an operator promoted this datacenter to primary");
-    let response = promoted(&call, call.committed_view().await?.state());
+    let response = promoted(&request, request.committed_view().await?.state());
     let response =
         response.ok_or_else(|| HttpError::Conflict("the datacenter was reattached after its promotion".into()))?;
-    call.json(&response)
+    request.json(&response)
 }
 
 /// Describes the promotion of this datacenter, or returns `None` if it was not promoted.
-fn promoted(call: &RequestContext, state: &State) -> Option<PromotionResponse> {
+fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse> {
     let latest = state.takeovers().next().filter(|_| state.primary().is_none())?;
     let LostServers::Primary(former_primary, cluster) = &latest.lost else { return None };
     let root = &state.roots(Ca::Mesh).active()?.made;
     Some(PromotionResponse {
-        datacenter: call.api_state.context.identity.datacenter.to_string(),
+        datacenter: request.api_state.context.identity.datacenter.to_string(),
         former_primary: former_primary.to_string(),
         former_primary_cluster_id: cluster.to_string(),
         promoted: true,
@@ -86,12 +86,12 @@ fn promoted(call: &RequestContext, state: &State) -> Option<PromotionResponse> {
 }
 
 /// `DELETE /v1/carrack/lost-servers`
-pub(crate) async fn dismiss(call: RequestContext) -> Reply<bool> {
-    let view = call.committed_view().await?;
+pub(crate) async fn dismiss(request: RequestContext) -> Reply<bool> {
+    let view = request.committed_view().await?;
     if view.state().takeovers().next().is_some() {
-        call.propose(Command::DismissLostServers).await?;
+        request.propose(Command::DismissLostServers).await?;
         let accessor = view.caller.accessor().map(log::display);
         log::warn!(accessor, "an operator confirmed that the lost servers cannot return");
     }
-    call.respond_true()
+    request.respond_true()
 }

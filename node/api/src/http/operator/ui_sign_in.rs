@@ -59,31 +59,32 @@ impl SignInLinks {
     }
 }
 
-async fn admit(call: &RequestContext) -> Result<AccessorId, HttpError> {
-    let view = call.local_view()?;
+async fn admit(request: &RequestContext) -> Result<AccessorId, HttpError> {
+    let view = request.local_view()?;
     let token = view.token().ok().filter(|token| !token.is_anonymous());
     let token = token.ok_or_else(|| HttpError::PermissionDenied("signing in to the web UI needs a token".into()))?;
-    call.trail.admit(&call.api_state.context).await.map_err(map_propose_error)?;
-    call.trail.set_effect();
+    request.trail.admit(&request.api_state.context).await.map_err(map_propose_error)?;
+    request.trail.set_effect();
     Ok(token.accessor)
 }
 
 /// `POST /v1/carrack/ui/link`
-pub(crate) async fn create_link(call: RequestContext, _: EmptyRequest) -> Reply<SignInLink> {
-    let (accessor, id) = (admit(&call).await?, new_request_id(&*call.api_state.context.entropy));
-    call.api_state.sign_in_links.add(id, accessor);
-    let link = SignInLink { id: id.to_string(), expires_at: call.now().plus(LINK_TTL).floor_to_second().to_string() };
-    Ok(call.json(&link)?.with_no_store())
+pub(crate) async fn create_link(request: RequestContext, _: EmptyRequest) -> Reply<SignInLink> {
+    let (accessor, id) = (admit(&request).await?, new_request_id(&*request.api_state.context.entropy));
+    request.api_state.sign_in_links.add(id, accessor);
+    let link =
+        SignInLink { id: id.to_string(), expires_at: request.now().plus(LINK_TTL).floor_to_second().to_string() };
+    Ok(request.json(&link)?.with_no_store())
 }
 
 /// `POST /v1/carrack/ui/sign-in`
-pub(crate) async fn sign_in(call: RequestContext, body: SignInRequest) -> Reply<bool> {
-    let accessor = admit(&call).await?;
-    if body.link.is_some_and(|id| !id.parse().is_ok_and(|id| call.api_state.sign_in_links.redeem(id, accessor))) {
+pub(crate) async fn sign_in(request: RequestContext, body: SignInRequest) -> Reply<bool> {
+    let accessor = admit(&request).await?;
+    if body.link.is_some_and(|id| !id.parse().is_ok_and(|id| request.api_state.sign_in_links.redeem(id, accessor))) {
         let reason = "this sign-in link was already used, or has expired; `carrack ui` prints a new one";
         return Err(HttpError::PermissionDenied(reason.into()));
     }
-    call.respond_true()
+    request.respond_true()
 }
 
 #[cfg(test)]

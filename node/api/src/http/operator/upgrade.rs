@@ -11,24 +11,24 @@ use carrack_daemon::service::status::upgrade_status;
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
 /// `GET /v1/carrack/upgrade`
-pub(crate) async fn read(call: RequestContext) -> Reply<UpgradeStatus> {
-    call.read(WatchKey::Members, |view| Ok(upgrade_status(&upgrade(view.state())))).await
+pub(crate) async fn read(request: RequestContext) -> Reply<UpgradeStatus> {
+    request.read(WatchKey::Members, |view| Ok(upgrade_status(&upgrade(view.state())))).await
 }
 
 /// `PUT /v1/carrack/upgrade/finish`
-pub(crate) async fn finish(call: RequestContext, _: EmptyRequest) -> Reply<UpgradeStatus> {
-    let view = call.committed_view().await?;
+pub(crate) async fn finish(request: RequestContext, _: EmptyRequest) -> Reply<UpgradeStatus> {
+    let view = request.committed_view().await?;
     let now = upgrade(view.state());
     if !now.older.is_empty() {
         return Err(HttpError::Conflict(older_servers_message(&now)));
     }
     if !now.is_in_progress() {
-        return call.json(&upgrade_status(&now));
+        return request.json(&upgrade_status(&now));
     }
-    let raised = call.propose(Command::RaiseFeatureLevel { expected: now.level, level: now.newest }).await?;
-    let after = call.state_after(raised.index).await;
+    let raised = request.propose(Command::RaiseFeatureLevel { expected: now.level, level: now.newest }).await?;
+    let after = request.state_after(raised.index).await;
     let after = after.map_or(UpgradeProgress { level: now.newest, ..now }, |applied| upgrade(&applied.state));
-    call.json(&upgrade_status(&after))
+    request.json(&upgrade_status(&after))
 }
 
 fn older_servers_message(upgrade: &UpgradeProgress) -> String {

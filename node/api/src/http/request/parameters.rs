@@ -300,16 +300,16 @@ impl Parameters {
     }
 
     /// Removes the rows of a list response that do not match the filter. `fields` lists the rows' filterable fields.
-    pub fn filtered(&self, mut answer: Value, fields: &[&str]) -> Value {
+    pub fn filtered(&self, mut response: Value, fields: &[&str]) -> Value {
         let is_within = |field: &str, list: &str| {
             let inner = field.strip_prefix(list).and_then(|rest| rest.strip_prefix('.'));
             inner.is_some_and(|inner| inner != ANY_NAME)
         };
         let is_list = |name: &str| fields.iter().any(|field| is_within(field, name));
-        if let (Some(filter), Value::Array(rows)) = (&self.filter, &mut answer) {
+        if let (Some(filter), Value::Array(rows)) = (&self.filter, &mut response) {
             rows.retain(|row| filter.matches_row(row, &is_list));
         }
-        answer
+        response
     }
 
     fn read_consistency(&self) -> Result<Consistency, HttpError> {

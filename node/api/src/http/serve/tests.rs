@@ -129,10 +129,10 @@ async fn too_many_and_too_long_headers_are_refused() {
         let (mut client, served) = connect(std::future::pending());
         let request = format!("GET /who HTTP/1.1\r\nHost: a\r\n{headers}\r\n");
         client.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        client.read_to_end(&mut answer).await.unwrap();
-        let answer = String::from_utf8(answer).unwrap();
-        assert!(answer.starts_with("HTTP/1.1 431"), "{answer}");
+        let mut response = Vec::new();
+        client.read_to_end(&mut response).await.unwrap();
+        let response = String::from_utf8(response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 431"), "{response}");
         served.await.unwrap();
     }
 }

@@ -39,8 +39,8 @@ impl VaultHealthState {
 }
 
 /// `GET /v1/sys/health`
-pub(crate) async fn read(call: RequestContext) -> Reply<VaultHealth> {
-    let context = &call.api_state.context;
+pub(crate) async fn read(request: RequestContext) -> Reply<VaultHealth> {
+    let context = &request.api_state.context;
     let applied = context.replica.state();
     let state = &applied.state;
     let condition = match state.cluster() {
@@ -62,19 +62,19 @@ pub(crate) async fn read(call: RequestContext) -> Reply<VaultHealth> {
         performance_standby: false,
         replication_performance_mode: "disabled".into(),
         replication_dr_mode: "disabled".into(),
-        server_time_utc: call.now().seconds(),
+        server_time_utc: request.now().seconds(),
         version: env!("CARGO_PKG_VERSION").into(),
         cluster_name: context.identity.datacenter.to_string(),
         cluster_id: state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
     };
-    Ok(ResponseBuilder::json(&health, call.parameters.is_pretty)?.with_status(status(&call, condition)?))
+    Ok(ResponseBuilder::json(&health, request.parameters.is_pretty)?.with_status(status(&request, condition)?))
 }
 
 /// Returns the HTTP status for `condition`. As in Vault, query parameters such as `standbycode` override it.
-fn status(call: &RequestContext, condition: VaultHealthState) -> Result<StatusCode, HttpError> {
-    let is_well = condition == VaultHealthState::Standby && call.parameters.flag("standbyok")?;
+fn status(request: &RequestContext, condition: VaultHealthState) -> Result<StatusCode, HttpError> {
+    let is_well = condition == VaultHealthState::Standby && request.parameters.flag("standbyok")?;
     let (default, parameter) = if is_well { VaultHealthState::Active.status() } else { condition.status() };
-    let chosen = call.parameters.number(parameter)?.unwrap_or(default);
+    let chosen = request.parameters.number(parameter)?.unwrap_or(default);
     let status =
         Some(chosen).filter(|chosen| STATUS_CODE_RANGE.contains(chosen)).and_then(|chosen| u16::try_from(chosen).ok());
     let status = status.and_then(|status| StatusCode::from_u16(status).ok());

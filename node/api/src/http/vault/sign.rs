@@ -121,11 +121,14 @@ fn parse_names(name: &str, value: Value) -> Result<Vec<String>, HttpError> {
 }
 
 /// `POST /v1/<mount>/sign/<service>`
-pub(crate) async fn sign(call: RequestContext, body: VaultSignRequest) -> Reply<VaultResponse<VaultSignResponse, ()>> {
+pub(crate) async fn sign(
+    request: RequestContext,
+    body: VaultSignRequest,
+) -> Reply<VaultResponse<VaultSignResponse, ()>> {
     let options = SignOptions::new(body)?;
-    let (own, context) = (&call.api_state.context.identity, &call.api_state.context);
-    let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), call.service()?.clone());
-    let token = call.local_view()?.token()?.clone();
+    let (own, context) = (&request.api_state.context.identity, &request.api_state.context);
+    let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), request.service()?.clone());
+    let token = request.local_view()?.token()?.clone();
     let issuance = IssueRequest {
         subject: LeafSubject::Csr(options.csr.as_bytes().to_vec()),
         keeper: Keeper::Login(token.accessor),
@@ -134,7 +137,7 @@ pub(crate) async fn sign(call: RequestContext, body: VaultSignRequest) -> Reply<
         ttl: options.ttl,
         dns_names: DnsNameSelection::Requested,
     };
-    let now = call.now();
+    let now = request.now();
     let issued =
         context.issuance_service.issue(issuance).await.map_err(|error| map_issue_error_with_advice(error, &id))?;
     let unread = |error| HttpError::Internal(format!("a certificate of this CA cannot be read: {error}"));
@@ -145,7 +148,7 @@ pub(crate) async fn sign(call: RequestContext, body: VaultSignRequest) -> Reply<
         HttpError::Unavailable("the root was replaced while the certificate was being issued; retry the request".into())
     })?;
     let warnings = options.warnings(&issued, &facts, now);
-    respond(&call, sign_response(&options, &issued, &facts, &chain), (), warnings)
+    respond(&request, sign_response(&options, &issued, &facts, &chain), (), warnings)
 }
 
 fn sign_response(

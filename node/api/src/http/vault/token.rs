@@ -14,10 +14,10 @@ use crate::http::{
     response::{Reply, ResponseBuilder},
 };
 
-fn describe(token: &Token, state: &State, call: &RequestContext) -> VaultTokenLookup {
+fn describe(token: &Token, state: &State, request: &RequestContext) -> VaultTokenLookup {
     let remaining = |since| token.expires_at.map_or(0, |end| end.since(since).as_secs());
     let method = token.auth_method.as_ref();
-    let secret = call.parameters.secret.as_ref().and_then(PresentedSecret::as_uuid);
+    let secret = request.parameters.secret.as_ref().and_then(PresentedSecret::as_uuid);
     VaultTokenLookup {
         id: secret.map(|secret| secret.to_string().into()),
         accessor: token.accessor.to_string(),
@@ -29,7 +29,7 @@ fn describe(token: &Token, state: &State, call: &RequestContext) -> VaultTokenLo
         orphan: true,
         path: method.map_or_else(|| "auth/token/create".into(), |method| format!("auth/{method}/login")),
         policies: granted_names(token, state),
-        ttl: remaining(call.now()),
+        ttl: remaining(request.now()),
         kind: "service".into(),
         ..VaultTokenLookup::default()
     }
@@ -37,13 +37,13 @@ fn describe(token: &Token, state: &State, call: &RequestContext) -> VaultTokenLo
 
 /// `GET /v1/auth/token/lookup-self`: describes the caller's token. As in Vault, the response echoes the secret that the
 /// caller presented. No other route does that.
-pub(crate) async fn look_up(call: RequestContext) -> Reply<VaultResponse<VaultTokenLookup, ()>> {
-    let view = call.view().await?;
-    respond(&call, describe(view.token()?, view.state(), &call), (), Vec::new())
+pub(crate) async fn look_up(request: RequestContext) -> Reply<VaultResponse<VaultTokenLookup, ()>> {
+    let view = request.view().await?;
+    respond(&request, describe(view.token()?, view.state(), &request), (), Vec::new())
 }
 
 /// `POST /v1/auth/token/revoke-self`
-pub(crate) async fn revoke(call: RequestContext, _: EmptyRequest) -> Reply<()> {
-    log_out(&call).await?;
+pub(crate) async fn revoke(request: RequestContext, _: EmptyRequest) -> Reply<()> {
+    log_out(&request).await?;
     Ok(ResponseBuilder::empty().with_status(StatusCode::NO_CONTENT))
 }

@@ -90,8 +90,8 @@ pub fn provider_accepts_next_root(
         RootSource::Generated { provider, .. } => {
             providers.by_name(state, provider).is_ok_and(|next| next.supports_cross_sign_csr())
         }
-        RootSource::Supplied(made) => {
-            let facts = CertificateFacts::read(made.certificate.as_bytes());
+        RootSource::Supplied(root) => {
+            let facts = CertificateFacts::read(root.certificate.as_bytes());
             facts.is_ok_and(|facts| facts.key_id == Some(sha1_key_id(&facts.public_key)))
         }
     };

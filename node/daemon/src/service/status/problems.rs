@@ -41,16 +41,16 @@ use crate::{
 const OVERDUE_AGENTS_LISTED_MAX: usize = 5;
 
 /// Returns the name and the error of each failing background task.
-pub fn task_errors(context: &ServerContext, standing: &ReplicaSummary) -> Vec<(&'static str, String)> {
+pub fn task_errors(context: &ServerContext, summary: &ReplicaSummary) -> Vec<(&'static str, String)> {
     let mut errors = context.troubles.list();
     // Drop a stale "no leader" error. The task retries only after a pause, and a leader may have been elected since.
-    errors.retain(|(task, _)| *task != leaderless::NAME || standing.leader.is_none());
+    errors.retain(|(task, _)| *task != leaderless::NAME || summary.leader.is_none());
     errors
 }
 
 /// Returns the problems that this server can see.
 pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
-    let standing = ReplicaSummary::capture(&context.replica);
+    let summary = ReplicaSummary::capture(&context.replica);
     let mut problems = readiness::not_ready_reasons(context, state);
     // A removed server's or superseded primary's knowledge of the others is out of date.
     if context.removal_reason().is_some() || state.superseded_by().is_some() {
@@ -86,9 +86,9 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
         problems.push(Code::ClockWrong.with(clock_problems::server_clock_problem(&server_name(state, *node), *ahead)));
     }
     problems.extend(Code::LinkSlow.each(context.silence.latency.problem(state)));
-    problems.extend(Code::ServerUnreachable.each(unreachable_servers(context, state, standing.leader.is_some())));
+    problems.extend(Code::ServerUnreachable.each(unreachable_servers(context, state, summary.leader.is_some())));
     problems.extend(federation::problems(context, state));
-    problems.extend(Code::RemovalPending.each(pending_removals(&standing, state)));
+    problems.extend(Code::RemovalPending.each(pending_removals(&summary, state)));
     let roots = state.roots(Ca::Mesh).bundle();
     problems
         .extend(Code::RevokedIssuerTrusted.each(roots.iter().filter_map(|root| revoked_issuer_advice(state, root))));
@@ -110,7 +110,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(integration_problems::list(context, state));
     // In the primary, `stalled_rotation` has already reported the rotation task's error.
     let errors =
-        task_errors(context, &standing).into_iter().filter(|(task, _)| *task != ROTATE || state.primary().is_some());
+        task_errors(context, &summary).into_iter().filter(|(task, _)| *task != ROTATE || state.primary().is_some());
     problems.extend(Code::TaskFailing.each(errors.map(|(task, text)| format!("{task}: {text}"))));
     problems
 }
@@ -209,11 +209,11 @@ fn overdue_agents(context: &ServerContext) -> Vec<String> {
 
 /// Returns, on a server that is not the leader, one problem for each server whose removal is pending. The leader
 /// reports the reason itself.
-fn pending_removals(standing: &ReplicaSummary, state: &State) -> Vec<String> {
-    let leader = standing.leader.filter(|leader| *leader != standing.node);
+fn pending_removals(summary: &ReplicaSummary, state: &State) -> Vec<String> {
+    let leader = summary.leader.filter(|leader| *leader != summary.node);
     let leader = leader
         .map_or_else(|| "the leader".into(), |leader| format!("the leader, server {},", server_name(state, leader)));
-    let leaving = state.members().filter(|member| member.is_leaving && !standing.is_leader());
+    let leaving = state.members().filter(|member| member.is_leaving && !summary.is_leader());
     let describe = |member: &Arc<Member>| {
         format!(
             "the removal of server {} is still pending, so keep that server running; {leader} can report what \

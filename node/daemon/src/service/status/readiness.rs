@@ -30,7 +30,7 @@ pub fn is_shared(code: Code, state: &State) -> bool {
 
 /// Returns the reasons why this server cannot issue certificates now. The list is empty if it can.
 pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem> {
-    let standing = ReplicaSummary::capture(&context.replica);
+    let summary = ReplicaSummary::capture(&context.replica);
     // Any other problem would be a consequence of this one, so report it alone.
     if let Some(refusal) = context.replica.exclusion_reason() {
         return vec![Code::ServerExcluded.with(refusal)];
@@ -45,7 +45,7 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
     if state.cluster().is_none() {
         reasons.push(Code::NotInitialized.with("the datacenter is not initialized yet: this server has no state"));
     }
-    if standing.leader.is_none() {
+    if summary.leader.is_none() {
         reasons.push(Code::NoLeader.with("no leader is known: a majority of the servers must be reachable"));
     }
     if state.cluster().is_some() && state.member(context.identity.node).is_none() {

@@ -11,10 +11,10 @@ use super::replica::ReplicaSummary;
 use crate::server::cluster::quorum_check::name as server_name;
 
 /// Returns the outgoing transfers, followed by the incoming ones.
-pub(super) fn entries(state: &State, standing: &ReplicaSummary) -> Vec<SnapshotTransfer> {
-    let own = standing.node;
-    let sent = all(&standing.sending).map(|(to, transfer)| entry(state, own, to, transfer));
-    let received = all(&standing.receiving).map(|(from, transfer)| entry(state, from, own, transfer));
+pub(super) fn entries(state: &State, summary: &ReplicaSummary) -> Vec<SnapshotTransfer> {
+    let own = summary.node;
+    let sent = all(&summary.sending).map(|(to, transfer)| entry(state, own, to, transfer));
+    let received = all(&summary.receiving).map(|(from, transfer)| entry(state, from, own, transfer));
     sent.chain(received).collect()
 }
 

@@ -208,12 +208,12 @@ impl MethodCommand {
             }
             Self::Read { name } => print_method(&read(name, client).await?, output),
             Self::List => {
-                let answer = client.send(LIST_AUTH_METHODS.request()).await?;
+                let response = client.send(LIST_AUTH_METHODS.request()).await?;
                 if output.format() == Format::Json {
-                    return output.json(&answer);
+                    return output.json(&response);
                 }
                 let rows =
-                    answer.value.into_iter().map(|it| [it.name, it.kind, or_dash(it.max_token_ttl), it.description]);
+                    response.value.into_iter().map(|it| [it.name, it.kind, or_dash(it.max_token_ttl), it.description]);
                 output.table(["Name", "Type", "MaxTokenTTL", "Description"], rows)
             }
             Self::Delete { name } => {

@@ -233,7 +233,7 @@ async fn revoke_all(
     body.namespace = client.listed_namespace().map(|namespace| namespace.to_string());
     let (mut result, mut outcome) = (LeafRevocations::default(), Ok(()));
     match client.send(REVOKE_LEAVES.with_body(&body)).await {
-        Ok(answer) => result = answer.value,
+        Ok(response) => result = response.value,
         Err(CliError::Refused { status: status @ (404 | 405 | 409), text, .. }) => {
             let text = if status == 409 { &text } else { "a server runs an older release" };
             output.note(&format!(

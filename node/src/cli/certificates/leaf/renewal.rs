@@ -185,8 +185,8 @@ impl ServerFeed<'_> {
     /// and an unreachable server is queried again later.
     async fn is_revoked(&self) -> bool {
         let Some(held) = &self.held else { return false };
-        let answer = self.client.send(READ_REVOCATION.request().query("serial", held.serial)).await;
-        answer.is_ok_and(|answer| answer.revoked)
+        let response = self.client.send(READ_REVOCATION.request().query("serial", held.serial)).await;
+        response.is_ok_and(|response| response.revoked)
     }
 
     /// Fetches the roots with a blocking query, which returns when they change or when renewal is due.

@@ -62,8 +62,8 @@ pub(super) struct LeafFilter {
 }
 
 impl LeafFilter {
-    pub(super) fn read(call: &RequestContext) -> Result<Self, HttpError> {
-        let parameters = &call.parameters;
+    pub(super) fn read(request: &RequestContext) -> Result<Self, HttpError> {
+        let parameters = &request.parameters;
         let text = |name: &str| parameters.text(name).map(str::to_owned);
         let explicit = parameters.explicit_namespace.as_ref();
         let within = explicit.cloned().unwrap_or_else(Name::default_namespace);

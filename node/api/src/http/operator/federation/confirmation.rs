@@ -36,18 +36,18 @@ enum Subject {
 
 /// Waits until the secondaries have applied the primary's state as of the time of the request. Later changes are not
 /// awaited.
-pub(crate) async fn wait(call: RequestContext) -> Reply<ConfirmationResponse> {
-    let subject = match call.text() {
+pub(crate) async fn wait(request: RequestContext) -> Reply<ConfirmationResponse> {
+    let subject = match request.text() {
         "halt" => Subject::Halt,
         "roots" => Subject::Roots,
         "issuers" => Subject::Issuers,
         "leaves" => Subject::Leaves,
         _ => return Err(HttpError::BadRequest("the path must end with halt, roots, issuers or leaves".into())),
     };
-    let view = call.committed_view().await?;
+    let view = request.committed_view().await?;
     let deadline = Instant::now() + WAIT_MAX;
     // The primary can only confirm the revocations that it has received.
-    while subject == Subject::Leaves && call.local_view()?.state().unforwarded_revocations().next().is_some() {
+    while subject == Subject::Leaves && request.local_view()?.state().unforwarded_revocations().next().is_some() {
         if Instant::now() >= deadline {
             let text = "the primary has not received this datacenter's revocations; the leader keeps sending them";
             return Err(HttpError::Conflict(text.into()));
@@ -56,26 +56,26 @@ pub(crate) async fn wait(call: RequestContext) -> Reply<ConfirmationResponse> {
     }
     view.state().require_primary("the confirmation of a change")?;
     loop {
-        let confirmation = check(&call, view.state(), subject);
+        let confirmation = check(&request, view.state(), subject);
         if confirmation.unconfirmed.is_empty() || Instant::now() >= deadline {
-            return call.json(&confirmation);
+            return request.json(&confirmation);
         }
         sleep(POLL_INTERVAL).await;
         // After a timeout, the responses that did arrive are still stored.
-        let _ = timeout(POLL_TIMEOUT, poll_peers(&call.api_state.context)).await;
+        let _ = timeout(POLL_TIMEOUT, poll_peers(&request.api_state.context)).await;
     }
 }
 
-fn check(call: &RequestContext, target: &State, subject: Subject) -> ConfirmationResponse {
-    let applied = call.api_state.context.replica.state();
+fn check(request: &RequestContext, target: &State, subject: Subject) -> ConfirmationResponse {
+    let applied = request.api_state.context.replica.state();
     let mut confirmation = ConfirmationResponse::default();
     for other in target.datacenters() {
         let name = other.name.to_string();
-        if let Some(is_halted) = confirmed_halt_state(call, target, &applied.state, other, subject) {
+        if let Some(is_halted) = confirmed_halt_state(request, target, &applied.state, other, subject) {
             confirmation.halted.extend(is_halted.then(|| name.clone()));
             confirmation.confirmed.push(name);
         } else {
-            let last_contact = last_contact(call.server(), &applied.state, other).map(|at| at.to_string());
+            let last_contact = last_contact(request.server(), &applied.state, other).map(|at| at.to_string());
             confirmation.unconfirmed.push(UnconfirmedDatacenter { name, last_contact });
         }
     }
@@ -85,17 +85,17 @@ fn check(call: &RequestContext, target: &State, subject: Subject) -> Confirmatio
 /// Returns whether certificate issuance is halted in the datacenter `other`. Returns `None` if that datacenter has not
 /// confirmed that it replicated the primary's state `target`.
 fn confirmed_halt_state(
-    call: &RequestContext,
+    request: &RequestContext,
     target: &State,
     now: &State,
     other: &Datacenter,
     subject: Subject,
 ) -> Option<bool> {
     let status = now.standing_of(&other.name);
-    let Some(report) = call.api_state.context.reports().current(other, call.now()) else {
+    let Some(report) = request.api_state.context.reports().current(other, request.now()) else {
         // Older releases send no replication report, but their periodic status includes whether they are halted.
         let status =
-            status.filter(|status| call.now().since(status.heard_at) <= STANDING_REPORT_INTERVAL + WAIT_MAX)?;
+            status.filter(|status| request.now().since(status.heard_at) <= STANDING_REPORT_INTERVAL + WAIT_MAX)?;
         let is_halted = status.standing.is_halted;
         return (subject == Subject::Halt && is_halted == target.is_halted()).then_some(is_halted);
     };
