@@ -194,11 +194,6 @@ impl Authorizer {
         self.allows_in_default_namespace(Resource::Agent, node.as_str(), Access::Read)
     }
 
-    /// Returns whether the token may control an agent.
-    pub fn agent_write(&self, node: &Name) -> bool {
-        self.allows_in_default_namespace(Resource::Agent, node.as_str(), Access::Write)
-    }
-
     /// Returns whether the token may read the tokens and policies of `namespace`.
     pub fn acl_read(&self, namespace: &Name) -> bool {
         self.allows(Resource::Acl, namespace.as_str(), "", Access::Read)
@@ -248,16 +243,6 @@ impl Authorizer {
     /// Returns whether the token may read the audit log.
     pub fn audit_read(&self) -> bool {
         self.allows_in_default_namespace(Resource::Audit, "", Access::Read)
-    }
-
-    /// Returns whether the token may read mesh-wide settings.
-    pub fn mesh_read(&self) -> bool {
-        self.allows_in_default_namespace(Resource::Mesh, "", Access::Read)
-    }
-
-    /// Returns whether the token may change mesh-wide settings.
-    pub fn mesh_write(&self) -> bool {
-        self.allows_in_default_namespace(Resource::Mesh, "", Access::Write)
     }
 
     /// Returns whether the access level named by `access` is allowed on a resource. Returns `None` unless `access` is

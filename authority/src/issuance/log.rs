@@ -473,11 +473,6 @@ impl IssuanceLog {
         records.filter(move |record| record.issuance.issuer == issuer)
     }
 
-    /// Returns the record of the current (not superseded) leaf that an agent, client or server holds for an identity.
-    pub fn for_holder(&self, holder: &Holder, identity: &Identity) -> Option<&IssuanceRecord> {
-        self.records.find(self.current_sequence(fingerprint(holder, &identity.to_string()), holder, identity)?)
-    }
-
     /// Returns the counts of an issuer's remaining leaves.
     pub fn counts(&self, issuer: &KeyId) -> IssuerCounts {
         self.counts.get(issuer).copied().unwrap_or_default()

@@ -13,7 +13,6 @@ use crate::{
     },
     levels::{FOREIGN_SOURCES, SOURCE_ORDER},
     outcome::{Outcome, Rejection, WatchKey},
-    spiffe::Name,
 };
 
 /// The name for an intention in error messages, such as the one with which a secondary datacenter rejects a write.
@@ -37,11 +36,6 @@ impl State {
     pub(super) fn modified_under_name(&self, key: &WatchKey) -> Revision {
         let own = self.modified.get(key).copied();
         own.unwrap_or_else(|| self.modified.get(&WatchKey::IntentionsGone).copied().unwrap_or_default())
-    }
-
-    /// Returns the revision of the last change to any intention that can match a connection to this service.
-    pub fn match_revision(&self, destination: &Name) -> Revision {
-        WatchKey::intentions_matching(destination).iter().map(|key| self.modified(key)).max().unwrap_or_default()
     }
 
     pub(super) fn put_intention(

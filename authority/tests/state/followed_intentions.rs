@@ -10,6 +10,7 @@ use carrack_authority::{
 
 use crate::{
     federation::{admit_dc2, expect_equal, follow, follow_all, secondary},
+    intentions::match_revision,
     world::*,
 };
 
@@ -47,7 +48,7 @@ fn a_change_wakes_in_a_secondary_those_of_its_destination_and_nobody_else() {
     admit_dc2(&mut primary);
     put_rows(&mut primary, ["db", "cache", "x"].into_iter().map(|destination| allow("web", destination)));
     follow_all(&primary, &mut secondary);
-    let revision = |state: &State, service: &str| state.match_revision(&name(service)).0;
+    let revision = |state: &State, service: &str| match_revision(state, service).0;
     let before = ["db", "cache", "x"].map(|service| revision(&secondary, service));
     put_rows(&mut primary, std::iter::once(allow("api", "db")));
     delete_all(&mut primary, "x");

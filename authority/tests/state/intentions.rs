@@ -180,7 +180,7 @@ fn a_write_wakes_those_of_its_destination_and_nobody_else() {
         propose(&mut state, START, put_intention(0, allow("web", destination))).into_result().unwrap();
     }
     let [db, cache] = ["db", "cache"].map(|destination| WatchKey::intentions_matching(&name(destination)));
-    let revisions = |state: &State| ["db", "cache", "none"].map(|service| state.match_revision(&name(service)));
+    let revisions = |state: &State| ["db", "cache", "none"].map(|service| match_revision(state, service));
     let before = revisions(&state);
     let touched = woken(&mut state, put_intention(0, allow("api", "db")));
     assert!(db.iter().any(|key| touched.contains(key)) && !cache.iter().any(|key| touched.contains(key)));
@@ -197,7 +197,7 @@ fn a_write_wakes_those_of_its_destination_and_nobody_else() {
     assert_eq!(state.destination_revision(&party("db")), Revision(0));
     let unchanged = propose(&mut state, START, put_intention(0, allow("web", "cache")));
     assert_eq!(unchanged, Outcome::Done);
-    assert!(state.match_revision(&name("cache")) < Revision(state.index()));
+    assert!(match_revision(&state, "cache") < Revision(state.index()));
 }
 
 /// Also of names that are never used again: nothing stays of them but the last changes, which are bounded.
@@ -213,7 +213,7 @@ fn destinations_that_come_and_go_leave_nothing_behind() {
         let outcomes =
             together(&mut state, [put_intention(0, allow("web", &destination)), delete("web", &destination)]);
         assert_eq!(outcomes, [Outcome::Done, Outcome::Done]);
-        assert_eq!(state.match_revision(&name(&destination)), Revision(state.index()));
+        assert_eq!(match_revision(&state, &destination), Revision(state.index()));
     }
     assert_eq!(rest(&state), before);
 }
@@ -298,4 +298,9 @@ fn a_foreign_source_needs_feature_level_3() {
         }
     }
     assert!(!is_readable(&allow("spiffe://partner.test/billing", "web"), FeatureLevel(2)));
+}
+
+/// Returns the revision of the last change to any intention that can match a connection to this service.
+pub(crate) fn match_revision(state: &State, service: &str) -> Revision {
+    WatchKey::intentions_matching(&name(service)).iter().map(|key| state.modified(key)).max().unwrap_or_default()
 }

@@ -8,7 +8,7 @@ use carrack_authority::{
     plan::merge_intentions::{DestinationMerge, plan},
 };
 
-use crate::world::*;
+use crate::{intentions::match_revision, world::*};
 
 fn put(state: &mut State, intention: Intention) {
     propose(state, START, put_intention(0, intention)).into_result().unwrap();
@@ -51,12 +51,12 @@ fn a_change_under_one_name_wakes_who_waits_for_the_other() {
     let mut state = issuing();
     put(&mut state, intention("web", "pay", Action::Allow));
     put(&mut state, intention("web", "Pay", Action::Deny));
-    assert_eq!(state.match_revision(&name("pay")), Revision(state.index()));
+    assert_eq!(match_revision(&state, "pay"), Revision(state.index()));
     let restored = State::from_records(state.to_records()).unwrap();
-    assert_eq!(restored.match_revision(&name("PAY")), Revision(state.index()));
+    assert_eq!(match_revision(&restored, "PAY"), Revision(state.index()));
     let (destination, source) = (party("Pay"), party("web"));
     propose(&mut state, START, Command::DeleteIntention { destination, source }).into_result().unwrap();
-    assert_eq!(state.match_revision(&name("pay")), Revision(state.index()));
+    assert_eq!(match_revision(&state, "pay"), Revision(state.index()));
 }
 
 #[test]

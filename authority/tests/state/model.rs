@@ -237,7 +237,6 @@ fn check_lookups(state: &State, records: &[&IssuanceRecord]) {
             None => {
                 count.current += 1;
                 count.revoked += u64::from(state.revocations().find_by_serial(&issuance.serial).is_some());
-                assert_eq!(log.for_holder(&key.0, &key.1), Some(*record));
                 assert_eq!(current.insert(key, record.sequence), None, "two current leaves of one holder");
             }
         }

@@ -35,13 +35,13 @@ fn nothing_is_allowed_without_a_rule_and_everything_to_management() {
         |it| it.node_read(&name("n")),
         |it| it.node_write(&name("n")),
         |it| it.agent_read(&name("n")),
-        |it| it.agent_write(&name("n")),
+        |it| it.allows_in_default_namespace(Resource::Agent, "n", Access::Write),
         |it| it.acl_read(&home()),
         |it| it.acl_write(&home()),
         |it| it.operator_read(),
         |it| it.operator_write(),
-        |it| it.mesh_read(),
-        |it| it.mesh_write(),
+        |it| it.allows_in_default_namespace(Resource::Mesh, "", Access::Read),
+        |it| it.allows_in_default_namespace(Resource::Mesh, "", Access::Write),
     ];
     for (number, question) in questions.iter().enumerate() {
         assert!(!question(&Authorizer::default()), "{number}");
@@ -124,7 +124,12 @@ fn a_policy_that_denies_a_service_beats_the_identity_that_is_it() {
 fn a_deny_of_another_policy_counts_against_global_management() {
     let with = |rules: &str| with_rules(rules).with_management();
     let it = with("service \"db\" { policy = \"deny\" }");
-    assert!(it.service_write(&name("web")) && it.acl_write(&home()) && it.mesh_write() && it.node_write(&name("n")));
+    assert!(
+        it.service_write(&name("web"))
+            && it.acl_write(&home())
+            && it.allows_in_default_namespace(Resource::Mesh, "", Access::Write)
+            && it.node_write(&name("n"))
+    );
     assert!(!it.service_read(&name("db")) && !it.intention_write(&party("db")) && !it.intention_write(&party("*")));
     assert!(!with("operator = \"deny\"").operator_read() && with("operator = \"read\"").operator_write());
     assert!(with("service_prefix \"\" { policy = \"read\" }").service_write(&name("web")), "write beats read");
@@ -182,10 +187,14 @@ fn rules_about_intentions_hold_in_any_letter_case_and_a_deny_in_any_spelling_win
 
 #[test]
 fn the_mesh_follows_the_rule_for_operators_unless_it_has_its_own() {
-    assert!(with_rules("operator = \"write\"").mesh_write());
-    assert!(!with_rules("operator = \"write\"\nmesh = \"read\"").mesh_write());
-    assert!(with_rules("mesh = \"write\"").mesh_write());
-    assert!(!with_rules("acl = \"write\"").mesh_read());
+    assert!(with_rules("operator = \"write\"").allows_in_default_namespace(Resource::Mesh, "", Access::Write));
+    assert!(!with_rules("operator = \"write\"\nmesh = \"read\"").allows_in_default_namespace(
+        Resource::Mesh,
+        "",
+        Access::Write
+    ));
+    assert!(with_rules("mesh = \"write\"").allows_in_default_namespace(Resource::Mesh, "", Access::Write));
+    assert!(!with_rules("acl = \"write\"").allows_in_default_namespace(Resource::Mesh, "", Access::Read));
 }
 
 #[test]
