@@ -37,7 +37,8 @@ pub struct IntentionDraft {
 impl IntentionDraft {
     pub fn new(request: IntentionRequest) -> Result<Self, ServiceError> {
         let id = request.id.map(|id| parse_id("intention's ID", &id)).transpose()?;
-        let permissions = json_body::from_value("Permissions", coerce(request.permissions.into()));
+        let permissions =
+            json_body::from_value("Permissions", coerce_field("Permissions", coerce(request.permissions.into())));
         let row = SourceDraft {
             name: request.source_name,
             namespace: request.source_namespace,
@@ -175,6 +176,12 @@ mod tests {
         assert_eq!(entry(weak).unwrap(), entry(strict).unwrap());
         let wrong = br#"{"Kind":"service-intentions","Name":"db","Sources":[{"Name":"web","LegacyID":"5ec2e7"}]}"#;
         assert_eq!(refused(entry(wrong)), "the field `Sources.LegacyID` must be a formatted UUID string");
+    }
+
+    #[test]
+    fn an_empty_string_does_not_drop_a_jwt_requirement() {
+        let body = br#"{"Kind":"service-intentions","Name":"db","JWT":"","Sources":[{"Name":"web","Action":"allow"}]}"#;
+        assert_eq!(refused(entry(body)), "the field `JWT` must be an object");
     }
 
     #[test]

@@ -74,7 +74,7 @@ impl Planner<'_> {
         // Only Consul Enterprise stores a namespace with each policy. Community Edition ignores Enterprise rules.
         let is_enterprise = !text(&object, "Namespace").is_empty();
         if let Some(rules) = partitions::flatten(text(&object, "Rules")).filter(|_| is_enterprise) {
-            object["Rules"] = rules.map_err(|reason| Refusal::Skip(reason.into()))?.into();
+            object["Rules"] = rules.map_err(|error| Refusal::Skip(error.to_string()))?.into();
             let reason = "it is rewritten to its rules for the `default` partition, without an `operator` or `keyring` grant \
                  from inside a `partition` block";
             self.lose(POLICY, &label(&object), reason);

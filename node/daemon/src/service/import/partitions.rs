@@ -13,8 +13,21 @@ use carrack_authority::{
     spiffe::DEFAULT_NAMESPACE,
 };
 
+/// The reason why a policy could grant more without its `partition` blocks.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum FlattenError {
+    #[error("it has different values for one setting inside and outside of a `partition` block")]
+    ConflictingSettings,
+    #[error("it has a `partition` block without exactly one name")]
+    Unnamed,
+    #[error("its `partition_prefix` block does more than read all resources of a kind")]
+    WidePrefix,
+    #[error("a `partition` block has rules that carrack cannot apply")]
+    InvalidRules,
+}
+
 /// Returns the rewritten rules, or the reason why they could grant more. Returns `None` if there is no such block.
-pub(super) fn flatten(source: &str) -> Option<Result<String, &'static str>> {
+pub(super) fn flatten(source: &str) -> Option<Result<String, FlattenError>> {
     let items = hcl::parse(source).ok()?;
     let is_partition = |item: &Item| ["partition", "partition_prefix"].iter().any(|name| has_name(item, name));
     let (blocks, others): (Vec<_>, Vec<_>) = items.into_iter().partition(is_partition);
@@ -31,9 +44,7 @@ pub(super) fn flatten(source: &str) -> Option<Result<String, &'static str>> {
         let separate = BTreeSet::from_iter(separate.into_iter().flatten());
         let flat = parts.concat();
         let is_same = separate == BTreeSet::from_iter(rules(&flat)?);
-        is_same
-            .then_some(flat)
-            .ok_or("it has different values for one setting inside and outside of a `partition` block")
+        is_same.then_some(flat).ok_or(FlattenError::ConflictingSettings)
     }))
 }
 
@@ -43,14 +54,14 @@ fn collect(
     labels: &[hcl::SpannedText],
     value: &Value,
     parts: &mut Vec<String>,
-) -> Result<(), &'static str> {
+) -> Result<(), FlattenError> {
     let (label, items) = match (labels, value) {
         (_, Value::List(values)) => return values.iter().try_for_each(|it| collect(is_prefix, labels, it, parts)),
         ([], Value::Object(items)) => {
             return items.iter().try_for_each(|it| collect(is_prefix, &it.keys, &it.value, parts));
         }
         ([label], Value::Object(items)) => (label.text.to_ascii_lowercase(), items),
-        _ => return Err("it has a `partition` block without exactly one name"),
+        _ => return Err(FlattenError::Unnamed),
     };
     if label != DEFAULT_NAMESPACE && !(is_prefix && DEFAULT_NAMESPACE.starts_with(&label)) {
         return Ok(());
@@ -64,7 +75,7 @@ fn collect(
     // In Consul, the rules for an exact partition override these, in any policy of a token. Without the block, only a
     // rule that reads everything is still overridden by every other rule.
     if is_prefix && !rules(&part)?.iter().all(is_weakest) {
-        return Err("its `partition_prefix` block does more than read all resources of a kind");
+        return Err(FlattenError::WidePrefix);
     }
     parts.push(part);
     Ok(())
@@ -81,10 +92,8 @@ fn is_weakest(rule: &Rule) -> bool {
     is_unnamed && rule.access == Access::Read && rule.resource != Resource::Audit
 }
 
-fn rules(source: &str) -> Result<Vec<Rule>, &'static str> {
-    parse_rules(source)
-        .map(|parsed| parsed.rules)
-        .map_err(|_| "a `partition` block has rules that carrack cannot apply")
+fn rules(source: &str) -> Result<Vec<Rule>, FlattenError> {
+    parse_rules(source).map(|parsed| parsed.rules).map_err(|_| FlattenError::InvalidRules)
 }
 
 fn has_name(item: &Item, name: &str) -> bool {

@@ -21,6 +21,9 @@ const STRING_MAPS: [&str; 2] = ["Meta", "LegacyMeta"];
 /// Fields that only Consul writes into an entry's sources. They are dropped, so that exported entries can be applied.
 const CONSUL_INTERNAL_FIELDS: [&str; 2] = ["LegacyCreateTime", "LegacyUpdateTime"];
 
+/// Replaces a value that must be rejected. No field that it replaces is a boolean.
+const WRONG_TYPE: Value = Value::Bool(false);
+
 fn is_any(field: &str, names: &[&str]) -> bool {
     names.iter().any(|name| json_body::is_name(field, name))
 }
@@ -47,18 +50,25 @@ pub(super) fn coerce_field(field: &str, value: Value) -> Value {
     match value {
         value if is_of(&BOOLEANS) => coerce_bool(value),
         // The UUID parser's error quotes its input, so an invalid ID is reported as a wrong type instead.
-        Value::String(text) if is_of(&["LegacyID"]) && !text.is_empty() && text.parse::<Uuid>().is_err() => {
-            false.into()
-        }
+        Value::String(text) if is_of(&["LegacyID"]) && !text.is_empty() && text.parse::<Uuid>().is_err() => WRONG_TYPE,
         Value::String(text) if is_of(&NUMBERS) => text.parse::<u64>().map_or(Value::String(text), Value::from),
         value @ Value::Object(_) if is_of(&LISTS) => Value::Array(vec![value]),
+        Value::Array(values) if is_of(&LISTS) && values.contains(&Value::Null) => WRONG_TYPE,
         Value::Array(values) if is_of(&STRING_LISTS) => values.into_iter().map(coerce_string).collect(),
         value if is_of(&STRING_LISTS) && !value.is_object() => Value::Array(vec![coerce_string(value)]),
-        Value::Array(mut values) if is_of(&OBJECTS) && values.len() == 1 => values.remove(0),
+        Value::Array(mut values) if is_of(&OBJECTS) && values.len() <= 1 => {
+            coerce_object(values.pop().unwrap_or_else(|| Map::new().into()))
+        }
+        value if is_of(&OBJECTS) => coerce_object(value),
         value if is_of(&STRING_MAPS) => coerce_string_map(value),
-        value if is_of(&LISTS) || is_of(&OBJECTS) || is_of(&NUMBERS) || is_of(&STRING_LISTS) => value,
+        value if is_of(&LISTS) || is_of(&NUMBERS) || is_of(&STRING_LISTS) => value,
         value => coerce_string(value),
     }
+}
+
+/// Rejects an empty string, which would otherwise count as absent and silently drop a requirement.
+fn coerce_object(value: Value) -> Value {
+    if value == "" { WRONG_TYPE } else { value }
 }
 
 /// Coerces a value to a boolean, accepting the same spellings as Go.

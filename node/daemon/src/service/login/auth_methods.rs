@@ -93,7 +93,7 @@ fn check_namespace_rules(method: &AuthMethod) -> Result<(), ServiceError> {
     let platform = Platform::for_method(method)?;
     method.namespace_rules.iter().try_for_each(|rule| {
         let checked = platform.check_selector(&rule.selector);
-        checked.and_then(|()| platform.check_name("BindNamespace", &rule.namespace)).map_err(bad)
+        checked.and_then(|()| platform.check_name("BindNamespace", &rule.namespace))
     })
 }
 

@@ -147,8 +147,8 @@ impl RuleDraft {
         let method =
             method.ok_or_else(|| bad(format!("cannot find auth method with name {}", quoted(name.as_str()))))?;
         let platform = Platform::for_method(method)?;
-        platform.check_selector(&self.selector).map_err(bad)?;
-        platform.check_name("BindName", &self.name).map_err(bad)?;
+        platform.check_selector(&self.selector)?;
+        platform.check_name("BindName", &self.name)?;
         Ok(BindingRule {
             id,
             description: self.description,

@@ -61,11 +61,13 @@ pub(super) fn evaluate_rules_in(
     method: &AuthMethod,
     fields: &Value,
 ) -> Vec<RuleEvaluation> {
-    let platform = Platform::for_method(method).map_err(|error| error.to_string());
+    let platform = Platform::for_method(method);
     let found = platform.and_then(|platform| Ok((platform.namespace(method, fields, state, selectors)?, platform)));
     let (namespace, platform) = match found {
         Ok(found) => found,
-        Err(why) => return vec![RuleEvaluation { rule: Uuid::nil(), granted: None, why_not: Some(why) }],
+        Err(error) => {
+            return vec![RuleEvaluation { rule: Uuid::nil(), granted: None, why_not: Some(error.to_string()) }];
+        }
     };
     // A claim mapping may have been removed since the rule was written. `value.team != "x"` would then match everyone.
     let has_lost_variable = |rule: &BindingRule| {

@@ -5,6 +5,7 @@ use carrack_base::expression::{Comparison, Expression};
 use carrack_integrations::auth::binding_rules::variables;
 
 use super::{quoted, verifier::Platform};
+use crate::service::ServiceError;
 
 impl Platform {
     fn unknown_variable_message(&self, variable: &str) -> String {
@@ -26,24 +27,30 @@ impl Platform {
 
     /// Rejects a selector that is not a valid expression, or that uses a variable that the auth method does not
     /// provide.
-    pub(super) fn check_selector(&self, selector: &str) -> Result<(), String> {
+    pub(super) fn check_selector(&self, selector: &str) -> Result<(), ServiceError> {
         if selector.trim().is_empty() {
             return Ok(());
         }
-        let selector = Expression::parse(selector).map_err(|error| format!("Selector is invalid: {error}"))?;
+        let selector = Expression::parse(selector)
+            .map_err(|error| ServiceError::Invalid(format!("Selector is invalid: {error}")))?;
         let unknown = selector.comparisons().into_iter().find(|(names, test)| !self.provides(names, test));
         match unknown.map(|(names, _)| names.join(".")) {
-            Some(unknown) => Err(format!("Selector is invalid: {}", self.unknown_variable_message(&unknown))),
+            Some(unknown) => {
+                Err(ServiceError::Invalid(format!("Selector is invalid: {}", self.unknown_variable_message(&unknown))))
+            }
             None => Ok(()),
         }
     }
 
     /// Rejects a bind name that uses an unknown variable or a list variable. `what` is the field name for the error
     /// message.
-    pub(super) fn check_name(&self, what: &str, name: &str) -> Result<(), String> {
-        let found = variables(name).map_err(|why| format!("invalid {what}: {why} in {}", quoted(name)))?;
+    pub(super) fn check_name(&self, what: &str, name: &str) -> Result<(), ServiceError> {
+        let found = variables(name)
+            .map_err(|why| ServiceError::Invalid(format!("invalid {what}: {why} in {}", quoted(name))))?;
         match found.into_iter().find(|variable| !self.has_variable(variable) || variable.starts_with("list.")) {
-            Some(unknown) => Err(format!("invalid {what}: {}", self.unknown_variable_message(unknown))),
+            Some(unknown) => {
+                Err(ServiceError::Invalid(format!("invalid {what}: {}", self.unknown_variable_message(unknown))))
+            }
             None => Ok(()),
         }
     }

@@ -78,24 +78,27 @@ impl Platform {
         fields: &Value,
         state: &State,
         selectors: &SelectorCache,
-    ) -> Result<Name, String> {
+    ) -> Result<Name, ServiceError> {
         for (index, rule) in method.namespace_rules.iter().enumerate() {
             // Skipping a rule that cannot be evaluated would put the login in another namespace.
             let is_match = selectors.matches(&rule.selector, fields, state);
-            if is_match.map_err(|error| format!("the selector of namespace rule {} is invalid: {error}", index + 1))? {
+            if is_match.map_err(|error| {
+                ServiceError::Invalid(format!("the selector of namespace rule {} is invalid: {error}", index + 1))
+            })? {
                 let name = expand_bind_name(&rule.namespace, fields);
-                let name = name.map_err(|why| format!("cannot expand BindNamespace: {why}"))?;
-                return Name::parse_namespace(&name).map_err(|error| format!("BindNamespace is invalid: {error}"));
+                let name = name.map_err(|why| ServiceError::Invalid(format!("cannot expand BindNamespace: {why}")))?;
+                return Name::parse_namespace(&name)
+                    .map_err(|error| ServiceError::Invalid(format!("BindNamespace is invalid: {error}")));
             }
         }
         let Self::Kubernetes(settings) = self else { return Ok(Name::default_namespace()) };
         let theirs = fields["serviceaccount"]["namespace"].as_str().unwrap_or_default();
         let mapped = settings.namespace(theirs);
         Name::parse_namespace(&mapped).map_err(|error| {
-            format!(
+            ServiceError::Invalid(format!(
                 "the Kubernetes namespace `{}` does not map to a valid carrack namespace: {error}",
                 Redacted::new(theirs)
-            )
+            ))
         })
     }
 
