@@ -7,6 +7,7 @@ mod tidy {
     pub(crate) mod attributes;
     pub(crate) mod features;
     pub(crate) mod files;
+    pub(crate) mod layers;
     pub(crate) mod links;
     pub(crate) mod names;
     pub(crate) mod readers;
@@ -19,7 +20,7 @@ mod tidy {
 #[path = "../simulation/src/cli/mutants/catalog.rs"]
 mod mutants;
 
-use tidy::{advisories, arrows, attributes, features, files, links, names, readers, stored, tiers};
+use tidy::{advisories, arrows, attributes, features, files, layers, links, names, readers, stored, tiers};
 
 #[track_caller]
 fn expect_none(violations: &[String]) {
@@ -125,19 +126,28 @@ fn every_test_is_in_a_tier() {
 }
 
 #[test]
-fn http_handlers_propose_only_through_the_authorizing_method() {
+fn each_layer_of_the_api_keeps_to_its_job() {
     let sources = files::rust_sources();
-    let proposes_directly = |text: &str| {
-        let code: String = text.split_whitespace().collect();
-        code.matches(".propose(").count() > code.matches("call.propose(").count()
-    };
-    let handlers = sources.iter().filter(|(path, _)| path.starts_with("node/api/src/http/"));
-    let direct: Vec<&str> = handlers.filter(|(_, text)| proposes_directly(text)).map(|(path, _)| &**path).collect();
-    assert_eq!(
-        direct,
-        ["node/api/src/http/request/context.rs"],
-        "use `RequestContext::propose`, which authorizes the command"
-    );
+    expect_none(&Vec::from_iter(sources.iter().flat_map(|(path, text)| layers::violations(path, text))));
+    expect_none(&layers::unused_exceptions(&sources));
+}
+
+#[test]
+fn code_in_the_wrong_layer_is_reported() {
+    for (path, code) in [
+        ("node/ui/src/a.rs", r#"api.read("/v1/acl/tokens")"#),
+        ("node/src/cli/a.rs", r#"token["SecretID"].as_str()"#),
+        ("node/src/cli/a.rs", "let token: Response<Value> = client.send_as(request)"),
+        ("node/src/cli/a.rs", "#[derive(Debug, Deserialize)] struct Token;"),
+        ("node/api/src/http/a.rs", "context.replica.propose(command)"),
+        ("node/api/src/http/a.rs", "serde_json::from_slice(&request.body)"),
+        ("node/daemon/src/service/a.rs", "session.server().replica.propose(command)"),
+        ("node/daemon/src/service/a.rs", "fn check() -> Result<(), String>"),
+        ("node/daemon/src/service/a.rs", "StatusCode::CONFLICT"),
+    ] {
+        assert_eq!(layers::violations(path, code).len(), 1, "{code}");
+        assert_eq!(layers::violations(path, &format!("// {code}")), [""; 0]);
+    }
 }
 
 #[test]

@@ -37,7 +37,7 @@ const WORKSPACE_HACK: &str = "carrack-workspace-hack";
 /// What `authority` may use: nothing with a clock, randomness, IO or an async runtime, and no parser but that of
 /// the regular expressions in intentions, which `apply` never runs.
 /// Its tests parse what it builds, and sign with `aws-lc-rs`.
-const PURE: [&str; 19] = [
+const PURE: [&str; 20] = [
     "aws-lc-rs (dev)",
     "base64",
     "carrack-workspace-hack (dev)",
@@ -49,6 +49,7 @@ const PURE: [&str; 19] = [
     "regex",
     "rustls-pki-types",
     "rustls-webpki",
+    "schemars",
     "serde",
     "sha2",
     "subtle",
