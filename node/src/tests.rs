@@ -17,6 +17,7 @@ mod namespace_isolation;
 mod namespace_routes;
 mod namespaces;
 mod nesting;
+mod openapi;
 mod permissions;
 mod security;
 mod selectors;

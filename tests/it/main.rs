@@ -13,6 +13,7 @@ mod audit_integrity;
 mod backups;
 mod bad_input;
 mod bootstrap_expect;
+mod client_example;
 mod clocks;
 mod command_line;
 mod company_ca;

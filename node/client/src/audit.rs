@@ -20,9 +20,10 @@ pub struct AuditServers {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct AuditPage {
-    /// The matching lines. They are strings, because a record's hash covers its exact text.
+    /// The records, each as a JSON string, exactly as it is stored. Damaged lines match every filter.
     pub lines: Vec<String>,
     /// The `cursor` parameter for the next page.
     pub cursor: String,
+    /// A page covers 1 MiB of the log, so it can be empty although this is true.
     pub has_more: bool,
 }

@@ -10,15 +10,16 @@ pub struct RestoreResponse {
     pub datacenter: String,
     /// The time at which the backup was taken.
     pub taken_at: String,
-    /// Whether this is a secondary datacenter, in which only auth methods and binding rules are restored.
+    /// Whether only auth methods and binding rules are compared.
     pub secondary: bool,
-    /// The Raft index of the entry that applied the restore. `None` for a plan, and if there was nothing to change.
+    /// The Raft index of the restore. `null` for a plan, and if nothing differed.
     pub index: Option<u64>,
+    /// The number of records that the restore creates.
     pub created: usize,
     pub updated: usize,
     pub deleted: usize,
     pub skipped: usize,
-    /// The records that differ from the backup, starting with the skipped ones. A long list is truncated.
+    /// Up to 10,000 of the differences.
     pub differences: Vec<DifferenceEntry>,
 }
 
@@ -38,9 +39,9 @@ pub struct DifferenceEntry {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct RecoveryKeyResponse {
-    /// The age public keys of the datacenter's recovery keys.
+    /// The age public keys.
     pub recipients: Vec<String>,
-    /// The secrets that the leader has not yet encrypted to exactly these recipients.
+    /// The secrets that are not yet encrypted to exactly the `Recipients`.
     pub pending: Vec<String>,
 }
 
@@ -49,13 +50,14 @@ pub struct RecoveryKeyResponse {
 #[serde(rename_all = "PascalCase")]
 pub struct PromotionResponse {
     pub datacenter: String,
+    /// The primary that this datacenter replaces.
     pub former_primary: String,
-    /// The cluster ID of that primary. Older releases omit it.
+    /// The cluster ID of that primary.
     #[serde(default, rename = "FormerPrimaryClusterID")]
     pub former_primary_cluster_id: String,
-    /// Whether this datacenter is now the primary. `false` for a plan.
+    /// Whether this datacenter is now the primary.
     pub promoted: bool,
-    /// The time until which every table was in sync with the former primary. `None` once the datacenter is promoted.
+    /// In a plan, the time until which every table was in sync with the primary. Otherwise `null`.
     pub replicated_until: Option<String>,
     /// The time of the last message from the former primary. `None` once the datacenter is promoted.
     pub last_contact: Option<String>,
@@ -67,9 +69,9 @@ pub struct PromotionResponse {
     pub root_id: String,
     /// Whether the datacenter has the private key of that root.
     pub has_root_key: bool,
-    /// The ID of the rotation in progress.
+    /// The ID of the rotation in progress, or `null`.
     pub rotation: Option<u64>,
-    /// The other secondaries, which must be reattached.
+    /// The secondaries that must be reattached.
     pub reattach: Vec<String>,
 }
 
@@ -83,8 +85,8 @@ pub struct RecoveryKeyRequest {
 #[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct PromotionRequest {
-    /// Only describes the promotion.
+    /// Makes the request a dry run.
     pub plan: bool,
-    /// The key of the active root in PEM format, if it is available.
+    /// The active root's key in PEM format.
     pub private_key: Option<String>,
 }

@@ -12,8 +12,9 @@ pub struct EmptyRequest {}
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct JoinTokenRequest {
-    /// Required: the only server or agent that can join with the token.
+    /// Required. The name under which the server or agent joins.
     pub node_name: Option<String>,
+    /// The token's lifetime, from `1s` to `168h`. Default: `1h`.
     #[serde(rename = "TTL")]
     pub ttl: GoDuration,
 }
@@ -22,12 +23,13 @@ pub struct JoinTokenRequest {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct JoinToken {
+    /// The token. It cannot be read again, because the servers store only its hash.
     pub token: Secret,
     pub node_name: String,
     pub expires_at: String,
-    /// The command to run on the new node.
+    /// The command line that joins with the token.
     pub command: Secret,
-    /// Present if the token would replace an agent that has already joined.
+    /// Set if an agent token would replace an existing agent with the same name.
     #[serde(skip_serializing_if = "is_default")]
     pub warning: Option<String>,
 }
@@ -43,9 +45,13 @@ pub struct LeadershipTransfer {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Activity {
+    /// The end of the last minute. Each list has 60 counts, oldest first.
     pub time: String,
+    /// The certificates that the datacenter has issued.
     pub issued: Vec<u64>,
+    /// The connections that this server's agents have denied.
     pub denied_connections: Vec<u64>,
+    /// The requests that this server has denied.
     pub denied_requests: Vec<u64>,
 }
 
@@ -60,7 +66,7 @@ pub struct SignInLink {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct SignInRequest {
-    /// The ID of a sign-in link, which then cannot be used again.
+    /// The ID of a sign-in link, which this request spends.
     pub link: Option<String>,
 }
 
@@ -69,12 +75,11 @@ pub struct SignInRequest {
 pub struct AgentEntry {
     pub node_name: String,
     pub joined_at: String,
-    /// Whether the agent has an open stream to the server that handled this request. Each agent is connected to only
-    /// one server.
+    /// Whether the agent is connected to the responding server. Each agent connects to only one server.
     pub connected_here: bool,
-    /// The revision of the trust bundle that the agent uses. Known only if the agent is connected to this server.
+    /// The revision of the agent's trust bundle. `null` unless `ConnectedHere` is true.
     pub bundle_revision: Option<u64>,
-    /// The feature level that the agent supports. Data that requires a higher level is not sent to it.
+    /// The feature level that the agent supports.
     pub feature_level: u32,
 }
 
@@ -82,19 +87,20 @@ pub struct AgentEntry {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ClockStatus {
+    /// The current cluster time.
     pub log_time: String,
-    /// The time on the clocks of a majority of the voters, if they agree.
+    /// The time on the clocks of a majority of the voters, or `null` if no majority agrees.
     pub servers_time: Option<String>,
-    /// How far the cluster time is ahead of the servers' clocks, as last recorded. Certificate validity dates take this
-    /// offset into account.
+    /// How far cluster time is ahead of the servers' clocks, as last recorded in the Raft log.
     pub ahead_seconds: u64,
-    /// How far the cluster time is ahead of the servers' clocks as measured now, if the clocks agree. The leader
-    /// records this offset within seconds.
+    /// The same offset, measured for this request. An offset of up to 5 seconds is reported as 0.
     pub measured_ahead_seconds: Option<u64>,
+    /// The number of voters.
     pub voters: usize,
     /// The number of voters that reported their clock.
     #[serde(rename = "Answered")]
     pub responding: usize,
+    /// Whether issuance has stopped because cluster time is more than 24 hours ahead.
     pub is_issuing_stopped: bool,
     /// The clock of each server that responded.
     pub servers: Vec<ServerClockEntry>,
@@ -105,7 +111,7 @@ pub struct ClockStatus {
 pub struct ServerClockEntry {
     pub node_name: String,
     pub time: String,
-    /// Whether this clock differs by more than 5 s from the clocks of the majority.
+    /// Whether the clock differs from the majority by more than 5 seconds.
     pub is_wrong: bool,
 }
 
@@ -114,9 +120,9 @@ pub struct ServerClockEntry {
 pub struct UnusedTokenEntry {
     #[serde(rename = "ID")]
     pub id: String,
-    /// `join`, `federation` or `agent`.
+    /// `join`, `agent` or `federation`.
     pub kind: String,
-    /// The server, datacenter or host that may join with the token.
+    /// The server, agent or datacenter that the token admits.
     pub name: String,
     pub expires_at: String,
     pub create_index: u64,

@@ -14,6 +14,7 @@ pub struct FederationResponse {
     /// The name of the primary datacenter.
     pub primary: String,
     pub trust_domain: String,
+    /// The UUID of the responding datacenter's Raft cluster.
     #[serde(default)]
     pub cluster_id: String,
     /// The WAN addresses of the responding datacenter's servers.
@@ -22,7 +23,7 @@ pub struct FederationResponse {
     /// The other datacenters.
     #[serde(default)]
     pub datacenters: Vec<DatacenterEntry>,
-    /// The status of replication from the primary. Present only in a secondary.
+    /// In a secondary, the replication status.
     pub secondary: Option<SecondaryEntry>,
 }
 
@@ -33,7 +34,7 @@ pub struct DatacenterEntry {
     pub name: String,
     #[serde(default)]
     pub cluster_id: String,
-    /// Whether this datacenter is the primary.
+    /// Whether the datacenter is the primary.
     #[serde(default)]
     pub primary: bool,
     /// The WAN addresses of the datacenter's servers.
@@ -42,18 +43,18 @@ pub struct DatacenterEntry {
     /// When the datacenter joined, or when the responding datacenter first learned of it.
     #[serde(default)]
     pub known_since: String,
-    /// When the last message from the datacenter arrived. `None` between two secondaries, which exchange no reports.
+    /// The last contact with the datacenter. `null` between two secondaries, which exchange no reports.
     pub last_contact: Option<String>,
     /// The age of `last_contact`.
     pub last_contact_seconds_ago: Option<u64>,
-    /// The number of unexpired issuers that the primary has signed for the datacenter. Reported only by the primary.
+    /// In the primary, the number of unexpired issuers signed for the datacenter.
     pub issuers: Option<usize>,
-    /// The expiry time of the datacenter's last issuer. Reported only by the primary.
+    /// In the primary, when the last of the `Issuers` expires.
     pub issuers_until: Option<String>,
-    /// The highest feature level that the datacenter supports. Reported only by the primary.
+    /// In the primary, the feature level that the datacenter supports.
     pub feature_level: Option<u32>,
-    /// The records that are not replicated to the datacenter, because it would misinterpret them. Reported only by the
-    /// primary.
+    /// In the primary, the numbers of `Policies`, `Tokens` and `Intentions` that are not replicated to the datacenter
+    /// because its feature level is too low.
     pub withheld: Option<WithheldCounts>,
 }
 
@@ -70,7 +71,7 @@ pub struct WithheldCounts {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct SecondaryEntry {
-    /// The name of the primary datacenter.
+    /// The primary datacenter.
     pub primary: String,
     /// The time until which this datacenter can issue without the primary. It is the expiry of its last live issuer, or
     /// the end of `ca.halt_staleness_max` if that comes first.
@@ -84,26 +85,26 @@ pub struct SecondaryEntry {
     /// How long this datacenter keeps issuing after the last contact with the primary.
     #[serde(default)]
     pub halt_staleness_max: String,
-    /// Whether `halt_staleness_max` has elapsed, so that this datacenter issues nothing.
+    /// Whether issuance has stopped because the last contact with the primary is older than `HaltStalenessMax`.
     #[serde(default)]
     pub halt_unknown: bool,
     /// The replication stream of each table.
     #[serde(default)]
     pub streams: Vec<StreamEntry>,
-    /// The current leader, if the responding server is not the leader. Only the leader reports the leader-only fields.
+    /// The leader's name, if the responding server is not the leader. The fields marked "leader only" are then `null`
+    /// or empty.
     pub leader: Option<String>,
-    /// The servers whose last issuer request the primary did not sign. Leader only.
+    /// Leader only. The servers whose issuer the primary failed to sign.
     #[serde(default)]
     pub unsigned_issuers: Vec<UnsignedIssuer>,
-    /// The error of the last attempt to send this datacenter's addresses and server CA to the primary. Leader only.
+    /// Leader only. The error from reporting this datacenter's addresses to the primary.
     pub unannounced: Option<String>,
-    /// The reason why this datacenter rejects the primary's roots, and what to do. Leader only.
+    /// Leader only. The reason why this datacenter rejects the primary's roots.
     pub refused_roots: Option<String>,
-    /// The error of the last attempt to report this datacenter's root rotation progress to the primary. Leader only.
+    /// Leader only. The error from reporting this datacenter's root status to the primary.
     #[serde(rename = "Unstood")]
     pub report_error: Option<String>,
-    /// Global tokens that this datacenter ignores, because a local token has the same accessor id or secret. The list
-    /// may be truncated.
+    /// Up to 20 global tokens that this datacenter ignores because a local token has the same accessor ID or secret.
     #[serde(default)]
     pub hidden_tokens: Vec<HiddenTokenEntry>,
 }
@@ -124,24 +125,25 @@ pub struct HiddenTokenEntry {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct StreamEntry {
+    /// The replicated table: `ca`, `datacenters`, `policies`, `tokens`, `intentions`, `revocations` or
+    /// `revoked-issuers`.
     pub table: String,
     /// The primary's revision up to which the table is replicated.
     pub revision: u64,
-    /// Whether a full copy of the table is in progress.
+    /// Whether a full sync of the table is in progress.
     #[serde(default)]
     pub reading: bool,
-    /// The last contact with the primary, as recorded in the Raft log.
+    /// The last contact with the primary that the Raft log records for the table.
     #[serde(rename = "HeardAt")]
     pub last_contact: Option<String>,
-    /// Whether the stream is open. Leader only.
+    /// Leader only. Whether the replication stream is open.
     pub open: Option<bool>,
-    /// The number of revisions that the primary was ahead at the last contact. Revisions are counted across all tables.
-    /// Leader only.
+    /// Leader only. How many revisions the primary was ahead at the last message.
     pub lag: Option<u64>,
-    /// The time since the last contact with the primary. Leader only.
+    /// Leader only. The seconds since the last message.
     #[serde(rename = "SilentSeconds")]
     pub last_contact_seconds_ago: Option<u64>,
-    /// The stream's current error.
+    /// Leader only. The replication stream's error.
     #[serde(rename = "Trouble")]
     pub error: Option<String>,
     /// The kind of `error`. Only the server that builds this entry knows it.
@@ -170,19 +172,22 @@ pub struct UnsignedIssuer {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct FederationTokenRequest {
-    /// Required: the only datacenter that can join with the token.
+    /// Required. The name of the new datacenter.
     pub datacenter: Option<String>,
+    /// The token's lifetime, from `1s` to `168h`. Default: `1h`.
     #[serde(rename = "TTL")]
     pub ttl: GoDuration,
-    /// The gRPC addresses of this datacenter, if the new one reaches it through a load balancer.
+    /// Up to 11 addresses at which the new datacenter reaches the primary's gRPC ports through NAT, each as
+    /// `HOST[:PORT]`. Default: the advertised addresses.
     pub external_addresses: Vec<String>,
-    /// The corresponding WAN addresses.
+    /// Up to 11 addresses of the primary's WAN ports, in the same format. Default: the hosts in `ExternalAddresses`.
     pub external_wan_addresses: Vec<String>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct FederationToken {
+    /// The token. It cannot be read again, because the servers store only its hash.
     pub token: Secret,
     pub datacenter: String,
     pub expires_at: String,
@@ -193,9 +198,11 @@ pub struct FederationToken {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ConfirmationResponse {
+    /// The secondaries that have applied the state.
     pub confirmed: Vec<String>,
+    /// The other secondaries.
     pub unconfirmed: Vec<UnconfirmedDatacenter>,
-    /// The datacenters that have confirmed and in which certificate issuance is halted.
+    /// The confirmed secondaries in which issuance is halted.
     pub halted: Vec<String>,
 }
 

@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct ImportReport {
-    /// Whether the changes were applied. False for a plan.
+    /// `false` for a plan
     pub applied: bool,
+    /// The status of Consul's root in carrack: `missing`, `pending`, `active` or `retired`
     pub root: RootStatus,
-    /// The counts for each kind of object.
+    /// `Create`, `Update`, `Delete`, `Unchanged` and `Skip`, for each kind of object
     pub counts: BTreeMap<String, ImportCounts>,
     /// The problems that stop the import.
     pub conflicts: Vec<Finding>,
@@ -19,6 +20,7 @@ pub struct ImportReport {
     pub losses: Vec<Finding>,
     /// The objects from an earlier import that are updated or deleted.
     pub changes: Vec<Finding>,
+    /// A list of messages
     pub warnings: Vec<String>,
 }
 
@@ -71,7 +73,7 @@ impl Finding {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct MigrationStatus {
-    /// Zero if this datacenter has not imported from Consul.
+    /// The longest `LeafCertTTL` of Consul that this datacenter has imported, or 0.
     #[serde(rename = "LeafCertTTLSeconds")]
     pub leaf_ttl_seconds: u64,
 }
@@ -84,6 +86,7 @@ pub struct FinishedImport {
     pub certificates_expire_at: String,
     /// Whether Consul's root is in the trust bundle.
     pub root_trusted: bool,
+    /// Whether Consul's root is the active root.
     pub root_active: bool,
     /// The secondaries whose `LeafCertTTL` in Consul is unknown.
     pub unreached_datacenters: Vec<UnreachedSecondary>,

@@ -56,9 +56,9 @@ pub struct IntentionRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ConnectionRequest {
-    /// Required: the name of the service that has accepted the connection.
+    /// Required. The name of the service that has accepted the connection.
     pub target: Option<String>,
-    /// Required: the client's SPIFFE ID.
+    /// Required. The client's SPIFFE ID.
     #[serde(rename = "ClientCertURI")]
     pub client_id: Option<String>,
     pub client_cert_serial: Option<String>,
@@ -118,21 +118,27 @@ pub struct IntentionIdResponse {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct TrafficEdge {
-    /// The client's service name if it is in the local trust domain, otherwise its full SPIFFE ID.
+    /// The client's service name, or its SPIFFE ID if it is not a service in this trust domain.
     pub source: String,
     pub destination: String,
+    /// The client's SPIFFE ID.
     #[serde(rename = "SourceID")]
     pub source_id: String,
+    /// The number of allowed connections or requests.
     pub allowed: u64,
+    /// The number of denied connections or requests.
     pub denied: u64,
     /// Whether the most recent decision allowed the traffic.
     pub last_allowed: bool,
+    /// The reason for the most recent decision.
     pub last_decider: String,
+    /// When the pair was first reported.
     pub first_seen: String,
+    /// When the pair was last reported.
     pub last_seen: String,
-    /// Whether the current intentions would allow a connection, without evaluating any HTTP request.
+    /// Whether the current intentions would allow a connection.
     pub allowed_now: bool,
-    /// Whether the default policy decides, because no intention matches this source and destination.
+    /// Whether the default policy decides, because no intention matches the pair.
     pub by_default: bool,
 }
 
@@ -149,19 +155,20 @@ pub struct ExplainResponse {
     pub allowed: bool,
     /// The reason, in Consul's wording.
     pub reason: String,
-    /// The part of an L7 intention that decided the request. Empty if `reason` already explains the decision.
+    /// The part of an L7 intention that decided. Can be empty.
     pub detail: String,
-    /// The deciding intention, or `null` if no intention matches the source and destination.
+    /// The deciding intention, in the format of `/v1/connect/intentions`.
     pub intention: Option<IntentionEntry>,
     /// The other matching intentions, in order of precedence.
     #[serde(rename = "Beaten")]
     pub overridden: Vec<IntentionEntry>,
-    /// The action that applies if no intention decides: `allow` or `deny`.
+    /// The action that applies if no intention matches: `allow` or `deny`.
     pub default: String,
-    /// Where the default action comes from: `default_intention_policy` (that setting), `acl` (the ACL default policy),
-    /// or `full_id` (the source is a full SPIFFE ID, which no default policy allows).
+    /// The origin of the default action: `default_intention_policy`, `acl`, or `full_id` (the source is a full SPIFFE
+    /// ID, which is always denied by default).
     pub default_from: String,
-    /// Another source that has intentions and whose name differs only in letter case.
+    /// A source that has an intention for this destination, and whose name differs from `source` only in letter case.
+    /// Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub similar_source: Option<String>,
 }

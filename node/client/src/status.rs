@@ -11,13 +11,14 @@ use super::federation::SecondaryEntry;
 pub struct StatusResponse {
     pub datacenter: String,
     pub trust_domain: String,
+    /// The UUID of the Raft cluster.
     #[serde(default)]
     pub cluster_id: String,
     /// The id of the responding server.
     pub node_id: u64,
     /// The name of the responding server.
     pub node_name: String,
-    /// The server's Raft role.
+    /// The server's Raft role: `leader`, `follower`, `candidate`, `learner` or `stopped`.
     pub role: String,
     /// The server's Raft term.
     pub term: u64,
@@ -38,44 +39,45 @@ pub struct StatusResponse {
     /// The snapshots that the server is currently sending or receiving.
     #[serde(default)]
     pub snapshot_transfers: Vec<SnapshotTransfer>,
-    /// The cluster's feature level.
+    /// The datacenter's feature level.
     #[serde(default)]
     pub feature_level: u32,
-    /// The progress of a server upgrade, if one is in progress.
+    /// The upgrade status, while an upgrade is in progress.
     pub upgrade: Option<UpgradeStatus>,
-    /// The cluster time.
+    /// The current cluster time.
     #[serde(default)]
     pub log_time: String,
-    /// Whether the leader has synchronized cluster time with the clocks of a majority.
+    /// Whether the leader has initialized cluster time from a majority of the servers' clocks. Meaningful only on the
+    /// leader.
     #[serde(default)]
     pub clock_ready: bool,
-    /// Whether issuing is halted.
+    /// Whether certificate issuance is halted.
     #[serde(default)]
     pub halted: bool,
-    /// The total number of leaves that were ever recorded.
+    /// The number of certificates ever recorded in the issuance log.
     #[serde(default)]
     pub issuance_count: u64,
     /// The head of the issuance log's hash chain.
     #[serde(default)]
     pub issuance_head: String,
-    /// The number of unexpired records in the issuance log.
+    /// The number of unexpired certificates.
     #[serde(default)]
     pub issuance_live: usize,
-    /// The number of leaves that have not been superseded.
+    /// The number of unexpired certificates that no newer certificate has superseded.
     #[serde(default)]
     pub current_leaves: usize,
-    /// The servers of the datacenter.
+    /// The datacenter's servers.
     #[serde(default)]
     pub members: Vec<MemberEntry>,
-    /// The status of replication from the primary. Present only in a secondary.
+    /// In a secondary datacenter, the replication status.
     pub secondary: Option<SecondaryEntry>,
     /// The progress of distributing the trust bundle to agents.
     pub bundle: Option<BundleStatus>,
     pub ca: Option<CaSummary>,
-    /// The problems that need an operator's attention.
+    /// Human-readable problems that need an operator's attention. Empty if the server detects none.
     #[serde(default)]
     pub problems: Vec<String>,
-    /// The same problems, each with its code.
+    /// The same problems, each with its stable code.
     #[serde(default)]
     pub problem_details: Vec<ProblemEntry>,
 }
@@ -100,7 +102,7 @@ pub struct LeaderEntry {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct BundleStatus {
-    /// The revision of the newest trust bundle.
+    /// The revision of the current trust bundle.
     pub revision: u64,
     /// Each server's report on its agents.
     pub servers: Vec<BundleAcknowledgementEntry>,
@@ -111,14 +113,15 @@ pub struct BundleStatus {
 #[serde(rename_all = "PascalCase")]
 pub struct BundleAcknowledgementEntry {
     pub node_name: String,
-    /// The newest bundle revision that all of the server's agents have received.
+    /// The newest bundle revision that the server's agents have acknowledged.
     pub acknowledged: Option<u64>,
-    /// The time of that acknowledgement.
+    /// The time of the server's last report.
     #[serde(rename = "ToldAt")]
     pub acknowledged_at: Option<String>,
+    /// The number of agents with an older bundle.
     #[serde(default)]
     pub lagging_count: u64,
-    /// The agents that do not have the newest bundle. The list may be truncated.
+    /// The names of some agents with an older bundle.
     #[serde(default)]
     pub lagging: Vec<String>,
 }
@@ -135,7 +138,7 @@ pub struct CaSummary {
     pub roots: Vec<RootSummary>,
     #[serde(default)]
     pub issuers: Vec<IssuerSummary>,
-    /// The current error of a failing background task on the responding server, excluding tasks for logins.
+    /// The error of a background task that is failing on this server.
     pub last_error: Option<String>,
 }
 
@@ -168,6 +171,7 @@ pub struct IssuerSummary {
     /// The expiry time.
     #[serde(default)]
     pub not_after: String,
+    /// `live` or `retired`.
     #[serde(default)]
     pub phase: String,
 }
@@ -183,7 +187,7 @@ pub struct MemberEntry {
     pub raft_address: String,
     #[serde(default)]
     pub grpc_address: String,
-    /// `leader`, `follower`, `learner`, `candidate` or `unknown`.
+    /// `leader`, `follower`, `learner` or `unknown`.
     #[serde(default)]
     pub role: String,
     /// Whether the server is a Raft voter.
@@ -195,13 +199,13 @@ pub struct MemberEntry {
     /// The highest feature level that the server supports.
     #[serde(default)]
     pub feature_level: u32,
-    /// The expiry time of the server's TLS certificate.
+    /// When the server's TLS certificate expires.
     pub certificate_expiry: Option<String>,
-    /// Whether the responding server can reach this server.
+    /// Whether the server responded within the last 2 seconds. Only the leader knows this for other servers.
     pub reachable: Option<bool>,
-    /// The number of log entries by which the server lags behind the leader.
+    /// The number of log entries by which the server is behind the leader. Only the leader knows this.
     pub replication_lag: Option<u64>,
-    /// The accessor id of the ACL token that created the server's join token, if it was recorded.
+    /// The accessor ID of the ACL token that created the server's join token.
     pub admitted_by: Option<String>,
 }
 
@@ -215,11 +219,11 @@ pub struct SnapshotTransfer {
     pub to_node: String,
     /// The last log index in the snapshot.
     pub last_index: u64,
-    /// The bytes sent so far, or received so far if the responding server is the receiver.
+    /// The bytes transferred so far.
     pub bytes: u64,
-    /// The size of the snapshot. Only the sender knows it.
+    /// `null` on the receiver.
     pub bytes_total: Option<u64>,
-    /// The time since the transfer started.
+    /// The elapsed time.
     pub seconds: u64,
 }
 
@@ -227,11 +231,11 @@ pub struct SnapshotTransfer {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct UpgradeStatus {
-    /// The cluster's current feature level.
+    /// The feature level in use.
     pub feature_level: u32,
     /// The highest feature level that any server supports.
     pub newest_feature_level: u32,
-    /// Whether the cluster's feature level can be raised now.
+    /// Whether the feature level can be raised now.
     pub can_finish: bool,
     /// The servers that do not support `newest_feature_level`.
     #[serde(default)]

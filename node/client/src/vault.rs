@@ -23,7 +23,7 @@ pub struct VaultResponse<Data, Auth> {
 #[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct VaultLoginRequest {
-    /// Required: the name of one service, role or policy that the binding rules grant.
+    /// Required. The name of one service, role or policy that the binding rules grant.
     pub role: Option<String>,
     /// Required.
     pub jwt: Option<Secret>,
@@ -38,7 +38,7 @@ pub struct VaultLoginRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct VaultSignRequest {
-    /// Required: a CSR in PEM format.
+    /// Required. A CSR in PEM format.
     pub csr: Option<String>,
     /// Whole seconds, or a number with a unit.
     pub ttl: Value,

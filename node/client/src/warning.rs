@@ -41,7 +41,7 @@ impl Warning {
     }
 }
 
-/// The warnings in a response.
+// A doc comment would become the description of each response that includes these fields.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct Warnings {

@@ -177,9 +177,9 @@ async fn what_is_no_token_is_refused_with_its_reason() {
             "a templated policy lacks the variable",
         ),
         (json!({ "Namespace": "team" }), 400, "Namespace `team`"),
-        (json!({ "Polices": [] }), 400, "Request decode failed: the token has the unknown field `Polices`"),
+        (json!({ "Polices": [] }), 400, "Request decode failed: the body has the unknown field `Polices`"),
         (json!({ "Description": "a".repeat(513) }), 400, "token description"),
-        (json!([]), 400, "Request decode failed: the token must be an object"),
+        (json!([]), 400, "Request decode failed: the body must be an object"),
     ] {
         let refused = datacenter.put("/v1/acl/token").managed().json(&body).expect(status).await;
         assert!(refused.text.starts_with(text), "{body}: {}", refused.text);

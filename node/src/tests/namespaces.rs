@@ -194,7 +194,7 @@ async fn what_is_no_namespace_is_refused_and_default_stays_as_it_is() {
             json!({ "Name": "x", "ACLs": { "PolicyDefaults": [{ "Name": "global-management" }] } }),
             "every token in the namespace would get full access",
         ),
-        (json!({ "Name": "x", "Meta": { "a": 1 } }), "an object of strings"),
+        (json!({ "Name": "x", "Meta": { "a": 1 } }), "an object in which each value is a string"),
     ] {
         let refused = datacenter.put("/v1/namespace").managed().json(&body).expect(400).await.text;
         assert!(refused.contains(why), "{refused}");

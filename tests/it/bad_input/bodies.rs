@@ -48,6 +48,7 @@ fn a_body_that_is_no_request_is_refused_on_every_route_that_takes_one() {
             // Questions come as a list.
             let words = match (route.path.ends_with("/acl/authorize"), body) {
                 (true, [b'{' | b'"', ..]) if !words.contains("JSON") => "must be a list",
+                (true, b"[1]") => "each item is an object",
                 // The parser's own messages could quote a token secret.
                 _ if route.path.contains("/import/consul") => "not a Consul export",
                 _ => words,
@@ -97,7 +98,7 @@ fn wrong_types(victim: &Victim) {
     let end = json!({ "ExpirationTTL": "1h", "ExpirationTime": "2040-01-01T00:00:00Z" });
     let configuration = |config: Value| json!({ "Provider": "consul", "Config": config });
     for (path, body, words) in [
-        ("/v1/carrack/sign", json!({ "Csr": 7 }), "the field `Csr` of the request must be a string"),
+        ("/v1/carrack/sign", json!({ "Csr": 7 }), "the field `Csr` must be a string"),
         ("/v1/carrack/sign", json!({ "Csr": ["a"] }), "must be a string"),
         ("/v1/carrack/sign", json!({ "Csr": "a", "TTL": "soon" }), "a duration"),
         ("/v1/carrack/sign", json!({ "Csr": "a", "TTL": "-5h" }), "a duration"),
@@ -108,7 +109,7 @@ fn wrong_types(victim: &Victim) {
         ("/v1/acl/token", json!({ "SecretID": "<hidden>" }), "SecretID is not a UUID"),
         ("/v1/acl/token", json!({ "AccessorID": "00000000-0000-0000-0000-000000000005" }), "reserved"),
         ("/v1/acl/token", json!({ "Policies": [{ "Name": "no-such" }] }), "No such ACL policy"),
-        ("/v1/acl/token", json!({ "Policies": [7] }), "must be an object"),
+        ("/v1/acl/token", json!({ "Policies": [7] }), "each item is an object"),
         ("/v1/acl/token", json!({ "ExpirationTTL": "1s" }), "less than 1m"),
         ("/v1/acl/token", end, "cannot both be set"),
         ("/v1/acl/token", json!({ "Description": &long }), ""),
@@ -121,8 +122,12 @@ fn wrong_types(victim: &Victim) {
         ("/v1/connect/ca/configuration", configuration(json!({ "PrivateKeyBits": 224 })), "ec"),
         ("/v1/connect/ca/configuration", json!({ "Provider": "nobody", "Config": {} }), "unknown CA provider"),
         ("/v1/connect/ca/configuration", json!({ "Config": {} }), "Provider is missing"),
-        ("/v1/config", json!({ "Kind": "service-intentions", "Name": "db", "Sources": 7 }), "expected a sequence"),
-        ("/v1/connect/intentions/exact?source=web&destination=db", json!({ "Permissions": [7] }), "has the wrong type"),
+        ("/v1/config", json!({ "Kind": "service-intentions", "Name": "db", "Sources": 7 }), "must be a list"),
+        (
+            "/v1/connect/intentions/exact?source=web&destination=db",
+            json!({ "Permissions": [7] }),
+            "each item is an object",
+        ),
         ("/v1/connect/intentions/exact?source=web&destination=db", json!({ "Action": 7 }), "must be a string"),
         ("/v1/connect/intentions/exact?source=web&destination=db", json!({ "Description": long }), "512"),
     ] {

@@ -12,9 +12,9 @@ use crate::value::{GoDuration, Ignored, Secret, Unsupported};
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct LoginRequest {
-    /// Required.
+    /// Required. The name of the auth method.
     pub auth_method: Option<String>,
-    /// Required: the JWT that the platform issued to the workload.
+    /// Required. The platform's JWT, of at most 16 KiB.
     pub bearer_token: Option<Secret>,
     /// Added to the token's description.
     pub meta: BTreeMap<String, String>,
@@ -26,10 +26,12 @@ pub struct LoginRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct BindingTestRequest {
-    /// Required.
+    /// The name of the auth method.
     pub auth_method: Option<String>,
+    /// A platform JWT of at most 16 KiB, which carrack verifies as it does for a login.
     pub bearer_token: Option<Secret>,
-    /// The attributes that a verified login would have, such as `serviceaccount.name`.
+    /// The login attributes to assume, such as `{"serviceaccount.name": "web"}`. A value is a string, or an array of
+    /// strings if the attribute's name starts with `list.`.
     pub attributes: Option<Map<String, Value>>,
     pub meta: BTreeMap<String, String>,
     pub namespace: Unsupported,
@@ -40,7 +42,7 @@ pub struct BindingTestRequest {
 #[serde(rename_all = "PascalCase", default)]
 pub struct AuthMethodRequest {
     pub name: Option<String>,
-    /// Required: `kubernetes`, `jwt` or `unix`.
+    /// Required. `kubernetes`, `jwt` or `unix`.
     #[serde(rename = "Type")]
     pub kind: Option<String>,
     pub display_name: String,
@@ -70,7 +72,7 @@ pub struct BindingRuleRequest {
     pub id: Option<String>,
     /// Required to create a rule.
     pub auth_method: Option<String>,
-    /// Required: `service`, `node`, `role`, `policy` or `templated-policy`.
+    /// Required. `service`, `node`, `role`, `policy` or `templated-policy`.
     pub bind_type: String,
     /// Required.
     pub bind_name: Option<String>,
@@ -91,7 +93,7 @@ pub struct BindingRuleRequest {
 #[serde(rename_all = "PascalCase", default)]
 pub struct UncheckedLogins {
     pub count: usize,
-    /// The first 1000 that the caller may read.
+    /// At most 1,000 of the tokens.
     pub tokens: Vec<UncheckedLogin>,
 }
 
@@ -107,10 +109,11 @@ pub struct UncheckedLogin {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct BindingTest {
-    /// The verified attributes that selectors and bind names can use.
+    /// The verified or assumed attributes, which selectors and bind names can use.
     #[serde(rename = "Proven")]
     pub attributes: Value,
     pub rules: Vec<RuleResultEntry>,
+    /// An additional remark about the verified token. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }
@@ -123,6 +126,7 @@ pub struct RuleResultEntry {
     /// The identity, role or policy that the rule grants.
     #[serde(rename = "Gives")]
     pub grant: Option<String>,
+    /// The reason why the rule grants nothing. Either this field or `Gives` is `null`.
     pub why_not: Option<String>,
 }
 

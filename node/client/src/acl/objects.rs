@@ -233,13 +233,14 @@ pub struct NamespaceContents {
     pub policies: usize,
     pub roles: usize,
     pub intentions: usize,
-    /// This datacenter's binding rules and auth methods that name the namespace.
+    /// This datacenter's binding rules and auth methods that name the namespace. Omitted if there are none, or if the
+    /// token lacks `acl:read` in `default`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub login_references: Vec<String>,
-    /// The datacenters that have not confirmed the deletion.
+    /// For a deleted namespace, the datacenters that have not confirmed the deletion. Omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unconfirmed: Vec<String>,
-    /// When the name of a deleted namespace can be reused.
+    /// For a deleted namespace, when its name can be reused. Omitted until that time is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub free_at: Option<String>,
 }

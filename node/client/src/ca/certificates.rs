@@ -8,11 +8,13 @@ use crate::value::{GoDuration, Secret};
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct SignRequest {
-    /// Required: a CSR in PEM format, with the SPIFFE ID of one service as its URI SAN.
+    /// Required. A PEM-encoded certificate signing request that meets the CSR requirements.
     pub csr: Option<String>,
-    /// Names the instance that holds the certificate. A new certificate supersedes the previous one of its slot.
+    /// A label of at most 64 bytes for one instance of the service. The new certificate supersedes the previous one
+    /// with the same token, identity and slot. A superseded certificate stays valid, but carrack no longer counts it as
+    /// in use. Default: derived from the public key.
     pub slot: Option<String>,
-    /// Shortens the certificate's lifetime.
+    /// The certificate's lifetime. A longer value than `LeafCertTTL` is capped. Default: `LeafCertTTL`.
     #[serde(rename = "TTL")]
     pub ttl: GoDuration,
 }
@@ -20,18 +22,20 @@ pub struct SignRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct HaltRequest {
-    /// Required: whether issuance is halted.
+    /// Required. Whether issuance is halted.
     pub halted: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServiceNamesRequest {
-    /// Required: the service whose DNS names change.
+    /// Required. The service name, as `web` or `NAMESPACE/web`.
     pub service: Option<String>,
+    /// The DNS names to add. `Add` or `Remove` must have a name.
     pub add: Vec<String>,
+    /// The DNS names to remove. A name cannot be in both lists.
     pub remove: Vec<String>,
-    /// Also adds a name that unexpired certificates of another service may still contain.
+    /// Assigns a name even if another service owns it, or still has unexpired certificates with it.
     pub take_over: bool,
 }
 
@@ -73,10 +77,10 @@ pub struct SignedCertificate {
     /// The serial number, as colon-separated hexadecimal.
     #[serde(rename = "SerialNumber")]
     pub serial_number: String,
-    /// The PEM-encoded leaf certificate.
+    /// The leaf alone.
     #[serde(rename = "CertPEM")]
     pub cert_pem: String,
-    /// The intermediate certificates between the leaf and a root.
+    /// The leaf's chain, without the root.
     #[serde(rename = "ChainPEM")]
     pub chain_pem: String,
     /// The trust bundle.
@@ -84,10 +88,10 @@ pub struct SignedCertificate {
     pub roots_pem: String,
     #[serde(rename = "SpiffeID")]
     pub spiffe_id: String,
-    /// The start of the validity period.
+    /// The certificate's `notBefore` time.
     #[serde(rename = "ValidAfter", default)]
     pub valid_after: String,
-    /// The expiry time.
+    /// The certificate's `notAfter` time.
     #[serde(rename = "ValidBefore", default)]
     pub valid_before: String,
 }
@@ -96,36 +100,39 @@ pub struct SignedCertificate {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct IssuanceEntry {
-    /// The position of the record in the issuance log.
+    /// The record's position in the issuance log, starting at 1.
     pub sequence: u64,
-    /// The leaf's serial number.
+    /// The certificate's serial number.
     pub serial: String,
-    /// The identity in the leaf.
+    /// The certificate's SPIFFE ID or Linkerd DNS name.
     pub identity: String,
-    /// The DNS names in the leaf. Older releases omit this field.
+    /// The certificate's additional DNS names. Omitted if there are none.
     #[serde(rename = "DNSNames", skip_serializing_if = "Vec::is_empty", default)]
     pub dns_names: Vec<String>,
-    /// The credential that authorized the leaf.
+    /// The credential that authorized the certificate: `token ACCESSOR_ID`, `review AUTH_METHOD DIGEST` (a Kubernetes
+    /// token review), `serviceaccount AUTH_METHOD NAMESPACE/NAME` (a pod certificate), `agent NODE_NAME` or `server
+    /// NODE_ID`.
     pub grant: String,
-    /// SHA-256 of the leaf's public key.
+    /// The SHA-256 hash of the DER-encoded public key.
     pub public_key_digest: String,
-    /// SHA-256 of the certificate.
+    /// The SHA-256 hash of the DER-encoded certificate.
     pub certificate_digest: String,
     /// The start of the validity period.
     pub not_before: String,
     /// The expiry time.
     pub not_after: String,
-    /// The key id of the issuer that signed the leaf.
+    /// The issuer that signed the certificate.
     pub issuer: String,
-    /// The party that holds the leaf.
+    /// The party that received the certificate: `agent NODE_NAME`, `login ACCESSOR_ID`, `pod NAMESPACE/NAME` or `server
+    /// NODE_ID`, followed by `slot SLOT`.
     pub holder: String,
-    /// The deadline for committing this record. The state machine would have rejected the record after this time.
+    /// The latest time at which the Raft log would have accepted the record.
     pub deadline: String,
     /// The cluster time of the record's Raft log entry.
     pub recorded_at: String,
     /// The index of the record's Raft log entry.
     pub index: u64,
-    /// The sequence number of the record that superseded this one.
+    /// The sequence number of the certificate that superseded this one. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub superseded_by: Option<u64>,
     /// The head of the hash chain after this record.
@@ -139,7 +146,7 @@ pub struct ServiceNamesEntry {
     pub service: String,
     #[serde(rename = "DNSNames")]
     pub dns_names: Vec<String>,
-    /// Names that were removed from the service, but that its unexpired leaves may still contain.
+    /// The removed names that the service's certificates may still contain.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub released: Vec<ReleasedDnsName>,
     pub create_index: u64,
@@ -158,7 +165,7 @@ pub struct ReleasedDnsName {
 #[serde(rename_all = "PascalCase")]
 pub struct LeavesResponse<Leaf = LeafEntry> {
     pub leaves: Vec<Leaf>,
-    /// Whether the list is truncated because more leaves match.
+    /// Whether more certificates match than the response contains.
     #[serde(rename = "IsCut", default)]
     pub is_truncated: bool,
 }
@@ -168,14 +175,19 @@ pub struct LeavesResponse<Leaf = LeafEntry> {
 pub struct LeafEntry {
     pub serial_number: String,
     pub identity: String,
+    /// As in the issuance log.
     pub grant: String,
+    /// As in the issuance log.
     pub holder: String,
     pub issuer: String,
+    /// The root that signed the issuer.
     pub root: Option<String>,
     pub not_before: String,
     pub not_after: String,
+    /// The position in the issuance log.
     pub sequence: u64,
-    /// Whether a newer leaf of the same holder has replaced this one.
+    /// Whether the same holder has received a newer certificate for the same identity.
     pub superseded: bool,
+    /// Whether the certificate's serial number is revoked.
     pub revoked: bool,
 }

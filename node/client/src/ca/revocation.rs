@@ -8,9 +8,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct LeafRevocationRequest {
-    /// Required: pairs of hexadecimal digits, with or without colons.
+    /// Required. The leaf to revoke.
     pub serial_number: Option<String>,
-    /// The certificate's expiry in RFC 3339 format. Required if another datacenter issued it.
+    /// The leaf's expiry time. It must be in the future, and at most 365 days away. It is required if another
+    /// datacenter issued the leaf, and in a secondary below feature level 4. Default: the expiry time in the issuance
+    /// log.
     pub not_after: Option<String>,
     pub reason: String,
 }
@@ -19,11 +21,13 @@ pub struct LeafRevocationRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct BulkRevocationRequest {
+    /// The identity in the leaves. This field or `AccessorID` is required.
     #[serde(rename = "SpiffeID")]
     pub spiffe_id: Option<String>,
+    /// The token that requested the leaves.
     #[serde(rename = "AccessorID")]
     pub accessor_id: Option<String>,
-    /// Restricts the revocation to the services of this namespace.
+    /// Limits the revocation to the leaves of this namespace. Default: all.
     pub namespace: Option<String>,
     pub reason: String,
 }
@@ -38,11 +42,11 @@ pub struct RevocationStatus {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct IssuerRevocationRequest {
-    /// Required.
+    /// Required. The issuer to revoke.
     #[serde(rename = "IssuerID")]
     pub issuer_id: Option<String>,
     pub reason: String,
-    /// Revokes the issuer even if its certificates are in use.
+    /// Required if the issuer has certificates in use, or belongs to a secondary.
     pub force: bool,
 }
 
@@ -50,11 +54,12 @@ pub struct IssuerRevocationRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RetiredRootRequest {
-    /// Required.
+    /// Required. The retired root.
     #[serde(rename = "RootID")]
     pub root_id: Option<String>,
     pub reason: String,
-    /// Revokes the root even if certificates under it are in use.
+    /// Required for a revocation if the root has certificates in use, or if a secondary has not confirmed that it has
+    /// none in use.
     pub force: bool,
 }
 
@@ -62,8 +67,9 @@ pub struct RetiredRootRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServerRevocationRequest {
-    /// Defaults to the primary.
+    /// The server's datacenter. Default: the primary.
     pub datacenter: Option<String>,
+    /// The compromised server. It takes precedence over `NodeName`, and one of them is required.
     #[serde(rename = "NodeID")]
     pub node: u64,
     pub node_name: Option<String>,
@@ -73,7 +79,7 @@ pub struct ServerRevocationRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct DatacenterRevocationRequest {
-    /// Required: a secondary, which may already be removed.
+    /// Required. A current or removed secondary.
     pub datacenter: Option<String>,
     pub reason: String,
 }
@@ -82,8 +88,10 @@ pub struct DatacenterRevocationRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct DismissalRequest {
+    /// The root. This field or `Datacenter` is required.
     #[serde(rename = "RootID")]
     pub root_id: Option<String>,
+    /// The removed datacenter.
     pub datacenter: Option<String>,
 }
 
@@ -93,9 +101,9 @@ pub struct DismissalRequest {
 pub struct LeafRevocations {
     /// The matching leaves, including those that were already revoked.
     pub revoked: Vec<RevokedLeaf>,
-    /// The datacenters whose issuance logs were not searched.
+    /// The datacenters whose leaves were not searched.
     pub unreached_datacenters: Vec<UnreachedDatacenter>,
-    /// Whether the request reached its limit, so that more leaves may match.
+    /// Whether the request reached its limit. Send it again.
     #[serde(rename = "IsCut")]
     pub is_truncated: bool,
     #[serde(skip)]
@@ -121,19 +129,19 @@ pub struct UnreachedDatacenter {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServerRevocationResponse {
+    /// The server's node ID.
     #[serde(rename = "NodeID")]
     pub node: u64,
-    /// The issuers that this request revoked. They can no longer sign, and their leaves are rejected.
+    /// The issuers that this request revoked.
     pub issuers: Vec<String>,
-    /// Whether the server is still a member of its datacenter. The rotation starts only after the server is removed.
+    /// Whether the compromised server is still a member of its datacenter.
     pub is_member: bool,
-    /// The id of the rotation to a root whose key the server never had. `None` if the active root is already safe, or
-    /// if the rotation is blocked.
+    /// The ID of the rotation that replaces the exposed root. `null` if no rotation is needed, or if it cannot start
+    /// yet.
     pub rotation: Option<u64>,
-    /// The remaining steps of handling the compromised server, and what blocks them. The leader performs the steps
-    /// automatically.
+    /// Human-readable descriptions of the remaining steps.
     pub waits: Vec<String>,
-    /// The consequences of the response that need the operator's attention.
+    /// Consequences that need attention, such as the replacement of a company-signed root.
     pub warnings: Vec<String>,
 }
 
@@ -141,9 +149,9 @@ pub struct ServerRevocationResponse {
 #[serde(rename_all = "PascalCase", default)]
 pub struct DatacenterRevocationResponse {
     pub datacenter: String,
-    /// The datacenter's issuers that are revoked.
+    /// The revoked issuers.
     pub issuers: BTreeSet<String>,
-    /// The roots that the leader replaces or removes, because the datacenter can sign under them.
+    /// The roots that the leader replaces.
     pub roots: BTreeSet<String>,
     /// The conditions that block the replacement of those roots.
     pub waits: BTreeSet<String>,
@@ -157,6 +165,7 @@ pub struct RevokedIssuerEntry {
     pub issuer: String,
     #[serde(rename = "RootID")]
     pub root: String,
+    /// When carrack drops the revocation, because the certificate has expired.
     pub until: String,
     pub reason: String,
     pub revoked_at: String,
@@ -166,6 +175,7 @@ pub struct RevokedIssuerEntry {
 #[serde(rename_all = "PascalCase", default)]
 pub struct RevocationEntry {
     pub serial_number: String,
+    /// When carrack drops the revocation, because the certificate has expired.
     pub until: String,
     pub reason: String,
     pub revoked_at: String,

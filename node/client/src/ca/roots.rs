@@ -34,7 +34,7 @@ impl CaConfigResponse {
 #[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct CaConfigRequest {
-    /// Required: `consul` (or `builtin`), `vault`, `pkcs11` or `aws-pca`.
+    /// Required. `consul` (or `builtin`), `vault`, `pkcs11` or `aws-pca`.
     pub provider: Option<String>,
     /// The general settings, such as `LeafCertTTL`, and the settings of the provider.
     pub config: Value,
@@ -67,11 +67,12 @@ pub struct CaConfigPlan {
 #[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RootKeyRequest {
+    /// Required. The root whose key is lost.
     #[serde(rename = "RootID")]
     pub root_id: Option<String>,
     /// The key in PEM format.
     pub private_key: Option<String>,
-    /// The settings of the provider that holds the key, as a backup has them.
+    /// The CA provider's settings, as a backup stores them.
     pub provider_settings: Option<String>,
 }
 
@@ -79,11 +80,12 @@ pub struct RootKeyRequest {
 #[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RootCsrRequest {
-    /// Defaults to the type in the CA configuration.
+    /// The type of the new key. Default: the configured key type.
     pub key_type: Option<String>,
-    /// The CA provider that generates the key. Defaults to the built-in provider.
+    /// Where the key is generated: `builtin` (on the servers) or `pkcs11` (in an HSM). Default: `builtin`.
     pub provider: Option<String>,
-    /// The provider's settings.
+    /// The HSM settings: `Module`, `TokenLabel`, `KeyLabel`, and one of `Pin`, `PinFile` and `PinVariable`. A request
+    /// with `Config` is never forwarded, so send it to the primary.
     pub config: Value,
 }
 
@@ -91,21 +93,22 @@ pub struct RootCsrRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RootImportRequest {
-    /// Required: the root's certificate and its chain, as PEM or base64.
+    /// Required. The root's certificate and its chain, as PEM or base64.
     pub certificates: Option<String>,
+    /// Rotates without a cross-signed certificate.
     pub force_without_cross_signing: bool,
-    /// Only validates the certificates. This is a field, because an older server would ignore a query parameter and
-    /// perform the import.
+    /// Only validates the import. The response then has one boolean, `Bridged`: whether the active root would
+    /// cross-sign the new root.
     pub plan: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RootImportResponse {
-    /// The rotation that has started. Absent in a plan.
+    /// The rotation's ID. A plan omits it.
     #[serde(rename = "ID", skip_serializing_if = "Option::is_none")]
     pub id: Option<u64>,
-    /// In a plan: whether the active root would cross-sign the new one.
+    /// In a plan, whether the active root would cross-sign the new root.
     #[serde(rename = "Bridged", skip_serializing_if = "Option::is_none")]
     pub is_cross_signed: Option<bool>,
     #[serde(flatten)]
@@ -169,23 +172,30 @@ pub struct RootCsrResponse {
     #[serde(rename = "KeyID")]
     pub key: String,
     pub key_type: String,
+    /// The ID of the provider that holds the new key.
     pub provider: String,
+    /// The PEM-encoded CSR.
     #[serde(rename = "CSR")]
     pub csr: String,
+    /// The trust domain that the root is for.
     pub trust_domain: String,
-    /// The root certificate must be valid at least until this time.
+    /// The earliest acceptable expiry time of the certificate: the current time plus `IntermediateCertTTL` plus
+    /// `LeafCertTTL`.
     pub needed_until: String,
+    /// When the request was created.
     pub requested_at: String,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct SealedRoot {
+    /// The active root.
     #[serde(rename = "ID")]
     pub id: String,
-    /// The root certificate and its chain as PEM, in the format of `RootCert` in the CA configuration.
+    /// The root's certificate and its chain, as PEM.
     pub root_cert: String,
-    /// The base64-encoded age file that contains the private key.
+    /// The root's private key, as a base64-encoded age file.
     pub sealed_key: String,
+    /// The age recipients of the recovery keys that decrypt `SealedKey`.
     pub recipient: String,
 }

@@ -11,18 +11,20 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RotationOptions {
-    /// The CA provider of the new root. Defaults to the provider of the active root.
+    /// The ID of the CA provider that generates the new root, such as `builtin`. Default: the active root's provider.
     pub provider: Option<String>,
-    /// The key type of the new root, such as `ec-p256`. Defaults to the type in the CA configuration.
+    /// The new root's key type. It also becomes the key type in the CA configuration. Default: the configured key type.
     pub key_type: Option<String>,
+    /// Skips the cross-signed certificate. Verifiers that trust only the old root then reject new leaves.
     pub force_without_cross_signing: bool,
-    /// `activate` pauses the rotation before it activates the new root.
+    /// The only value is `activate`, which pauses the rotation before it activates the new root. Default: no pause.
     pub pause_before: Option<String>,
-    /// How long to wait for unreachable servers and agents before an operator must decide.
+    /// How long the rotation waits for agents and datacenters to acknowledge the new root before the CA status reports
+    /// that an operator must decide. The rotation is not forced automatically. The maximum is `8760h`. Default: `24h`.
     pub ack_timeout: GoDuration,
-    /// Does not wait for federated trust domains to fetch the new root.
+    /// Does not wait for federated trust domains to fetch the new root. Requires feature level 3.
     pub skip_partner_wait: bool,
-    /// Lets a self-signed root replace a Vault intermediate that another CA signed.
+    /// Allows an external provider to replace a company-signed root with a self-signed root.
     pub allow_self_signed: bool,
 }
 
@@ -31,7 +33,7 @@ pub struct RotationOptions {
 pub struct RotationStartResponse {
     #[serde(rename = "ID")]
     pub id: u64,
-    /// How long the new root is published before it is activated.
+    /// How long the rotation waits for federated trust domains, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partner_wait: Option<String>,
     #[serde(flatten)]
@@ -41,15 +43,17 @@ pub struct RotationStartResponse {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RotationPlan {
+    /// The active root, which the rotation would replace.
     #[serde(rename = "FormerRootID")]
     pub former_root: String,
-    /// Whether the active root would cross-sign the new one.
+    /// Whether the active root would cross-sign the new root.
     #[serde(rename = "Bridged")]
     pub is_cross_signed: bool,
-    /// How long the new root would be published before it is activated.
+    /// How long the rotation would wait for federated trust domains to fetch the new root.
     pub partner_wait: Option<String>,
-    /// An external provider's description of the next root.
+    /// A description of the new root, if an external provider is involved.
     pub next_root: Option<String>,
+    /// Whether another CA signed the active root.
     pub former_root_company_signed: bool,
     #[serde(flatten)]
     pub warnings: Warnings,
@@ -58,17 +62,19 @@ pub struct RotationPlan {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RotationControlRequest {
-    /// Required: `pause`, `resume`, `force` or `skip-partner-wait`.
+    /// Required. `pause` (only before activation), `resume`, `force` (activates the new root without waiting for
+    /// acknowledgements), or `skip-partner-wait` (stops waiting for federated trust domains; requires feature level 3).
     pub action: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RollbackRequest {
-    /// Required: the rotation in progress, or the most recent one.
+    /// Required. The rotation to roll back.
     #[serde(rename = "ID")]
     pub id: u64,
-    /// Cancels the rotation even if it is itself a rollback that has not activated its root yet.
+    /// If `ID` is itself a rollback that has not activated its root yet, cancels that rollback. Without `GiveUp`, such
+    /// a request changes nothing.
     #[serde(rename = "GiveUp")]
     pub cancels_rollback: bool,
 }
@@ -76,16 +82,17 @@ pub struct RollbackRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ScheduleRequest {
-    /// An absent or zero period disables automatic rotation.
+    /// The interval between rotations, from 3 × `LeafCertTTL` to `876000h`. Omit the field to disable scheduled
+    /// rotation. Default: no schedule.
     pub rotation_period: GoDuration,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct MeshConfirmationRequest {
-    /// Required: `linkerd` or `istio`.
+    /// Required. `linkerd` or `istio`.
     pub mesh: Option<String>,
-    /// Linkerd's trust anchors in PEM format. Defaults to the trust bundle.
+    /// Linkerd's trust anchors, as at most 40 PEM certificates. Default: the trust bundle.
     #[serde(deserialize_with = "keep_empty")]
     pub anchors: Option<String>,
 }
@@ -93,7 +100,8 @@ pub struct MeshConfirmationRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServerCaRotationRequest {
-    /// If not zero, the root is replaced only if this removed server could have decrypted its key.
+    /// If set, the root is replaced only if this removed server could decrypt its key. Otherwise, a request within 10
+    /// minutes of the previous replacement counts as a retry and changes nothing.
     #[serde(rename = "RemovedNodeID")]
     pub removed_node: u64,
 }
@@ -101,6 +109,7 @@ pub struct ServerCaRotationRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct MeshConfirmationResponse {
+    /// The roots that the mesh's pods trust.
     #[serde(rename = "RootIDs")]
     pub roots: Vec<String>,
 }
@@ -108,12 +117,13 @@ pub struct MeshConfirmationResponse {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServerCaRotationResponse {
+    /// The server CA's active root after the request.
     #[serde(rename = "RootID")]
     pub root: String,
-    /// Whether this request created a new server CA root. False if the root was already replaced recently, or after the
-    /// server named in the request was removed.
+    /// Whether this request replaced the root.
     pub is_new: bool,
-    /// Recovery steps for the operator. Present if the previous root had expired and could not cross-sign the new one.
+    /// The manual steps that are needed if the previous root had expired and could not cross-sign the new one.
+    /// Otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }

@@ -155,26 +155,31 @@ pub struct CaStatus {
     pub datacenter: String,
     /// The primary datacenter, which runs root rotations.
     pub primary: String,
+    /// Whether issuance is halted.
     pub halted: bool,
-    /// Set if this datacenter has stopped issuing certificates because it cannot confirm that the primary has not
-    /// halted issuance. Contains the explanation.
+    /// An explanation, if this secondary has stopped issuing because its last contact with the primary is older than
+    /// `ca.halt_staleness_max`.
     pub halt_unknown: Option<String>,
-    /// Sequence number of the root activation (the switch to a new signing root) under which this datacenter issues
-    /// certificates.
+    /// The sequence number of the root activation under which this datacenter issues certificates.
     pub activation: u64,
+    /// The rotation in progress.
     pub rotation: Option<RotationEntry>,
     /// In a secondary datacenter: a root activation by the primary that this datacenter has not applied yet.
     pub following: Option<PendingActivationEntry>,
-    /// The leader's name, if this server is not the leader. Only the leader knows which servers are unreachable.
+    /// The leader's name, if the responding server is not the leader. Only the leader knows which servers are
+    /// unreachable.
     pub leader: Option<String>,
+    /// The previous rotation.
     pub last_rotation: Option<RotationEntry>,
     /// The most recently rolled-back rotation, with the phase that it reached. `abandoned` means that it never
     /// activated a root.
     #[serde(rename = "TakenBack")]
     pub last_rolled_back: Option<RotationEntry>,
+    /// The interval between scheduled rotations.
     pub rotation_period: Option<String>,
-    /// The reason why scheduled root rotation is blocked although a schedule is configured.
+    /// The reason why scheduled rotation is blocked.
     pub schedule_held: Option<String>,
+    /// The mesh CA's roots.
     pub roots: Vec<CaRoot>,
     pub datacenters: Vec<DatacenterProgress>,
     /// Compromised servers. A server stays listed until none of the keys that it held is trusted any more.
@@ -184,13 +189,14 @@ pub struct CaStatus {
     /// The ways in which compromised or revoked keys are still trusted, each with the commands that resolve it.
     /// Older releases omit this field.
     pub trust_problems: Option<Vec<String>>,
-    /// Set if a compromise response would replace a company-signed root with a self-signed one.
+    /// Set if a compromise response would replace the company-signed active root with a self-signed one.
     pub compromise_warning: Option<String>,
-    /// In the primary, while Linkerd is in use: its trust anchors, or `None` if they are unknown.
+    /// In the primary, Linkerd's trust anchors. `null` if they are unknown, or if Linkerd is not in use.
     #[serde(rename = "LinkerdAnchorIDs")]
     pub linkerd_anchors: Option<Vec<String>>,
     /// The roots of this datacenter's server CA.
     pub server_roots: Vec<ServerRootEntry>,
+    /// The current cluster time.
     pub log_time: String,
 }
 
@@ -234,39 +240,47 @@ pub struct PendingActivationEntry {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RotationEntry {
+    /// The rotation's ID.
     #[serde(rename = "ID")]
     pub id: u64,
+    /// A human-readable description of why the rotation started.
     pub cause: String,
-    /// The root rotation's current phase, or its outcome if the rotation has finished.
+    /// A description of the current step. For a past rotation: `finished`, `rolled back`, or `abandoned` (canceled
+    /// before activation).
     pub phase: String,
     #[serde(rename = "FormerRootID")]
     pub former_root: String,
+    /// `null` until the new root exists.
     #[serde(rename = "RootID")]
     pub root: Option<String>,
-    /// Whether the former root cross-signs the new one.
+    /// Whether the old root cross-signs the new root.
     #[serde(rename = "Bridged")]
     pub is_cross_signed: bool,
+    /// Whether the rotation is paused, by an operator or for Linkerd.
     pub paused: bool,
+    /// Whether an operator has forced the activation.
     pub forced: bool,
     pub began_at: String,
     pub activated_at: Option<String>,
     pub ended_at: Option<String>,
-    /// The conditions that block the rotation's next step.
+    /// The conditions that block the next step.
     pub waits: Vec<String>,
     /// The same conditions as structured data. Older releases omit this field.
     pub wait_details: Vec<RotationWait>,
-    /// Whether the rotation is a rollback, which reactivates the previous root.
+    /// Whether this rotation is a rollback, which reactivates the previous root.
     pub rolls_back: bool,
-    /// Whether the rotation responds to a compromise. Such a rotation cannot be rolled back.
+    /// Whether the rotation cannot be rolled back, because it responds to a compromise or has replaced a root that lost
+    /// its key or cross-signed a revoked root.
     pub irreversible: bool,
-    /// The parties that would temporarily fail to verify peer certificates if activation were forced now.
+    /// The parties that would temporarily fail to verify certificates if activation were forced now.
     pub cut_off_if_forced: Vec<String>,
-    /// The deadline for federated trust domains to fetch the new root, while the rotation is waiting for them.
+    /// The time until which the rotation waits for federated trust domains to fetch the new root.
     pub partner_wait_until: Option<String>,
-    /// The rotation's effect on each mesh that cannot verify the new root, with the operator's steps.
+    /// Before activation, the steps for each mesh that cannot verify the new root.
     pub mesh_warnings: Vec<String>,
-    /// The number of Istio proxies that cannot verify the new root, and the expiry of their last certificate.
+    /// The number of Istio proxies that cannot verify the new root.
     pub outdated_istio_proxies: u64,
+    /// The expiry of the last certificate of the `OutdatedIstioProxies`.
     pub istio_wait_until: Option<String>,
     /// Whether resuming the rotation confirms the trust bundle as Linkerd's anchors.
     pub resume_confirms_anchors: bool,
@@ -277,33 +291,44 @@ pub struct RotationEntry {
 pub struct CaRoot {
     #[serde(rename = "ID")]
     pub id: String,
+    /// `prepared`, `active` or `retired`.
     pub phase: String,
+    /// When the root entered that phase.
     pub since: String,
+    /// The sequence number of the root's latest activation.
     pub activation: u64,
     pub key_type: String,
+    /// The ID of the CA provider that holds the key.
     pub provider: String,
     pub not_before: String,
     pub not_after: String,
     /// The certificate with which an earlier root has cross-signed this one.
     #[serde(rename = "Bridge")]
     pub cross_cert: Option<CrossCertEntry>,
+    /// The reason for the taint, if the root is tainted.
     pub tainted: Option<String>,
-    /// If an issuer under this root is revoked: the impact and the recovery steps.
+    /// The impact and the recovery steps, if an issuer under this root is revoked.
     pub revoked_issuer_advice: Option<String>,
+    /// The certificates under this root in each datacenter.
     pub leaves: Vec<LeafCounts>,
-    /// For a retired root: the reasons why it is still in the trust bundle.
+    /// In the primary, the reasons why a retired root is still in the trust bundle.
     pub waits: Vec<String>,
-    /// For a retired root: this datacenter's certificates that are in use and that no agent renews. The list is capped;
-    /// `unattended_leaves` is the total.
+    /// Up to 16 of the certificates that no agent renews.
     pub unattended: Vec<UnattendedEntry>,
+    /// For a retired root, the number of this datacenter's certificates that are in use and that no agent renews. It is
+    /// 0 while more than 1,000 certificates are in use under the root.
     pub unattended_leaves: u64,
-    /// For a retired root: some of this datacenter's agents and servers that have yet to renew a certificate.
+    /// Up to 16 agents and servers that have yet to renew a certificate. It has the same limit as `UnattendedLeaves`.
     pub awaited_holders: Vec<String>,
-    /// For a retired root: this datacenter's pod certificates that are in use, and when the last is due for renewal.
+    /// For a retired root, the number of this datacenter's pod certificates in use. `UnattendedLeaves` and its limit
+    /// exclude them.
     pub pod_certificates: u64,
+    /// When the last of the `PodCertificates` is due for renewal.
     pub last_pod_refresh_at: Option<String>,
-    /// This datacenter's certificates of Linkerd and Istio proxies that are in use.
+    /// The number of this datacenter's Linkerd proxy certificates in use. `UnattendedLeaves` and its limit exclude
+    /// them.
     pub linkerd_certificates: u64,
+    /// The number of this datacenter's Istio proxy certificates in use. `UnattendedLeaves` and its limit exclude them.
     pub istio_certificates: u64,
 }
 
@@ -335,8 +360,10 @@ pub struct CrossCertEntry {
 #[serde(rename_all = "PascalCase", default)]
 pub struct LeafCounts {
     pub datacenter: String,
+    /// The number in use.
     pub current: u64,
     pub unexpired: u64,
+    /// The latest expiry time.
     pub last_not_after: Option<String>,
 }
 
@@ -346,7 +373,9 @@ pub struct DatacenterProgress {
     pub name: String,
     pub activation: u64,
     pub halted: bool,
+    /// The number of unreachable servers.
     pub absent_servers: u64,
+    /// The number of agents with an outdated trust bundle.
     pub lagging_agents: u64,
     /// When the datacenter's last status report arrived. For the local datacenter, this is the current time.
     #[serde(rename = "HeardAt")]

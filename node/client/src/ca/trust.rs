@@ -9,10 +9,11 @@ use crate::value::GoDuration;
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct JwtSvidRequest {
-    /// Required: the service that the JWT-SVID identifies.
+    /// Required. The service name, as `web` or `NAMESPACE/web`.
     pub service: Option<String>,
-    /// Required: the intended recipients.
+    /// Required. The `aud` claim: 1 to 16 audiences of at most 512 bytes each.
     pub audience: Vec<String>,
+    /// The JWT-SVID's lifetime. A longer value than `1h` is capped. Default: `5m`.
     #[serde(rename = "TTL")]
     pub ttl: GoDuration,
 }
@@ -21,11 +22,14 @@ pub struct JwtSvidRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct BundleRequest {
-    /// A SPIFFE bundle as an object or a string, or certificates in PEM format.
+    /// The bundle in the SPIFFE bundle format, or a string of PEM-encoded root certificates.
     pub bundle: Value,
+    /// The bundle endpoint from which carrack refreshes the bundle, of at most 1,024 bytes. It must use `https://`,
+    /// except for a loopback address without `SpiffeID`. It must not contain a user name or password.
     #[serde(rename = "URL")]
     pub url: Option<String>,
-    /// The SPIFFE ID of an `https_spiffe` endpoint.
+    /// The SPIFFE ID of the endpoint's server, which selects the `https_spiffe` profile instead of `https_web`. It
+    /// requires `URL`, and carrack must have the bundle of the ID's trust domain.
     #[serde(rename = "SpiffeID")]
     pub spiffe_id: Option<String>,
 }
@@ -33,6 +37,7 @@ pub struct BundleRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct JwtSvidResponse {
+    /// The JWT.
     #[serde(rename = "SVID")]
     pub svid: String,
     #[serde(rename = "SpiffeID")]
@@ -45,15 +50,20 @@ pub struct JwtSvidResponse {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct JwtKeyEntry {
+    /// The key's `kid`: 40 hexadecimal digits.
     #[serde(rename = "ID")]
     pub id: String,
     pub datacenter: String,
+    /// The node ID of the server that holds the private key.
     #[serde(rename = "ServerID")]
     pub server_id: u64,
+    /// The JWS algorithm, such as `ES256`.
     pub algorithm: String,
+    /// When the server stops signing with the key.
     pub signs_until: String,
+    /// When the key is removed from the trust bundle.
     pub published_until: String,
-    /// The datacenters that have not published the key yet.
+    /// The datacenters that do not publish the key yet.
     pub unconfirmed: Vec<String>,
     pub create_index: u64,
     pub modify_index: u64,
@@ -63,24 +73,31 @@ pub struct JwtKeyEntry {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct FederatedBundleEntry {
+    /// The federated trust domain.
     pub trust_domain: String,
     /// The bundle in the SPIFFE bundle format. Absent if it has not been fetched yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bundle: Option<Value>,
+    /// The number of roots in the bundle.
     pub roots: usize,
+    /// The number of JWT signing keys in the bundle.
     #[serde(rename = "JWTKeys")]
     pub jwt_keys: usize,
+    /// The bundle endpoint.
     #[serde(rename = "URL", skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
+    /// The SPIFFE ID of the endpoint's server.
     #[serde(rename = "SpiffeID", skip_serializing_if = "Option::is_none")]
     pub spiffe_id: Option<String>,
     /// The time at which the bundle was stored.
     #[serde(rename = "CameAt", skip_serializing_if = "Option::is_none")]
     pub stored_at: Option<String>,
-    /// In the primary datacenter: the error from this server's last attempt to fetch the bundle.
+    /// In the primary, the error from the responding server's last attempt to fetch the bundle. Omitted if there is
+    /// none.
     #[serde(rename = "Trouble", skip_serializing_if = "Option::is_none")]
     pub fetch_error: Option<String>,
-    /// In the response to a write: the entries of the supplied bundle that were not stored, with the reasons.
+    /// In the response to `PUT`, the entries of the supplied bundle that were not stored, with the reasons. Omitted if
+    /// there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ignored: Vec<String>,
     pub create_index: u64,

@@ -107,7 +107,8 @@ endpoints! {
     LOG_IN: POST "/v1/acl/login" (LoginRequest) -> TokenEntry;
     /// Deletes the caller's login token.
     LOG_OUT: POST "/v1/acl/logout" (EmptyRequest) -> bool;
-    /// Exchanges a platform credential for an agent's join token.
+    /// Exchanges a platform credential for an agent's join token. The token is valid for 10 minutes. The auth method's
+    /// binding rules must grant exactly one node identity.
     LOG_IN_AGENT: POST "/v1/carrack/agent-login" (LoginRequest) -> JoinToken;
     /// Lists auth methods, without their settings.
     LIST_AUTH_METHODS: GET "/v1/acl/auth-methods" () -> Vec<MethodEntry>, BLOCKING;
@@ -130,7 +131,8 @@ endpoints! {
     UPDATE_BINDING_RULE: PUT "/v1/acl/binding-rule/{id}" (BindingRuleRequest) -> RuleEntry;
     /// Deletes a binding rule.
     DELETE_BINDING_RULE: DELETE "/v1/acl/binding-rule/{id}" () -> bool;
-    /// Reports what each binding rule would grant to a login.
+    /// Reports what each binding rule would grant to a login. The request must have `AuthMethod`, and exactly one of
+    /// `BearerToken` and `Attributes`.
     TEST_BINDING_RULES: POST "/v1/carrack/acl/binding-test" (BindingTestRequest) -> BindingTest;
     /// Lists the login tokens that are extended regardless of the binding rules.
     LIST_UNCHECKED_LOGINS: GET "/v1/carrack/acl/unchecked-logins/{name}" () -> UncheckedLogins, BLOCKING;

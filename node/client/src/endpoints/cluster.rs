@@ -20,7 +20,7 @@ endpoints! {
     READ_STATUS: GET "/v1/carrack/status" () -> StatusResponse;
     /// Returns the status of the datacenter in `dc`, without sending the token to a secondary.
     READ_REMOTE_STATUS: GET "/v1/carrack/remote/status" () -> StatusResponse;
-    /// Returns issuance and denials per minute, for the last hour.
+    /// Returns issuance and denials per minute, for the last hour. It needs no quorum.
     READ_ACTIVITY: GET "/v1/carrack/activity" () -> Activity;
     /// Describes the receiving node.
     READ_AGENT_SELF: GET "/v1/agent/self" () -> AgentSelf;
@@ -48,14 +48,15 @@ endpoints! {
     LIST_PEERS: GET "/v1/status/peers" () -> Vec<String>;
     /// Returns the Raft membership.
     READ_RAFT_CONFIGURATION: GET "/v1/operator/raft/configuration" () -> RaftConfiguration;
-    /// Transfers leadership to another server.
+    /// Transfers leadership to another server. Fails with 409 if that server is not a reachable, up-to-date voter.
     TRANSFER_LEADERSHIP: POST "/v1/operator/raft/transfer-leader" (EmptyRequest) -> LeadershipTransfer,
         [text("id", "The name or ID of the new leader. The default is any suitable voter.")];
     /// Lists the servers in Consul's format.
     LIST_GOSSIP_MEMBERS: GET "/v1/agent/members" () -> Vec<GossipMember>;
     /// Lists the servers.
     LIST_MEMBERS: GET "/v1/carrack/members" () -> Vec<MemberEntry>, BLOCKING;
-    /// Removes a server, by name or ID. Returns 202 with the reason while the removal is pending.
+    /// Removes a server, by name or ID. If that takes more than 15 seconds, it returns 202 with the reason, and the
+    /// removal continues. Fails with 409 if the removal is unsafe.
     REMOVE_MEMBER: DELETE "/v1/carrack/members/{member}" () -> bool;
     /// Creates a one-time token with which a server joins.
     CREATE_JOIN_TOKEN: PUT "/v1/carrack/join-token" (JoinTokenRequest) -> JoinToken;
@@ -74,11 +75,12 @@ endpoints! {
     DELETE_UNUSED_TOKEN: DELETE "/v1/carrack/unused-tokens/{id}" () -> bool;
     /// Returns the feature level, and the servers that do not support the newest one.
     READ_UPGRADE: GET "/v1/carrack/upgrade" () -> UpgradeStatus, BLOCKING;
-    /// Raises the feature level.
+    /// Raises the feature level. Fails with 409 if a server does not support the newest level.
     FINISH_UPGRADE: PUT "/v1/carrack/upgrade/finish" (EmptyRequest) -> UpgradeStatus;
     /// Compares the cluster time with the servers' clocks.
     READ_CLOCK: GET "/v1/carrack/clock" () -> ClockStatus;
-    /// Sets the cluster time back to the servers' clocks.
+    /// Sets the cluster time back to the servers' clocks. Fails with 409 unless the clocks of a majority of the voters
+    /// agree within 5 seconds.
     SET_CLOCK_BACK: PUT "/v1/carrack/clock/set-back" (EmptyRequest) -> ClockStatus;
 }
 
@@ -89,13 +91,14 @@ endpoints! {
     LIST_DATACENTERS: GET "/v1/catalog/datacenters" () -> Vec<String>;
     /// Returns the other datacenters, and the status of replication from the primary.
     READ_FEDERATION: GET "/v1/carrack/federation" () -> FederationResponse;
-    /// Waits until the secondaries have applied a change of `halt`, `roots`, `issuers` or `leaves`.
+    /// Waits until the secondaries have applied a change of `halt`, `roots`, `issuers` or `leaves`. It waits up to 5
+    /// seconds, and the status is 200 even if some have not confirmed.
     WAIT_FOR_CONFIRMATION: GET "/v1/carrack/federation/confirmation/{name}" () -> ConfirmationResponse;
-    /// Creates a one-time token with which a secondary datacenter joins.
+    /// Creates a one-time token with which a secondary datacenter joins. Primary only.
     CREATE_FEDERATION_TOKEN: PUT "/v1/carrack/federation/token" (FederationTokenRequest) -> FederationToken;
-    /// Removes a secondary datacenter.
+    /// Removes a secondary datacenter. Primary only.
     REMOVE_DATACENTER: DELETE "/v1/carrack/federation/{datacenter}" () -> bool;
-    /// Promotes this secondary to primary.
+    /// Promotes this secondary to primary. Idempotent. Fails with 409 while the primary is reachable.
     PROMOTE_DATACENTER: PUT "/v1/carrack/promotion" (PromotionRequest) -> PromotionResponse;
     /// Confirms that the servers that were lost in a recovery or a promotion cannot return.
     DISMISS_LOST_SERVERS: DELETE "/v1/carrack/lost-servers" () -> bool;
@@ -110,28 +113,30 @@ endpoints! {
     PLAN_RESTORE: POST "/v1/carrack/snapshot/plan" (Archive) -> RestoreResponse;
     /// Restores a backup into the running datacenter.
     RESTORE_BACKUP: PUT "/v1/snapshot" (Archive) -> RestoreResponse;
-    /// Describes what an import from Consul would change.
+    /// Describes what an import from Consul would change. `carrack import consul` builds the body, which is never
+    /// forwarded.
     PLAN_IMPORT: POST "/v1/carrack/import/consul/plan" (serde_json::Value) -> ImportReport;
-    /// Imports Consul's root, ACL objects and intentions.
+    /// Imports Consul's root, ACL objects and intentions. Fails with 409 if the plan has a conflict.
     APPLY_IMPORT: PUT "/v1/carrack/import/consul" (serde_json::Value) -> ImportReport;
     /// Returns the status of the migration from Consul.
     READ_IMPORT_STATUS: GET "/v1/carrack/import" () -> MigrationStatus;
-    /// Records that Consul has stopped issuing certificates.
+    /// Records that Consul has stopped issuing certificates. Primary only.
     FINISH_IMPORT: PUT "/v1/carrack/import/finish" (EmptyRequest) -> FinishedImport;
 }
 
 endpoints! {
     tag: "audit";
 
-    /// Lists the servers whose audit logs can be read.
+    /// Lists the servers whose audit logs can be read. It needs no quorum.
     LIST_AUDIT_SERVERS: GET "/v1/carrack/audit" () -> AuditServers;
-    /// Returns a page of a server's audit log.
+    /// Returns a page of a server's audit log. It needs no quorum, and fails with 503 if that server is unreachable. To
+    /// follow a log, repeat the request with the last cursor.
     READ_AUDIT_LOG: GET "/v1/carrack/audit/{server}" () -> AuditPage, [
-        text("log", "The log to read, such as `changes`."),
+        text("log", "`changes` (the default), `logins`, `denials` or `archive`, which `changes` does not include."),
         text("cursor", "The `Cursor` of the previous page."),
         number("newest", "Reads backwards, and returns at most this many records."),
-        text("since", "The earliest time, in RFC 3339 format."),
-        text("until", "The latest time, in RFC 3339 format."),
+        text("since", "The earliest time, inclusive."),
+        text("until", "The latest time, inclusive."),
         text("actor", "Selects records by their actor."),
         text("action", "Selects records by their action."),
         text("target", "Selects records by their target."),

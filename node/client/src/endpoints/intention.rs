@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::{BLOCKING, INDEX, WAIT, number, text};
 use crate::{Parameter, endpoint::endpoints, intention::*};
 
-const SOURCE: Parameter = text("source", "Required: the client's service name or SPIFFE ID.");
-const DESTINATION: Parameter = text("destination", "Required: the name of the service that is called.");
+const SOURCE: Parameter = text("source", "Required. The client's service name or SPIFFE ID.");
+const DESTINATION: Parameter = text("destination", "Required. The name of the service that is called.");
 const CAS: Parameter =
     number("cas", "The result is `false` unless the entry has this `ModifyIndex`, or 0 if it is new.");
 
@@ -19,8 +19,8 @@ endpoints! {
     CREATE_INTENTION: POST "/v1/connect/intentions" (IntentionRequest) -> IntentionIdResponse;
     /// Returns the intentions that match each name.
     MATCH_INTENTIONS: GET "/v1/connect/intentions/match" () -> BTreeMap<String, Vec<IntentionEntry>>, [
-        text("by", "Required: `source` or `destination`."),
-        text("name", "Required: a service name. It can be repeated up to 32 times."),
+        text("by", "Required. `source` or `destination`."),
+        text("name", "Required. A service name. It can be repeated up to 32 times."),
         INDEX,
         WAIT,
     ];
@@ -61,6 +61,7 @@ endpoints! {
 
     /// Decides whether a connection is allowed, from the receiving node's memory.
     AUTHORIZE_CONNECTION: POST "/v1/agent/connect/authorize" (ConnectionRequest) -> AuthorizeResponse;
-    /// Lists the observed traffic, and how the current intentions would decide it.
+    /// Lists the observed traffic, and how the current intentions would decide it. carrack keeps at most 10,000 pairs
+    /// of services, and drops a pair after 40 days without traffic.
     LIST_EDGES: GET "/v1/carrack/edges" () -> Vec<TrafficEdge>, BLOCKING;
 }
