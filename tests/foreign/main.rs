@@ -12,6 +12,7 @@ mod guest;
 mod host_life;
 mod identities;
 mod node_consul;
+mod openapi;
 mod packaging;
 mod pod_certificates;
 mod pods;

@@ -25,26 +25,31 @@ pub struct Python {
 impl Python {
     /// Makes the environment and installs the clients, unless an earlier run has done so with the same list.
     pub fn with_clients() -> anyhow::Result<Self> {
-        let directory = binary::target_directory().join("foreign");
+        Self::with("foreign", REQUIREMENTS)
+    }
+
+    /// Like [`Self::with_clients`], for other packages in another subdirectory of the target directory.
+    pub fn with(directory: &str, requirements: &str) -> anyhow::Result<Self> {
+        let directory = binary::target_directory().join(directory);
         fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
         let lock = fs::File::create(directory.join("lock"))?;
         lock.lock().context("waiting for another run that installs the clients")?;
         let python = Self { executable: directory.join("venv/bin/python") };
         let stamp = directory.join("installed.txt");
-        if fs::read_to_string(&stamp).is_ok_and(|installed| installed == REQUIREMENTS) && python.executable.exists() {
+        if fs::read_to_string(&stamp).is_ok_and(|installed| installed == requirements) && python.executable.exists() {
             return Ok(python);
         }
-        python.install(&directory)?;
-        fs::write(&stamp, REQUIREMENTS)?;
+        python.install(&directory, requirements)?;
+        fs::write(&stamp, requirements)?;
         Ok(python)
     }
 
-    fn install(&self, directory: &Path) -> anyhow::Result<()> {
+    fn install(&self, directory: &Path, packages: &str) -> anyhow::Result<()> {
         let environment = directory.join("venv");
         let made = Command::new("python3").args(["-m", "venv", "--clear"]).arg(&environment).output();
         succeeded("python3 -m venv (Debian: apt install python3-venv)", made?)?;
         let requirements = directory.join("requirements.txt");
-        fs::write(&requirements, REQUIREMENTS)?;
+        fs::write(&requirements, packages)?;
         // Compiling all of Ansible's modules takes longer than its test.
         let pip = ["-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check", "--requirement"];
         let installed = Command::new(&self.executable).args(pip).arg(&requirements).output();

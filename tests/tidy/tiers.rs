@@ -8,7 +8,7 @@ use cargo_metadata::{MetadataCommand, Package};
 use super::{files::root, scan::tokens};
 
 /// The modules of `tests/foreign` that have a stage of the same name in `.ci/full`.
-const MODULE_STAGES: [&str; 4] = ["upgrade", "providers", "packaging", "guest"];
+const MODULE_STAGES: [&str; 5] = ["upgrade", "providers", "packaging", "guest", "openapi"];
 
 pub(crate) fn packages() -> Vec<Package> {
     let metadata = MetadataCommand::new().manifest_path(root().join("Cargo.toml")).no_deps().exec();
@@ -132,8 +132,10 @@ pub(crate) fn undeclared_files(roots: &[String], sources: &[(String, String)]) -
                 .extend(directories.iter().flat_map(|it| [format!("{it}/{name}.rs"), format!("{it}/{name}/mod.rs")]));
         }
     }
-    let is_test = |it: &[super::scan::Token<'_>]| it[0].text == "#" && matches!(it[2].text, "test" | "tokio");
-    unreached.retain(|_, all| all.windows(3).any(is_test));
+    let is_test = |it: &[super::scan::Token<'_>]| {
+        it[0].text == "#" && matches!(it[2].text, "test" | "tokio") && it.iter().any(|token| token.text == "test")
+    };
+    unreached.retain(|_, all| all.windows(6).any(is_test));
     unreached.keys().map(|path| format!("{path}: no test target includes this file; declare it with `mod`")).collect()
 }
 
