@@ -2,65 +2,24 @@
 //! that shows that it detects a violation. It is notified of every applied entry, disk operation and simulation step,
 //! and of the end of the run. Checks are incremental: no step copies or hashes a whole state or log.
 
-mod audit_is_complete;
-mod committed_immutable;
-mod committed_on_quorum;
-mod connected_majority_elects;
-mod constraints_hold;
 pub mod decision;
-mod deny_takes_effect;
-mod dns_names_are_own;
-mod election_safety;
-pub mod every_live_leaf_verifies;
-mod every_voter_can_unseal;
-mod exactly_one_active_root;
-mod halt_halts;
-mod healthy_status_means_no_path;
-mod index_order;
-mod jwt_key_is_published;
-mod keys_stay_home;
-mod leader_completeness;
-mod log_is_complete;
-mod log_matching;
-mod log_time_monotonic;
-mod login_is_reviewed;
-mod monotonic;
-pub mod namespace_is_contained;
-mod no_issue_after_delete;
-mod no_queue_grows;
-mod no_reissue_storm;
-mod nothing_ends_early;
+pub(crate) mod raft;
+pub(crate) mod state;
+pub(crate) mod issuance;
+pub(crate) mod rotation;
+pub(crate) mod revocation;
+pub(crate) mod authorization;
+pub(crate) mod secrets;
+pub(crate) mod federation;
 pub mod observations;
-mod old_copy_takes_no_part;
-mod partners_get_time;
 mod path;
-pub(crate) mod proxies_verify_each_other;
-mod prune_after_dependants;
-mod published_before_used;
 pub mod received;
-mod rejected_changes_nothing;
-mod renewals_part;
-mod revoked_root_stays_revoked;
-mod revoked_stays_rejected;
-mod rotation_resumes;
-mod same_index_same_state;
-mod secondary_is_honest;
-mod secrets_hashed;
-mod secrets_stay_in_primary;
-mod serials_unique;
 mod situations;
-mod stale_leader_harmless;
-mod state_machine_keys;
-mod state_machine_safety;
-mod stolen_keys_are_given_up;
 pub mod stores;
 pub mod takeover;
 #[cfg(test)]
 mod testing;
-mod trust_domain_constant;
 mod view;
-mod vote_monotonic;
-mod wakes_its_own;
 mod written;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -70,7 +29,7 @@ use carrack_authority::id::NodeId;
 pub use self::observations::Observer;
 use self::{
     observations::{AppliedEntry, ClientEvent, InstalledSnapshot, Observation, PeerTraffic},
-    state_machine_safety::AppliedDigests,
+    raft::state_machine_safety::AppliedDigests,
     stores::LogModels,
     view::ServerView,
 };
@@ -142,38 +101,38 @@ struct DatacenterInvariants {
 impl DatacenterInvariants {
     fn new(shared: &RunContext, number: usize) -> Self {
         let all: Vec<Box<dyn Invariant>> = vec![
-            Box::new(election_safety::ElectionSafety::default()),
-            Box::new(log_matching::LogMatching::default()),
-            Box::new(leader_completeness::LeaderCompleteness::default()),
-            Box::new(committed_on_quorum::CommittedOnQuorum::default()),
-            Box::new(committed_immutable::CommittedImmutable::default()),
-            Box::new(index_order::IndexOrder),
-            Box::new(monotonic::Monotonic::default()),
-            Box::new(vote_monotonic::VoteMonotonic::default()),
-            Box::new(old_copy_takes_no_part::OldCopyTakesNoPart),
-            Box::new(state_machine_keys::StateMachineKeys),
-            Box::new(exactly_one_active_root::ExactlyOneActiveRoot),
-            Box::new(rotation_resumes::RotationResumes),
-            Box::new(stale_leader_harmless::StaleLeaderHarmless),
-            Box::new(published_before_used::PublishedBeforeUsed),
-            Box::new(partners_get_time::PartnersGetTime::default()),
-            Box::new(revoked_root_stays_revoked::RevokedRootStaysRevoked::default()),
-            Box::new(log_is_complete::LogIsComplete::default()),
-            Box::new(same_index_same_state::SameIndexSameState::new(shared.seed)),
-            Box::new(rejected_changes_nothing::RejectedChangesNothing::default()),
-            Box::new(log_time_monotonic::LogTimeMonotonic::default()),
-            Box::new(nothing_ends_early::NothingEndsEarly),
-            Box::new(every_voter_can_unseal::EveryVoterCanUnseal::default()),
-            Box::new(stolen_keys_are_given_up::StolenKeysAreGivenUp::default()),
-            Box::new(login_is_reviewed::LoginIsReviewed),
-            Box::new(namespace_is_contained::NamespaceIsContained),
-            Box::new(dns_names_are_own::DnsNamesAreOwn::default()),
-            Box::new(no_reissue_storm::NoReissueStorm::default()),
-            Box::new(deny_takes_effect::DenyTakesEffect::default()),
-            Box::new(wakes_its_own::WakesItsOwn::default()),
-            Box::new(audit_is_complete::AuditIsComplete::default()),
-            Box::new(no_queue_grows::NoQueueGrows),
-            Box::new(connected_majority_elects::ConnectedMajorityElects::default()),
+            Box::new(raft::election_safety::ElectionSafety::default()),
+            Box::new(raft::log_matching::LogMatching::default()),
+            Box::new(raft::leader_completeness::LeaderCompleteness::default()),
+            Box::new(raft::committed_on_quorum::CommittedOnQuorum::default()),
+            Box::new(raft::committed_immutable::CommittedImmutable::default()),
+            Box::new(raft::index_order::IndexOrder),
+            Box::new(raft::progress_monotonic::ProgressMonotonic::default()),
+            Box::new(raft::vote_monotonic::VoteMonotonic::default()),
+            Box::new(raft::stale_copy_is_fenced::StaleCopyIsFenced),
+            Box::new(state::state_revisions_consistent::StateRevisionsConsistent),
+            Box::new(rotation::exactly_one_active_root::ExactlyOneActiveRoot),
+            Box::new(rotation::rotation_resumes::RotationResumes),
+            Box::new(raft::stale_leader_harmless::StaleLeaderHarmless),
+            Box::new(rotation::published_before_used::PublishedBeforeUsed),
+            Box::new(rotation::partner_wait_observed::PartnerWaitObserved::default()),
+            Box::new(revocation::revoked_root_stays_revoked::RevokedRootStaysRevoked::default()),
+            Box::new(issuance::issuance_log_complete::IssuanceLogComplete::default()),
+            Box::new(state::same_index_same_state::SameIndexSameState::new(shared.seed)),
+            Box::new(state::rejected_changes_nothing::RejectedChangesNothing::default()),
+            Box::new(state::cluster_time_monotonic::ClusterTimeMonotonic::default()),
+            Box::new(state::no_premature_expiry::NoPrematureExpiry),
+            Box::new(secrets::every_voter_can_unseal::EveryVoterCanUnseal::default()),
+            Box::new(revocation::compromised_keys_retired::CompromisedKeysRetired::default()),
+            Box::new(authorization::login_is_reviewed::LoginIsReviewed),
+            Box::new(authorization::namespace_is_contained::NamespaceIsContained),
+            Box::new(issuance::dns_names_exclusive::DnsNamesExclusive::default()),
+            Box::new(issuance::no_reissue_storm::NoReissueStorm::default()),
+            Box::new(authorization::deny_takes_effect::DenyTakesEffect::default()),
+            Box::new(state::no_spurious_wakeup::NoSpuriousWakeup::default()),
+            Box::new(state::audit_log_complete::AuditLogComplete::default()),
+            Box::new(state::queues_bounded::QueuesBounded),
+            Box::new(raft::connected_majority_elects::ConnectedMajorityElects::default()),
             Box::new(situations::CoverageObserver::default()),
         ];
         let (stores, views, ledger) = Default::default();
@@ -196,21 +155,21 @@ impl Invariants {
     /// The invariants of a world that has not begun.
     pub fn new(shared: Arc<RunContext>, keys: KeyRegistry) -> Self {
         let federation: Vec<Box<dyn Invariant>> = vec![
-            Box::new(trust_domain_constant::TrustDomainConstant::default()),
-            Box::new(serials_unique::SerialsUnique::default()),
-            Box::new(no_issue_after_delete::NoIssueAfterDelete::default()),
-            Box::new(halt_halts::HaltHalts::default()),
-            Box::new(secondary_is_honest::SecondaryIsHonest::default()),
-            Box::new(constraints_hold::ConstraintsHold::default()),
-            Box::new(prune_after_dependants::PruneAfterDependants::default()),
-            Box::new(every_live_leaf_verifies::EveryLiveLeafVerifies::default()),
-            Box::new(keys_stay_home::KeysStayHome::new(keys.clone())),
-            Box::new(jwt_key_is_published::JwtKeyIsPublished::default()),
-            Box::new(secrets_hashed::SecretsHashed::default()),
-            Box::new(secrets_stay_in_primary::SecretsStayInPrimary(keys)),
-            Box::new(renewals_part::RenewalsPart::default()),
-            Box::new(revoked_stays_rejected::RevokedStaysRejected::default()),
-            Box::new(healthy_status_means_no_path::HealthyStatusMeansNoPath),
+            Box::new(issuance::trust_domain_constant::TrustDomainConstant::default()),
+            Box::new(issuance::serials_unique::SerialsUnique::default()),
+            Box::new(authorization::no_issue_after_delete::NoIssueAfterDelete::default()),
+            Box::new(issuance::no_issuance_while_halted::NoIssuanceWhileHalted::default()),
+            Box::new(federation::secondary_mirrors_primary::SecondaryMirrorsPrimary::default()),
+            Box::new(issuance::certificates_match_profile::CertificatesMatchProfile::default()),
+            Box::new(rotation::prune_after_dependants::PruneAfterDependants::default()),
+            Box::new(rotation::every_live_leaf_verifies::EveryLiveLeafVerifies::default()),
+            Box::new(secrets::private_keys_confined::PrivateKeysConfined::new(keys.clone())),
+            Box::new(issuance::jwt_key_is_published::JwtKeyIsPublished::default()),
+            Box::new(secrets::secrets_hashed::SecretsHashed::default()),
+            Box::new(secrets::secrets_stay_in_primary::SecretsStayInPrimary(keys)),
+            Box::new(issuance::renewals_jittered::RenewalsJittered::default()),
+            Box::new(revocation::revoked_stays_rejected::RevokedStaysRejected::default()),
+            Box::new(revocation::status_reports_revoked_trust::StatusReportsRevokedTrust),
         ];
         let datacenters =
             (0..shared.scenario.datacenters()).map(|number| DatacenterInvariants::new(&shared, number)).collect();

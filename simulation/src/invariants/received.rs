@@ -14,7 +14,7 @@ use carrack_authority::{
     },
 };
 
-use super::every_live_leaf_verifies::{self, verify_twice};
+use super::rotation::every_live_leaf_verifies::{self, verify_twice};
 use crate::{
     client::ApiResponse,
     workloads::{ANSWER_WITHIN, Leaf},
@@ -60,7 +60,7 @@ pub fn examine(
     let now = if is_another_time { now.max(facts.not_before).min(leaf.not_after) } else { now };
     if let Err(error) = verify_twice(leaf.certificate.as_bytes(), &intermediates, &anchors, now) {
         let text = format!("the leaf of {identity} just received: {error}");
-        shared.violate(every_live_leaf_verifies::NAME, text);
+        shared.violate(rotation::every_live_leaf_verifies::NAME, text);
     }
     nests(shared, &facts, leaf);
 }
@@ -73,7 +73,7 @@ fn was_any_clock_behind(shared: &RunContext) -> bool {
 /// What a leaf has that was not asked for, or lacks.
 pub fn differs(facts: &CertificateFacts, identity: &Identity, key: &PublicKey) -> Option<String> {
     let is_both = [Purpose::ClientAuth, Purpose::ServerAuth].iter().all(|it| facts.purposes.contains(it));
-    // Which DNS names it may have, `dns_names_are_own` says.
+    // Which DNS names it may have, `dns_names_exclusive` says.
     let what = if facts.uris != [identity.to_string()] || !facts.ip_addresses.is_empty() {
         format!("the names {:?} {:?}", facts.uris, facts.dns_names)
     } else if facts.public_key != *key {

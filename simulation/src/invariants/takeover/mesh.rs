@@ -10,7 +10,7 @@ use carrack_daemon::agent::state_cache::CachedBundle;
 
 use super::Subject;
 use crate::{
-    invariants::every_live_leaf_verifies::{NAME, verify_twice},
+    invariants::rotation::every_live_leaf_verifies::{NAME, verify_twice},
     workloads::Credential,
     world::shared::RunContext,
 };

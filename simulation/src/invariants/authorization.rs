@@ -1,0 +1,6 @@
+//! Invariants of tokens, logins, namespaces and intentions.
+
+pub(crate) mod deny_takes_effect;
+pub(crate) mod login_is_reviewed;
+pub(crate) mod namespace_is_contained;
+pub(crate) mod no_issue_after_delete;

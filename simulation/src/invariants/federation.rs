@@ -1,0 +1,3 @@
+//! Invariants of replication between datacenters.
+
+pub(crate) mod secondary_mirrors_primary;

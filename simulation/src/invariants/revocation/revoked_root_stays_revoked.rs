@@ -1,0 +1,69 @@
+//! Invariant: from feature level 3, a revoked or tainted root is never prepared or activated again, even if its CA
+//! provider offers it. Source: docs/operations/rotation.md, "Banned root keys".
+
+use std::collections::BTreeSet;
+
+use carrack_authority::{
+    Command, Outcome, State,
+    id::KeyId,
+    levels::BANNED_ROOT_KEYS,
+    root::{Ca, RootPhase},
+};
+
+use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
+use crate::world::PRIMARY;
+
+const NAME: &str = "revoked_root_stays_revoked";
+
+/// The invariant's own set of banned roots, built from the commands and taints that it observes.
+#[derive(Default)]
+pub(crate) struct RevokedRootStaysRevoked(BTreeSet<KeyId>);
+
+impl Invariant for RevokedRootStaysRevoked {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+        if scene.datacenter != PRIMARY {
+            return;
+        }
+        if applied.before.supports(BANNED_ROOT_KEYS) {
+            self.0.extend(applied.after.tainted_roots().map(|tainted| tainted.root));
+            for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
+                if let (Command::RevokeRoot { root, .. }, Outcome::Done) = (&proposal.command, outcome) {
+                    self.0.insert(*root);
+                }
+            }
+            let has = |state: &State, root| state.roots(Ca::Mesh).find(root).is_some();
+            let removed = self.0.iter().filter(|root| has(&applied.before, root) && !has(&applied.after, root));
+            scene.shared.book().revoked_roots.extend(removed);
+        }
+        let bundle = applied.after.roots(Ca::Mesh).bundle();
+        if let Some(root) =
+            bundle.iter().find(|root| root.phase != RootPhase::Retired && self.0.contains(&root.made.id))
+        {
+            let (index, id, phase) = (applied.index, root.made.id, root.phase.as_str());
+            scene.shared.violate(NAME, format!("after entry {index}, the revoked or tainted root {id} is {phase}"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariants::testing::{
+        InvariantFixture, applied,
+        roots::{root, state},
+    };
+
+    #[test]
+    fn a_banned_root_may_only_be_retired() {
+        let (banned, active) = (KeyId([1; 20]), KeyId([2; 20]));
+        let check = |phase| {
+            let after = state([root(banned, phase, 1, 1), root(active, RootPhase::Active, 2, 3)], Vec::new());
+            let trial = InvariantFixture::new();
+            RevokedRootStaysRevoked([banned].into())
+                .decided(&trial.scene(), &AppliedEntry { after, ..applied("a", 6, &[], &[]) });
+            trial
+        };
+        check(RootPhase::Retired).expect_good();
+        check(RootPhase::Prepared).expect_broken(NAME);
+    }
+}

@@ -1,0 +1,97 @@
+//! Invariant: a verifier that has rejected a credential because of a revocation never accepts that credential again.
+//! The verifiers are `authorize` on each server and agent, and webpki with each agent's trust bundle. The credentials
+//! are revoked leaves, and leaves that the attacker forges with revoked root and issuer keys.
+
+use std::collections::BTreeSet;
+
+use crate::invariants::{
+    Invariant, InvariantContext,
+    observations::{AppliedEntry, ClientEvent, Verdict},
+};
+use crate::{coverage::CoveragePoint, workloads::Credential};
+
+const NAME: &str = "revoked_stays_rejected";
+/// The interval between checks of the agents' trust bundles.
+const INTERVAL_MICROS: u64 = 1_000_000;
+
+#[derive(Default)]
+pub(crate) struct RevokedStaysRejected {
+    rejected: BTreeSet<(String, Credential)>,
+    next_check_at: u64,
+}
+
+impl Invariant for RevokedStaysRejected {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+        scene.shared.book().stolen.observe(scene.datacenter, applied);
+    }
+
+    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
+        if let ClientEvent::StolenCredentialChecked { verifier, credential, verdict } = told {
+            self.record(scene, verifier, *credential, *verdict);
+        }
+    }
+
+    fn stepped(&mut self, scene: &InvariantContext<'_>) {
+        let (shared, now) = (scene.shared, scene.shared.clock.now());
+        if shared.clock.micros() < self.next_check_at {
+            return;
+        }
+        self.next_check_at = shared.clock.micros() + INTERVAL_MICROS;
+        let keys = shared.book().stolen.keys_revoked_at(u64::MAX);
+        for credential in keys {
+            let Some(presentation) = shared.book().presentation(credential, now) else { continue };
+            for agent in shared.agents.values() {
+                let Some(bundle) = agent.knows().and_then(|caches| caches.followed.bundle()) else { continue };
+                let verifier = format!("webpki with the bundle of {} (incarnation {})", agent.host, agent.starts());
+                if presentation.verifies(&bundle.anchors(), now) {
+                    self.record(scene, &verifier, credential, Verdict::Accepted);
+                } else if shared.book().generations.was_published(agent.datacenter, bundle.revision, &presentation.root)
+                {
+                    self.record(scene, &verifier, credential, Verdict::Revoked);
+                }
+            }
+        }
+    }
+}
+
+impl RevokedStaysRejected {
+    fn record(&mut self, scene: &InvariantContext<'_>, verifier: &str, credential: Credential, verdict: Verdict) {
+        let key = (verifier.to_owned(), credential);
+        match verdict {
+            Verdict::Revoked => {
+                if !matches!(credential, Credential::Leaf(_)) {
+                    scene.shared.mark(CoveragePoint::ForgedLeafRejected);
+                }
+                self.rejected.insert(key);
+            }
+            Verdict::Accepted if self.rejected.contains(&key) => {
+                scene
+                    .shared
+                    .violate(NAME, format!("{verifier} accepts {credential}, which it had rejected as revoked"));
+            }
+            Verdict::Accepted => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_authority::id::KeyId;
+
+    use super::*;
+    use crate::invariants::testing::InvariantFixture;
+
+    fn check(verdicts: &[(&str, Verdict)]) -> InvariantFixture {
+        let (fixture, mut invariant) = (InvariantFixture::new(), RevokedStaysRejected::default());
+        for (verifier, verdict) in verdicts {
+            invariant.record(&fixture.scene(), verifier, Credential::Issuer(KeyId([1; 20])), *verdict);
+        }
+        fixture
+    }
+
+    #[test]
+    fn only_an_acceptance_after_the_same_verifiers_rejection_is_a_violation() {
+        check(&[("a", Verdict::Accepted), ("a", Verdict::Revoked), ("b", Verdict::Accepted)]).expect_good();
+        check(&[("a", Verdict::Revoked), ("a", Verdict::Accepted)]).expect_broken(NAME);
+    }
+}

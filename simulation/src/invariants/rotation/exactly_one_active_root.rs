@@ -1,0 +1,119 @@
+//! Invariant: each CA has at most one active root. The active root changes only through a committed compare-and-set
+//! that names the previous active root. A secondary datacenter may replicate several activations at once. Sources:
+//! docs/operations/rotation.md; Consul's `CAServiceProvider` has the same rule in its state store.
+
+use carrack_authority::{
+    Command, Outcome, WatchKey,
+    federation::Change,
+    id::KeyId,
+    root::{Ca, Root, RootPhase},
+};
+
+use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
+
+/// The invariant's name.
+const NAME: &str = "exactly_one_active_root";
+
+pub(crate) struct ExactlyOneActiveRoot;
+
+impl Invariant for ExactlyOneActiveRoot {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+        for ca in [Ca::Mesh, Ca::Server] {
+            if applied.after.modified(&WatchKey::Roots(ca)).0 != applied.index {
+                continue;
+            }
+            let bundle = applied.after.roots(ca).bundle();
+            let after = active(bundle.iter().map(|root| &**root));
+            let before = applied.before.roots(ca).active().map(|root| root.made.id);
+            if let Err(text) = judge(before, &after, &activations(applied, ca)) {
+                scene.shared.violate(NAME, format!("entry {}, {ca:?}: {text}", applied.index));
+            }
+        }
+    }
+}
+
+fn active<'a>(roots: impl Iterator<Item = &'a Root>) -> Vec<KeyId> {
+    roots.filter(|root| root.phase == RootPhase::Active).map(|root| root.made.id).collect()
+}
+
+/// The root that an activation command expects to replace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ExpectedActiveRoot {
+    /// As the command names it.
+    Named(Option<KeyId>),
+    /// Whichever it was.
+    Any,
+}
+
+/// The roots that this entry's accepted commands made active.
+fn activations(applied: &AppliedEntry, ca: Ca) -> Vec<(KeyId, ExpectedActiveRoot)> {
+    let after = applied.after.roots(ca).active().map(|root| root.made.id);
+    let accepted = applied.commands.proposals.iter().zip(&*applied.outcomes);
+    let accepted = accepted.filter(|(_, outcome)| **outcome == Outcome::Done);
+    let made = accepted.filter_map(|(proposal, _)| match &proposal.command {
+        Command::ActivateRoot { ca: of, root, expected_active, .. } if *of == ca => {
+            Some((*root, ExpectedActiveRoot::Named(*expected_active)))
+        }
+        Command::Bootstrap(bootstrap) | Command::BootstrapSecondary { bootstrap, .. } if ca == Ca::Server => {
+            Some((bootstrap.server_root.id, ExpectedActiveRoot::Named(None)))
+        }
+        Command::ReplaceServerRoot { expected_active, root } if ca == Ca::Server => {
+            Some((root.id, ExpectedActiveRoot::Named(Some(*expected_active))))
+        }
+        Command::ReplicateFromPrimary(followed) if ca == Ca::Mesh => match &followed.change {
+            Change::Ca(table) | Change::CaAndSwitches(table, _) => {
+                // It may have heard of an activation that it follows later, by a command of its own.
+                active(table.roots.iter())
+                    .first()
+                    .filter(|root| after == Some(**root))
+                    .map(|root| (*root, ExpectedActiveRoot::Any))
+            }
+            _ => None,
+        },
+        Command::FollowActivation { .. } if ca == Ca::Mesh => after.map(|root| (root, ExpectedActiveRoot::Any)),
+        _ => None,
+    });
+    made.collect()
+}
+
+fn judge(before: Option<KeyId>, after: &[KeyId], made: &[(KeyId, ExpectedActiveRoot)]) -> Result<(), String> {
+    if after.len() > 1 {
+        return Err(format!("the roots {after:?} are active together"));
+    }
+    let now = after.first().copied();
+    let mut expected = before;
+    for (root, former) in made {
+        if let ExpectedActiveRoot::Named(former) = former
+            && expected != *former
+            && expected != Some(*root)
+        {
+            return Err(format!("root {root} takes the place of {former:?}, but {expected:?} was active"));
+        }
+        expected = Some(*root);
+    }
+    if now == expected { Ok(()) } else { Err(format!("{before:?} was active, {now:?} is, without a command")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ONE: KeyId = KeyId([1; 20]);
+    const TWO: KeyId = KeyId([2; 20]);
+
+    #[test]
+    fn a_command_that_names_the_former_root_may_change_the_active_one() {
+        judge(None, &[ONE], &[(ONE, ExpectedActiveRoot::Named(None))]).unwrap();
+        judge(Some(ONE), &[TWO], &[(TWO, ExpectedActiveRoot::Named(Some(ONE)))]).unwrap();
+        judge(Some(ONE), &[TWO], &[(TWO, ExpectedActiveRoot::Any)]).unwrap();
+        judge(Some(ONE), &[ONE], &[]).unwrap();
+    }
+
+    #[test]
+    fn two_active_roots_a_wrong_former_one_and_a_change_without_a_command_are_found() {
+        judge(Some(ONE), &[ONE, TWO], &[(TWO, ExpectedActiveRoot::Named(Some(ONE)))]).unwrap_err();
+        judge(Some(ONE), &[TWO], &[(TWO, ExpectedActiveRoot::Named(None))]).unwrap_err();
+        judge(Some(ONE), &[TWO], &[]).unwrap_err();
+        judge(Some(ONE), &[], &[]).unwrap_err();
+    }
+}

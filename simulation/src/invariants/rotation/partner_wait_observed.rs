@@ -1,0 +1,125 @@
+//! Invariant: while federated trust domains poll the trust bundle, a new root is published for three refresh intervals
+//! before it is activated. Source: docs/operations/rotation.md, "Federated trust domains", which also lists the exempt
+//! rotations.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    State,
+    id::KeyId,
+    root::{Ca, RootPhase},
+    rotation::RotationCause,
+    time::Timestamp,
+};
+
+use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
+use crate::{coverage::CoveragePoint, world::PRIMARY};
+
+const NAME: &str = "partner_wait_observed";
+/// The leader estimates cluster time between entries, so its estimate can be slightly ahead of the next timestamp.
+const ESTIMATE_ERROR_MAX: Duration = Duration::from_secs(1);
+
+/// The invariant's state: the primary datacenter's prepared root, if any, and its publication time.
+#[derive(Default)]
+pub(crate) struct PartnerWaitObserved(Option<Publication>);
+
+struct Publication {
+    root: KeyId,
+    at: Timestamp,
+    /// Stays set, because the leader may have planned the activation while an exemption applied.
+    is_exempt: bool,
+}
+
+impl Invariant for PartnerWaitObserved {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+        let scenario = &scene.shared.scenario;
+        let hint = scenario.polled_refresh_hint(scenario.datacenters() - 1);
+        let Some(hint) = hint.filter(|_| scene.datacenter == PRIMARY) else { return };
+        let (wait, state, now) = (hint * 3, &applied.after, applied.after.now());
+        let roots = state.roots(Ca::Mesh);
+        let Some(prepared) = roots.bundle().into_iter().find(|root| root.phase == RootPhase::Prepared) else {
+            let is_active = |it: &Publication| roots.active().is_some_and(|root| root.made.id == it.root);
+            let Some(activated) = self.0.take().filter(|it| is_active(it) && !it.is_exempt) else { return };
+            let published_for = now.since(activated.at);
+            if published_for + ESTIMATE_ERROR_MAX < wait {
+                let (index, root, elapsed) = (applied.index, activated.root, published_for.as_millis());
+                scene.shared.violate(NAME, format!("entry {index} activates root {root} after only {elapsed} ms"));
+            } else {
+                scene.shared.mark(CoveragePoint::PartnerWaitElapsed);
+            }
+            return;
+        };
+        let root = prepared.made.id;
+        let mut publication =
+            self.0.take().filter(|it| it.root == root).unwrap_or(Publication { root, at: now, is_exempt: false });
+        // The primary learns from an announcement that a secondary is polled.
+        let is_polled = scenario.datacenters() == 1 || state.longest_refresh_hint().is_some();
+        let was_time_set_back = now < applied.before.now();
+        publication.is_exempt |= !is_polled || was_time_set_back || is_exempt(state, wait);
+        self.0 = Some(publication);
+    }
+}
+
+fn is_exempt(state: &State, wait: Duration) -> bool {
+    let (Some(rotation), Some(active)) = (state.rotation(), state.roots(Ca::Mesh).active()) else { return true };
+    matches!(rotation.cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)
+        || rotation.is_forced
+        || state.compromised_servers().next().is_some()
+        || state.revoked_root_behind(&active.made.id).is_some()
+        || state.revoked_issuers().all().any(|revoked| revoked.root == active.made.id)
+        || active.made.not_after < state.now().plus(wait * 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use carrack_authority::{Entry, id::Revision, rotation::Rotation, state::StateRecord};
+
+    use super::*;
+    use crate::{
+        invariants::testing::{
+            InvariantFixture, applied,
+            roots::{root, state},
+        },
+        scenario::Scenario,
+    };
+
+    const FORMER: KeyId = KeyId([1; 20]);
+    const NEW: KeyId = KeyId([2; 20]);
+
+    fn activate_after(cause: RotationCause, delay: Duration) -> InvariantFixture {
+        let rotation = StateRecord::Rotation(Arc::new(Rotation {
+            id: Revision(2),
+            cause,
+            former: FORMER,
+            to_make: None,
+            root: Some(NEW),
+            is_cross_signed: false,
+            is_paused: false,
+            is_forced: false,
+            ack_timeout: Duration::from_secs(60),
+            began_at: Timestamp(0),
+            activated_at: None,
+            modified: Revision(2),
+        }));
+        let published =
+            state([root(FORMER, RootPhase::Active, 1, 1), root(NEW, RootPhase::Prepared, 0, 3)], vec![rotation]);
+        let mut activated =
+            state([root(FORMER, RootPhase::Retired, 1, 1), root(NEW, RootPhase::Active, 2, 3)], Vec::new());
+        activated.apply(6, &Entry { stamp: published.now().plus(delay), proposals: Vec::new() });
+        let scenario = (0..).map(Scenario::derive).find(|scenario| scenario.polled_refresh_hint(PRIMARY).is_some());
+        let (trial, mut invariant) = (InvariantFixture::from_scenario(scenario.unwrap()), PartnerWaitObserved::default());
+        for after in [published, activated] {
+            invariant.decided(&trial.scene(), &AppliedEntry { after, ..applied("a", 6, &[], &[]) });
+        }
+        trial
+    }
+
+    #[test]
+    fn early_activation_is_a_violation_unless_the_rotation_is_exempt() {
+        activate_after(RotationCause::Operator, Duration::from_secs(4)).expect_broken(NAME);
+        activate_after(RotationCause::Operator, Duration::from_secs(6)).expect_good();
+        activate_after(RotationCause::Compromise, Duration::ZERO).expect_good();
+    }
+}

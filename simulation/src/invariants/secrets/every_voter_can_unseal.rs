@@ -1,0 +1,65 @@
+//! Invariant: every server that could become leader can decrypt the sealed secrets, in particular the root keys. Each
+//! secret must be sealed to every voter, including both voter sets during joint consensus. Source: docs/architecture.md
+//! (a server is promoted to voter only after the keys are sealed to it).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use carrack_authority::{
+    WatchKey,
+    id::NodeId,
+    plan::seal::sealed_records,
+    root::{Ca, SealedKey},
+};
+
+use crate::invariants::{Invariant, InvariantContext, view::ServerView};
+
+/// The invariant's name.
+const NAME: &str = "every_voter_can_unseal";
+
+#[derive(Default)]
+pub(crate) struct EveryVoterCanUnseal {
+    /// What was checked last on each host: the voters and the revisions of what has something sealed.
+    checked: BTreeMap<String, (BTreeSet<u64>, [u64; 4])>,
+}
+
+impl Invariant for EveryVoterCanUnseal {
+    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
+        // A server follows the membership of its log at once, and its state comes to it later: a new leader catches up
+        // first.
+        let is_behind = view.membership.and_then(|id| id.index()).is_some_and(|set| view.applied < set);
+        if !view.leads() || is_behind {
+            return;
+        }
+        let watched = [WatchKey::Roots(Ca::Mesh), WatchKey::Roots(Ca::Server), WatchKey::CaConfig, WatchKey::Rotation];
+        let now = (view.voters.clone(), watched.map(|key| view.state.modified(&key).0));
+        if self.checked.get(host) == Some(&now) {
+            return;
+        }
+        for sealed in sealed_records(&view.state) {
+            let lacking = sealed.key().map(|key| lacking(&view.voters, key)).unwrap_or_default();
+            if !lacking.is_empty() {
+                scene.shared.violate(NAME, format!("{sealed} is not sealed to the voters {lacking:?} of {host}"));
+            }
+        }
+        self.checked.insert(host.to_owned(), now);
+    }
+}
+
+fn lacking(voters: &BTreeSet<u64>, key: &SealedKey) -> Vec<u64> {
+    voters.iter().copied().filter(|voter| !key.has_slot(NodeId(*voter))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_authority::key::Der;
+
+    use super::*;
+
+    #[test]
+    fn a_voter_without_a_slot_is_found_and_a_slot_without_a_voter_is_none() {
+        let slots = [1, 2, 3].map(|node| (NodeId(node), String::new()));
+        let key = SealedKey { ciphertext: Der::from(&b"key"[..]), slots: slots.to_vec(), recovery: None };
+        assert!(lacking(&BTreeSet::from([1, 2]), &key).is_empty());
+        assert_eq!(lacking(&BTreeSet::from([1, 2, 4]), &key), [4]);
+    }
+}

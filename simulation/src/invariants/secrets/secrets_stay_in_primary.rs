@@ -1,0 +1,44 @@
+//! Invariant: a token secret that clients present only to the primary never leaves the server that received it, even if
+//! the request names a secondary. Every secondary must be at feature level 4 (docs/SECURITY.md).
+
+use carrack_authority::levels::{TOKEN_DIGESTS, readers::Reader};
+
+use crate::invariants::{
+    Invariant, InvariantContext,
+    observations::{ClientEvent, PeerTraffic},
+};
+use crate::{
+    crypto::registry::{KeyRegistry, Secret, SecretOwner},
+    world::PRIMARY,
+};
+
+const NAME: &str = "secrets_stay_in_primary";
+
+/// Holds the registry whose secrets the servers' connections are searched for.
+pub(crate) struct SecretsStayInPrimary(pub(crate) KeyRegistry);
+
+impl Invariant for SecretsStayInPrimary {
+    fn told(&mut self, _scene: &InvariantContext<'_>, event: &ClientEvent) {
+        if let ClientEvent::PrimarySecretChosen(secret) = event {
+            let secret = Secret::new("secret", secret.as_bytes()).with_text(&secret.to_string());
+            self.0.note(&SecretOwner::Client, "a token", [secret]);
+        }
+    }
+
+    fn said(&mut self, scene: &InvariantContext<'_>, traffic: &PeerTraffic) {
+        let PeerTraffic { host, port, bytes } = traffic;
+        // A server that is replaying its log may still see the secondaries at an older level.
+        let has_older_secondary = scene.views.get(&**host).is_none_or(|view| {
+            let mut readers = view.state.datacenters().map(|it| Reader::Datacenter(it.name.clone(), it.cluster));
+            readers.any(|reader| view.state.level_of(&reader) < TOKEN_DIGESTS)
+        });
+        if has_older_secondary || scene.shared.datacenter_of(host) != Some(PRIMARY) {
+            return;
+        }
+        for finding in self.0.search(bytes).into_iter().filter(|finding| finding.owner == SecretOwner::Client) {
+            scene
+                .shared
+                .violate(NAME, format!("expected no token secret on the {port} port, but {host} sent {finding}"));
+        }
+    }
+}
