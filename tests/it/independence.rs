@@ -1,5 +1,5 @@
-//! A secondary whose issuers grow old and end while the primary is gone, and which recovers by itself. The servers run
-//! in this process, on clocks of the test's own.
+//! A secondary datacenter while the primary is down: its issuers age and expire, and it recovers without an operator.
+//! The servers run in this process, on clocks that the test controls.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,16 +20,16 @@ async fn send(client: &Http, method: &str, path: &str) -> anyhow::Result<Answer>
     client.send_async(method, path, None).await.map_err(anyhow::Error::msg)
 }
 
-/// A client of the first server of a secondary, with the first token of the primary, which is known there.
-async fn first_token(primary: &Datacenter, secondary: &Datacenter) -> anyhow::Result<Http> {
-    let made = send(&primary.places[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
+/// Bootstraps ACLs in the primary and waits for the token to replicate. Returns a client of the secondary that uses it.
+async fn bootstrap_acls(primary: &Datacenter, secondary: &Datacenter) -> anyhow::Result<Http> {
+    let created = send(&primary.places[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
     let replica = &secondary.places[0].running().context().replica;
     until("the secondary knows the token", || replica.state().state.acl().token_count() == 1).await?;
-    Ok(secondary.places[0].client().with_token(made["SecretID"].as_str().expect("a secret")))
+    Ok(secondary.places[0].client().with_token(created["SecretID"].as_str().expect("a secret")))
 }
 
-/// Every server sleeps until so many days after the beginning.
-async fn sleep_until_day(datacenter: &mut Datacenter, day: i64) -> anyhow::Result<()> {
+/// Restarts every server with its clock set `day` days ahead of real time.
+async fn restart_on_day(datacenter: &mut Datacenter, day: i64) -> anyhow::Result<()> {
     for place in &mut datacenter.places {
         place.stop().await;
         place.clock.set_ahead(day * DAY);
@@ -40,14 +40,14 @@ async fn sleep_until_day(datacenter: &mut Datacenter, day: i64) -> anyhow::Resul
     datacenter.leader().await.map(drop)
 }
 
-fn issues(datacenter: &Datacenter) -> bool {
+fn all_have_issuers(datacenter: &Datacenter) -> bool {
     datacenter.places.iter().all(|place| place.running().context().issuance_service.issuer().is_some())
 }
 
-/// What the status of the first server says is wrong, once the primary was asked in vain.
+/// Waits until an issuer request to the primary has failed. Returns the status fields `Problems` and `Secondary`.
 async fn problems(datacenter: &Datacenter, client: &Http) -> anyhow::Result<(String, Value)> {
     let context = datacenter.places[0].running().context();
-    until("the primary was asked in vain", || {
+    until("an issuer request to the primary has failed", || {
         context.secondary.borrow().as_ref().is_some_and(|known| !known.unsigned.is_empty())
     })
     .await?;
@@ -56,45 +56,45 @@ async fn problems(datacenter: &Datacenter, client: &Http) -> anyhow::Result<(Str
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn issuers_that_end_without_the_primary_are_told_of_refused_clearly_and_replaced_when_it_is_back()
--> anyhow::Result<()> {
+async fn issuers_that_expire_while_the_primary_is_down_are_reported_and_replaced_when_it_returns() -> anyhow::Result<()>
+{
     let mut primary = Datacenter::form(1).await?;
     let mut secondary = Datacenter::form_secondary(1, "dc2", &[], &primary).await?;
-    let client = first_token(&primary, &secondary).await?;
+    let client = bootstrap_acls(&primary, &secondary).await?;
     let issuer = secondary.places[0].running().context().issuance_service.issuer();
     primary.places[0].stop().await;
 
-    // It should have been renewed, and works.
-    sleep_until_day(&mut secondary, 300).await?;
-    until("it issues", || issues(&secondary)).await?;
+    // Day 300: the issuer is overdue for renewal, but still valid.
+    restart_on_day(&mut secondary, 300).await?;
+    until("the secondary has a valid issuer", || all_have_issuers(&secondary)).await?;
     assert_eq!(secondary.places[0].running().context().issuance_service.issuer(), issuer);
     let leaf = send(&client, "GET", LEAF).await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
-    let (told, standing) = problems(&secondary, &client).await?;
+    let (message, secondary_status) = problems(&secondary, &client).await?;
     assert!(
-        told.contains(
+        message.contains(
             "has not signed an issuer (intermediate CA) certificate for server a: datacenter `dc1` cannot be reached"
         ),
-        "{told}"
+        "{message}"
     );
     assert!(
-        told.contains("(issuer) of server ")
-            && told.contains("`carrack federation show` to see why it did not")
-            && told.contains("more than 80 % of its lifetime has passed"),
-        "{told}"
+        message.contains("(issuer) of server ")
+            && message.contains("`carrack federation show` to see why it did not")
+            && message.contains("more than 80 % of its lifetime has passed"),
+        "{message}"
     );
-    assert_eq!(standing["UnsignedIssuers"][0]["NodeName"], "a", "{standing}");
-    let left = standing["IssuesForSeconds"].as_i64().expect("a number");
-    assert!((63 * DAY..=65 * DAY).contains(&left), "{standing}");
-    until("the metric", || {
+    assert_eq!(secondary_status["UnsignedIssuers"][0]["NodeName"], "a", "{secondary_status}");
+    let left = secondary_status["IssuesForSeconds"].as_i64().expect("a number");
+    assert!((63 * DAY..=65 * DAY).contains(&left), "{secondary_status}");
+    until("the metric counts one unsigned issuer", || {
         let metrics = secondary.places[0].running().context().metrics.encode(Timestamp::EPOCH);
         metrics.is_ok_and(|text| text.contains("carrack_federation_unsigned_issuers 1"))
     })
     .await?;
 
-    // It has ended.
-    sleep_until_day(&mut secondary, 400).await?;
-    until("it does not issue", || !issues(&secondary)).await?;
+    // Day 400: the issuer has expired.
+    restart_on_day(&mut secondary, 400).await?;
+    until("the secondary has no valid issuer", || !all_have_issuers(&secondary)).await?;
     let refused = send(&client, "GET", "/v1/agent/connect/ca/leaf/other").await?;
     assert_eq!(refused.status, 503, "{}", refused.body);
     let reason = "no valid issuer under the active root, and only the primary datacenter `dc1` can sign a new issuer";
@@ -102,14 +102,17 @@ async fn issuers_that_end_without_the_primary_are_told_of_refused_clearly_and_re
     let ready = send(&client, "GET", "/readyz").await?;
     assert_eq!(ready.status, 503);
     assert!(ready.body.contains(reason), "{}", ready.body);
-    let (told, standing) = problems(&secondary, &client).await?;
-    assert!(told.contains("datacenter `dc1` cannot be reached"), "{told}");
-    assert_eq!((standing["IssuesUntil"].is_null(), &standing["IssuesForSeconds"]), (true, &Value::from(0)));
+    let (message, secondary_status) = problems(&secondary, &client).await?;
+    assert!(message.contains("datacenter `dc1` cannot be reached"), "{message}");
+    assert_eq!(
+        (secondary_status["IssuesUntil"].is_null(), &secondary_status["IssuesForSeconds"]),
+        (true, &Value::from(0))
+    );
 
-    // The primary is back, and nobody does anything else.
+    // The primary restarts, and the secondary recovers without an operator.
     primary.places[0].clock.set_ahead(400 * DAY);
     primary.places[0].start(StartMode::Restart).await?;
-    until("it issues again", || issues(&secondary)).await?;
+    until("the secondary has a new issuer", || all_have_issuers(&secondary)).await?;
     let leaf = send(&client, "GET", "/v1/agent/connect/ca/leaf/other").await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
     let context = secondary.places[0].running().context();
@@ -123,12 +126,11 @@ async fn issuers_that_end_without_the_primary_are_told_of_refused_clearly_and_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_secondary_that_is_cut_off_for_too_long_honours_its_own_tokens_alone_until_the_primary_is_back()
--> anyhow::Result<()> {
+async fn a_secondary_past_token_staleness_max_accepts_only_local_tokens() -> anyhow::Result<()> {
     let mut primary = Datacenter::form(1).await?;
     let settings = [("acl.token_staleness_max", "24h")];
     let mut secondary = Datacenter::form_secondary(1, "dc2", &settings, &primary).await?;
-    let global = first_token(&primary, &secondary).await?;
+    let global = bootstrap_acls(&primary, &secondary).await?;
     let identity = json!({ "Local": true, "ServiceIdentities": [{ "ServiceName": "web" }] });
     let local = global.send_async("PUT", "/v1/acl/token", Some(&identity)).await.map_err(anyhow::Error::msg)?;
     assert_eq!(local.status, 200, "{}", local.body);
@@ -137,8 +139,8 @@ async fn a_secondary_that_is_cut_off_for_too_long_honours_its_own_tokens_alone_u
     assert_eq!(status["Secondary"]["TokenStalenessMax"], "24h", "{status}");
     primary.places[0].stop().await;
 
-    sleep_until_day(&mut secondary, 2).await?;
-    until("it issues", || issues(&secondary)).await?;
+    restart_on_day(&mut secondary, 2).await?;
+    until("the secondary has a valid issuer", || all_have_issuers(&secondary)).await?;
     for path in ["/v1/agent/connect/ca/leaf/api", "/v1/acl/token/self", "/v1/carrack/status"] {
         let refused = send(&global, "GET", path).await?;
         assert_eq!(refused.status, 403, "{path}: {}", refused.body);
@@ -151,13 +153,16 @@ async fn a_secondary_that_is_cut_off_for_too_long_honours_its_own_tokens_alone_u
     primary.places[0].start(StartMode::Restart).await?;
     let replica = &secondary.places[0].running().context().replica;
     let now = replica.cluster_time();
-    until("the primary is heard", || replica.state().state.replication_progress(Table::Tokens).heard_at >= now).await?;
+    until("token replication has resumed", || {
+        replica.state().state.replication_progress(Table::Tokens).heard_at >= now
+    })
+    .await?;
     let leaf = send(&global, "GET", "/v1/agent/connect/ca/leaf/api").await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
     Ok(())
 }
 
-/// What a refused request for a leaf says: the words and the code.
+/// Requests a leaf, expects HTTP 503, and returns the response body and the error code.
 async fn refusal(client: &Http, service: &str) -> anyhow::Result<(String, String)> {
     let refused = send(client, "GET", &format!("/v1/agent/connect/ca/leaf/{service}")).await?;
     assert_eq!(refused.status, 503, "{}", refused.body);
@@ -166,52 +171,51 @@ async fn refusal(client: &Http, service: &str) -> anyhow::Result<(String, String
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_secondary_that_is_cut_off_for_too_long_issues_nothing_until_it_hears_that_it_is_not_halted()
--> anyhow::Result<()> {
-    const UNHEARD: &str =
+async fn a_secondary_past_halt_staleness_max_stops_issuing_until_it_reaches_the_primary() -> anyhow::Result<()> {
+    const NO_CONTACT: &str =
         "this datacenter has had no contact with the primary `dc1` for longer than ca.halt_staleness_max (24h)";
     let mut primary = Datacenter::form(1).await?;
     let settings = [("ca.halt_staleness_max", "24h")];
     let mut secondary = Datacenter::form_secondary(1, "dc2", &settings, &primary).await?;
-    let client = first_token(&primary, &secondary).await?;
+    let client = bootstrap_acls(&primary, &secondary).await?;
     let clock = WrongClock::default();
     let (agent, workload, _directory) = agent(&secondary, &client, &clock).await?;
-    let workload = workload.with_token(client.token().expect("it has one"));
-    let cached = leaf_in_time(&workload, "web").await?;
+    let workload = workload.with_token(client.token().expect("the client has a token"));
+    let cached = wait_for_leaf(&workload, "web").await?;
     let status = send(&client, "GET", "/v1/carrack/status").await?.json();
     assert_eq!(status["Secondary"]["HaltStalenessMax"], "24h", "{status}");
     let left = status["Secondary"]["IssuesForSeconds"].as_i64().expect("a number");
-    assert!((DAY - 600..=DAY).contains(&left), "not as long as its issuer lives: {status}");
+    assert!((DAY - 600..=DAY).contains(&left), "ca.halt_staleness_max must limit IssuesForSeconds: {status}");
     primary.places[0].stop().await;
 
     // Stop the server before the agent's clock advances, or the agent could still renew its certificate.
     secondary.places[0].stop().await;
     clock.set_ahead(2 * DAY);
-    sleep_until_day(&mut secondary, 2).await?;
-    until("it could issue", || issues(&secondary)).await?;
-    let (told, code) = refusal(&client, "api").await?;
-    assert!(told.starts_with(UNHEARD) && told.contains("may have halted issuing"), "{told}");
+    restart_on_day(&mut secondary, 2).await?;
+    until("the secondary has a valid issuer", || all_have_issuers(&secondary)).await?;
+    let (message, code) = refusal(&client, "api").await?;
+    assert!(message.starts_with(NO_CONTACT) && message.contains("may have halted issuing"), "{message}");
     assert_eq!(code, "halt_unknown");
     let ready = send(&client, "GET", "/readyz").await?;
-    assert_eq!((ready.status, ready.body.contains(UNHEARD)), (503, true), "{}", ready.body);
+    assert_eq!((ready.status, ready.body.contains(NO_CONTACT)), (503, true), "{}", ready.body);
     let status = send(&client, "GET", "/v1/carrack/status").await?.json();
-    assert!(status["Problems"].to_string().contains(UNHEARD), "{status}");
+    assert!(status["Problems"].to_string().contains(NO_CONTACT), "{status}");
     assert_eq!((&status["Halted"], &status["Secondary"]["HaltUnknown"]), (&Value::from(false), &Value::from(true)));
     let status = send(&client, "GET", "/v1/carrack/ca").await?.json();
-    assert!(status["HaltUnknown"].as_str().is_some_and(|reason| reason.starts_with(UNHEARD)), "{status}");
+    assert!(status["HaltUnknown"].as_str().is_some_and(|reason| reason.starts_with(NO_CONTACT)), "{status}");
     let metrics = secondary.places[0].running().context().metrics.encode(Timestamp::EPOCH)?;
     assert!(metrics.contains(r#"carrack_issuance_rejections_total{reason="halt_unknown"}"#), "{metrics}");
 
-    // An agent there goes on with what it has, and says why there is nothing new.
-    assert_eq!(leaf_in_time(&workload, "web").await?["SerialNumber"], cached["SerialNumber"]);
-    let (told, code) = refusal(&workload, "api").await?;
-    assert!(told.starts_with(UNHEARD), "{told}");
+    // The secondary's agent keeps serving its cached leaf, and reports why it cannot get a new one.
+    assert_eq!(wait_for_leaf(&workload, "web").await?["SerialNumber"], cached["SerialNumber"]);
+    let (message, code) = refusal(&workload, "api").await?;
+    assert!(message.starts_with(NO_CONTACT), "{message}");
     assert_eq!(code, "halt_unknown");
 
     primary.places[0].clock.set_ahead(2 * DAY);
     primary.places[0].start(StartMode::Restart).await?;
-    leaf_in_time(&client, "api").await?;
-    leaf_in_time(&workload, "api").await?;
+    wait_for_leaf(&client, "api").await?;
+    wait_for_leaf(&workload, "api").await?;
     let status = send(&client, "GET", "/v1/carrack/status").await?.json();
     assert_eq!(status["Secondary"]["HaltUnknown"], Value::from(false));
     agent.stop().await;
@@ -219,41 +223,46 @@ async fn a_secondary_that_is_cut_off_for_too_long_issues_nothing_until_it_hears_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_halt_of_the_primary_stops_a_secondary_that_hears_it_until_it_is_lifted() -> anyhow::Result<()> {
+async fn a_halt_in_the_primary_stops_issuance_in_a_secondary_until_it_is_lifted() -> anyhow::Result<()> {
     let primary = Datacenter::form(1).await?;
     let secondary = Datacenter::form_secondary(1, "dc2", &[], &primary).await?;
-    let client = first_token(&primary, &secondary).await?;
-    leaf_in_time(&client, "web").await?;
-    let in_primary = primary.places[0].client().with_token(client.token().expect("it has one"));
+    let client = bootstrap_acls(&primary, &secondary).await?;
+    wait_for_leaf(&client, "web").await?;
+    let in_primary = primary.places[0].client().with_token(client.token().expect("the client has a token"));
     let replica = &secondary.places[0].running().context().replica;
     for halted in [true, false] {
         let set = send_body(&in_primary, "PUT", "/v1/carrack/halt", &json!({ "Halted": halted })).await?;
         assert_eq!(set.status, 200, "{}", set.body);
-        until("the secondary hears it", || replica.state().state.is_primary_halted() == halted).await?;
+        until("the secondary has replicated the halt state", || replica.state().state.is_primary_halted() == halted)
+            .await?;
         if halted {
-            let (told, code) = refusal(&client, "api").await?;
-            assert!(told.contains("issuing is halted"), "{told}");
+            let (message, code) = refusal(&client, "api").await?;
+            assert!(message.contains("issuing is halted"), "{message}");
             assert_eq!(code, "halted");
         }
     }
-    leaf_in_time(&client, "api").await?;
+    wait_for_leaf(&client, "api").await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_life() -> anyhow::Result<()> {
+async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_lifetime() -> anyhow::Result<()> {
     let mut primary = Datacenter::form(1).await?;
     let mut secondary = Datacenter::form_secondary(1, "dc2", &[], &primary).await?;
     let issuer = secondary.places[0].running().context().issuance_service.issuer();
-    // Its key decides when, between 45 and 55 % of a year.
-    sleep_until_day(&mut primary, 160).await?;
-    sleep_until_day(&mut secondary, 160).await?;
-    until("it issues", || issues(&secondary)).await?;
-    assert_eq!(secondary.places[0].running().context().issuance_service.issuer(), issuer, "it is too early");
-    sleep_until_day(&mut primary, 205).await?;
-    sleep_until_day(&mut secondary, 205).await?;
+    // The renewal time is derived from the issuer's key, and lies between 45% and 55% of its one-year lifetime.
+    restart_on_day(&mut primary, 160).await?;
+    restart_on_day(&mut secondary, 160).await?;
+    until("the secondary has a valid issuer", || all_have_issuers(&secondary)).await?;
+    assert_eq!(
+        secondary.places[0].running().context().issuance_service.issuer(),
+        issuer,
+        "the issuer was renewed too early"
+    );
+    restart_on_day(&mut primary, 205).await?;
+    restart_on_day(&mut secondary, 205).await?;
     let context = secondary.places[0].running().context();
-    until("it issues with another one", || {
+    until("the secondary has a renewed issuer", || {
         context.issuance_service.issuer().is_some_and(|renewed| Some(renewed) != issuer)
     })
     .await?;
@@ -263,10 +272,10 @@ async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_life() -> anyhow:
     Ok(())
 }
 
-/// An agent on a clock of the test's own, beside the first server of a datacenter.
+/// Starts an agent that joins a single-server datacenter and uses `clock` as its wall clock.
 async fn agent(datacenter: &Datacenter, client: &Http, clock: &WrongClock) -> anyhow::Result<(Agent, Http, TempDir)> {
-    let made = send_body(client, "PUT", "/v1/carrack/agent-token", &json!({ "NodeName": "n1" })).await?.json();
-    let token = made["Token"].as_str().expect("a token").parse()?;
+    let created = send_body(client, "PUT", "/v1/carrack/agent-token", &json!({ "NodeName": "n1" })).await?.json();
+    let token = created["Token"].as_str().expect("a token").parse()?;
     let (directory, http) = (TempDir::new()?, free_address());
     assert_eq!(datacenter.places.len(), 1);
     let options = AgentOptions {
@@ -287,8 +296,8 @@ async fn send_body(client: &Http, method: &str, path: &str, body: &Value) -> any
     client.send_async(method, path, Some(body)).await.map_err(anyhow::Error::msg)
 }
 
-/// Waits until a client gets a leaf.
-async fn leaf_in_time(client: &Http, service: &str) -> anyhow::Result<Value> {
+/// Requests a leaf until one is issued, for up to a minute.
+async fn wait_for_leaf(client: &Http, service: &str) -> anyhow::Result<Value> {
     let path = format!("/v1/agent/connect/ca/leaf/{service}");
     for _ in 0..600 {
         let answer = send(client, "GET", &path).await?;
@@ -300,18 +309,17 @@ async fn leaf_in_time(client: &Http, service: &str) -> anyhow::Result<Value> {
     anyhow::bail!("no leaf for {service} within a minute")
 }
 
-/// It is known by its key: the certificate that it shows has long ended.
+/// The agent's own certificate expires during the suspend, so the server must authenticate it by its key.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_slept_past_the_end_of_all_that_it_has_serves_nothing_of_it_and_comes_back() -> anyhow::Result<()>
-{
+async fn an_agent_suspended_past_certificate_expiry_serves_no_expired_leaf_and_recovers() -> anyhow::Result<()> {
     let mut datacenter = Datacenter::form(1).await?;
-    let made = send(&datacenter.places[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
-    let secret = made["SecretID"].as_str().expect("a secret").to_owned();
+    let created = send(&datacenter.places[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
+    let secret = created["SecretID"].as_str().expect("a secret").to_owned();
     let client = datacenter.places[0].client().with_token(&secret);
     let clock = WrongClock::default();
     let (agent, workload, _directory) = agent(&datacenter, &client, &clock).await?;
     let workload = workload.with_token(&secret);
-    let before = leaf_in_time(&workload, "web").await?;
+    let before = wait_for_leaf(&workload, "web").await?;
 
     datacenter.places[0].stop().await;
     clock.set_ahead(10 * DAY);
@@ -321,17 +329,17 @@ async fn an_agent_that_slept_past_the_end_of_all_that_it_has_serves_nothing_of_i
             if answer.status == 503 && answer.body.contains("this agent has just started or resumed") {
                 return anyhow::Ok(());
             }
-            assert_ne!(answer.status, 200, "a leaf of before the sleep: {}", answer.body);
+            assert_ne!(answer.status, 200, "the agent served a leaf cached before the suspend: {}", answer.body);
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::time::timeout(Duration::from_secs(60), refused).await??;
 
-    sleep_until_day(&mut datacenter, 10).await?;
-    let after = leaf_in_time(&workload, "web").await?;
+    restart_on_day(&mut datacenter, 10).await?;
+    let after = wait_for_leaf(&workload, "web").await?;
     assert_ne!(before["SerialNumber"], after["SerialNumber"]);
-    let begins = after["ValidAfter"].as_str().expect("a time");
-    assert!(begins > before["ValidBefore"].as_str().expect("a time"), "{begins}");
+    let valid_after = after["ValidAfter"].as_str().expect("a time");
+    assert!(valid_after > before["ValidBefore"].as_str().expect("a time"), "{valid_after}");
     agent.stop().await;
     Ok(())
 }

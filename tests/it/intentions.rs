@@ -1,5 +1,5 @@
-//! Intentions in real datacenters: every server gives the same answer, the command line says why, and a secondary
-//! passes on what is written and follows it.
+//! Intentions on real servers: all servers respond identically, the CLI explains decisions, and a secondary forwards
+//! writes to the primary and replicates them.
 
 use std::time::{Duration, Instant};
 
@@ -12,12 +12,12 @@ use carrack_tests::{
 };
 use serde_json::{Value, json};
 
-/// How many intentions a fresh secondary follows at once.
-const MANY: usize = 10_000;
-/// The sources of one config entry: the most plain ones that one command may bring are some more.
-const SOURCES_OF_ONE: usize = 1000;
+/// Number of intentions that a new secondary must replicate when it joins.
+const INTENTION_COUNT: usize = 10_000;
+/// Sources per config entry, slightly below the maximum that fits in one Raft command.
+const SOURCES_PER_ENTRY: usize = 1000;
 
-fn managed(server: &Server, token: &str) -> Http {
+fn client_with_token(server: &Server, token: &str) -> Http {
     server.client().with_token(token)
 }
 
@@ -33,14 +33,14 @@ fn exact(source: &str, destination: &str) -> String {
 }
 
 #[track_caller]
-fn intend(client: &Http, source: &str, destination: &str, body: &Value) {
+fn put_intention(client: &Http, source: &str, destination: &str, body: &Value) {
     assert_eq!(send(client, "PUT", &exact(source, destination), Some(body), 200).body, "true");
 }
 
 #[track_caller]
 fn is_allowed(client: &Http, source: &str, destination: &str) -> bool {
     let path = format!("/v1/connect/intentions/check?source={source}&destination={destination}");
-    send(client, "GET", &path, None, 200).json()["Allowed"].as_bool().expect("it says so")
+    send(client, "GET", &path, None, 200).json()["Allowed"].as_bool().expect("the response has a boolean decision")
 }
 
 fn entry(destination: &str, sources: impl Iterator<Item = String>, action: &str) -> Value {
@@ -49,27 +49,27 @@ fn entry(destination: &str, sources: impl Iterator<Item = String>, action: &str)
 }
 
 #[test]
-fn every_server_of_a_datacenter_has_the_same_intentions_and_says_the_same_of_them() {
+fn every_server_returns_the_same_intentions_and_decisions() {
     let cluster = Cluster::form(3);
-    let clients: Vec<Http> = cluster.servers.iter().map(|server| managed(server, &cluster.token)).collect();
+    let clients: Vec<Http> = cluster.servers.iter().map(|server| client_with_token(server, &cluster.token)).collect();
     let [first, second, third] = clients.as_slice() else { panic!("there are three servers") };
-    precedence_decides(&clients);
-    requests_are_not_connections(&clients);
+    check_precedence(&clients);
+    check_l7_intention_denies_connections(&clients);
     let draft = json!({ "SourceName": "old", "DestinationName": "db", "Action": "deny" });
-    let made = send(first, "POST", "/v1/connect/intentions", Some(&draft), 200).json();
-    let path = format!("/v1/connect/intentions/{}", made["ID"].as_str().expect("an ID"));
+    let created = send(first, "POST", "/v1/connect/intentions", Some(&draft), 200).json();
+    let path = format!("/v1/connect/intentions/{}", created["ID"].as_str().expect("an ID"));
     assert_eq!(send(second, "GET", &path, None, 200).json()["SourceName"], "old");
     assert_eq!(send(third, "DELETE", &path, None, 200).body, "true");
-    what_is_wrong_is_told_alike(&clients);
-    whoever_compares_loses_to_whoever_was_there(first, second);
-    the_command_line_makes_and_explains(&cluster);
+    check_errors_are_identical(&clients);
+    check_stale_cas_writes_fail(first, second);
+    check_intention_commands(&cluster);
     for server in &cluster.servers {
         assert!(!server.log().contains("panicked"), "{}", server.log());
     }
 }
 
-/// Consul's table: exact before `*`, the destination before the source.
-fn precedence_decides(clients: &[Http]) {
+/// Checks Consul's precedence order: an exact name outranks `*`, and the destination outranks the source.
+fn check_precedence(clients: &[Http]) {
     let rows = [
         ("*", "*", "allow"),
         ("web", "*", "deny"),
@@ -78,7 +78,7 @@ fn precedence_decides(clients: &[Http]) {
         ("api", "db", "allow"),
     ];
     for (place, (source, destination, action)) in rows.into_iter().enumerate() {
-        intend(&clients[place % clients.len()], source, destination, &json!({ "Action": action }));
+        put_intention(&clients[place % clients.len()], source, destination, &json!({ "Action": action }));
     }
     for client in clients {
         for (source, destination, expected) in
@@ -95,15 +95,15 @@ fn precedence_decides(clients: &[Http]) {
     }
 }
 
-fn requests_are_not_connections(clients: &[Http]) {
+fn check_l7_intention_denies_connections(clients: &[Http]) {
     let permissions = json!([{ "Action": "allow", "HTTP": { "PathPrefix": "/v1" } }]);
-    intend(&clients[0], "web", "admin", &json!({ "Permissions": permissions }));
+    put_intention(&clients[0], "web", "admin", &json!({ "Permissions": permissions }));
     for client in clients {
-        assert!(!is_allowed(client, "web", "admin"), "there is no request to look at");
+        assert!(!is_allowed(client, "web", "admin"), "an L7 intention must deny a check that has no HTTP request");
     }
 }
 
-fn what_is_wrong_is_told_alike(clients: &[Http]) {
+fn check_errors_are_identical(clients: &[Http]) {
     let any = json!({ "Kind": "service-intentions", "Name": "*", "Sources": [{
         "Name": "web", "Permissions": [{ "Action": "allow", "HTTP": { "PathExact": "/" } }]
     }]});
@@ -131,7 +131,7 @@ fn what_is_wrong_is_told_alike(clients: &[Http]) {
     }
 }
 
-fn whoever_compares_loses_to_whoever_was_there(first: &Http, second: &Http) {
+fn check_stale_cas_writes_fail(first: &Http, second: &Http) {
     let path = "/v1/config/service-intentions/shared";
     let write = |client: &Http, index: u64, action: &str| {
         let body = entry("shared", std::iter::once("web".into()), action);
@@ -144,10 +144,10 @@ fn whoever_compares_loses_to_whoever_was_there(first: &Http, second: &Http) {
     assert_eq!(send(first, "DELETE", path, None, 200).body, "{}");
 }
 
-fn the_command_line_makes_and_explains(cluster: &Cluster) {
+fn check_intention_commands(cluster: &Cluster) {
     let run = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
-    let made = run(&["intention", "create", "--deny", "--description", "no reason", "x", "db"]);
-    assert!(made.contains("no reason"), "{made}");
+    let created = run(&["intention", "create", "--deny", "--description", "no reason", "x", "db"]);
+    assert!(created.contains("no reason"), "{created}");
     assert_eq!(run(&["intention", "check", "x", "db"]), "x => db: denied\n");
     let explained = run(&["intention", "explain", "x", "db"]);
     assert!(
@@ -171,11 +171,11 @@ fn the_command_line_makes_and_explains(cluster: &Cluster) {
 }
 
 #[test]
-fn what_holds_without_an_intention_a_setting_says() {
+fn the_default_intention_policy_applies_when_no_intention_matches() {
     let cluster = Cluster::form_with(1, &["--default-intention-policy", "allow"]);
-    let client = managed(cluster.any(), &cluster.token);
+    let client = client_with_token(cluster.any(), &cluster.token);
     assert!(is_allowed(&client, "web", "db"));
-    intend(&client, "web", "*", &json!({ "Action": "deny" }));
+    put_intention(&client, "web", "*", &json!({ "Action": "deny" }));
     assert!(!is_allowed(&client, "web", "db"));
     let explained = cluster.carrack(&["intention", "explain", "api", "db"]).expect_output();
     assert!(explained.contains("Default intention policy"), "{explained}");
@@ -186,120 +186,125 @@ fn what_holds_without_an_intention_a_setting_says() {
 }
 
 #[test]
-fn a_secondary_passes_on_what_is_written_follows_it_and_decides_without_the_primary() {
+fn a_secondary_forwards_and_replicates_writes_and_authorizes_without_the_primary() {
     let wan = Wan::new(Duration::from_millis(15));
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
-    let (here, there) = (managed(primary.any(), &primary.token), managed(secondary.any(), &primary.token));
-    intend(&there, "web", "db", &json!({ "Action": "allow", "Description": "through dc2" }));
-    for client in [&here, &there] {
+    let (dc1, dc2) =
+        (client_with_token(primary.any(), &primary.token), client_with_token(secondary.any(), &primary.token));
+    put_intention(&dc2, "web", "db", &json!({ "Action": "allow", "Description": "through dc2" }));
+    for client in [&dc1, &dc2] {
         let read = send(client, "GET", &exact("web", "db"), None, 200).json();
-        assert_eq!(read["Description"], "through dc2", "who writes through a secondary reads it there");
+        assert_eq!(read["Description"], "through dc2", "a write through a secondary must be readable at once");
         assert!(is_allowed(client, "web", "db"));
     }
     let times = |client: &Http| send(client, "GET", &exact("web", "db"), None, 200).json()["UpdatedAt"].clone();
-    assert_eq!(times(&here), times(&there));
-    let index = send(&there, "GET", "/v1/config/service-intentions/db", None, 200).json()["ModifyIndex"].clone();
+    assert_eq!(times(&dc1), times(&dc2));
+    let index = send(&dc2, "GET", "/v1/config/service-intentions/db", None, 200).json()["ModifyIndex"].clone();
     let denied = entry("db", std::iter::once("web".into()), "deny");
-    let refused = send(&there, "PUT", &format!("/v1/config?cas={index}"), Some(&denied), 400);
+    let refused = send(&dc2, "PUT", &format!("/v1/config?cas={index}"), Some(&denied), 400);
     assert!(refused.body.contains("write the entry with `?dc=dc1`, or omit cas"), "{}", refused.body);
     let of_primary =
-        send(&there, "GET", "/v1/config/service-intentions/db?dc=dc1", None, 200).json()["ModifyIndex"].clone();
-    let compared = send(&there, "PUT", &format!("/v1/config?dc=dc1&cas={of_primary}"), Some(&denied), 200);
+        send(&dc2, "GET", "/v1/config/service-intentions/db?dc=dc1", None, 200).json()["ModifyIndex"].clone();
+    let compared = send(&dc2, "PUT", &format!("/v1/config?dc=dc1&cas={of_primary}"), Some(&denied), 200);
     assert_eq!(compared.body, "true");
-    assert!(!is_allowed(&there, "web", "db"), "who writes through a secondary reads it there");
+    assert!(!is_allowed(&dc2, "web", "db"), "a write through a secondary must be readable at once");
     let draft = json!({ "SourceName": "old", "DestinationName": "db", "Action": "allow" });
-    let made = send(&there, "POST", "/v1/connect/intentions", Some(&draft), 200).json();
-    let path = format!("/v1/connect/intentions/{}", made["ID"].as_str().expect("an ID"));
-    assert!(is_allowed(&there, "old", "db"));
-    assert_eq!(send(&there, "DELETE", &path, None, 200).body, "true");
-    assert!(!is_allowed(&there, "old", "db"));
-    a_write_elsewhere_wakes_nobody_here(&here, &there);
+    let created = send(&dc2, "POST", "/v1/connect/intentions", Some(&draft), 200).json();
+    let path = format!("/v1/connect/intentions/{}", created["ID"].as_str().expect("an ID"));
+    assert!(is_allowed(&dc2, "old", "db"));
+    assert_eq!(send(&dc2, "DELETE", &path, None, 200).body, "true");
+    assert!(!is_allowed(&dc2, "old", "db"));
+    check_unrelated_write_does_not_wake_query(&dc1, &dc2);
 
     wan.cut();
     wait::until("writes to fail", || {
         let body = json!({ "Action": "allow" });
-        let answer = there.send("PUT", &exact("web", "db"), Some(&body))?;
+        let answer = dc2.send("PUT", &exact("web", "db"), Some(&body))?;
         wait::holds(answer.status == 503, || format!("{}: {}", answer.status, answer.body))
     });
-    assert!(!is_allowed(&there, "web", "db"), "the secondary decides with what it has");
-    intend(&here, "web", "db", &json!({ "Action": "allow" }));
+    assert!(!is_allowed(&dc2, "web", "db"), "the partitioned secondary must use its replicated intentions");
+    put_intention(&dc1, "web", "db", &json!({ "Action": "allow" }));
     wan.heal();
-    wait::until("the change to come", || wait::holds(is_allowed(&there, "web", "db"), || "it is denied".into()));
+    wait::until("the secondary to replicate the change", || {
+        wait::holds(is_allowed(&dc2, "web", "db"), || "web => db is still denied".into())
+    });
 }
 
-/// A query in the secondary about one destination sleeps through the write of another in the primary.
-fn a_write_elsewhere_wakes_nobody_here(here: &Http, there: &Http) {
+/// A blocking query in the secondary must not wake up when the primary writes an intention for another destination.
+fn check_unrelated_write_does_not_wake_query(dc1: &Http, dc2: &Http) {
     let path = "/v1/connect/intentions/match?by=destination&name=db";
     let index = |answer: &Answer| answer.header("x-consul-index").expect("an index").to_owned();
-    let before = send(there, "GET", path, None, 200);
+    let before = send(dc2, "GET", path, None, 200);
     let blocked = format!("{path}&wait=3s&index={}", index(&before));
     std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| send(there, "GET", &blocked, None, 200));
-        intend(here, "web", "elsewhere", &json!({ "Action": "deny" }));
-        wait::until("the other one to be there", || {
-            let answer = there.send("GET", &exact("web", "elsewhere"), None)?;
+        let waiting = scope.spawn(|| send(dc2, "GET", &blocked, None, 200));
+        put_intention(dc1, "web", "elsewhere", &json!({ "Action": "deny" }));
+        wait::until("the secondary to replicate the unrelated intention", || {
+            let answer = dc2.send("GET", &exact("web", "elsewhere"), None)?;
             wait::holds(answer.status == 200, || answer.body)
         });
-        let answer = waiting.join().expect("an answer comes");
+        let answer = waiting.join().expect("the server responds");
         assert_eq!((index(&answer), answer.body), (index(&before), before.body.clone()));
     });
 }
 
 #[test]
-fn a_fresh_secondary_has_ten_thousand_intentions_and_then_each_change() {
+fn a_new_secondary_replicates_ten_thousand_intentions_and_later_changes() {
     let wan = Wan::new(Duration::from_millis(15));
     let primary = Cluster::form_primary(1, &wan);
-    let here = managed(primary.any(), &primary.token);
-    for destination in 0..MANY / SOURCES_OF_ONE {
-        let sources = (0..SOURCES_OF_ONE).map(|number| format!("service-{number}"));
+    let dc1 = client_with_token(primary.any(), &primary.token);
+    for destination in 0..INTENTION_COUNT / SOURCES_PER_ENTRY {
+        let sources = (0..SOURCES_PER_ENTRY).map(|number| format!("service-{number}"));
         let body = entry(&format!("destination-{destination}"), sources, "allow");
-        assert_eq!(send(&here, "PUT", "/v1/config", Some(&body), 200).body, "true");
+        assert_eq!(send(&dc1, "PUT", "/v1/config", Some(&body), 200).body, "true");
     }
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
-    // From when the secondary has the operator's token, which comes on a stream of its own beside that of the
-    // intentions.
+    // The timer starts once the secondary has the management token. Tokens and intentions replicate on separate
+    // streams.
     let begin = wait::now();
-    let there = managed(secondary.any(), &primary.token);
+    let dc2 = client_with_token(secondary.any(), &primary.token);
     let count =
         |client: &Http| client.read("/v1/connect/intentions?stale").map(|all| all.as_array().map_or(0, Vec::len));
-    wait::until("every intention", || {
-        count(&there).and_then(|count| wait::holds(count == MANY, || format!("{count} are there")))
+    wait::until("the secondary to replicate every intention", || {
+        count(&dc2).and_then(|count| {
+            wait::holds(count == INTENTION_COUNT, || format!("only {count} of {INTENTION_COUNT} intentions"))
+        })
     });
-    println!("{MANY} intentions were there {:?} after the first token", begin.elapsed());
+    println!("{INTENTION_COUNT} intentions were replicated {:?} after the management token", begin.elapsed());
     let rows = |client: &Http| {
-        let all = client.read("/v1/connect/intentions").expect("all of them");
+        let all = client.read("/v1/connect/intentions").expect("the intentions can be listed");
         let bare = |row: &Value| (row["SourceName"].clone(), row["DestinationName"].clone(), row["UpdatedAt"].clone());
         all.as_array().map_or_else(Vec::new, |rows| rows.iter().map(bare).collect::<Vec<_>>())
     };
-    assert!(rows(&here) == rows(&there), "both have the same");
-    let took = a_change_takes(&here, &there);
-    println!("a change was there after {took:?}");
+    assert!(rows(&dc1) == rows(&dc2), "the primary and the secondary list different intentions");
+    let took = measure_replication_delay(&dc1, &dc2);
+    println!("one change was replicated in {took:?}");
 }
 
-/// How long a change needs from one datacenter to the other, beside thousands that do not change.
-fn a_change_takes(here: &Http, there: &Http) -> Duration {
+/// Measures how long one changed intention takes to reach the secondary while thousands of others stay unchanged.
+fn measure_replication_delay(dc1: &Http, dc2: &Http) -> Duration {
     let begin: Instant = wait::now();
-    intend(here, "service-1", "destination-1", &json!({ "Action": "deny" }));
-    wait::until("the change", || {
-        let is_denied = !is_allowed(there, "service-1", "destination-1");
-        wait::holds(is_denied, || "it is allowed".into())
+    put_intention(dc1, "service-1", "destination-1", &json!({ "Action": "deny" }));
+    wait::until("the secondary to replicate the change", || {
+        let is_denied = !is_allowed(dc2, "service-1", "destination-1");
+        wait::holds(is_denied, || "the connection is still allowed".into())
     });
     begin.elapsed()
 }
 
-/// Consul's `authorize`, with what Consul leaves out: the trust domain and revoked leaves (its `TODO`).
+/// Consul's `authorize` endpoint, plus the two checks that Consul leaves as a `TODO`: trust domain and revocation.
 #[test]
-fn a_connection_is_authorized_by_intentions_its_trust_domain_and_a_serial_that_is_not_revoked() {
+fn authorize_checks_intentions_the_trust_domain_and_revocation() {
     let cluster = Cluster::form(1);
-    let client = managed(cluster.any(), &cluster.token);
-    intend(&client, "web", "db", &json!({ "Action": "allow" }));
+    let client = client_with_token(cluster.any(), &cluster.token);
+    put_intention(&client, "web", "db", &json!({ "Action": "allow" }));
     let leaf = send(&client, "GET", "/v1/agent/connect/ca/leaf/web", None, 200).json();
     let (uri, serial) = (leaf["ServiceURI"].clone(), leaf["SerialNumber"].clone());
-    let ask = |body: Value| {
+    let authorize = |body: Value| {
         let answer = send(&client, "POST", "/v1/agent/connect/authorize", Some(&body), 200).json();
         let reason = answer["Reason"].as_str().expect("a reason").to_owned();
-        (answer["Authorized"].as_bool().expect("it says so"), reason)
+        (answer["Authorized"].as_bool().expect("the response has a boolean decision"), reason)
     };
     let question = json!({ "Target": "db", "ClientCertURI": uri, "ClientCertSerial": serial });
     let with = |name: &str, value: Value| {
@@ -308,25 +313,25 @@ fn a_connection_is_authorized_by_intentions_its_trust_domain_and_a_serial_that_i
         question
     };
     let reason = "Matched L4 intention: default/web => default/db (Precedence: 9, Action: ALLOW)";
-    assert_eq!(ask(question.clone()), (true, reason.to_owned()));
-    assert_eq!(ask(with("ClientCert", leaf["CertPEM"].clone())), (true, reason.to_owned()));
-    let (is_allowed, why) = ask(with("Target", json!("cache")));
+    assert_eq!(authorize(question.clone()), (true, reason.to_owned()));
+    assert_eq!(authorize(with("ClientCert", leaf["CertPEM"].clone())), (true, reason.to_owned()));
+    let (is_allowed, why) = authorize(with("Target", json!("cache")));
     assert_eq!((is_allowed, why.as_str()), (false, "Default behavior configured by ACLs"));
-    assert!(!ask(with("Namespace", json!("other"))).0, "db is another service in another namespace");
-    let (is_allowed, why) = ask(with("ClientCertURI", json!("spiffe://x.consul/ns/default/dc/dc1/svc/web")));
+    assert!(!authorize(with("Namespace", json!("other"))).0, "db is another service in another namespace");
+    let (is_allowed, why) = authorize(with("ClientCertURI", json!("spiffe://x.consul/ns/default/dc/dc1/svc/web")));
     assert!(!is_allowed && why.contains("trust domain x.consul"), "{why}");
     let mut other = with("ClientCert", leaf["CertPEM"].clone());
     other["ClientCertSerial"] = json!("33:9b");
-    let (is_allowed, why) = ask(other);
+    let (is_allowed, why) = authorize(other);
     assert!(!is_allowed && why.contains("does not match ClientCertSerial"), "{why}");
-    for (wrong, said) in [
+    for (wrong, message) in [
         (json!({ "ClientCertURI": "spiffe://a/b" }), "Target service must be specified"),
         (with("ClientCertURI", json!("web")), "ClientCertURI is not a valid identity"),
         (with("ClientCert", json!("no certificate")), "ClientCert does not begin with a certificate"),
         (with("ClientCertSerial", json!("zz")), "a serial number must be 1 to 20 pairs"),
     ] {
         let refused = send(&client, "POST", "/v1/agent/connect/authorize", Some(&wrong), 400);
-        assert!(refused.body.contains(said), "{}", refused.body);
+        assert!(refused.body.contains(message), "{}", refused.body);
     }
 
     let listed = cluster.carrack(&["leaf", "list", "--service", "web", "--format", "json"]);
@@ -334,15 +339,15 @@ fn a_connection_is_authorized_by_intentions_its_trust_domain_and_a_serial_that_i
     let serial = serial.as_str().expect("a serial");
     let revoked = cluster.carrack(&["leaf", "revoke", serial, "--reason", "lost laptop"]);
     assert!(revoked.expect_output().contains("is revoked"));
-    let (is_allowed, why) = ask(question.clone());
+    let (is_allowed, why) = authorize(question.clone());
     assert!(!is_allowed && why.ends_with("is revoked: lost laptop"), "{why}");
     assert_eq!(
-        ask(json!({ "Target": "db", "ClientCertURI": uri })),
+        authorize(json!({ "Target": "db", "ClientCertURI": uri })),
         (true, reason.to_owned()),
-        "no serial, no revocation"
+        "a request without a serial number cannot match a revocation"
     );
-    let (is_allowed, why) = ask(json!({ "Target": "db", "ClientCertURI": uri, "ClientCert": leaf["CertPEM"] }));
-    assert!(!is_allowed && why.contains("is revoked"), "its certificate has one: {why}");
+    let (is_allowed, why) = authorize(json!({ "Target": "db", "ClientCertURI": uri, "ClientCert": leaf["CertPEM"] }));
+    assert!(!is_allowed && why.contains("is revoked"), "the serial number in ClientCert must be checked: {why}");
     let shown = cluster.carrack(&["leaf", "revoked", "--format", "json"]).expect_json();
     assert_eq!((shown[0]["Reason"].as_str(), shown[0]["SerialNumber"].as_str()), (Some("lost laptop"), Some(serial)));
     let unknown = cluster.carrack(&["leaf", "revoke", "33:9b"]);
@@ -350,7 +355,7 @@ fn a_connection_is_authorized_by_intentions_its_trust_domain_and_a_serial_that_i
 }
 
 #[test]
-fn config_entries_of_consul_are_taken_over_from_files() {
+fn consul_config_entries_are_applied_from_files() {
     let cluster = Cluster::form(1);
     let directory = tempfile::tempdir().expect("a temporary directory");
     let hcl = "\u{feff}Kind = \"service-intentions\"\r\nName = \"db\"\r\nSources = [\r\n  {\r\n    Name = \"web\"\r\n    Action = \"allow\"\r\n  },\r\n]\r\n";
@@ -369,8 +374,8 @@ fn config_entries_of_consul_are_taken_over_from_files() {
         applied.contains("Replaced the intentions for the service db with the intentions from the file."),
         "{applied}"
     );
-    let client = managed(cluster.any(), &cluster.token);
-    let listed = client.read("/v1/connect/intentions").expect("they are listed");
+    let client = client_with_token(cluster.any(), &cluster.token);
+    let listed = client.read("/v1/connect/intentions").expect("the intentions can be listed");
     let pairs = listed.as_array().expect("a list").iter();
     let pairs: Vec<_> = pairs.map(|it| (it["SourceName"].clone(), it["DestinationName"].clone())).collect();
     assert_eq!(pairs, [(json!("web"), json!("db")), (json!("*"), json!("api"))]);

@@ -8,11 +8,12 @@ use serde_json::Value;
 
 const FILES: [&str; 5] = ["chain.pem", "roots.pem", "web.combined.pem", "web.key", "web.pem"];
 
-/// What belongs together does, and each file is there.
+/// Asserts that all certificate files exist, the key matches the leaf, and the chain verifies.
 #[track_caller]
-fn assert_whole(directory: &Path) {
+fn assert_files_consistent(directory: &Path) {
     let file = |name: &str| directory.join(name).display().to_string();
-    let named = fs::read_dir(directory).expect("it is listed").map(|entry| entry.expect("an entry").file_name());
+    let named =
+        fs::read_dir(directory).expect("the directory is readable").map(|entry| entry.expect("an entry").file_name());
     let mut named: Vec<String> = named.map(|name| name.into_string().expect("text")).collect();
     named.retain(|name| !name.starts_with("..") && !name.ends_with(".p12"));
     named.sort();
@@ -31,7 +32,7 @@ fn assert_whole(directory: &Path) {
 fn rotate(cluster: &Cluster) {
     let rotated = cluster.carrack(&["ca", "rotate", "--format", "json"]).expect_json();
     let id = rotated["ID"].as_u64().expect("a rotation has an id");
-    wait::until("the rotation to be over", || {
+    wait::until("the rotation to finish", || {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
         let is_over = status["Rotation"].is_null() && status["LastRotation"]["ID"] == id;
         wait::holds(is_over, || status["Rotation"].to_string())
@@ -39,55 +40,55 @@ fn rotate(cluster: &Cluster) {
 }
 
 #[test]
-fn files_follow_a_new_root_and_stay_when_the_servers_are_away() {
+fn files_are_renewed_after_a_rotation_and_kept_while_the_servers_are_down() {
     let mut cluster = Cluster::form(1);
-    let place = tempfile::tempdir().expect("a directory");
-    let directory = place.path().join("tls");
-    // Files of before are no hindrance.
+    let scratch = tempfile::tempdir().expect("a directory");
+    let directory = scratch.path().join("tls");
+    // Renewal must work in a directory that already has files from a plain `leaf get`.
     let out = directory.to_str().expect("text");
     cluster.carrack(&["leaf", "get", "web", "--out", out]).expect_output();
-    let plain = fs::read_to_string(directory.join("web.pem")).expect("it is there");
+    let plain = fs::read_to_string(directory.join("web.pem")).expect("the file exists");
 
-    let told = place.path().join("told");
-    let command = format!("sh -c 'env >> \"{0}\"; echo told >> \"{0}\"'", told.display());
+    let hook_log = scratch.path().join("told");
+    let command = format!("sh -c 'env >> \"{0}\"; echo told >> \"{0}\"'", hook_log.display());
     let renewal = Renewal::start(&cluster, "web", &directory, &["--exec", &command]);
     let first = renewal.wait_for_other(&plain);
-    assert_whole(&directory);
-    let times = || fs::read_to_string(&told).unwrap_or_default().lines().filter(|line| *line == "told").count();
-    wait::until("the program to be told", || wait::holds(times() == 1, || renewal.log()));
-    let variables = fs::read_to_string(&told).expect("it was told");
+    assert_files_consistent(&directory);
+    let hook_runs = || fs::read_to_string(&hook_log).unwrap_or_default().lines().filter(|line| *line == "told").count();
+    wait::until("the reload hook to run", || wait::holds(hook_runs() == 1, || renewal.log()));
+    let variables = fs::read_to_string(&hook_log).expect("the reload hook wrote its environment");
     assert!(!variables.contains(&cluster.token) && !variables.contains("CARRACK_"), "{variables}");
 
     let in_use = Renewal::start(&cluster, "web", &directory, &[]);
-    wait::until("a second one to be refused", || {
+    wait::until("a second renewal process to be refused", || {
         wait::holds(in_use.log().contains("another process manages the certificate files in"), || in_use.log())
     });
 
     rotate(&cluster);
     renewal.wait_for_other(&first);
-    wait::until("the program to be told again", || wait::holds(times() >= 2, || renewal.log()));
-    wait::until("both roots and a leaf under the new one", || {
+    wait::until("the reload hook to run again", || wait::holds(hook_runs() >= 2, || renewal.log()));
+    wait::until("roots.pem to contain both roots", || {
         let roots = fs::read_to_string(directory.join("roots.pem")).map_err(|error| error.to_string())?;
         wait::holds(roots.matches("BEGIN").count() == 2, || renewal.log())
     });
-    assert_whole(&directory);
+    assert_files_consistent(&directory);
 
-    let last = fs::read_to_string(renewal.leaf()).expect("it is there");
+    let last = fs::read_to_string(renewal.leaf()).expect("the file exists");
     cluster.server("a").kill();
-    wait::until("it to say until when the files are good", || {
+    wait::until("the log to report the outage and the files' expiry", || {
         let log = renewal.log();
         wait::holds(log.contains("no response from the server") && log.contains("are valid until 20"), || log)
     });
-    assert_eq!(fs::read_to_string(renewal.leaf()).expect("it is there"), last);
-    assert_eq!(renewal.stop(), Some(1), "it ends as it was: without servers");
-    assert_whole(&directory);
+    assert_eq!(fs::read_to_string(renewal.leaf()).expect("the file exists"), last);
+    assert_eq!(renewal.stop(), Some(1), "renewal must exit with 1 when stopped during an outage");
+    assert_files_consistent(&directory);
 }
 
 #[test]
-fn what_stays_wrong_ends_the_command_and_a_program_that_fails_is_named() {
+fn permanent_errors_exit_and_a_failing_reload_hook_is_logged() {
     let cluster = Cluster::form(1);
-    let place = tempfile::tempdir().expect("a directory");
-    let path = |name: &str| place.path().join(name).display().to_string();
+    let scratch = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| scratch.path().join(name).display().to_string();
     let run = |token: &str, flags: &[&str]| {
         cluster.any().carrack(token, &[&["leaf", "get", "web", "--renew"][..], flags].concat())
     };
@@ -97,7 +98,7 @@ fn what_stays_wrong_ends_the_command_and_a_program_that_fails_is_named() {
     assert!(shell.code == Some(2) && shell.errors.contains("write sh -c"), "{}", shell.errors);
     let open = run(&cluster.token, &["--out", &path("none"), "--mode", "0644"]);
     assert!(open.code == Some(2) && open.errors.contains("0600"), "{}", open.errors);
-    fs::write(path("file"), "").expect("it is written");
+    fs::write(path("file"), "").expect("the file is writable");
     let no_directory = run(&cluster.token, &["--out", &path("file/tls")]);
     assert!(
         no_directory.code == Some(1) && no_directory.errors.contains("cannot create the parent directory"),
@@ -106,9 +107,9 @@ fn what_stays_wrong_ends_the_command_and_a_program_that_fails_is_named() {
     );
 
     let renewal =
-        Renewal::start(&cluster, "web", &place.path().join("tls"), &["--signal", &format!("HUP:{}", path("no.pid"))]);
+        Renewal::start(&cluster, "web", &scratch.path().join("tls"), &["--signal", &format!("HUP:{}", path("no.pid"))]);
     renewal.wait_for_other("");
-    wait::until("it to say that nobody has heard", || {
+    wait::until("the log to report the failed reload signal", || {
         let log = renewal.log();
         wait::holds(
             log.contains(&format!("cannot read a process ID from {}", path("no.pid")))
@@ -120,11 +121,11 @@ fn what_stays_wrong_ends_the_command_and_a_program_that_fails_is_named() {
 }
 
 #[test]
-fn an_agent_keeps_files_and_names_what_is_wrong_with_them() {
+fn an_agent_renews_files_and_reports_their_errors() {
     let cluster = Cluster::form(1);
-    let place = tempfile::tempdir().expect("a directory");
-    let path = |name: &str| place.path().join(name).display().to_string();
-    fs::write(path("token"), format!("{}\n", cluster.token)).expect("it is written");
+    let scratch = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| scratch.path().join(name).display().to_string();
+    fs::write(path("token"), format!("{}\n", cluster.token)).expect("the file is writable");
     let files = format!(
         "[[files]]\nservice = \"web\"\ndirectory = \"{0}\"\ntoken_file = \"{1}\"\nmode = 0o640\nexec = \"test -e {2}\"\n\n\
          [[files]]\nservice = \"api\"\ndirectory = \"{0}-api\"\ntoken_file = \"{1}-of-api\"\n",
@@ -132,19 +133,19 @@ fn an_agent_keeps_files_and_names_what_is_wrong_with_them() {
         path("token"),
         path("there")
     );
-    fs::write(path("agent.toml"), files).expect("it is written");
-    let mut agent = Agent::new("agent", place.path());
+    fs::write(path("agent.toml"), files).expect("the file is writable");
+    let mut agent = Agent::new("agent", scratch.path());
     agent.flags = vec!["--config".into(), path("agent.toml")];
     agent.start(Some(&cluster.agent_token("web-1")));
     agent.wait_until_ready();
-    let trouble = |what: &str, is_it: &dyn Fn(&str) -> bool| {
+    let wait_for_errors = |what: &str, condition: &dyn Fn(&str) -> bool| {
         wait::until(what, || {
             let cache: Value = agent.client().with_token(&cluster.token).read("/v1/carrack/agent/cache")?;
             let trouble = cache["Trouble"].as_str().unwrap_or_default();
-            wait::holds(is_it(trouble), || format!("{trouble}\n{}", agent.log()))
+            wait::holds(condition(trouble), || format!("{wait_for_errors}\n{}", agent.log()))
         });
     };
-    trouble("both troubles", &|trouble| {
+    wait_for_errors("the agent to report the reload hook and the missing token file", &|trouble| {
         trouble.contains("the new certificate files of web in")
             && trouble.contains("failed with exit status: 1")
             && trouble.contains("token-of-api")
@@ -155,39 +156,45 @@ fn an_agent_keeps_files_and_names_what_is_wrong_with_them() {
         "{metrics}"
     );
     assert!(metrics.contains(r#"expiry_timestamp_seconds{kind="agent",id="web-1"}"#), "{metrics}");
-    wait::until("the status to name the agent", || {
+    wait::until("the status to report the agent's file errors", || {
         let problems = cluster.carrack(&["status", "--quiet"]).output;
         wait::holds(problems.contains("`web-1` cannot update certificate files"), || problems)
     });
-    let directory = place.path().join("tls");
-    assert_whole(&directory);
+    let directory = scratch.path().join("tls");
+    assert_files_consistent(&directory);
     let leaf = agent.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web").expect("a leaf");
-    let written = fs::read_to_string(directory.join("web.pem")).expect("it is there");
-    assert_eq!(leaf["CertPEM"].as_str(), Some(written.as_str()), "it is the leaf that the agent serves");
+    let written = fs::read_to_string(directory.join("web.pem")).expect("the file exists");
+    assert_eq!(
+        leaf["CertPEM"].as_str(),
+        Some(written.as_str()),
+        "the file must contain the leaf that the agent serves"
+    );
 
-    fs::copy(path("token"), path("token-of-api")).expect("it is copied");
-    trouble("one trouble less", &|trouble| trouble.contains("files of web") && !trouble.contains("files of api"));
+    fs::copy(path("token"), path("token-of-api")).expect("the token file can be copied");
+    wait_for_errors("the token file error to clear", &|trouble| {
+        trouble.contains("files of web") && !trouble.contains("files of api")
+    });
     rotate(&cluster);
-    wait::until("the new root's leaf in the files", || {
+    wait::until("the files to contain a leaf under the new root", || {
         let leaf = fs::read_to_string(directory.join("web.pem")).map_err(|error| error.to_string())?;
         wait::holds(leaf != written, || agent.log())
     });
     assert!(agent.stop(), "{}", agent.log());
-    assert_whole(&directory);
+    assert_files_consistent(&directory);
 }
 
 #[test]
 fn all_leaves_of_an_identity_or_a_token_are_revoked_at_once() {
     let cluster = Cluster::form(1);
     let server = cluster.any();
-    let place = tempfile::tempdir().expect("a directory");
+    let scratch = tempfile::tempdir().expect("a directory");
     let leaf = |token: &str, service: &str, number: u32| -> Value {
-        let out = place.path().join(format!("{service}-{number}")).display().to_string();
+        let out = scratch.path().join(format!("{service}-{number}")).display().to_string();
         server.carrack(token, &["leaf", "get", service, "--out", &out, "--format", "json"]).expect_json()
     };
-    let made =
+    let created =
         server.carrack(&cluster.token, &["acl", "token", "create", "--service-identity", "web", "--format", "json"]);
-    let token = made.expect_json();
+    let token = created.expect_json();
     let text = |value: &Value| value.as_str().expect("text").to_owned();
     let (secret, accessor) = (text(&token["SecretID"]), text(&token["AccessorID"]));
     let by_token = leaf(&secret, "web", 1);

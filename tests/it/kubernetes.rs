@@ -1,4 +1,5 @@
-//! Logins by the type `kubernetes`: the cluster is asked who has a token, and whether his account still stands.
+//! Logins with a `kubernetes` auth method: Kubernetes validates the token, and confirms that its service account
+//! exists.
 
 use std::{fs, path::Path};
 
@@ -14,7 +15,7 @@ use serde_json::{Value, json};
 
 fn login(server: &Server, token: &str) -> Answer {
     let body = json!({ "AuthMethod": "k8s", "BearerToken": token, "Meta": { "pod": "web-1" } });
-    server.client().send("POST", "/v1/acl/login", Some(&body)).expect("an answer comes")
+    server.client().send("POST", "/v1/acl/login", Some(&body)).expect("the server responds")
 }
 
 #[track_caller]
@@ -25,31 +26,31 @@ fn assert_refused(answer: &Answer, status: u16, words: &str) {
     }
 }
 
-/// Whether any file below holds these bytes.
-fn is_written(directory: &Path, bytes: &[u8]) -> bool {
-    fs::read_dir(directory).expect("it is a directory").flatten().any(|entry| {
+/// Returns whether any file under `directory` contains `bytes`.
+fn any_file_contains(directory: &Path, bytes: &[u8]) -> bool {
+    fs::read_dir(directory).expect("the directory is readable").flatten().any(|entry| {
         let path = entry.path();
         match path.is_dir() {
-            true => is_written(&path, bytes),
+            true => any_file_contains(&path, bytes),
             false => fs::read(&path).unwrap_or_default().windows(bytes.len()).any(|window| window == bytes),
         }
     })
 }
 
-/// Vault's Kubernetes auth took tokens of accounts that were deleted.
+/// Vault's Kubernetes auth method accepted tokens of deleted service accounts.
 #[test]
-fn a_pod_is_the_service_of_its_account_until_the_account_is_gone() {
+fn a_pod_gets_its_service_identity_until_its_service_account_is_deleted() {
     let mut cluster = Cluster::form(1);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
-    fs::write(path("ca.crt"), kubernetes.ca.trim_end()).expect("it is written");
-    fs::write(path("reviewer"), &reviewer).expect("it is written");
-    fs::write(path("pod"), kubernetes.token("shop", "web", &["carrack"])).expect("it is written");
-    fs::write(path("config.json"), r#"{"BoundAudiences": ["carrack"]}"#).expect("it is written");
+    fs::write(path("ca.crt"), kubernetes.ca.trim_end()).expect("the file is writable");
+    fs::write(path("reviewer"), &reviewer).expect("the file is writable");
+    fs::write(path("pod"), kubernetes.token("shop", "web", &["carrack"])).expect("the file is writable");
+    fs::write(path("config.json"), r#"{"BoundAudiences": ["carrack"]}"#).expect("the file is writable");
 
     let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
-    let made = manage(&[
+    let created = manage(&[
         "acl",
         "auth-method",
         "create",
@@ -61,15 +62,15 @@ fn a_pod_is_the_service_of_its_account_until_the_account_is_gone() {
         &format!("--kubernetes-service-account-jwt={}", path("reviewer")),
     ]);
     let offered = "carrack acl binding-rule create --method k8s --selector 'serviceaccount.namespace == default' --bind-type service --bind-name '${serviceaccount.name}'";
-    assert!(made.contains(offered) && !made.contains(&reviewer), "{made}");
+    assert!(created.contains(offered) && !created.contains(&reviewer), "{created}");
 
-    // Nobody gets anything yet, and the refusal has the command that shows why.
+    // No binding rule exists yet, so the login is denied. The error suggests a command that explains why.
     let show = ["login", "--method=k8s", "--bearer-token-file", &path("pod")];
     let refused = cluster.any().carrack("", &show).output_or_reason().unwrap_err();
-    let who = "Permission denied: no binding rule of the auth method `k8s` grants anything to the service account web of the namespace shop";
-    assert!(refused.contains(who) && refused.contains("next: run the suggested"), "{refused}");
-    let (_, command) = refused.split_once("`carrack acl binding-rule test").expect("it names the command");
-    let (command, _) = command.split_once('`').expect("the command ends");
+    let denial = "Permission denied: no binding rule of the auth method `k8s` grants anything to the service account web of the namespace shop";
+    assert!(refused.contains(denial) && refused.contains("next: run the suggested"), "{refused}");
+    let (_, command) = refused.split_once("`carrack acl binding-rule test").expect("the error suggests a command");
+    let (command, _) = command.split_once('`').expect("the command has a closing backtick");
     assert!(command.contains("serviceaccount.name=web serviceaccount.namespace=shop"), "{command}");
     let rule =
         ["acl", "binding-rule", "create", "--method=k8s", "--bind-type=service", "--bind-name=${serviceaccount.name}"];
@@ -79,14 +80,14 @@ fn a_pod_is_the_service_of_its_account_until_the_account_is_gone() {
     manage(&[&rule[..], &["--selector=serviceaccount.namespace == shop"]].concat());
     assert!(manage(&words).contains("the service web"));
 
-    // The token is sealed to a server that comes later, too.
+    // The reviewer token is also sealed to a server that joins later.
     cluster.add("b");
     let sink = path("token");
     let late = cluster.server("b");
-    wait::until("the new server can ask Kubernetes", || {
+    wait::until("a login on the new server to succeed", || {
         late.carrack("", &[&show[..], &["--token-sink-file", &sink]].concat()).output_or_reason()
     });
-    let secret = fs::read_to_string(&sink).expect("it is read");
+    let secret = fs::read_to_string(&sink).expect("the file is readable");
     cluster.wait_until_known(&secret);
     let leaf = |service: &str| cluster.any().carrack(&secret, &["leaf", "get", service, "--out", &path(service)]);
     leaf("web").expect_output();
@@ -95,41 +96,43 @@ fn a_pod_is_the_service_of_its_account_until_the_account_is_gone() {
     let with_login = |service| cluster.any().carrack("", &["leaf", "get", service, "--login=k8s", &bearer, &out]);
     with_login("web").expect_output();
     assert!(with_login("api").output_or_reason().unwrap_err().contains("Permission denied"));
-    let own = cluster.any().client().with_token(&secret).read("/v1/acl/token/self").expect("it is known");
+    let own = cluster.any().client().with_token(&secret).read("/v1/acl/token/self").expect("the login token is valid");
     assert_eq!(own["ServiceIdentities"], json!([{ "ServiceName": "web" }]));
     cluster.any().carrack(&secret, &["logout"]).expect_output();
     leaf("web").output_or_reason().unwrap_err();
     for server in &cluster.servers {
-        assert!(!is_written(&server.data_directory(), reviewer.as_bytes()), "{}", server.name);
+        assert!(!any_file_contains(&server.data_directory(), reviewer.as_bytes()), "{}", server.name);
     }
 
-    // With the account goes the token, and another account of its name is another.
-    let made = login(cluster.any(), &kubernetes.token("shop", "web", &["carrack"])).json();
+    // Deleting a service account deletes its login tokens. A recreated account with the same name is a different
+    // account.
+    let created = login(cluster.any(), &kubernetes.token("shop", "web", &["carrack"])).json();
     let old = kubernetes.token("shop", "web", &["carrack"]);
-    let secret = made["SecretID"].as_str().expect("a login has one").to_owned();
+    let secret = created["SecretID"].as_str().expect("the login response has a SecretID").to_owned();
     let own = || cluster.any().client().with_token(&secret).send("GET", "/v1/acl/token/self", None);
     let leader = cluster.leader();
-    let leader = cluster.servers.iter().find(|server| server.name == leader).expect("it is one of them");
+    let leader =
+        cluster.servers.iter().find(|server| server.name == leader).expect("the cluster has a server with this name");
     kubernetes.fail(Some(Fault::Status(404)));
-    wait::until("the status says that nothing is known of the account", || {
+    wait::until("the status to report that service accounts cannot be checked", || {
         let status = leader.status(&cluster.token)?.to_string();
         wait::holds(status.contains("whether service accounts that have logged in still exist"), || status.clone())
     });
-    assert_eq!(own().expect("an answer comes").status, 200, "what is not known ends no token");
+    assert_eq!(own().expect("the server responds").status, 200, "a failed account check must not delete the token");
     kubernetes.fail(None);
     kubernetes.delete_account("shop", "web");
     assert_refused(&login(cluster.any(), &old), 403, "the service account web of the namespace shop has been deleted");
     kubernetes.make_account("shop", "web");
     assert_refused(&login(cluster.any(), &old), 403, "was deleted and recreated after this credential was issued");
-    wait::until("the token of an account that is gone ends", || {
+    wait::until("the deleted account's login token to be rejected", || {
         let answer = own()?;
         wait::holds(answer.status == 403, || answer.body.clone())
     });
 }
 
-/// Vault's Kubernetes auth took tokens that were for others: audiences were not passed on, or not looked at.
+/// Vault's Kubernetes auth method accepted tokens for other audiences: it did not forward or did not check them.
 #[test]
-fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
+fn each_error_names_the_token_or_the_kubernetes_failure() {
     let cluster = Cluster::form(1);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let client = cluster.any().client().with_token(&cluster.token);
@@ -140,9 +143,9 @@ fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
             config[name] = value.clone();
         }
         let body = json!({ "Name": "k8s", "Type": "kubernetes", "Config": config });
-        client.send("PUT", "/v1/acl/auth-method", Some(&body)).expect("an answer comes")
+        client.send("PUT", "/v1/acl/auth-method", Some(&body)).expect("the server responds")
     };
-    // Who may do nothing is refused with what to apply.
+    // A reviewer without permissions is rejected, and the error includes the RBAC manifest to apply.
     kubernetes.make_account("carrack", "nobody");
     let refused = put(&kubernetes.token("carrack", "nobody", &[]), &json!({}));
     assert_refused(&refused, 400, "lacks the cluster-wide permission to create tokenreviews and get serviceaccounts");
@@ -161,12 +164,12 @@ fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
 
     // The timeout must cover four attempts on a busy machine. The pauses between them take up to a second.
     let settings = json!({ "Timeout": "5s", "BoundAudiences": ["carrack"] });
-    let made = put(&reviewer, &settings);
-    assert_eq!((made.status, &made.json()["Warning"]), (200, &Value::Null), "{}", made.body);
+    let created = put(&reviewer, &settings);
+    assert_eq!((created.status, &created.json()["Warning"]), (200, &Value::Null), "{}", created.body);
     let rule = json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "${serviceaccount.name}" });
-    let ruled = client.send("PUT", "/v1/acl/binding-rule", Some(&rule)).expect("an answer comes");
+    let ruled = client.send("PUT", "/v1/acl/binding-rule", Some(&rule)).expect("the server responds");
     assert_eq!(ruled.status, 200, "{}", ruled.body);
-    secrets(&cluster, &reviewer);
+    check_reviewer_token_is_hidden(&cluster, &reviewer);
 
     let server = cluster.any();
     let good = kubernetes.token("shop", "web", &["carrack"]);
@@ -174,19 +177,22 @@ fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
     for _ in 0..5 {
         assert_eq!(login(server, &good).status, 200);
     }
-    // The leader may ask for their account at the same time.
-    assert!(kubernetes.connections() <= connections + 2, "each login makes a connection of its own");
-    // What passes is tried again.
+    // The leader's background check of the service account may open connections at the same time.
+    assert!(kubernetes.connections() <= connections + 2, "logins do not reuse the connection to Kubernetes");
+    // Transient failures are retried.
     kubernetes.refuse(2);
     assert_eq!(login(server, &good).status, 200);
     let read = json!({ "Description": "noted" });
-    let path = format!("/v1/acl/token/{}", login(server, &good).json()["AccessorID"].as_str().expect("it has one"));
-    let changed = client.send("PUT", &path, Some(&read)).expect("an answer comes");
+    let path = format!(
+        "/v1/acl/token/{}",
+        login(server, &good).json()["AccessorID"].as_str().expect("the response has this field")
+    );
+    let changed = client.send("PUT", &path, Some(&read)).expect("the server responds");
     assert_refused(&changed, 400, "identifies its service account");
     kubernetes.annotate("shop", "web", "consul.hashicorp.com/service-name", "bank");
-    let made = login(server, &good);
-    assert_eq!(made.json()["ServiceIdentities"], json!([{ "ServiceName": "web" }]));
-    assert!(made.header("x-carrack-note").is_some_and(|note| note.contains("AllowServiceNameAnnotation")));
+    let created = login(server, &good);
+    assert_eq!(created.json()["ServiceIdentities"], json!([{ "ServiceName": "web" }]));
+    assert!(created.header("x-carrack-note").is_some_and(|note| note.contains("AllowServiceNameAnnotation")));
 
     for (fault, status, words) in [
         (Fault::NoAudiences, 403, "did not confirm that the token is valid for the audience carrack"),
@@ -202,7 +208,7 @@ fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
         assert_refused(&refused, status, words);
         assert!(!refused.body.contains(&good) && !refused.body.contains(&reviewer), "{}", refused.body);
     }
-    // Who writes the method is not held up by that.
+    // The auth method can still be written while Kubernetes is unresponsive. The response has a warning.
     let written = put(&reviewer, &settings);
     let warning = written.json()["Warning"].to_string();
     assert!(
@@ -224,12 +230,12 @@ fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
 }
 
 #[test]
-fn accounts_of_one_name_in_two_namespaces_are_two_services() {
+fn same_named_accounts_in_two_namespaces_are_different_services() {
     let cluster = Cluster::form(1);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let client = cluster.any().client().with_token(&cluster.token);
     let put = |path: &str, body: &Value| {
-        let answer = client.send("PUT", path, Some(body)).expect("an answer comes");
+        let answer = client.send("PUT", path, Some(body)).expect("the server responds");
         assert_eq!(answer.status, 200, "{}", answer.body);
     };
     for name in ["shop", "k-billing"] {
@@ -246,10 +252,11 @@ fn accounts_of_one_name_in_two_namespaces_are_two_services() {
     );
     for (theirs, ours) in [("shop", "shop"), ("billing", "k-billing")] {
         kubernetes.make_account(theirs, "web");
-        let made = login(cluster.any(), &kubernetes.token(theirs, "web", &[])).json();
-        assert_eq!(made["Namespace"], json!(ours), "{made}");
-        let own = cluster.any().client().with_token(made["SecretID"].as_str().expect("a login has one"));
-        let leaf = own.read("/v1/agent/connect/ca/leaf/web").expect("it is entitled");
+        let created = login(cluster.any(), &kubernetes.token(theirs, "web", &[])).json();
+        assert_eq!(created["Namespace"], json!(ours), "{created}");
+        let own =
+            cluster.any().client().with_token(created["SecretID"].as_str().expect("the login response has a SecretID"));
+        let leaf = own.read("/v1/agent/connect/ca/leaf/web").expect("the login token may get a leaf for web");
         let uri = leaf["ServiceURI"].as_str().expect("a URI");
         assert!(uri.contains(&format!("/ns/{ours}/")), "{uri}");
     }
@@ -260,35 +267,38 @@ fn accounts_of_one_name_in_two_namespaces_are_two_services() {
 /// Only a client that may write the auth method can read the reviewer token. Writing back a copy in which the token is
 /// hidden keeps the stored token.
 #[track_caller]
-fn secrets(cluster: &Cluster, reviewer: &str) {
+fn check_reviewer_token_is_hidden(cluster: &Cluster, reviewer: &str) {
     let client = cluster.any().client().with_token(&cluster.token);
     let policy = json!({ "Name": "reader", "Rules": "acl = \"read\"" });
-    assert_eq!(client.send("PUT", "/v1/acl/policy", Some(&policy)).expect("an answer comes").status, 200);
-    let made = client.send("PUT", "/v1/acl/token", Some(&json!({ "Policies": [{ "Name": "reader" }] })));
-    let made = made.expect("an answer comes").json();
-    let reader = cluster.any().client().with_token(made["SecretID"].as_str().expect("a token has one"));
+    assert_eq!(client.send("PUT", "/v1/acl/policy", Some(&policy)).expect("the server responds").status, 200);
+    let created = client.send("PUT", "/v1/acl/token", Some(&json!({ "Policies": [{ "Name": "reader" }] })));
+    let created = created.expect("the server responds").json();
+    let reader = cluster.any().client().with_token(created["SecretID"].as_str().expect("the token has a SecretID"));
     let path = "/v1/acl/auth-method/k8s";
-    let (mut hidden, shown) = (reader.read(path).expect("it is read"), client.read(path).expect("it is read"));
+    let (mut hidden, unredacted) = (
+        reader.read(path).expect("the auth method is readable"),
+        client.read(path).expect("the auth method is readable"),
+    );
     assert_eq!(
-        (&hidden["Config"]["ServiceAccountJWT"], &shown["Config"]["ServiceAccountJWT"]),
+        (&hidden["Config"]["ServiceAccountJWT"], &unredacted["Config"]["ServiceAccountJWT"]),
         (&json!("<hidden>"), &json!(reviewer))
     );
     let reads = |actor: &str| crate::audit::list(cluster, &["--action", "auth-method.read-secret", "--actor", actor]);
     let own = client.read("/v1/acl/token/self").expect("the token exists");
-    assert_eq!([&own, &made].map(|it| reads(it["AccessorID"].as_str().expect("a token")).is_empty()), [false, true]);
-    let written = client.send("PUT", path, Some(&hidden)).expect("an answer comes");
-    assert_eq!((written.status, &written.json()), (200, &shown), "{}", written.body);
+    assert_eq!([&own, &created].map(|it| reads(it["AccessorID"].as_str().expect("a token")).is_empty()), [false, true]);
+    let written = client.send("PUT", path, Some(&hidden)).expect("the server responds");
+    assert_eq!((written.status, &written.json()), (200, &unredacted), "{}", written.body);
     hidden["Config"]["ServiceAccountJWT"] = json!(reviewer);
-    assert_eq!(hidden, shown);
+    assert_eq!(hidden, unredacted);
 }
 
 #[test]
-fn an_agent_joins_by_the_token_of_its_pod_and_is_named_by_its_host() {
+fn an_agent_joins_with_its_pod_token_and_is_named_after_its_host() {
     let cluster = Cluster::form(1);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let directory = tempfile::tempdir().expect("a directory");
-    let shown = directory.path().join("token");
-    fs::write(&shown, kubernetes.token("shop", "web", &[])).expect("it is written");
+    let token_file = directory.path().join("token");
+    fs::write(&token_file, kubernetes.token("shop", "web", &[])).expect("the file is writable");
     let client = cluster.any().client().with_token(&cluster.token);
     let config =
         json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
@@ -296,43 +306,43 @@ fn an_agent_joins_by_the_token_of_its_pod_and_is_named_by_its_host() {
         ("/v1/acl/auth-method", json!({ "Name": "k8s", "Type": "kubernetes", "Config": config })),
         ("/v1/acl/binding-rule", json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "web" })),
     ] {
-        let made = client.send("PUT", path, Some(&body)).expect("an answer comes");
-        assert_eq!(made.status, 200, "{}", made.body);
+        let created = client.send("PUT", path, Some(&body)).expect("the server responds");
+        assert_eq!(created.status, 200, "{}", created.body);
     }
     let mut agent = Agent::new("agent", directory.path());
     let server = format!("http://{}", cluster.any().http);
-    agent.flags = ["--login", "k8s", "--bearer-token-file", &shown.display().to_string(), "--http-addr", &server]
+    agent.flags = ["--login", "k8s", "--bearer-token-file", &token_file.display().to_string(), "--http-addr", &server]
         .map(Into::into)
         .into();
-    // A rule that gives a service makes nobody a node.
-    let refused = agent.start_in_vain(None).output_or_reason().expect_err("no rule names a node");
+    // A binding rule that grants only a service identity does not let an agent join.
+    let refused = agent.start_in_vain(None).output_or_reason().expect_err("no binding rule grants a node identity");
     assert!(refused.contains("--bind-type node --bind-name '${pod.uid}'"), "{refused}");
     let rule = json!({ "AuthMethod": "k8s", "BindType": "node", "BindName": "${pod.node}",
         "Selector": "serviceaccount.namespace == shop and pod.name == \"web-1\"" });
-    let made = client.send("PUT", "/v1/acl/binding-rule", Some(&rule)).expect("an answer comes");
-    assert_eq!(made.status, 200, "{}", made.body);
+    let created = client.send("PUT", "/v1/acl/binding-rule", Some(&rule)).expect("the server responds");
+    assert_eq!(created.status, 200, "{}", created.body);
     agent.start(None);
     agent.wait_until_ready();
     let agents = client.read("/v1/carrack/agents").expect("a list");
     assert_eq!(agents[0]["NodeName"], "host-of-web", "{agents}");
     agent.kill();
-    // The same command line goes on with what has joined, when the pod's token is gone.
-    let token = fs::read(&shown).expect("it is there");
-    fs::remove_file(&shown).expect("it is there");
+    // After joining, the agent restarts with the same flags even if the pod's token file is missing.
+    let token = fs::read(&token_file).expect("the file exists");
+    fs::remove_file(&token_file).expect("the file exists");
     agent.flags.push("--leave-on-stop".into());
     agent.start(None);
     agent.wait_until_ready();
-    // Its record ends with its pod, and a container that is started again in the same pod joins anew.
-    assert!(agent.stop(), "it ends cleanly");
+    // With `--leave-on-stop`, stopping deletes the agent's record. A container restarted in the same pod joins again.
+    assert!(agent.stop(), "the agent did not exit cleanly");
     assert_eq!(client.read("/v1/carrack/agents").expect("a list"), json!([]));
-    fs::write(&shown, token).expect("it is written");
+    fs::write(&token_file, token).expect("the file is writable");
     agent.start(None);
     agent.wait_until_ready();
     assert_eq!(client.read("/v1/carrack/agents").expect("a list")[0]["NodeName"], "host-of-web");
 }
 
 #[test]
-fn pods_find_the_server_ca_in_a_config_map_which_follows_its_rotation() {
+fn the_server_ca_is_published_to_a_config_map_and_updated_on_rotation() {
     let cluster = Cluster::form(1);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let client = cluster.any().client().with_token(&cluster.token);
@@ -342,25 +352,25 @@ fn pods_find_the_server_ca_in_a_config_map_which_follows_its_rotation() {
             "PublishServerCATo": namespaces,
         });
         let method = json!({ "Name": "k8s", "Type": "kubernetes", "Config": config });
-        client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("an answer comes")
+        client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("the server responds")
     };
     assert_refused(&put(&json!(["shop/../kube-system"])), 400, "PublishServerCATo must contain at most 256 valid");
     assert_eq!(put(&json!(["shop"])).status, 200);
-    wait::until("the status to say what is in the way", || {
+    wait::until("the status to report the missing ConfigMap permission", || {
         let status = client.read("/v1/carrack/status").expect("a status").to_string();
         let missing = "may not create and patch configmaps in the Kubernetes namespace shop";
         wait::holds(status.contains(missing), || status)
     });
     kubernetes.allow("carrack", "reviewer", &["patch configmaps"]);
     let published = || {
-        let own = fs::read_to_string(cluster.any().data_directory().join("server-ca.pem")).expect("servers have it");
+        let own = fs::read_to_string(cluster.any().data_directory().join("server-ca.pem")).expect("the file exists");
         let found = kubernetes.config_map("shop", "carrack-server-ca")["server-ca.pem"].clone();
         wait::holds(found == json!(own), || format!("{found}"))?;
         Ok(own)
     };
-    let before = wait::until("the roots to be there", published);
+    let before = wait::until("the ConfigMap to contain the server CA", published);
     cluster.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
-    wait::until("the new root to be there too", || {
+    wait::until("the ConfigMap to contain the new root", || {
         let now = published()?;
         wait::holds(now != before, || now)
     });

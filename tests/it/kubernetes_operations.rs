@@ -44,7 +44,7 @@ impl Setup {
     }
 
     fn read(&self, path: &str) -> Value {
-        self.cluster.any().client().with_token(&self.cluster.token).read(path).expect("it is readable")
+        self.cluster.any().client().with_token(&self.cluster.token).read(path).expect("the GET request succeeds")
     }
 
     fn problems(&self) -> String {
@@ -53,7 +53,7 @@ impl Setup {
 
     fn file(&self, name: &str, text: &str) -> String {
         let path = self.directory.path().join(name);
-        fs::write(&path, text).expect("it is written");
+        fs::write(&path, text).expect("the file is writable");
         path.display().to_string()
     }
 
@@ -167,7 +167,7 @@ fn status_names_each_federated_bundle_that_cannot_be_refreshed() {
     for domain in ["a.example", "b.example"] {
         setup.cluster.carrack(&["bundle", "federate", domain, &url, "--bundle", &file]).expect_output();
     }
-    wait::until("both to be named", || {
+    wait::until("the status to report both bundles", || {
         let problems = setup.problems();
         wait::holds(problems.contains("a.example cannot be") && problems.contains("b.example cannot be"), || problems)
     });

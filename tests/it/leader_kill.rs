@@ -1,4 +1,5 @@
-//! The leader dies under load, again and again: no certificate that a client received is lost, and none is there twice.
+//! The leader is killed repeatedly under load. Every certificate that a client received is in the issuance log exactly
+//! once.
 
 use std::time::Duration;
 
@@ -7,13 +8,13 @@ use carrack_tests::{cluster::Cluster, issuance::IssuanceLog, load::Load, server:
 const CLIENTS: usize = 8;
 
 #[test]
-fn a_leader_that_is_killed_three_times_under_load_loses_no_certificate_and_doubles_none() {
+fn three_leader_kills_under_load_lose_or_duplicate_no_certificate() {
     kill_leaders_under_load(3);
 }
 
 #[test]
 #[ignore = "run by .ci/full slow"]
-fn a_leader_that_is_killed_twenty_times_under_load_loses_no_certificate_and_doubles_none() {
+fn twenty_leader_kills_under_load_lose_or_duplicate_no_certificate() {
     kill_leaders_under_load(20);
 }
 
@@ -33,10 +34,10 @@ fn kill_leaders_under_load(kills: usize) {
         }
     }
     gaps.sort();
-    tell(&received.len(), &logs[0], &gaps);
+    print_measurements(&received.len(), &logs[0], &gaps);
 }
 
-/// Gives the time from the kill to the first certificate that was asked for after it.
+/// Returns the time from the kill until a certificate that was requested after the kill is received.
 fn kill_and_restart_the_leader(cluster: &mut Cluster, load: &Load) -> Duration {
     let leader = cluster.leader();
     let killed_at = wait::now();
@@ -48,8 +49,8 @@ fn kill_and_restart_the_leader(cluster: &mut Cluster, load: &Load) -> Duration {
     gap
 }
 
-#[expect(clippy::print_stdout, reason = "what was measured belongs to the test's output")]
-fn tell(received: &usize, log: &IssuanceLog, gaps: &[Duration]) {
+#[expect(clippy::print_stdout, reason = "the measurements are part of the test's output")]
+fn print_measurements(received: &usize, log: &IssuanceLog, gaps: &[Duration]) {
     let (median, longest) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
     println!("{received} certificates received, {} recorded, {} leaders killed", log.length, gaps.len());
     println!("from a kill to the next certificate: median {median:.1?}, longest {longest:.1?}");

@@ -1,5 +1,5 @@
-//! A unit or a container starts the same command line each time. Where its volume is lost, `--bootstrap` must not make
-//! a second CA.
+//! A systemd unit or a container always restarts with the same flags. If its volume is lost, `--bootstrap` must not
+//! create a second CA.
 
 use carrack_tests::{
     cluster::Cluster,
@@ -9,34 +9,37 @@ use carrack_tests::{
     wait,
 };
 
-fn bootstrap_beside(server: &mut Server, other: &str) {
+fn bootstrap_with_peer(server: &mut Server, other: &str) {
     server.flags.extend(["--server-address".into(), other.into(), "--without-recovery".into()]);
     server.start(Start::Bootstrap);
 }
 
 #[test]
-fn a_server_that_has_lost_its_volume_begins_nothing_beside_its_datacenter() {
+fn a_server_that_lost_its_volume_does_not_bootstrap_a_second_ca() {
     let cluster = Cluster::form(1);
-    let place = tempfile::tempdir().expect("a temporary directory can be made");
-    let mut lost = Server::new("lost", place.path());
-    bootstrap_beside(&mut lost, &cluster.servers[0].grpc.to_string());
-    wait::until("it to be refused", || {
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let mut lost = Server::new("lost", scratch.path());
+    bootstrap_with_peer(&mut lost, &cluster.servers[0].grpc.to_string());
+    wait::until("the bootstrap to be refused", || {
         wait::holds(lost.log().contains("would create a second CA with that name"), || lost.log_tail())
     });
     assert!(lost.log().contains("`carrack members remove`"), "{}", lost.log_tail());
 
-    let mut alone = Server::new("alone", place.path());
-    let nobody = free_address().to_string();
-    bootstrap_beside(&mut alone, &nobody);
-    wait::until("it to say what it waits for", || {
+    let mut alone = Server::new("alone", scratch.path());
+    let unreachable_peer = free_address().to_string();
+    bootstrap_with_peer(&mut alone, &unreachable_peer);
+    wait::until("the server to log why it is not bootstrapping yet", || {
         wait::holds(alone.log().contains("not bootstrapping yet"), || alone.log_tail())
     });
-    assert!(alone.log().contains(&nobody), "{}", alone.log_tail());
-    assert!(!alone.data_directory().join("server-ca.pem").exists(), "a CA has begun");
+    assert!(alone.log().contains(&unreachable_peer), "{}", alone.log_tail());
+    assert!(
+        !alone.data_directory().join("server-ca.pem").exists(),
+        "the server created a CA while its peer was unreachable"
+    );
 }
 
 #[test]
-fn a_server_is_called_what_its_data_directory_calls_it() {
+fn the_node_name_is_read_from_the_data_directory() {
     let cluster = Cluster::form(1);
     let directory = cluster.servers[0].data_directory().display().to_string();
     let shown = Carrack::new(["config", "show", "--listen-address", "127.0.0.1", "--data-dir", &directory])

@@ -1,4 +1,4 @@
-//! Stories of the built binary: each is a file, and speaks to real processes only.
+//! Integration tests, one topic per module. Most run the built binary; a few run servers inside the test process.
 
 mod acl;
 mod advisories;

@@ -1,5 +1,4 @@
-//! The shell blocks of the README and of `docs/guides/servers.md`, run as they stand: what a reader types first must
-//! work.
+//! Runs the shell blocks of the README and of `docs/guides/servers.md`, so that a new user's first commands work.
 
 use std::{
     fs::{self, File},
@@ -18,18 +17,18 @@ fn dev_ports() -> Vec<u16> {
     servers.chain([8550]).flat_map(|port| [port, port + 1000]).collect()
 }
 
-/// A directory in which a reader types, with `carrack` and `cargo` on the path.
+/// A working directory for shell blocks, with `carrack` and a stub `cargo` on `PATH`.
 struct Terminal {
     directory: TempDir,
 }
 
-/// What a reader has started. It ends with the test at the latest, and all that it has started in its turn.
-struct Started {
+/// A running shell block. Dropping it kills its whole process group.
+struct RunningBlock {
     child: Child,
     output: PathBuf,
 }
 
-/// The blocks of a page that are marked as shell.
+/// Returns the `sh` code blocks of a Markdown page.
 fn shell_blocks(page: &str) -> Vec<String> {
     let blocks = page.split("\n```sh\n").skip(1);
     blocks.map(|rest| rest.split("\n```").next().expect("there is always a first part").to_owned()).collect()
@@ -39,8 +38,8 @@ impl Terminal {
     fn open() -> Self {
         let directory = TempDir::new().expect("a temporary directory");
         let programs = directory.path().join("programs");
-        fs::create_dir(&programs).expect("a directory can be made");
-        std::os::unix::fs::symlink(binary::carrack(), programs.join("carrack")).expect("a link can be made");
+        fs::create_dir(&programs).expect("the directory can be created");
+        std::os::unix::fs::symlink(binary::carrack(), programs.join("carrack")).expect("the symlink can be created");
         // `cargo run --features quick-start -- ...` runs the binary under test, and `dev` gets free ports.
         let offset = free_offset(&dev_ports());
         let cargo = format!(
@@ -51,30 +50,30 @@ impl Terminal {
         Self { directory }
     }
 
-    /// Types a block; it ends at its first command that fails.
-    fn start(&self, name: &str, block: &str) -> Started {
+    /// Runs a block in bash, which exits at the first failing command.
+    fn start(&self, name: &str, block: &str) -> RunningBlock {
         let place = self.directory.path();
-        let path = std::env::var("PATH").expect("there is a path");
+        let path = std::env::var("PATH").expect("PATH is set");
         let output = place.join(name);
-        let file = File::create(&output).expect("a file can be made");
-        let errors = file.try_clone().expect("a file can be shared");
-        // The environment of a terminal without settings of this machine.
+        let file = File::create(&output).expect("the output file can be created");
+        let errors = file.try_clone().expect("the file handle can be cloned");
+        // `Carrack::of` keeps this machine's carrack settings out of the environment.
         let mut command =
             Carrack::of(Path::new("bash"), ["-e", "-o", "pipefail", "-c", block]).directory(place).into_command();
         command.env("PATH", format!("{}:{path}", place.join("programs").display()));
         command.stdout(file).stderr(errors).stdin(Stdio::null()).process_group(0);
-        Started { child: command.spawn().expect("bash can be started"), output }
+        RunningBlock { child: command.spawn().expect("bash can be started"), output }
     }
 }
 
-impl Started {
+impl RunningBlock {
     fn text(&self) -> String {
         fs::read_to_string(&self.output).unwrap_or_default()
     }
 
     #[track_caller]
-    fn expect_end(&mut self) -> String {
-        let status = wait::until("a block to end", || {
+    fn expect_success(&mut self) -> String {
+        let status = wait::until("the shell block to exit", || {
             self.child.try_wait().expect("a child can be waited for").ok_or_else(|| self.text())
         });
         assert!(status.success(), "{}", self.text());
@@ -82,9 +81,9 @@ impl Started {
     }
 }
 
-impl Drop for Started {
+impl Drop for RunningBlock {
     fn drop(&mut self) {
-        // What has ended already needs no signal.
+        // The kill fails harmlessly if the processes have already exited.
         let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
         let _ = self.child.wait();
     }
@@ -93,33 +92,33 @@ impl Drop for Started {
 #[test]
 fn the_first_commands_of_the_readme_work() {
     let blocks = shell_blocks(include_str!("../../README.md"));
-    let [dev, second] = &blocks[..] else { panic!("the README has a block for each of two terminals: {blocks:?}") };
+    let [dev, second] = &blocks[..] else { panic!("expected two shell blocks in the README: {blocks:?}") };
     let terminal = Terminal::open();
     let mut dev = terminal.start("first", &format!("exec {dev}"));
     wait::until("the datacenters to be ready", || {
         wait::holds(dev.text().contains("\nCtrl-C stops it.\n"), || dev.text())
     });
-    let printed = terminal.start("second", second).expect_end();
-    for shown in ["Trust domain", "api.pem: OK", "\"ActiveRootID\"", " finished: all ", " 0 failed"] {
-        assert!(printed.contains(shown), "{shown} is not in\n{printed}");
+    let printed = terminal.start("second", second).expect_success();
+    for expected in ["Trust domain", "api.pem: OK", "\"ActiveRootID\"", " finished: all ", " 0 failed"] {
+        assert!(printed.contains(expected), "{expected} is not in\n{printed}");
     }
     assert!(!printed.contains("note:") && !printed.contains("no agent renews"), "{printed}");
     kill_process(Pid::from_child(&dev.child), Signal::INT).expect("a child can be signalled");
-    let printed = dev.expect_end();
+    let printed = dev.expect_success();
     assert!(!printed.contains("ERROR"), "{printed}");
 }
 
 #[test]
-fn three_servers_on_one_machine_form_a_datacenter_as_the_page_on_servers_says() {
+fn the_servers_guide_forms_a_three_server_datacenter() {
     let blocks = shell_blocks(include_str!("../../docs/guides/servers.md"));
-    let [block] = &blocks[..] else { panic!("the page has one block that runs on one machine: {blocks:?}") };
-    // Each run of the tests has loopback addresses of its own.
+    let [block] = &blocks[..] else { panic!("expected one shell block in the guide: {blocks:?}") };
+    // Derive the loopback addresses from the process ID, so that concurrent test runs do not collide.
     let [high, low] = [std::process::id() / 250 % 250, std::process::id() % 250].map(|part| part + 2);
     let block = block.replace("127.0.1.", &format!("127.{high}.{low}."));
     let terminal = Terminal::open();
-    let printed = terminal.start("output", &block).expect_end();
-    for shown in ["web/web.pem: OK", "Leaves             1 in the issuance log"] {
-        assert!(printed.contains(shown), "{shown} is not in\n{printed}");
+    let printed = terminal.start("output", &block).expect_success();
+    for expected in ["web/web.pem: OK", "Leaves             1 in the issuance log"] {
+        assert!(printed.contains(expected), "{expected} is not in\n{printed}");
     }
     let voters = printed.lines().filter(|line| line.contains("follower  yes    yes")).count();
     assert_eq!(voters, 2, "{printed}");

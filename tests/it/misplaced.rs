@@ -1,5 +1,5 @@
-//! Secrets in every input of the command line, each where another value belongs: standard error and the server's log
-//! lines never repeat one.
+//! Passes secrets to every CLI argument that expects another kind of value. Neither standard error nor the server's log
+//! may contain them.
 
 use std::{fs, path::Path};
 
@@ -7,32 +7,32 @@ use carrack::cli::Cli;
 use carrack_tests::{cluster::Cluster, server::Server};
 use clap::{Arg, Command, CommandFactory};
 
-/// As much as possible. What is left out writes tens of megabytes, and sees neither tokens nor keys.
-const LOGGED: &str = "trace,h2=debug,openraft=info,sled=info";
-/// What starts something that runs on when it is given nothing but a good value.
-const NOT_ASKED: [&str; 1] = ["dev"];
-/// What would be looked for in the network.
-const ADDRESSES: [&str; 3] = ["http_addr", "probes", "probe"];
+/// The most verbose practical log filter. The excluded crates log tens of megabytes and never handle tokens or keys.
+const LOG_FILTER: &str = "trace,h2=debug,openraft=info,sled=info";
+/// Commands that are not tested, because they keep running if their arguments are valid.
+const EXCLUDED_COMMANDS: [&str; 1] = ["dev"];
+/// Arguments that are not tested, because their value would be resolved as a network address.
+const ADDRESS_ARGUMENTS: [&str; 3] = ["http_addr", "probes", "probe"];
 
-/// A secret, and what of it would give it away.
+/// A secret, and the substrings whose presence in output counts as a leak.
 struct Canary {
     text: String,
-    marks: Vec<String>,
+    fragments: Vec<String>,
 }
 
 impl Canary {
-    fn new(text: &str, marks: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        Self { text: text.into(), marks: marks.into_iter().map(Into::into).collect() }
+    fn new(text: &str, fragments: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { text: text.into(), fragments: fragments.into_iter().map(Into::into).collect() }
     }
 
     fn is_in(&self, text: &str) -> bool {
-        self.marks.iter().any(|mark| text.contains(mark))
+        self.fragments.iter().any(|mark| text.contains(mark))
     }
 }
 
-/// CVE-2022-38149 (Consul Template): an error repeated the secret that it was about.
+/// CVE-2022-38149 (Consul Template): an error message included the secret that caused it.
 #[test]
-fn no_message_repeats_a_secret_that_was_given_in_the_place_of_something_else() {
+fn no_message_leaks_a_secret_passed_as_the_wrong_argument() {
     misplace_secrets(1);
 }
 
@@ -44,10 +44,11 @@ fn no_message_repeats_any_kind_of_misplaced_secret() {
 
 /// Passes up to `kinds_per_argument` kinds of secret to each argument. Successive arguments start with different kinds.
 fn misplace_secrets(kinds_per_argument: usize) {
-    let cluster = Cluster::form_with(1, &["--log-level", LOGGED]);
+    let cluster = Cluster::form_with(1, &["--log-level", LOG_FILTER]);
     let server = cluster.any();
     let leaf = server.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web");
-    let key = leaf.expect("a leaf is issued")["PrivateKeyPEM"].as_str().expect("it has its key").to_owned();
+    let key =
+        leaf.expect("a leaf is issued")["PrivateKeyPEM"].as_str().expect("the response has the private key").to_owned();
     let lines: Vec<String> = key.lines().filter(|line| !line.starts_with('-')).map(|line| line[..24].into()).collect();
     let uuid = "6f9619ff-8b86-4d01-b42d-00cf4fc964ff";
     let age = "AGE-SECRET-KEY-1XC9ZVXNLW2VKVMP6LL5597VN9MZKPU54NP943DWMJPE4JL8TQ7FSJM82J4";
@@ -59,42 +60,42 @@ fn misplace_secrets(kinds_per_argument: usize) {
         Canary::new(&join, [join[20..60].to_owned()]),
     ];
     let directory = tempfile::tempdir().expect("a directory");
-    let mut asked = 0;
+    let mut runs = 0;
     for (path, arguments) in inputs(&Cli::command()) {
         for argument in &arguments {
-            for secret in secrets.iter().cycle().skip(asked).take(kinds_per_argument.min(secrets.len())) {
+            for secret in secrets.iter().cycle().skip(runs).take(kinds_per_argument.min(secrets.len())) {
                 if path == ["server"] && argument.get_id() == "join" && secret.text == join {
-                    // There it is in its place, and a server would join and run on.
+                    // A join token is valid for `--join`: the server would join and keep running.
                     continue;
                 }
                 let line = line(&path, argument, &arguments, &secret.text);
                 let line: Vec<&str> = line.iter().map(String::as_str).collect();
                 let ended = server.command(&cluster.token, &line).directory(directory.path());
-                // Not this machine's own, if it has one.
+                // Keep the command away from any real data directory on this machine.
                 let ended = ended.env("CARRACK_DATA_DIR", "none").env("CARRACK_AGENT_DATA_DIR", "none").run();
                 let what = format!("{} {}", path.join(" "), argument.get_id());
                 assert!(!secret.is_in(&ended.errors), "{what}: {}", ended.errors);
-                asked += 1;
+                runs += 1;
             }
         }
     }
-    assert!(asked > 200, "only {asked} inputs");
-    in_files(server, &cluster.token, directory.path(), &key, &lines);
+    assert!(runs > 200, "expected more than 200 commands to run, got {runs}");
+    check_misplaced_key_files(server, &cluster.token, directory.path(), &key, &lines);
     let log = server.log();
     let repeats = |line: &&str| secrets.iter().any(|secret| secret.is_in(line));
     let found: Vec<&str> = log.lines().filter(repeats).take(10).collect();
-    assert!(found.is_empty(), "log lines of the server: {found:#?}");
+    assert!(found.is_empty(), "the server's log contains secrets: {found:#?}");
 }
 
-/// Every command that can be run, and its arguments that take a value.
+/// Returns the path of every subcommand, with those of its arguments that take a value.
 fn inputs(command: &Command) -> Vec<(Vec<String>, Vec<Arg>)> {
     let mut found = Vec::new();
     let takes = |argument: &&Arg| {
         argument.get_action().takes_values()
-            && !ADDRESSES.contains(&argument.get_id().as_str())
+            && !ADDRESS_ARGUMENTS.contains(&argument.get_id().as_str())
             && !argument.is_global_set()
     };
-    for inner in command.get_subcommands().filter(|inner| !NOT_ASKED.contains(&inner.get_name())) {
+    for inner in command.get_subcommands().filter(|inner| !EXCLUDED_COMMANDS.contains(&inner.get_name())) {
         let name = inner.get_name().to_owned();
         let own: Vec<Arg> = inner.get_arguments().filter(takes).cloned().collect();
         found.push((vec![name.clone()], own));
@@ -104,7 +105,7 @@ fn inputs(command: &Command) -> Vec<(Vec<String>, Vec<Arg>)> {
     found
 }
 
-/// A command line with the secret as one argument, and something short for whatever else is required.
+/// Builds a command line with `secret` as the value of `secret_in`, and `x` for every other required argument.
 fn line(path: &[String], secret_in: &Arg, arguments: &[Arg], secret: &str) -> Vec<String> {
     let mut line = path.to_vec();
     for argument in arguments {
@@ -121,9 +122,9 @@ fn line(path: &[String], secret_in: &Arg, arguments: &[Arg], secret: &str) -> Ve
     line
 }
 
-/// Files with keys where others belong, and a request beside its key: the request alone is sent.
-fn in_files(server: &Server, token: &str, directory: &Path, key: &str, marks: &[String]) {
-    let write = |name: &str, text: &str| fs::write(directory.join(name), text).expect("it is written");
+/// Passes files that contain a private key where other content is expected. Each command must fail without printing it.
+fn check_misplaced_key_files(server: &Server, token: &str, directory: &Path, key: &str, fragments: &[String]) {
+    let write = |name: &str, text: &str| fs::write(directory.join(name), text).expect("the file is writable");
     write("one-line.key", &key.replace('\n', " "));
     write("whole.key", key);
     write("carrack.toml", &format!("password = '''{key}'''\ndata_dir = \"d\"\n"));
@@ -142,7 +143,7 @@ fn in_files(server: &Server, token: &str, directory: &Path, key: &str, marks: &[
         &["status", "--cacert", "one-line.key"],
     ] {
         let ended = server.command(token, arguments).directory(directory).run();
-        let is_repeated = marks.iter().any(|mark| ended.errors.contains(mark) || ended.output.contains(mark));
+        let is_repeated = fragments.iter().any(|mark| ended.errors.contains(mark) || ended.output.contains(mark));
         assert!(!is_repeated, "{arguments:?}: {}{}", ended.output, ended.errors);
         assert_ne!(ended.code, Some(0), "{arguments:?}: {}", ended.output);
     }

@@ -1,5 +1,5 @@
-//! Servers come back at other addresses, all of them at once too: they say where they look for whom, and one address
-//! brings them together.
+//! Servers restart at new addresses, even all at once. They report the addresses that they try, and one
+//! `--server-address` reconnects them.
 
 use carrack_raft::engine::{Engine as _, SledEngine, Slot};
 use carrack_tests::{
@@ -11,16 +11,16 @@ use carrack_tests::{
 };
 use tempfile::TempDir;
 
-/// Gives a stopped server ports that nobody knows.
-fn move_away(server: &mut Server) {
+/// Assigns new ports to a stopped server.
+fn assign_new_ports(server: &mut Server) {
     (server.raft, server.grpc, server.wan) = (free_address(), free_address(), free_address());
 }
 
-fn name_server(server: &mut Server, other: &str) {
+fn add_server_address(server: &mut Server, other: &str) {
     server.flags.extend(["--server-address".to_owned(), other.to_owned()]);
 }
 
-/// The log of a stopped server.
+/// Opens the Raft log of a stopped server.
 fn log_of(server: &Server) -> SledEngine {
     SledEngine::open(&server.data_directory().join("log")).expect("the log opens")
 }
@@ -30,9 +30,9 @@ fn start_all(cluster: &mut Cluster) {
 }
 
 fn wait_until_recorded(cluster: &Cluster) {
-    for asked in &cluster.servers {
-        wait::until(&format!("{} to have every address", asked.name), || {
-            let members = asked.client().with_token(&cluster.token).read("/v1/carrack/members?stale")?;
+    for observer in &cluster.servers {
+        wait::until(&format!("{} to record every server's new address", observer.name), || {
+            let members = observer.client().with_token(&cluster.token).read("/v1/carrack/members?stale")?;
             let is_recorded = |server: &Server| {
                 let (raft, grpc) = (server.raft.to_string(), server.grpc.to_string());
                 let mut members = members.as_array().into_iter().flatten();
@@ -43,33 +43,33 @@ fn wait_until_recorded(cluster: &Cluster) {
     }
 }
 
-/// What the status of a server says is wrong, once that has these words.
-fn problem_with(server: &Server, token: &str, words: &str) -> String {
-    wait::until(&format!("{} to say `{words}`", server.name), || {
+/// Waits until the server's status has a problem that contains `words`, and returns that problem.
+fn wait_for_problem(server: &Server, token: &str, words: &str) -> String {
+    wait::until(&format!("{} to report `{words}`", server.name), || {
         let status = server.status(token)?;
-        let problems = status["Problems"].as_array().ok_or("no problems are shown")?;
+        let problems = status["Problems"].as_array().ok_or("the status has no Problems list")?;
         let found = problems.iter().filter_map(|problem| problem.as_str()).find(|problem| problem.contains(words));
         found.map(str::to_owned).ok_or_else(|| format!("{problems:?}"))
     })
 }
 
 #[test]
-fn servers_that_have_all_moved_say_where_they_look_and_meet_where_one_of_them_is_named() {
+fn servers_that_all_moved_report_it_and_reconnect_through_server_address() {
     let mut cluster = Cluster::form(3);
     let token = cluster.token.clone();
     let (raft, grpc) = (cluster.servers[0].raft, cluster.servers[1].grpc);
     for server in &mut cluster.servers {
         server.stop();
-        move_away(server);
+        assign_new_ports(server);
     }
     start_all(&mut cluster);
-    let told = problem_with(&cluster.servers[0], &token, "this server knows no leader");
+    let reported = wait_for_problem(&cluster.servers[0], &token, "this server knows no leader");
     let own = format!("This server is recorded at {raft}, and configured to be at {}.", cluster.servers[0].raft);
     let other = format!("b is recorded at {grpc}, but does not respond there");
     for words in [own.as_str(), other.as_str(), "`--server-address HOST[:8503]`", "Keep every data directory"] {
-        assert!(told.contains(words), "{words} is not in: {told}");
+        assert!(reported.contains(words), "{words} is not in: {reported}");
     }
-    wait::until("the log to say it too", || {
+    wait::until("the log to report the unreachable address", || {
         wait::holds(cluster.servers[0].log().contains(&other), || cluster.servers[0].log_tail())
     });
     for server in &cluster.servers {
@@ -77,20 +77,21 @@ fn servers_that_have_all_moved_say_where_they_look_and_meet_where_one_of_them_is
         assert!(!log.contains("empty data directory") && !log.contains("rejoin"), "{}", server.log_tail());
     }
 
-    // Two of them are told where the first one is; that one is told nothing.
+    // Two servers get the first server's new address. The first server gets no address.
     let first = cluster.servers[0].grpc.to_string();
     cluster.kill_all();
-    let committed = |server| log_of(server).get(Slot::Committed).expect("the log is sound").expect("it has committed");
+    let committed =
+        |server| log_of(server).get(Slot::Committed).expect("the log is readable").expect("a commit index is stored");
     let committed: Vec<Vec<u8>> = cluster.servers.iter().map(committed).collect();
-    cluster.servers[1..].iter_mut().for_each(|server| name_server(server, &first));
+    cluster.servers[1..].iter_mut().for_each(|server| add_server_address(server, &first));
     start_all(&mut cluster);
     cluster.servers.iter_mut().for_each(Server::wait_until_ready);
     wait_until_recorded(&cluster);
 
-    // Now it is recorded, and the setting has done its work: also after a crash that loses how far the log was
-    // committed.
+    // The new addresses are now in the Raft log, so `--server-address` is no longer needed, even after a crash that
+    // loses the latest commit index.
     cluster.kill_all();
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime can be made");
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("the runtime starts");
     for (server, committed) in cluster.servers.iter().zip(committed) {
         let mut log = log_of(server);
         log.put(Slot::Committed, &committed).expect("the log can be written");
@@ -103,12 +104,12 @@ fn servers_that_have_all_moved_say_where_they_look_and_meet_where_one_of_them_is
 }
 
 #[test]
-fn two_of_three_on_new_ports_at_once_find_each_other_by_the_third() {
+fn two_moved_servers_find_each_other_through_the_third() {
     let mut cluster = Cluster::form(3);
     for server in &mut cluster.servers {
         server.stop();
     }
-    cluster.servers[1..].iter_mut().for_each(move_away);
+    cluster.servers[1..].iter_mut().for_each(assign_new_ports);
     start_all(&mut cluster);
     cluster.servers.iter_mut().for_each(Server::wait_until_ready);
     wait_until_recorded(&cluster);
@@ -116,46 +117,49 @@ fn two_of_three_on_new_ports_at_once_find_each_other_by_the_third() {
 }
 
 #[test]
-fn a_server_that_was_removed_while_it_was_off_hears_it_from_another_one() {
+fn a_server_removed_while_down_learns_of_its_removal_from_a_peer() {
     let mut cluster = Cluster::form(3);
     let token = cluster.token.clone();
     cluster.server("c").stop();
     cluster.server("a").carrack(&token, &["members", "remove", "c"]).expect_output();
     cluster.server("c").start(Start::Again);
-    let told = problem_with(cluster.server("c"), &token, "reports that this server was removed at");
-    assert!(told.contains("`carrack token join --node <name>`") && told.contains("an empty data directory"), "{told}");
+    let reported = wait_for_problem(cluster.server("c"), &token, "reports that this server was removed at");
+    assert!(
+        reported.contains("`carrack token join --node <name>`") && reported.contains("an empty data directory"),
+        "{reported}"
+    );
 }
 
 #[test]
-fn a_secondary_and_an_agent_that_were_away_while_every_server_of_the_primary_was_replaced_find_it_where_it_is_named() {
+fn a_secondary_and_an_agent_find_a_fully_replaced_primary_through_server_address() {
     let mut primary = Cluster::form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
     let directory = TempDir::new().expect("a temporary directory");
     let mut agent = Agent::new("n1", directory.path());
     agent.start(Some(&primary.agent_token("n1")));
     agent.wait_until_ready();
-    assert!(agent.stop(), "it ends well");
+    assert!(agent.stop(), "the agent did not exit cleanly");
     secondary.servers[0].stop();
     let token = primary.token.clone();
     primary.add("b");
     primary.server("b").carrack(&token, &["members", "remove", "a"]).expect_output();
     primary.servers.remove(0).stop();
     primary.wait_until_all_issue();
-    let here = primary.servers[0].grpc.to_string();
+    let new_address = primary.servers[0].grpc.to_string();
 
     agent.start(None);
     let client = agent.client();
-    wait::until("the agent to say which setting helps", || {
+    wait::until("the agent to suggest --server-address", || {
         let ready = client.send("GET", "/readyz", None)?;
-        let is_told = ready.status == 503 && ready.body.contains("--server-address HOST[:8503]");
-        wait::holds(is_told, || format!("{} {}", ready.status, ready.body))
+        let has_advice = ready.status == 503 && ready.body.contains("--server-address HOST[:8503]");
+        wait::holds(has_advice, || format!("{} {}", ready.status, ready.body))
     });
     agent.kill();
-    agent.flags = vec!["--server-address".into(), here.clone()];
+    agent.flags = vec!["--server-address".into(), new_address.clone()];
     agent.start(None);
     agent.wait_until_ready();
 
-    name_server(&mut secondary.servers[0], &here);
+    add_server_address(&mut secondary.servers[0], &new_address);
     secondary.servers[0].start(Start::Again);
     secondary.wait_until_known(&new_token(&primary));
 
@@ -168,15 +172,15 @@ fn a_secondary_and_an_agent_that_were_away_while_every_server_of_the_primary_was
     secondary.servers[0].flags.truncate(2);
     secondary.servers[0].start(Start::Again);
     secondary.wait_until_known(&new_token(&primary));
-    assert!(agent.stop(), "it ends well");
+    assert!(agent.stop(), "the agent did not exit cleanly");
     agent.flags.clear();
     agent.start(None);
     agent.wait_until_ready();
 }
 
-/// The secret of a token that nobody knew before.
+/// Creates a token and returns its secret.
 fn new_token(primary: &Cluster) -> String {
     let arguments = ["acl", "token", "create", "--description", "new", "--format", "json"];
-    let made = primary.carrack(&arguments).expect_json();
-    made["SecretID"].as_str().expect("a secret").to_owned()
+    let created = primary.carrack(&arguments).expect_json();
+    created["SecretID"].as_str().expect("a secret").to_owned()
 }

@@ -1,5 +1,4 @@
-//! Two teams that both have a `web`, as docs/guides/namespaces.md leads through it: by the command line, a server and
-//! an agent.
+//! Follows `docs/guides/namespaces.md` with the CLI, servers and an agent: two teams each have a service named `web`.
 
 use carrack_tests::{cluster::Cluster, command::Ended, wait};
 use serde_json::{Value, json};
@@ -9,7 +8,7 @@ use super::agent::{agent, get, leaf_path};
 
 mod commands;
 
-fn made(ended: Ended, field: &str) -> String {
+fn json_field(ended: Ended, field: &str) -> String {
     let json: Value = ended.expect_json();
     json[field].as_str().unwrap_or_else(|| panic!("no {field} in {json}")).to_owned()
 }
@@ -19,14 +18,14 @@ fn as_json<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
 }
 
 #[test]
-fn two_teams_have_a_web_each_and_what_is_deleted_reaches_nobody() {
+fn namespaces_isolate_same_named_services_and_deletion_denies_their_connections() {
     let cluster = Cluster::form(3);
     let directory = TempDir::new().expect("a temporary directory");
     let run = |token: &str, arguments: &[&str]| cluster.any().carrack(token, arguments);
     let manage = |arguments: &[&str]| run(&cluster.token, arguments);
     let rules = directory.path().join("administrators.hcl");
     let text = "acl = \"write\"\r\nservice_prefix \"\" {\r\n  policy = \"write\"\r\n  intentions = \"write\"\r\n}\r\n";
-    std::fs::write(&rules, text).expect("it is written");
+    std::fs::write(&rules, text).expect("the file is writable");
     let rules = format!("@{}", rules.display());
     let mut administrators = Vec::new();
     for team in ["team-a", "team-b"] {
@@ -35,14 +34,14 @@ fn two_teams_have_a_web_each_and_what_is_deleted_reaches_nobody() {
         let policy = ["acl", "policy", "create", "--name", "administrators", "--rules", &rules];
         manage(&[&within[..], &policy].concat()).expect_output();
         let token = ["acl", "token", "create", "--policy", "administrators"];
-        administrators.push(made(manage(&as_json(&[&within[..], &token].concat())), "SecretID"));
+        administrators.push(json_field(manage(&as_json(&[&within[..], &token].concat())), "SecretID"));
     }
     let listed = manage(&["namespace", "list"]).expect_output();
     assert!(listed.contains("default") && listed.contains("team-a"), "{listed}");
 
-    // Each administrator acts in his own namespace without naming it.
+    // An administrator's commands default to the namespace of the administrator's token.
     let web = as_json(&["acl", "token", "create", "--service-identity", "web"]);
-    let webs: Vec<String> = administrators.iter().map(|secret| made(run(secret, &web), "SecretID")).collect();
+    let webs: Vec<String> = administrators.iter().map(|secret| json_field(run(secret, &web), "SecretID")).collect();
     let refused = run(&administrators[0], &["acl", "token", "create", "--service-identity", "team-b/web"]);
     assert!(refused.output_or_reason().unwrap_err().contains("in namespace `team-a` cannot link to"));
     let out = directory.path().join("leaf");
@@ -52,7 +51,7 @@ fn two_teams_have_a_web_each_and_what_is_deleted_reaches_nobody() {
     let refused = run(&webs[0], &["leaf", "get", "team-b/web", "--out", &out.display().to_string()]);
     assert!(refused.output_or_reason().unwrap_err().contains("service:write"));
 
-    // Their agent serves both on one host, and tells them apart.
+    // One agent serves both `web` services, each with its own identity.
     let host = agent(&cluster, "n1", &directory);
     let uri = |secret: &str| {
         let answer = get(&host.client().with_token(secret), &leaf_path("web"));
@@ -62,30 +61,30 @@ fn two_teams_have_a_web_each_and_what_is_deleted_reaches_nobody() {
     let (a, b) = (uri(&webs[0]), uri(&webs[1]));
     assert!(a.contains("/ns/team-a/") && b.contains("/ns/team-b/"), "{a} {b}");
 
-    // Who may reach a service, its own team decides.
+    // Only the destination's team may write an intention for it.
     run(&administrators[1], &["intention", "create", "team-a/web", "web", "--allow"]).expect_output();
     let refused = run(&administrators[0], &["intention", "create", "web", "team-b/web", "--allow"]);
     assert!(refused.output_or_reason().unwrap_err().contains("intention:write"));
-    let asked = |client: &str| {
+    let authorize = |client: &str| {
         let question = json!({ "Target": "web", "ClientCertURI": client, "ClientCertSerial": "01" });
         let client = host.client().with_token(&webs[1]);
         client.send("POST", "/v1/agent/connect/authorize", Some(&question)).map(|answer| answer.json())
     };
-    wait::until("the agent to hear of the intention", || {
-        let answer = asked(&a)?;
+    wait::until("the agent to receive the intention", || {
+        let answer = authorize(&a)?;
         wait::holds(answer["Authorized"] == json!(true), || answer.to_string())
     });
-    assert_eq!(asked(&b).expect("an answer")["Authorized"], json!(false));
+    assert_eq!(authorize(&b).expect("the server responds")["Authorized"], json!(false));
 
-    // With the namespace goes all that is in it, after it was said what that is.
+    // Deleting a non-empty namespace first lists its contents and requires `--force`.
     let refused = manage(&["namespace", "delete", "team-a"]).output_or_reason().unwrap_err();
     assert!(
         refused.contains("2 tokens, 1 policy, 0 roles and 1 intention") && refused.contains("--force"),
         "{refused}"
     );
     manage(&["namespace", "delete", "team-a", "--force"]).expect_output();
-    wait::until("the agent to hear that the namespace is gone", || {
-        let answer = asked(&a)?;
+    wait::until("the agent to report the deleted namespace", || {
+        let answer = authorize(&a)?;
         let reason = answer["Reason"].as_str().unwrap_or_default();
         wait::holds(reason.contains("`team-a` has been deleted"), || answer.to_string())
     });

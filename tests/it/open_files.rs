@@ -1,4 +1,4 @@
-//! Clients that connect and then do nothing: they take no file descriptor that the store or another server needs.
+//! Idle client connections must not use up the file descriptors that storage and peer connections need.
 
 use std::{
     io::ErrorKind,
@@ -15,14 +15,14 @@ use carrack_tests::{
     wait,
 };
 
-/// What the process may have open: far fewer than connections come.
+/// The server's open file limit, well below `IDLE`.
 const OPEN_FILES: usize = 256;
-/// Connections without a token.
+/// Number of idle, unauthenticated connections that the test opens.
 const IDLE: usize = 400;
 
-/// CVE-2020-7219 (Consul): connections without a bound.
+/// CVE-2020-7219 (Consul): the number of connections was unlimited.
 #[test]
-fn a_server_whose_clients_take_every_connection_goes_on_issuing() {
+fn a_server_at_its_connection_limit_keeps_issuing() {
     let mut cluster = Cluster::form(3);
     let limited = &mut cluster.servers[0];
     limited.stop();
@@ -31,28 +31,31 @@ fn a_server_whose_clients_take_every_connection_goes_on_issuing() {
     limited.wait_until_ready();
     cluster.wait_until_caught_up();
     let limited = &cluster.servers[0];
-    let status = limited.status(&cluster.token).expect("it answers");
-    let id = format!("spiffe://{}/ns/default/dc/dc1/svc/web", status["TrustDomain"].as_str().expect("it has one"));
+    let status = limited.status(&cluster.token).expect("the server responds");
+    let id = format!(
+        "spiffe://{}/ns/default/dc/dc1/svc/web",
+        status["TrustDomain"].as_str().expect("the response has this field")
+    );
 
     // The usual soft limit of 1,024 is too low for these connections together with those of other tests.
     OpenFileLimit::raise();
     let idle: Vec<TcpStream> = (0..IDLE).map(|_| connect(limited.http)).collect();
-    wait::until("the port to be full", || {
+    wait::until("the HTTP port to reach its connection limit", || {
         let open = idle.iter().filter(|stream| is_open(stream)).count();
         wait::holds(open > 0 && open < OPEN_FILES, || format!("{open} connections are open"))
     });
     let full_at = written_at(limited);
-    let signer = wait::until("its other ports to answer", || Signer::of(limited).map_err(|error| format!("{error:#}")));
-    wait::until("files to be written meanwhile", || {
+    let signer = wait::until("the gRPC port to respond", || Signer::of(limited).map_err(|error| format!("{error:#}")));
+    wait::until("the server to write a file while at its connection limit", || {
         let signed = signer.sign(&cluster.token, &CsrKey::make().request(&[San::Uri(&id)]));
         signed.map_err(|status| status.to_string())?;
-        wait::holds(written_at(limited) > full_at, || "the high-water file is as old as before".into())
+        wait::holds(written_at(limited) > full_at, || "the high-water file has not been rewritten".into())
     });
-    assert!(idle.iter().any(is_open), "the clients were there all the while");
+    assert!(idle.iter().any(is_open), "all idle connections closed before the check finished");
     drop(idle);
 
-    let metrics = wait::until("its HTTP port to answer again", || limited.client().send("GET", "/metrics", None));
-    // No client had shown a token: the oldest connections made room for the next.
+    let metrics = wait::until("the HTTP port to respond again", || limited.client().send("GET", "/metrics", None));
+    // No client presented a token, so the server evicted the oldest connections to accept new ones.
     let refused = "reason=\"made_room\"";
     assert!(metrics.body.lines().any(|line| line.contains(refused) && !line.ends_with(" 0")), "{}", metrics.body);
     assert!(!limited.log().contains("Too many open files"), "{}", limited.log_tail());
@@ -62,16 +65,16 @@ fn a_server_whose_clients_take_every_connection_goes_on_issuing() {
 
 fn connect(address: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{address}: {error}"));
-    stream.set_nonblocking(true).expect("it can be asked without waiting");
+    stream.set_nonblocking(true).expect("the socket can be set to non-blocking");
     stream
 }
 
-/// Whether the server has not closed it.
+/// Returns whether the server still keeps the connection open.
 fn is_open(stream: &TcpStream) -> bool {
     stream.peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
-/// When the server made a file last that it writes about every second while it has something to keep.
+/// Returns the modification time of the high-water file, which a busy server rewrites about once per second.
 fn written_at(server: &Server) -> SystemTime {
     let file = server.data_directory().join("snapshots/high-water");
     let written = file.metadata().and_then(|metadata| metadata.modified());

@@ -17,7 +17,7 @@ fn send(client: &Http, method: &str, path: &str, body: &Value, status: u16) -> V
 }
 
 #[test]
-fn a_request_for_a_secondary_reaches_it_and_global_writes_go_on_to_the_primary() {
+fn a_request_with_dc_reaches_the_secondary_and_global_writes_reach_the_primary() {
     let wan = Wan::new(Duration::ZERO);
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
@@ -47,8 +47,8 @@ fn a_request_for_a_secondary_reaches_it_and_global_writes_go_on_to_the_primary()
     // The token is checked before the body is parsed, also where the receiving server inspects the body before it
     // forwards it.
     let local = |policies: Value| {
-        let made = send(&dc1, "PUT", "/v1/acl/token", &json!({ "Local": true, "Policies": policies }), 200);
-        secondary.any().client().with_token(made["SecretID"].as_str().expect("a secret"))
+        let created = send(&dc1, "PUT", "/v1/acl/token", &json!({ "Local": true, "Policies": policies }), 200);
+        secondary.any().client().with_token(created["SecretID"].as_str().expect("a secret"))
     };
     let (weak, operator) = (local(json!([])), local(json!([{ "Name": "operator" }])));
     let unknown = secondary.any().client().with_token("99999999-8888-7777-6666-555555555555");

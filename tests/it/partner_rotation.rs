@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::rotation::{carrack, rotate, status, wait_until_over};
 
-/// Gives a wait of three hours, so that no test can pass by outlasting it.
+/// These flags make a rotation wait three hours for partners, so that no test can pass by outlasting the wait.
 const POLLED: [&str; 3] = ["--bundle-polled", "--bundle-refresh-hint", "1h"];
 
 fn restart_as_polled(server: &mut Server) {
@@ -29,7 +29,7 @@ fn expect_planned_wait(cluster: &Cluster) {
     });
 }
 
-/// Waits until the partner wait is the only thing that holds the rotation up, and returns its end.
+/// Waits until only the partner wait blocks the rotation, and returns the time at which that wait ends.
 #[track_caller]
 fn wait_for_partner_wait(cluster: &Cluster) -> String {
     wait::until("the partner wait", || {
@@ -42,7 +42,10 @@ fn wait_for_partner_wait(cluster: &Cluster) -> String {
 #[test]
 fn a_rotation_activates_by_itself_after_three_refresh_intervals() {
     let cluster = Cluster::form_with(1, &["--bundle-polled", "--bundle-refresh-hint", "1s"]);
-    assert_eq!(cluster.any().client().read("/v1/carrack/bundle").expect("it is public")["spiffe_refresh_hint"], 1);
+    assert_eq!(
+        cluster.any().client().read("/v1/carrack/bundle").expect("the bundle needs no token")["spiffe_refresh_hint"],
+        1
+    );
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
     let last = status(cluster.any(), &cluster.token).expect("a status")["LastRotation"].take();
     // Cluster time, as recorded in the log. The leader's estimate of it may be slightly ahead.

@@ -1,4 +1,4 @@
-//! Proxies of other meshes: each gets its certificate as from its own mesh's CA, by the token of its pod.
+//! Linkerd and Istio proxies get certificates through their mesh's own CA protocol, authenticated by their pod's token.
 
 mod rotations;
 
@@ -43,7 +43,7 @@ use tonic::{
 
 const AUDIENCE: &str = "identity.l5d.io";
 
-/// The proxy beside a container, with what Linkerd's injector gives it.
+/// A Linkerd sidecar proxy, with the identity and trust anchors that Linkerd's injector configures.
 struct Proxy {
     identity: String,
     key: SecretKey,
@@ -54,14 +54,14 @@ struct Proxy {
 impl Proxy {
     fn new(account: &str, trust_domain: &str, anchors: &Arc<RootCertStore>) -> Self {
         let identity = format!("{account}.serviceaccount.identity.linkerd.{trust_domain}");
-        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key can be made");
-        let signer = AwsLcKeyFactory.signer(&key).expect("it signs");
+        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("key generation succeeds");
+        let signer = AwsLcKeyFactory.signer(&key).expect("the key can sign");
         let name = Identity::LinkerdDns(identity.as_str().into());
         let csr = build_csr(&*signer, &RequestedName::Leaf(&name)).expect("a request").as_bytes().to_vec();
         Self { identity, key, csr, anchors: anchors.clone() }
     }
 
-    fn asks(&self, token: &str) -> CertifyRequest {
+    fn certify_request(&self, token: &str) -> CertifyRequest {
         CertifyRequest {
             identity: self.identity.clone(),
             token: token.as_bytes().to_vec().into(),
@@ -93,9 +93,9 @@ fn store(roots: &str) -> Arc<RootCertStore> {
     Arc::new(anchors)
 }
 
-/// Makes the auth method that knows the tokens of a cluster.
+/// Creates the auth method `k8s` for a Kubernetes cluster.
 #[track_caller]
-fn know(cluster: &Cluster, kubernetes: &Kubernetes, reviewer: &str) {
+fn create_k8s_method(cluster: &Cluster, kubernetes: &Kubernetes, reviewer: &str) {
     put_method(cluster, "k8s", kubernetes, reviewer);
 }
 
@@ -106,16 +106,16 @@ fn put_method(cluster: &Cluster, name: &str, kubernetes: &Kubernetes, reviewer: 
         json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
     let method = json!({ "Name": name, "Type": "kubernetes", "Config": config });
     let client = cluster.any().client().with_token(&cluster.token);
-    let made = client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("an answer comes");
-    assert_eq!(made.status, 200, "{}", made.body);
-    made.json()["Warning"].to_string()
+    let created = client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("the server responds");
+    assert_eq!(created.status, 200, "{}", created.body);
+    created.json()["Warning"].to_string()
 }
 
 fn problems(cluster: &Cluster) -> String {
     cluster.any().status(&cluster.token).expect("a status")["Problems"].to_string()
 }
 
-/// As a proxy connects: it expects the name of the identity service below its anchors, and offers no ALPN.
+/// Connects like a Linkerd proxy: verifies the identity service's name against `anchors`, and offers no ALPN.
 async fn connect(address: SocketAddr, service: String, anchors: Arc<RootCertStore>) -> Result<Channel, String> {
     let config = ClientConfig::builder().with_root_certificates(anchors).with_no_client_auth();
     let tls = TlsConnector::from(Arc::new(config));
@@ -127,40 +127,44 @@ async fn connect(address: SocketAddr, service: String, anchors: Arc<RootCertStor
     endpoint.connect_with_connector(connector).await.map_err(|error| format!("{error:?}"))
 }
 
-/// Two proxies open a connection as they do in the mesh: each verifies the other's name, or its chain.
-async fn shake_hands(server: (&Proxy, &CertifyResponse), client: (&Proxy, &CertifyResponse)) -> Result<(), String> {
+/// Runs an mTLS handshake between two proxies. The client verifies the server's name, and both verify the peer's chain.
+async fn mtls_handshake(server: (&Proxy, &CertifyResponse), client: (&Proxy, &CertifyResponse)) -> Result<(), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
-    let ((server, shown), (client, own)) = (server, client);
+    let ((server, server_response), (client, client_response)) = (server, client);
     let verifier = WebPkiClientVerifier::builder(server.anchors.clone()).build().map_err(|error| text(&error))?;
-    let accepts = ServerConfig::builder().with_client_cert_verifier(verifier);
-    let accepts = accepts.with_single_cert(Proxy::chain(shown), server.private_key()).map_err(|error| text(&error))?;
-    let opens = ClientConfig::builder().with_root_certificates(client.anchors.clone());
-    let opens = opens.with_client_auth_cert(Proxy::chain(own), client.private_key()).map_err(|error| text(&error))?;
+    let server_config = ServerConfig::builder().with_client_cert_verifier(verifier);
+    let server_config = server_config
+        .with_single_cert(Proxy::chain(server_response), server.private_key())
+        .map_err(|error| text(&error))?;
+    let client_config = ClientConfig::builder().with_root_certificates(client.anchors.clone());
+    let client_config = client_config
+        .with_client_auth_cert(Proxy::chain(client_response), client.private_key())
+        .map_err(|error| text(&error))?;
     let name = ServerName::try_from(server.identity.clone()).map_err(|error| text(&error))?;
     let (one, other) = duplex(64 * 1024);
     let accepting = async {
-        let mut stream = TlsAcceptor::from(Arc::new(accepts)).accept(one).await?;
+        let mut stream = TlsAcceptor::from(Arc::new(server_config)).accept(one).await?;
         stream.write_all(b"!").await?;
         stream.flush().await
     };
     let opening = async {
         let mut answer = [0];
-        TlsConnector::from(Arc::new(opens)).connect(name, other).await?.read_exact(&mut answer).await
+        TlsConnector::from(Arc::new(client_config)).connect(name, other).await?.read_exact(&mut answer).await
     };
     tokio::try_join!(accepting, opening).map(drop).map_err(|error| text(&error))
 }
 
 #[test]
-fn proxies_are_certified_by_the_token_of_their_pod_and_know_each_other() {
+fn linkerd_proxies_get_certificates_with_their_pod_token_and_complete_mtls() {
     let address = free_address();
     let cluster = Cluster::form_with(1, &["--listen-linkerd", &address.to_string()]);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     kubernetes.make_account("shop", "api");
     let status = cluster.any().status(&cluster.token).expect("a status");
-    let trust_domain = status["TrustDomain"].as_str().expect("it names the trust domain");
+    let trust_domain = status["TrustDomain"].as_str().expect("the status has the trust domain");
     let anchors = anchors(&cluster);
     let service = format!("linkerd-identity.linkerd.serviceaccount.identity.linkerd.{trust_domain}");
-    let channel = wait::until("the identity service shows its name", || {
+    let channel = wait::until("a TLS connection to the identity service", || {
         runtime().block_on(connect(address, service.clone(), anchors.clone()))
     });
     let certify = |request: CertifyRequest| -> Result<CertifyResponse, Status> {
@@ -173,48 +177,62 @@ fn proxies_are_certified_by_the_token_of_their_pod_and_know_each_other() {
     let (web, api) = (Proxy::new("web.shop", trust_domain, &anchors), Proxy::new("api.shop", trust_domain, &anchors));
     let token = kubernetes.token("shop", "web", &[AUDIENCE]);
 
-    refused(web.asks(&token), Code::Unavailable, "carrack acl auth-method create --type kubernetes");
+    refused(web.certify_request(&token), Code::Unavailable, "carrack acl auth-method create --type kubernetes");
     assert!(problems(&cluster).contains("Linkerd proxies cannot get certificates"), "{}", problems(&cluster));
-    know(&cluster, &kubernetes, &reviewer);
-    // The method of another cluster changes nothing, although its name sorts first.
+    create_k8s_method(&cluster, &kubernetes, &reviewer);
+    // An auth method for another Kubernetes cluster is ignored, although its name sorts first.
     let (other_cluster, other_reviewer) = Kubernetes::with_reviewer();
     let warning = put_method(&cluster, "another", &other_cluster, &other_reviewer);
     assert!(warning.contains("only the oldest, `k8s`; set linkerd.auth_method"), "{warning}");
 
-    let of_web = certify(web.asks(&token)).expect("the pod is who it says");
-    let of_api = certify(api.asks(&kubernetes.token("shop", "api", &[AUDIENCE]))).expect("so is the other");
-    let ends = of_web.valid_until.as_ref().expect("it says when it ends").seconds;
-    let now = i64::try_from(std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs()).expect("it fits");
-    assert!((now + 86_000..=now + 86_460).contains(&ends), "a day: {ends} at {now}");
-    runtime().block_on(shake_hands((&web, &of_web), (&api, &of_api))).expect("the proxies know each other");
+    let of_web = certify(web.certify_request(&token)).expect("the pod's token is accepted");
+    let of_api = certify(api.certify_request(&kubernetes.token("shop", "api", &[AUDIENCE])))
+        .expect("the api pod's token is accepted");
+    let expires_at = of_web.valid_until.as_ref().expect("the response has valid_until").seconds;
+    let now = i64::try_from(std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs()).expect("the time fits in i64");
+    assert!(
+        (now + 86_000..=now + 86_460).contains(&expires_at),
+        "expected expiry one day after {now}, got {expires_at}"
+    );
+    runtime().block_on(mtls_handshake((&web, &of_web), (&api, &of_api))).expect("the mTLS handshake succeeds");
     let other = Proxy::new("db.shop", trust_domain, &anchors);
     let as_other = Proxy { identity: other.identity.clone(), ..Proxy::new("web.shop", trust_domain, &anchors) };
-    runtime().block_on(shake_hands((&as_other, &of_web), (&api, &of_api))).expect_err("web is not db");
+    runtime()
+        .block_on(mtls_handshake((&as_other, &of_web), (&api, &of_api)))
+        .expect_err("web's certificate must not be valid for db");
 
-    refused(other.asks(&token), Code::FailedPrecondition, "requested identity did not match provided token");
+    refused(other.certify_request(&token), Code::FailedPrecondition, "requested identity did not match provided token");
     refused(
-        CertifyRequest { identity: web.identity.clone(), ..other.asks(&token) },
+        CertifyRequest { identity: web.identity.clone(), ..other.certify_request(&token) },
         Code::FailedPrecondition,
         "CSR name",
     );
-    refused(web.asks(&kubernetes.token("shop", "web", &["carrack"])), Code::FailedPrecondition, "authenticated");
-    refused(web.asks(&kubernetes.token("shop", "web", &[])), Code::FailedPrecondition, "authenticated");
-    refused(web.asks(""), Code::InvalidArgument, "missing token");
     refused(
-        CertifyRequest { certificate_signing_request: vec![1, 2].into(), ..web.asks(&token) },
+        web.certify_request(&kubernetes.token("shop", "web", &["carrack"])),
+        Code::FailedPrecondition,
+        "authenticated",
+    );
+    refused(web.certify_request(&kubernetes.token("shop", "web", &[])), Code::FailedPrecondition, "authenticated");
+    refused(web.certify_request(""), Code::InvalidArgument, "missing token");
+    refused(
+        CertifyRequest { certificate_signing_request: vec![1, 2].into(), ..web.certify_request(&token) },
         Code::InvalidArgument,
         "",
     );
     kubernetes.delete_account("shop", "api");
-    refused(api.asks(&kubernetes.token("shop", "web", &[AUDIENCE])), Code::FailedPrecondition, "did not match");
+    refused(
+        api.certify_request(&kubernetes.token("shop", "web", &[AUDIENCE])),
+        Code::FailedPrecondition,
+        "did not match",
+    );
 
-    // The record names the proxy, and what has entitled it.
+    // The issuance log records the proxy's identity and the token review that authorized it.
     let export = cluster.carrack(&["issuance", "export"]).expect_output();
     assert!(export.contains(&web.identity) && export.contains("review k8s "), "{export}");
 
     assert!(!problems(&cluster).contains("Linkerd"), "{}", problems(&cluster));
     kubernetes.fail(Some(Fault::Status(401)));
-    refused(web.asks(&token), Code::Unavailable, "its reviewer token");
+    refused(web.certify_request(&token), Code::Unavailable, "its reviewer token");
     assert!(problems(&cluster).contains("its reviewer token"), "{}", problems(&cluster));
     kubernetes.fail(None);
     cluster.carrack(&["acl", "auth-method", "delete", "k8s"]).expect_output();
@@ -225,7 +243,7 @@ fn proxies_are_certified_by_the_token_of_their_pod_and_know_each_other() {
     );
     // A method with another name for the same cluster is accepted as soon as it has certified a known account.
     put_method(&cluster, "another", &kubernetes, &reviewer);
-    certify(web.asks(&token)).expect("the cluster is the same");
+    certify(web.certify_request(&token)).expect("the auth method points to the original Kubernetes cluster");
     assert!(!problems(&cluster).contains("Linkerd"), "{}", problems(&cluster));
 }
 
@@ -235,52 +253,60 @@ fn istio_agents_get_the_identity_of_their_service_account() {
     let cluster = Cluster::form_with(1, &["--listen-istio", &address.to_string(), "--istio-auth-method", "k8s"]);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     assert!(problems(&cluster).contains("istio.auth_method names the auth method `k8s`, which does not exist"));
-    know(&cluster, &kubernetes, &reviewer);
+    create_k8s_method(&cluster, &kubernetes, &reviewer);
     let status = cluster.any().status(&cluster.token).expect("a status");
-    let trust_domain = status["TrustDomain"].as_str().expect("it names the trust domain");
+    let trust_domain = status["TrustDomain"].as_str().expect("the status has the trust domain");
 
-    // The root of a server's own certificate is what Istio calls CA_ROOT_CA.
-    let server_ca = fs::read_to_string(cluster.any().data_directory().join("server-ca.pem")).expect("it is there");
-    let channel = runtime().block_on(connect(address, "localhost".into(), store(&server_ca))).expect("it answers");
-    let key = AwsLcKeyFactory.generate(KeyKind::Rsa2048).expect("a key can be made");
-    let signer = AwsLcKeyFactory.signer(&key).expect("it signs");
-    let ask = |named: &str, token: &str, seconds: i64| {
+    // Istio's `CA_ROOT_CA` setting is the server CA, which signs the server's own certificate.
+    let server_ca = fs::read_to_string(cluster.any().data_directory().join("server-ca.pem")).expect("the file exists");
+    let channel = runtime()
+        .block_on(connect(address, "localhost".into(), store(&server_ca)))
+        .expect("the Istio port accepts TLS");
+    let key = AwsLcKeyFactory.generate(KeyKind::Rsa2048).expect("key generation succeeds");
+    let signer = AwsLcKeyFactory.signer(&key).expect("the key can sign");
+    let request_chain = |named: &str, token: &str, seconds: i64| {
         let name = Identity::Spiffe(format!("spiffe://{trust_domain}/ns/shop/sa/{named}").parse().expect("an id"));
         let csr = build_csr(&*signer, &RequestedName::Leaf(&name)).expect("a request");
         let csr = pem::encode(pem::CERTIFICATE_REQUEST, &csr);
         let mut request = Request::new(IstioCertificateRequest { csr, validity_duration: seconds });
         if !token.is_empty() {
-            let shown = format!("Bearer {token}").parse().expect("a metadata value");
-            request.metadata_mut().insert("authorization", shown);
+            let bearer = format!("Bearer {token}").parse().expect("a metadata value");
+            request.metadata_mut().insert("authorization", bearer);
         }
-        let asked = runtime().block_on(IstioCertificateServiceClient::new(channel.clone()).create_certificate(request));
-        asked.map(|answer| answer.into_inner().cert_chain)
+        let response =
+            runtime().block_on(IstioCertificateServiceClient::new(channel.clone()).create_certificate(request));
+        response.map(|answer| answer.into_inner().cert_chain)
     };
     let token = kubernetes.token("shop", "web", &["istio-ca"]);
-    let chain = ask("web", &token, 3600).expect("the pod is who it says");
+    let chain = request_chain("web", &token, 3600).expect("the pod's token is accepted");
     assert!(chain.len() >= 3 && chain.iter().all(|pem| pem.ends_with("-----END CERTIFICATE-----\n")), "{chain:?}");
-    let (roots, served) = chain.split_last().expect("it is long enough");
+    let (roots, served) = chain.split_last().expect("the chain is not empty");
     let der = |pem: &String| CertificateDer::from(pem::decode_certificates(pem).expect("PEM")[0].as_bytes().to_vec());
     let served: Vec<_> = served.iter().map(der).collect();
     let verifier = WebPkiClientVerifier::builder(store(roots)).build().expect("roots");
-    verifier.verify_client_cert(&served[0], &served[1..], UnixTime::now()).expect("the chain leads to the last text");
+    verifier
+        .verify_client_cert(&served[0], &served[1..], UnixTime::now())
+        .expect("the chain verifies against the roots in its last element");
     let facts = CertificateFacts::read(&served[0]).expect("a leaf");
     assert_eq!(facts.uris, [format!("spiffe://{trust_domain}/ns/shop/sa/web")]);
-    let life = facts.not_after.since(facts.not_before);
-    assert!(life <= Duration::from_secs(3600 + 120), "it lives as long as it was asked for: {life:?}");
+    let lifetime = facts.not_after.since(facts.not_before);
+    assert!(
+        lifetime <= Duration::from_secs(3600 + 120),
+        "expected the requested lifetime of one hour, got {lifetime:?}"
+    );
 
     let refused = |named: &str, token: &str, code: Code| {
-        let status = ask(named, token, 0).expect_err("it is refused");
+        let status = request_chain(named, token, 0).expect_err("the request must be refused");
         assert_eq!(status.code(), code, "{status:?}");
     };
     refused("api", &token, Code::PermissionDenied);
     refused("web", "", Code::Unauthenticated);
     refused("web", &kubernetes.token("shop", "web", &["carrack"]), Code::Unauthenticated);
-    // No token of ours entitles to such a name, not even the one that manages everything.
+    // No ACL token may sign an Istio identity, not even the management token.
     let name = Identity::Spiffe(format!("spiffe://{trust_domain}/ns/shop/sa/web").parse().expect("an id"));
     let csr = build_csr(&*signer, &RequestedName::Leaf(&name)).expect("a request");
     let body = json!({ "Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr) });
     let client = cluster.any().client().with_token(&cluster.token);
-    let signed = client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("an answer comes");
+    let signed = client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server responds");
     assert_eq!(signed.status, 403, "{}", signed.body);
 }

@@ -30,7 +30,8 @@ use self::tls::Credential;
 /// Fails a test instead of letting it hang.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The trust domain `ours.test` with one agent, at which this user is `api` and `web`. `api` may reach `web`.
+/// The trust domain `ours.test` with one agent, which grants the current Unix user the identities `api` and `web`. An
+/// intention allows `api` to reach `web`.
 struct Host {
     cluster: Cluster,
     agent: Agent,
@@ -69,7 +70,7 @@ impl Host {
         proxy
     }
 
-    /// A certificate that nothing renews.
+    /// Issues a certificate for `service` that is never renewed.
     fn credential(&self, service: &str) -> Credential {
         let directory = tempfile::tempdir_in(self.directory.path()).expect("a directory");
         Credential::read(&LeafFiles::make(&self.cluster, service, directory.path()))
@@ -127,7 +128,10 @@ fn localhost_reaches_a_program_on_either_loopback_address() {
     Talk::begin(outbound).expect("a program on 127.0.0.1 is reached");
     drop(web);
     // A machine can have IPv6 disabled.
-    let Ok(program) = TcpListener::bind(("::1", free_address().port())) else { return };
+    let Ok(program) = TcpListener::bind(("::1", free_address().port())) else {
+        eprintln!("skipped: the IPv6 half of this test, because ::1 cannot be bound");
+        return;
+    };
     let port = program.local_addr().expect("an address").port();
     let _web = host.proxy("web", &format!("--listen {inbound} --to localhost:{port}"));
     let mut client = connect(outbound);

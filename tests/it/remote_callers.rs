@@ -1,4 +1,5 @@
-//! A secondary's server gains nothing from the token digests that it stores, and little from its own identity.
+//! Authorization of requests between datacenters. A secondary's server cannot authenticate with the token digests that
+//! it stores, and its own identity permits only a few routes.
 
 use std::time::Duration;
 
@@ -67,7 +68,7 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
     }
 
     let primary = state(&dc1);
-    let secondary = primary.datacenters().find(|it| it.name.as_str() == "dc2").expect("it has joined");
+    let secondary = primary.datacenters().find(|it| it.name.as_str() == "dc2").expect("dc2 has joined the federation");
     let reader = Reader::Datacenter(secondary.name.clone(), secondary.cluster);
     assert!(primary.reader_level_update(reader, FeatureLevel(3)).is_none(), "a secondary must not lower its level");
     Ok(())

@@ -1,4 +1,4 @@
-//! The whole datacenter stops, by a power failure or on request, and comes back with everything that it had.
+//! A whole datacenter stops, by a crash or a clean shutdown, and restarts with all of its state.
 
 use carrack_tests::{
     cluster::Cluster,
@@ -12,21 +12,21 @@ use carrack_tests::{
 use serde_json::{Value, json};
 
 const CLIENTS: usize = 8;
-/// Certificates that were received before the power fails.
+/// Number of certificates that clients receive before all servers are killed.
 const RECEIVED_BEFORE: usize = 100;
 
 #[test]
-fn a_datacenter_that_loses_power_under_load_and_one_that_is_stopped_come_back_with_everything() {
+fn a_datacenter_keeps_its_state_across_a_crash_under_load_and_a_clean_stop() {
     let mut cluster = Cluster::form(3);
-    let secret = make_policy_and_token(&cluster);
-    let before = everything(&cluster);
+    let secret = create_policy_and_token(&cluster);
+    let before = visible_state(&cluster);
     let load = Load::start(&cluster, CLIENTS);
     load.wait_for_count(RECEIVED_BEFORE);
     cluster.kill_all();
     let received = load.stop();
 
     start_all(&mut cluster);
-    assert_eq!(everything(&cluster), before);
+    assert_eq!(visible_state(&cluster), before);
     expect_all_recorded(&cluster.issuance_logs(), &received);
     for position in 0..cluster.servers.len() {
         expect_issued(&cluster, position, &secret);
@@ -34,10 +34,10 @@ fn a_datacenter_that_loses_power_under_load_and_one_that_is_stopped_come_back_wi
 
     let logs = cluster.issuance_logs();
     for server in &mut cluster.servers {
-        assert!(server.stop().success(), "{} did not stop well\n{}", server.name, server.log_tail());
+        assert!(server.stop().success(), "{} did not exit cleanly\n{}", server.name, server.log_tail());
     }
     start_all(&mut cluster);
-    assert_eq!(everything(&cluster), before);
+    assert_eq!(visible_state(&cluster), before);
     assert!(cluster.issuance_logs() == logs, "a clean stop changed the issuance log");
     for position in 0..cluster.servers.len() {
         expect_issued(&cluster, position, &secret);
@@ -45,23 +45,23 @@ fn a_datacenter_that_loses_power_under_load_and_one_that_is_stopped_come_back_wi
 }
 
 #[test]
-fn a_server_that_comes_back_at_other_addresses_is_found_there_whether_it_followed_or_led() {
+fn a_follower_or_leader_that_restarts_at_new_addresses_is_reachable_there() {
     let mut cluster = Cluster::form(3);
     for name in [cluster.followers().remove(0), cluster.leader()] {
         cluster.server(&name).stop();
-        // Another leader than the one that it remembers, which calls it at the old address.
+        // Wait for a leader among the remaining servers. It only has the stopped server's old address.
         cluster.leader();
         let server = cluster.server(&name);
         (server.raft, server.grpc, server.http) = (free_address(), free_address(), free_address());
         let (raft, grpc) = (server.raft.to_string(), server.grpc.to_string());
         server.start(Start::Again);
         server.wait_until_ready();
-        for asked in &cluster.servers {
-            wait::until(&format!("{} to know where {name} is", asked.name), || {
-                let members = asked.client().with_token(&cluster.token).read("/v1/carrack/members?stale")?;
-                let members = members.as_array().ok_or("no members are shown")?;
+        for observer in &cluster.servers {
+            wait::until(&format!("{} to record the new address of {name}", observer.name), || {
+                let members = observer.client().with_token(&cluster.token).read("/v1/carrack/members?stale")?;
+                let members = members.as_array().ok_or("the response is not a list of members")?;
                 let member = members.iter().find(|member| member["NodeName"] == name.as_str());
-                let member = member.ok_or_else(|| format!("{name} is no member"))?;
+                let member = member.ok_or_else(|| format!("{name} is not a member"))?;
                 let is_there = member["RaftAddress"] == raft.as_str() && member["GrpcAddress"] == grpc.as_str();
                 wait::holds(is_there, || member.to_string())
             });
@@ -82,21 +82,21 @@ fn start_all(cluster: &mut Cluster) {
     cluster.wait_until_caught_up();
 }
 
-/// Gives the secret of a token for the service `web` alone.
-fn make_policy_and_token(cluster: &Cluster) -> String {
+/// Creates a policy and a token for only the service `web`, and returns the token's secret.
+fn create_policy_and_token(cluster: &Cluster) -> String {
     let client = cluster.any().client().with_token(&cluster.token);
     let policy = json!({ "Name": "web", "Rules": "service \"web\" { policy = \"write\" }" });
-    let made = client.send("PUT", "/v1/acl/policy", Some(&policy)).expect("an answer");
-    assert_eq!(made.status, 200, "{}", made.body);
+    let created = client.send("PUT", "/v1/acl/policy", Some(&policy)).expect("the server responds");
+    assert_eq!(created.status, 200, "{}", created.body);
     let token = json!({ "Description": "of web", "Policies": [{ "Name": "web" }] });
-    let made = client.send("PUT", "/v1/acl/token", Some(&token)).expect("an answer");
-    assert_eq!(made.status, 200, "{}", made.body);
+    let created = client.send("PUT", "/v1/acl/token", Some(&token)).expect("the server responds");
+    assert_eq!(created.status, 200, "{}", created.body);
     cluster.wait_until_caught_up();
-    made.json()["SecretID"].as_str().expect("a secret").to_owned()
+    created.json()["SecretID"].as_str().expect("a secret").to_owned()
 }
 
-/// What every server shows of its tokens, policies, roots and issuers.
-fn everything(cluster: &Cluster) -> Vec<Vec<Value>> {
+/// Returns each server's tokens, policies, roots, IDs and issuers.
+fn visible_state(cluster: &Cluster) -> Vec<Vec<Value>> {
     let paths = ["/v1/acl/tokens?stale", "/v1/acl/policies?stale", "/v1/connect/ca/roots?stale"];
     let of = |position: usize| {
         let server = &cluster.servers[position];
@@ -123,10 +123,10 @@ fn expect_all_recorded(logs: &[IssuanceLog], received: &[Received]) {
 fn sign(cluster: &Cluster, position: usize, secret: &str) -> Answer {
     let body = json!({ "Csr": csr(cluster, "web") });
     let client = cluster.servers[position].client().with_token(secret);
-    client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("an answer")
+    client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server responds")
 }
 
-/// Each server issues with the key that it has had all along, at the first request.
+/// Asserts that a restarted server issues a certificate on the first request, without waiting for a new issuer.
 fn expect_issued(cluster: &Cluster, position: usize, secret: &str) {
     let issued = sign(cluster, position, secret);
     assert_eq!(issued.status, 200, "{}: {}", cluster.servers[position].name, issued.body);

@@ -39,10 +39,10 @@ pub(crate) fn rotate(cluster: &Cluster, flags: &[&str]) -> u64 {
     carrack(cluster, &arguments)["ID"].as_u64().expect("the id of a rotation")
 }
 
-/// Waits until the rotation is over, and answers how it ended.
+/// Waits until the rotation has ended, and returns its final phase.
 #[track_caller]
 pub(crate) fn wait_until_over(cluster: &Cluster, id: u64) -> String {
-    wait::until("the rotation to be over", || {
+    wait::until("the rotation to end", || {
         let status = status(cluster.any(), &cluster.token)?;
         let last = &status["LastRotation"];
         wait::holds(status["Rotation"].is_null() && last["ID"] == id, || status["Rotation"].to_string())?;
@@ -50,9 +50,9 @@ pub(crate) fn wait_until_over(cluster: &Cluster, id: u64) -> String {
     })
 }
 
-/// Waits until the rotation waits for something that is called so.
+/// Waits until one of the rotation's `Waits` contains `what`.
 #[track_caller]
-fn wait_for_wait(cluster: &Cluster, what: &str) {
+fn wait_until_blocked_by(cluster: &Cluster, what: &str) {
     wait::until(what, || {
         let status = status(cluster.any(), &cluster.token)?;
         let waits = status["Rotation"]["Waits"].to_string();
@@ -60,7 +60,7 @@ fn wait_for_wait(cluster: &Cluster, what: &str) {
     });
 }
 
-/// The roots of the bundle, by whether they are active.
+/// Returns each root in the trust bundle, paired with whether it is active.
 pub(crate) fn roots(client: &Http, path: &str) -> Vec<(bool, Der)> {
     let bundle = get(client, path).json();
     let roots = bundle["Roots"].as_array().expect("roots").iter().map(|root| {
@@ -78,7 +78,7 @@ fn key_kind(root: &Der) -> String {
     CertificateFacts::read(root.as_bytes()).expect("a root").public_key.kind.to_string()
 }
 
-/// Whether a leaf, with the chain that it is served with, leads to this root alone.
+/// Returns whether a leaf and the chain served with it verify against only `root`.
 pub(crate) fn leads_to(leaf: &Value, root: &Der) -> bool {
     let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("a chain")).expect("PEM");
     let chain: Vec<&[u8]> = certificates[1..].iter().map(|der| der.as_bytes()).collect();
@@ -97,7 +97,7 @@ pub(crate) fn wait_for_leaf_under(client: &Http, service: &str, root: &Der) -> V
     };
     wait::until("a leaf under the active root", || {
         let leaf = expect_leaf(client, service);
-        wait::holds(issued_under(&leaf), || "it is under the former one".into())?;
+        wait::holds(issued_under(&leaf), || "the leaf is still under the previous root".into())?;
         Ok(leaf)
     })
 }
@@ -109,49 +109,49 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     let first = expect_leaf(&client, "web");
-    let [(true, former)] = &roots(&client, ROOTS)[..] else { panic!("one root") };
+    let [(true, former)] = &roots(&client, ROOTS)[..] else { panic!("expected exactly one root, which is active") };
 
-    // The rotation stops before it activates: nothing is issued under the new root, a second one is refused, and it can
-    // be taken back.
+    // Pause the rotation before activation. Nothing is issued under the new root, a second rotation is refused, and a
+    // rollback is possible.
     let id = rotate(&cluster, &["--key-type", "ec-p384", "--pause-before", "activate"]);
-    wait_for_wait(&cluster, "is paused before activation");
+    wait_until_blocked_by(&cluster, "is paused before activation");
     let refused = cluster.any().command(&cluster.token, &["ca", "rotate"]).run();
     assert_eq!(refused.code, Some(1), "{}", refused.errors);
     assert!(reports_in_progress(&refused.errors, id), "{}", refused.errors);
     assert_eq!(expect_leaf(&client, "web")["SerialNumber"], first["SerialNumber"]);
-    wait::until("the prepared root at the agent", || {
+    wait::until("the agent to receive the prepared root", || {
         let active: Vec<bool> = roots(&client, ROOTS).iter().map(|(is_active, _)| *is_active).collect();
         wait::holds(active == [true, false], || format!("{active:?}"))
     });
     carrack(&cluster, &["ca", "rollback", "--format", "json"]);
     assert_eq!(wait_until_over(&cluster, id), "abandoned");
-    wait::until("the bundle of before", || {
+    wait::until("the bundle to contain only the original root", || {
         let count = roots(&client, ROOTS).len();
         wait::holds(count == 1, || format!("{count} roots"))
     });
 
-    // It goes through, while the leader is killed.
+    // The next rotation completes although the leader is killed.
     let id = rotate(&cluster, &["--key-type", "ec-p384", "--pause-before", "activate"]);
-    wait_for_wait(&cluster, "is paused before activation");
+    wait_until_blocked_by(&cluster, "is paused before activation");
     let leader = cluster.leader();
     cluster.server(&leader).kill();
-    wait::until("another leader to let it go on", || cluster.carrack(&["ca", "resume"]).output_or_reason());
+    wait::until("a new leader to resume the rotation", || cluster.carrack(&["ca", "resume"]).output_or_reason());
     cluster.server(&leader).start(Start::Again);
     assert_eq!(wait_until_over(&cluster, id), "finished");
-    let (_, new) = wait::until("the agent to hear of the activation", || {
+    let (_, new) = wait::until("the agent to receive the new active root", || {
         let new = roots(&client, ROOTS).into_iter().find(|(is_active, root)| *is_active && root != former);
         new.ok_or_else(|| "the former root is active".into())
     });
     assert_eq!(key_kind(&new), "ec-p384");
     let second = wait_for_leaf_under(&client, "web", &new);
-    assert!(leads_to(&second, &new) && leads_to(&second, former), "the bridge leads to the former root");
+    assert!(leads_to(&second, &new) && leads_to(&second, former), "the leaf must verify against both roots");
     assert!(leads_to(&first, former) && !leads_to(&first, &new));
     let text = cluster.carrack(&["ca", "status"]).expect_output();
     for part in [&*format!("rotation {id} finished"), "active since", "retired since", "not removed yet: "] {
         assert!(text.contains(part), "{part}: {text}");
     }
 
-    // It is taken back: the former root is active again, and what was issued in between still verifies.
+    // After a rollback the previous root is active again, and leaves issued under the new root still verify.
     carrack(&cluster, &["ca", "rollback", "--format", "json"]);
     let back = wait_for_leaf_under(&client, "web", former);
     assert!(leads_to(&back, former));
@@ -166,12 +166,12 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
 }
 
 #[test]
-fn a_rotation_goes_through_two_datacenters() {
+fn a_rotation_completes_in_two_datacenters() {
     let wan = Wan::new(std::time::Duration::from_millis(5));
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let client = secondary.any().client().with_token(&secondary.token);
-    let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("one root") };
+    let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("expected exactly one root, which is active") };
     let id = rotate(&primary, &["--key-type", "rsa-2048"]);
     assert_eq!(wait_until_over(&primary, id), "finished");
     wait::until("the secondary to issue under the new root", || {
@@ -183,10 +183,10 @@ fn a_rotation_goes_through_two_datacenters() {
     assert_eq!(key_kind(new), "rsa-2048");
     let leaf = wait_for_leaf_under(&client, "web", new);
     assert!(leads_to(&leaf, new) && leads_to(&leaf, former));
-    // The secondary's operator is told where roots are rotated, and may do it from there.
-    let told = secondary.carrack(&["ca", "status"]).expect_output();
-    assert!(told.contains("Roots are rotated in the primary datacenter dc1"), "{told}");
-    wait::until("the primary to know it", || {
+    // `ca status` in the secondary reports that roots are rotated in the primary.
+    let output = secondary.carrack(&["ca", "status"]).expect_output();
+    assert!(output.contains("Roots are rotated in the primary datacenter dc1"), "{output}");
+    wait::until("the primary to see the activation in dc2", || {
         let status = status(primary.any(), &primary.token)?;
         let dc2 = status["Datacenters"].as_array().and_then(|all| all.iter().find(|it| it["Name"] == "dc2")).cloned();
         let dc2 = dc2.ok_or("dc2 is not shown")?;
@@ -194,9 +194,9 @@ fn a_rotation_goes_through_two_datacenters() {
     });
 }
 
-/// Two operators who want the same get it, and a third look undoes nothing.
+/// Two operators may both run `ca rollback`. A repeated rollback must not undo an earlier rotation.
 #[test]
-fn a_roll_back_that_is_said_again_changes_nothing_and_is_undone_by_its_number() {
+fn a_repeated_rollback_changes_nothing_and_an_earlier_rotation_needs_its_id() {
     let cluster = Cluster::form(1);
     let run = |arguments: &[&str]| cluster.carrack(arguments);
     let active = || {
@@ -204,7 +204,7 @@ fn a_roll_back_that_is_said_again_changes_nothing_and_is_undone_by_its_number() 
         let roots = status["Roots"].as_array().into_iter().flatten();
         roots.filter(|root| root["Phase"] == "active").map(|root| root["ID"].clone()).next().expect("an active root")
     };
-    // It keeps the first root in the bundle.
+    // This leaf keeps the first root in the bundle.
     expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
     let first = active();
     let finished = rotate(&cluster, &[]);
@@ -212,16 +212,16 @@ fn a_roll_back_that_is_said_again_changes_nothing_and_is_undone_by_its_number() 
     let second = active();
     assert_ne!(first, second);
 
-    // One that is given up leaves the one before alone.
+    // Rolling back a paused rotation does not affect the finished rotation before it.
     let paused = rotate(&cluster, &["--pause-before", "activate"]);
-    wait_for_wait(&cluster, "is paused before activation");
+    wait_until_blocked_by(&cluster, "is paused before activation");
     let refused = run(&["ca", "rotate", "--plan"]);
     assert!(refused.code == Some(1) && reports_in_progress(&refused.errors, paused), "{}", refused.errors);
     assert!(run(&["ca", "rollback"]).expect_output().contains("before it activated its new root"));
-    let said = run(&["ca", "rollback"]).expect_output();
+    let output = run(&["ca", "rollback"]).expect_output();
     assert!(
-        said.contains(&format!("`carrack ca rollback {finished}`")) && said.contains("Nothing was changed"),
-        "{said}"
+        output.contains(&format!("`carrack ca rollback {finished}`")) && output.contains("Nothing was changed"),
+        "{output}"
     );
     assert_eq!(active(), second);
     let status = run(&["ca", "status"]).expect_output();
@@ -235,9 +235,9 @@ fn a_roll_back_that_is_said_again_changes_nothing_and_is_undone_by_its_number() 
     }
 }
 
-/// Whoever fetched a leaf into files renews it by himself: nothing waits for him.
+/// A leaf written by `leaf get` is renewed manually, so `--watch` does not wait for it.
 #[test]
-fn a_watch_ends_although_nobody_renews_a_leaf_in_files_and_names_it() {
+fn a_watch_reports_a_manually_renewed_leaf_and_does_not_wait_for_it() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
     let out = directory.path().display().to_string();
@@ -252,7 +252,7 @@ fn a_watch_ends_although_nobody_renews_a_leaf_in_files_and_names_it() {
     assert!(run(&["ca", "schedule", "0"]).contains("Only an operator rotates the root"));
 }
 
-/// Both changes are there, whoever was faster.
+/// Both changes must be applied, in either order.
 #[test]
 fn two_operators_change_two_settings_at_once() {
     let cluster = Cluster::form(1);
@@ -268,19 +268,19 @@ fn two_operators_change_two_settings_at_once() {
     }
 }
 
-/// A datacenter that has missed two rotations has nothing that leads to the third root.
+/// A datacenter that misses two rotations has no cross-signed certificate to verify the third root.
 #[test]
-fn who_is_cut_off_by_force_is_named_before_and_after() {
+fn a_datacenter_cut_off_by_forced_activation_is_reported_before_and_after() {
     let cluster = Cluster::form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &cluster);
-    // After it the primary knows that the secondary has the active root.
+    // After this rotation, the primary has recorded that the secondary has the active root.
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
     secondary.servers[0].stop();
     let run = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     let cut_off = "datacenter dc2 cannot verify peers of another datacenter";
     for is_cut_off in [false, true] {
         let id = rotate(&cluster, &["--ack-timeout", "1s"]);
-        wait_for_wait(&cluster, "datacenter dc2 does not have the new root");
+        wait_until_blocked_by(&cluster, "datacenter dc2 does not have the new root");
         let status = run(&["ca", "status"]);
         assert!(status.contains("`carrack ca rotate --force-activate`"), "{status}");
         assert_eq!(status.contains(cut_off), is_cut_off, "{status}");

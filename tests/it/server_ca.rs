@@ -1,4 +1,5 @@
-//! The root of the server CA is replaced while everything runs, and everybody who knew the former one goes on.
+//! Rotation of the server CA's root in a running datacenter. Servers, agents and clients that trust the old root keep
+//! working.
 
 use std::{fs, path::Path};
 
@@ -21,10 +22,10 @@ fn server_roots(cluster: &Cluster) -> Result<Vec<Value>, String> {
     status["ServerRoots"].as_array().cloned().ok_or_else(|| status.to_string())
 }
 
-/// Waits until one root is left, under which so many servers have their certificates.
+/// Waits until only one root remains and `servers` servers have certificates under it. Returns the root's ID.
 #[track_caller]
 fn wait_until_replaced(cluster: &Cluster, servers: usize) -> String {
-    wait::until("the former root to be gone", || {
+    wait::until("the previous server CA root to be removed", || {
         let roots = server_roots(cluster)?;
         let is_done = roots.len() == 1 && roots[0]["Servers"].as_array().map(Vec::len) == Some(servers);
         wait::holds(is_done, || format!("{roots:?}"))?;
@@ -32,29 +33,29 @@ fn wait_until_replaced(cluster: &Cluster, servers: usize) -> String {
     })
 }
 
-/// What a client on another machine sees that trusts the server CA by this file.
-fn ask_from_afar(cluster: &Cluster, server_ca: &Path) -> Result<String, String> {
+/// Runs `members list` over HTTPS, like a remote client that trusts only the file `server_ca`.
+fn list_members_over_https(cluster: &Cluster, server_ca: &Path) -> Result<String, String> {
     let command =
         Carrack::new(["members", "list"]).env("CARRACK_HTTP_ADDR", format!("https://{}", cluster.any().https));
     command.env("CARRACK_CACERT", server_ca).env("CARRACK_TOKEN", &cluster.token).run().output_or_reason()
 }
 
 #[test]
-fn a_new_root_of_the_server_ca_cuts_nobody_off() {
+fn a_server_ca_rotation_disconnects_no_server_agent_or_client() {
     let mut cluster = Cluster::form(3);
     let directory = TempDir::new().expect("a temporary directory");
     let mut agent = agent(&cluster, "n1", &directory);
-    let kept = directory.path().join("kept.pem");
-    fs::copy(cluster.any().data_directory().join("server-ca.pem"), &kept).expect("a file can be copied");
+    let old_ca = directory.path().join("kept.pem");
+    fs::copy(cluster.any().data_directory().join("server-ca.pem"), &old_ca).expect("a file can be copied");
     let before = wait_until_replaced(&cluster, 3);
     let token = cluster.join_token("d");
-    // One server and the agent hear nothing of it before it is over.
+    // One server and the agent are down when the rotation starts.
     cluster.server("c").stop();
     assert!(agent.stop());
 
-    let said = cluster.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
-    assert!(said.contains("The server CA of this datacenter has the root"), "{said}");
-    wait::until("the others to have certificates under it", || {
+    let output = cluster.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
+    assert!(output.contains("The server CA of this datacenter has the root"), "{output}");
+    wait::until("both running servers to have certificates under the new root", || {
         let roots = server_roots(&cluster)?;
         wait::holds(roots[0]["Servers"].as_array().map(Vec::len) == Some(2), || format!("{roots:?}"))
     });
@@ -66,30 +67,30 @@ fn a_new_root_of_the_server_ca_cuts_nobody_off() {
     agent.start(None);
     agent.wait_until_ready();
     expect_leaf(&agent.client().with_token(&cluster.token), "web");
-    ask_from_afar(&cluster, &kept).expect("who trusts the former root finds the way");
+    list_members_over_https(&cluster, &old_ca).expect("a client that trusts only the old root can connect");
     let now = cluster.any().data_directory().join("server-ca.pem");
-    ask_from_afar(&cluster, &now).expect("who trusts the new one does");
+    list_members_over_https(&cluster, &now).expect("a client that trusts the new root can connect");
     cluster.start_joining_with("d", token);
     cluster.wait_until_voting("d");
     wait_until_replaced(&cluster, 4);
 }
 
 #[test]
-fn what_a_removed_server_kept_lets_nobody_in() {
+fn revoking_a_server_replaces_the_server_ca_root_once() {
     let mut cluster = Cluster::form(3);
     let token = cluster.token.clone();
     let before = wait_until_replaced(&cluster, 3);
     cluster.server("c").stop();
-    let said = cluster.server("a").carrack(&token, &["ca", "revoke", "--server", "c"]).expect_output();
-    assert!(said.contains("The server CA of this datacenter has a new root"), "{said}");
+    let output = cluster.server("a").carrack(&token, &["ca", "revoke", "--server", "c"]).expect_output();
+    assert!(output.contains("The server CA of this datacenter has a new root"), "{output}");
     let after = wait_until_replaced(&cluster, 2);
     assert_ne!(before, after);
     let again = cluster.server("a").carrack(&token, &["ca", "revoke", "--server", "dc1/3"]).expect_output();
     assert!(again.contains("Revoked in every datacenter"), "{again}");
-    assert_eq!(wait_until_replaced(&cluster, 2), after, "it never had the key of this one");
+    assert_eq!(wait_until_replaced(&cluster, 2), after, "a repeated revocation must not replace the new root");
 
     cluster.server("c").start(Start::Again);
-    wait::until("c to hear that it was removed", || {
+    wait::until("c to report its removal", || {
         let status = cluster.server("c").status(&token)?["Problems"].to_string();
         wait::holds(status.contains("was removed"), || status.clone())
     });

@@ -1,5 +1,5 @@
-//! DNS names of services, for clients that check host names: in the leaves of an agent within seconds, by a request of
-//! one's own, by Vault's, and never another service's.
+//! DNS names of services, for clients that verify host names. The names appear in an agent's leaves within seconds, and
+//! in leaves signed from a CSR or through the Vault API. A leaf never has another service's name.
 
 use std::fs;
 
@@ -32,23 +32,26 @@ fn dns_names(certificates: &str) -> Vec<String> {
 
 fn identity(cluster: &Cluster, service: &str) -> String {
     let status = cluster.any().status(&cluster.token).expect("a status");
-    format!("spiffe://{}/ns/default/dc/dc1/svc/{service}", status["TrustDomain"].as_str().expect("it has one"))
+    format!(
+        "spiffe://{}/ns/default/dc/dc1/svc/{service}",
+        status["TrustDomain"].as_str().expect("the response has this field")
+    )
 }
 
 #[test]
-fn an_agents_leaf_follows_the_names_of_its_service() {
+fn an_agent_renews_its_leaf_when_the_dns_names_change() {
     let cluster = Cluster::form(1);
-    let place = tempfile::tempdir().expect("a directory");
-    let mut agent = Agent::new("agent", place.path());
+    let scratch = tempfile::tempdir().expect("a directory");
+    let mut agent = Agent::new("agent", scratch.path());
     agent.start(Some(&cluster.agent_token("web-1")));
     agent.wait_until_ready();
     let leaf = || agent.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web");
     let text = |leaf: &Value| leaf["CertPEM"].as_str().expect("a leaf").to_owned();
-    assert_eq!(dns_names(&text(&leaf().expect("an answer"))), [""; 0]);
+    assert_eq!(dns_names(&text(&leaf().expect("the server responds"))), [""; 0]);
 
-    let given = names(&cluster, &["web", "--dns", "Web.internal", "--dns", "shop.internal"]);
+    let assigned = names(&cluster, &["web", "--dns", "Web.internal", "--dns", "shop.internal"]);
     assert_eq!(
-        (&given[0]["Service"], &given[0]["DNSNames"]),
+        (&assigned[0]["Service"], &assigned[0]["DNSNames"]),
         (&json!("web"), &json!(["shop.internal", "web.internal"]))
     );
     let wait_for = |expected: &[&str]| {
@@ -58,15 +61,16 @@ fn an_agents_leaf_follows_the_names_of_its_service() {
         });
     };
     wait_for(&["shop.internal", "web.internal"]);
-    fs::write(place.path().join("web.pem"), text(&leaf().expect("an answer"))).expect("it is written");
-    let file = place.path().join("web.pem").display().to_string();
+    fs::write(scratch.path().join("web.pem"), text(&leaf().expect("the server responds")))
+        .expect("the file is writable");
+    let file = scratch.path().join("web.pem").display().to_string();
     let shown = expect_openssl(&["x509", "-in", &file, "-noout", "-checkhost", "web.internal"]);
     assert!(shown.contains("does match certificate"), "{shown}");
 
     assert_refused(&cluster, &["db", "--dns", "web.internal"], "`--take-over` to move it to `db`");
     names(&cluster, &["db", "--dns", "web.internal", "--take-over"]);
     wait_for(&["shop.internal"]);
-    // Its former leaf has the name until it ends.
+    // The earlier leaf of `web` contains the name until that leaf expires.
     assert_refused(&cluster, &["api", "--dns", "web.internal"], "the name belongs to service `db`");
     names(&cluster, &["db", "--remove", "web.internal"]);
     assert_refused(&cluster, &["api", "--dns", "web.internal"], "of service `web` may contain the name until 20");
@@ -87,12 +91,16 @@ fn a_request_gets_the_names_of_its_service_and_of_no_other() {
     let sign = |path: &str, field: &str, dns: &[&str]| {
         let names: Vec<San<'_>> = [San::Uri(&web)].into_iter().chain(dns.iter().map(|name| San::Dns(name))).collect();
         let answer = client.send("PUT", path, Some(&json!({ field: csr::pem(&key.request(&names)) })));
-        answer.expect("an answer comes")
+        answer.expect("the server responds")
     };
     let own = |dns: &[&str]| sign("/v1/carrack/sign", "Csr", dns);
     let of = |answer: &Value| dns_names(answer.as_str().expect("PEM"));
     assert_eq!(of(&own(&["WWW.internal"]).json()["CertPEM"]), ["www.internal"]);
-    assert_eq!(of(&own(&[]).json()["CertPEM"]), ["web.internal", "www.internal"], "all, where it names none");
+    assert_eq!(
+        of(&own(&[]).json()["CertPEM"]),
+        ["web.internal", "www.internal"],
+        "a CSR without DNS names must get all"
+    );
     // cert-manager compares what it gets with its `Certificate`.
     let vault = |dns: &[&str]| sign("/v1/pki/sign/web", "csr", dns);
     assert_eq!(of(&vault(&["web.internal"]).json()["data"]["certificate"]), ["web.internal"]);
@@ -101,7 +109,7 @@ fn a_request_gets_the_names_of_its_service_and_of_no_other() {
     assert_eq!(foreign.status, 400, "{}", foreign.body);
     assert!(foreign.body.contains("carrack service names web --dns db.internal"), "{}", foreign.body);
 
-    // Records with names and without them are one chain.
+    // Records with and without DNS names form one valid hash chain.
     cluster.carrack(&["issuance", "export"]).expect_output();
     let log = IssuanceLog::of(cluster.any(), &cluster.token);
     log.check_chain();

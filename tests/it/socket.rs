@@ -1,5 +1,5 @@
-//! Programs get their identity at the agent's socket, by what the kernel says of them, and talk through
-//! `carrack proxy`.
+//! Programs get their identity from the agent's Unix socket, based on peer credentials, and connect through `carrack
+//! proxy`.
 
 use carrack_tests::{
     agent::Agent,
@@ -26,7 +26,7 @@ fn form() -> (Cluster, Agent, TempDir, std::path::PathBuf) {
     (cluster, agent, directory, socket)
 }
 
-/// Makes a service of the programs of this test's user.
+/// Creates a binding rule that grants the identity `service` to the current Unix user.
 fn bind(cluster: &Cluster, service: &str) {
     let selector = format!("unix.uid == {} and node.name == n1", getuid().as_raw());
     let rule = ["--selector", &selector, "--bind-type", "service", "--bind-name", service];
@@ -43,8 +43,8 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
     let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     let (program, inbound, outbound, wrong) = (repeating_program(), free_address(), free_address(), free_address());
     let metrics = free_address();
-    let place = ["--listen", &inbound.to_string(), "--to", &program.to_string()];
-    let web = Proxy::start("web", &socket, &[&place[..], &["--listen-metrics", &metrics.to_string()]].concat());
+    let listen_flags = ["--listen", &inbound.to_string(), "--to", &program.to_string()];
+    let web = Proxy::start("web", &socket, &[&listen_flags[..], &["--listen-metrics", &metrics.to_string()]].concat());
     let upstreams = [format!("web={outbound}@{inbound}"), format!("db={wrong}@{inbound}")];
     let api = Proxy::start("api", &socket, &["--upstream", &upstreams[0], "--upstream", &upstreams[1]]);
     for proxy in [&web, &api] {
@@ -57,16 +57,16 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
         wait::holds(web.log().contains("denied a client connection"), || web.log())
     });
     manage(&["intention", "create", "--allow", "api", "web"]);
-    let mut talk = wait::until("the client to be let in", || Talk::begin(outbound));
-    // Whoever answers there is not the service that was asked for.
+    let mut talk = wait::until("the client to be allowed", || Talk::begin(outbound));
+    // The upstream `db` points to the proxy of `web`, so the identity check fails.
     Talk::begin(wrong).map(drop).unwrap_err();
-    wait::until("it to be said", || {
+    wait::until("the proxy to log the identity mismatch", || {
         wait::holds(api.log().contains("the service db was expected, but the peer is spiffe://"), || api.log())
     });
 
-    // The agent is started again, and the root becomes another one.
+    // Rotate the root while a connection is open.
     let rotated = cluster.carrack(&["ca", "rotate", "--format", "json"]).expect_json();
-    wait::until("the rotation to be over", || {
+    wait::until("the rotation to finish", || {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
         wait::holds(status["LastRotation"]["ID"] == rotated["ID"], || status["Rotation"].to_string())
     });
@@ -77,10 +77,10 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
     let error = talk.hear().expect_err("the open connection is reset");
     assert!(error.contains("reset"), "{error}: {}", web.log());
     assert!(web.log().contains("because the client is now denied"), "{}", web.log());
-    let counted = Http::new(metrics).send("GET", "/metrics", None).expect("an answer comes").body;
+    let counted = Http::new(metrics).send("GET", "/metrics", None).expect("the server responds").body;
     assert!(counted.contains("carrack_proxy_bytes_total{direction=\"in\""), "{counted}");
 
-    // The proxies are nobody any more. The agent answers them, and says so.
+    // Delete the binding rules and login tokens. The agent then rejects the proxies, which log the reason.
     let listed = |what: &[&str]| {
         let all = cluster.carrack(&[what, &["list", "--format", "json"]].concat()).expect_json();
         all.as_array().expect("a list").clone()
@@ -91,7 +91,7 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
     for token in listed(&["acl", "token"]).iter().filter(|token| token["AuthMethod"] == "unix") {
         manage(&["acl", "token", "delete", token["AccessorID"].as_str().expect("an ID")]);
     }
-    wait::until("the reason to be told for a client", || {
+    wait::until("the proxy to log why it cannot authorize a client", || {
         drop(Talk::begin(outbound));
         let log = web.log();
         let mut undecided = log.lines().filter(|line| line.contains("no authorization decision"));
@@ -146,50 +146,55 @@ fn a_rotation_is_not_watched_for_leaves_that_a_restarted_agent_has_abandoned() {
 }
 
 #[test]
-fn a_program_that_no_rule_names_is_nobody_until_one_does() {
+fn a_program_has_no_identity_until_a_binding_rule_matches() {
     let (cluster, agent, _directory, socket) = form();
     let (program, inbound) = (repeating_program().to_string(), free_address().to_string());
     let proxy = Proxy::start("web", &socket, &["--listen", &inbound, "--to", &program]);
-    wait::until("it to be said why", || {
+    wait::until("the proxy to log that no binding rule matches", || {
         let log = proxy.log();
-        let is_said =
+        let is_logged =
             log.contains("no binding rule of the auth method `unix`") && log.contains("carrack acl binding-rule test");
-        wait::holds(is_said, || log)
+        wait::holds(is_logged, || log)
     });
     bind(&cluster, "api");
-    wait::until("it to be said who it is", || wait::holds(proxy.log().contains("/svc/api, not web"), || proxy.log()));
-    assert!(proxy.log().contains("`carrack acl token list`"), "what comes next is said: {}", proxy.log());
+    wait::until("the proxy to log that its identity is api", || {
+        wait::holds(proxy.log().contains("/svc/api, not web"), || proxy.log())
+    });
+    assert!(proxy.log().contains("`carrack acl token list`"), "the log must suggest the next command: {}", proxy.log());
     bind(&cluster, "web");
-    // Its token has one service: the next login gives it both.
+    // The existing login token grants only `api`. Delete it, so that the next login grants both services.
     let tokens = cluster.carrack(&["acl", "token", "list", "--format", "json"]).expect_json();
     let login = tokens.as_array().expect("a list").iter().find(|token| token["AuthMethod"] == "unix");
     let login = login.and_then(|token| token["AccessorID"].as_str()).expect("a login").to_owned();
     cluster.carrack(&["acl", "token", "delete", &login]).expect_output();
-    wait::until("it to be web", || wait::holds(proxy.log().contains("proxy of web"), || proxy.log()));
+    wait::until("the proxy to get the identity web", || {
+        wait::holds(proxy.log().contains("proxy of web"), || proxy.log())
+    });
 
-    // What a kernel says comes from an agent alone.
-    let shown = socket.with_file_name("shown");
-    std::fs::write(&shown, "eyJhbGciOiJub25lIn0.e30.").expect("it is written");
-    let shown = shown.display().to_string();
-    let refused = cluster
-        .any()
-        .carrack("", &["login", "--method", "unix", "--bearer-token-file", &shown, "--token-sink-file", &shown]);
+    // Only an agent may log in with the `unix` auth method.
+    let token_file = socket.with_file_name("shown");
+    std::fs::write(&token_file, "eyJhbGciOiJub25lIn0.e30.").expect("the file is writable");
+    let token_file = token_file.display().to_string();
+    let refused = cluster.any().carrack(
+        "",
+        &["login", "--method", "unix", "--bearer-token-file", &token_file, "--token-sink-file", &token_file],
+    );
     let refused = refused.output_or_reason().unwrap_err();
     assert!(refused.contains("uses Unix peer credentials"), "{refused}");
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
 }
 
 #[test]
-fn everybody_at_the_socket_of_a_pod_is_what_its_platform_has_signed() {
+fn socket_clients_get_the_identity_from_the_pods_bearer_token() {
     let (cluster, mut agent, directory, socket) = form();
     let (platform, management) = (Platform::new(), cluster.any().client().with_token(&cluster.token));
     let rule = json!({ "AuthMethod": "pods", "BindType": "service", "BindName": "${value.name}" });
     for (path, body) in [("/v1/acl/auth-method", platform.method("pods", &["name"])), ("/v1/acl/binding-rule", rule)] {
-        let answer = management.send("PUT", path, Some(&body)).expect("an answer comes");
+        let answer = management.send("PUT", path, Some(&body)).expect("the server responds");
         assert_eq!(answer.status, 200, "{}", answer.body);
     }
     let signed = directory.path().join("signed");
-    std::fs::write(&signed, platform.token(json!({ "name": "web" })) + "\n").expect("it is written");
+    std::fs::write(&signed, platform.token(json!({ "name": "web" })) + "\n").expect("the file is writable");
     assert!(agent.stop());
     let signed = signed.display().to_string();
     let flags = ["--socket-auth-method", "pods", "--socket-bearer-token-file", &signed];
@@ -198,5 +203,7 @@ fn everybody_at_the_socket_of_a_pod_is_what_its_platform_has_signed() {
     agent.wait_until_ready();
     let (program, inbound) = (repeating_program().to_string(), free_address().to_string());
     let proxy = Proxy::start("web", &socket, &["--listen", &inbound, "--to", &program]);
-    wait::until("it to be web", || wait::holds(proxy.log().contains("proxy of web"), || proxy.log() + &agent.log()));
+    wait::until("the proxy to get the identity web", || {
+        wait::holds(proxy.log().contains("proxy of web"), || proxy.log() + &agent.log())
+    });
 }

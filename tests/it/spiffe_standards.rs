@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tower::ServiceExt;
 
 use self::partner::Partner;
-use crate::trust::{agent, asked};
+use crate::trust::{agent, workload_request};
 
 const DOMAIN: &str = "partner.test";
 const SERVER: &str = "spiffe://partner.test/spire/server";
@@ -30,7 +30,7 @@ fn put(cluster: &Cluster, domain: &str, body: &Value) -> Result<Value, String> {
 /// Federates with `https_spiffe`, starting from the partner's root in PEM.
 fn federate(cluster: &Cluster, partner: &Partner, url: &str) {
     put(cluster, DOMAIN, &json!({ "URL": url, "SpiffeID": SERVER, "Bundle": partner.root.pem() }))
-        .expect("it is valid");
+        .expect("the bundle settings are accepted");
 }
 
 #[track_caller]
@@ -63,20 +63,28 @@ fn a_partner_that_withdraws_its_keys_is_trusted_for_nothing() {
 
     let directory = tempfile::tempdir().expect("a directory");
     let _agent = agent(&cluster, directory.path(), &["web"]);
-    let channel = runtime().block_on(socket::connect(&directory.path().join("agent.sock"))).expect("it listens");
+    let channel = runtime()
+        .block_on(socket::connect(&directory.path().join("agent.sock")))
+        .expect("the agent listens on its socket");
     let mut client = SpiffeWorkloadApiClient::new(channel);
     let mut svids = wait::until("an SVID", || {
-        runtime().block_on(client.fetch_x509svid(asked(X509svidRequest {}))).map_err(|status| status.to_string())
+        runtime()
+            .block_on(client.fetch_x509svid(workload_request(X509svidRequest {})))
+            .map_err(|status| status.to_string())
     });
     let validate = |subject: &str| {
         let request = ValidateJwtsvidRequest { audience: "db".into(), svid: partner.token(subject) };
-        runtime().block_on(client.clone().validate_jwtsvid(asked(request))).map_err(|status| status.to_string())
+        runtime()
+            .block_on(client.clone().validate_jwtsvid(workload_request(request)))
+            .map_err(|status| status.to_string())
     };
     // The trust domains that have roots, and the partner's JWT keys.
     let bundles = || {
         runtime().block_on(async {
-            let mut x509 = client.clone().fetch_x509_bundles(asked(X509BundlesRequest {})).await.expect("a stream");
-            let mut jwt = client.clone().fetch_jwt_bundles(asked(JwtBundlesRequest {})).await.expect("a stream");
+            let mut x509 =
+                client.clone().fetch_x509_bundles(workload_request(X509BundlesRequest {})).await.expect("a stream");
+            let mut jwt =
+                client.clone().fetch_jwt_bundles(workload_request(JwtBundlesRequest {})).await.expect("a stream");
             let x509 = x509.get_mut().message().await.expect("no error").expect("a message").bundles;
             let jwt = jwt.get_mut().message().await.expect("no error").expect("a message").bundles;
             assert!(jwt.contains_key("spiffe://own.test"));
@@ -106,16 +114,18 @@ fn a_partner_that_withdraws_its_keys_is_trusted_for_nothing() {
 fn the_workload_api_returns_every_identity_and_has_no_wit_profile() {
     let (cluster, directory) = (Cluster::form(1), tempfile::tempdir().expect("a directory"));
     let _agent = agent(&cluster, directory.path(), &["web", "api"]);
-    let channel = runtime().block_on(socket::connect(&directory.path().join("agent.sock"))).expect("it listens");
+    let channel = runtime()
+        .block_on(socket::connect(&directory.path().join("agent.sock")))
+        .expect("the agent listens on its socket");
     let mut client = SpiffeWorkloadApiClient::new(channel.clone());
     wait::until("a JWT-SVID for each identity", || {
-        let request = asked(JwtsvidRequest { audience: vec!["db".into()], spiffe_id: String::new() });
+        let request = workload_request(JwtsvidRequest { audience: vec!["db".into()], spiffe_id: String::new() });
         let svids = runtime().block_on(client.fetch_jwtsvid(request)).map_err(|status| status.to_string())?;
         let hints: Vec<String> = svids.into_inner().svids.into_iter().map(|svid| svid.hint).collect();
         wait::holds(hints == ["api", "web"], || hints.join(" "))
     });
     runtime().block_on(async {
-        let mut stream = client.fetch_x509svid(asked(X509svidRequest {})).await.expect("a stream");
+        let mut stream = client.fetch_x509svid(workload_request(X509svidRequest {})).await.expect("a stream");
         let svids = stream.get_mut().message().await.expect("no error").expect("a message").svids;
         assert_eq!(svids.iter().map(|svid| svid.hint.as_str()).collect::<Vec<_>>(), ["api", "web"]);
         let request = hyper::Request::post("http://localhost/SpiffeWorkloadAPI/FetchWITSVID");
@@ -161,7 +171,8 @@ fn https_spiffe_checks_the_id_against_the_latest_bundle() {
     wait_for_error(&cluster, "is not signed by a root in the stored bundle of partner.test");
     let rotated = new.endpoint(SERVER, &TLS13);
     rotated.publish(&[new.root_entry()], None);
-    put(&cluster, DOMAIN, &json!({ "URL": rotated.url("/bundle"), "SpiffeID": SERVER })).expect("it is valid");
+    put(&cluster, DOMAIN, &json!({ "URL": rotated.url("/bundle"), "SpiffeID": SERVER }))
+        .expect("the bundle settings are accepted");
     wait_for_keys(&cluster, 1, 0);
 }
 
@@ -173,12 +184,13 @@ fn an_endpoint_in_another_trust_domain_is_authenticated_with_that_bundle() {
     endpoint.publish(&[partner.root_entry(), partner.key_entry()], None);
     let settings = json!({ "URL": endpoint.url("/bundle"), "SpiffeID": id });
     assert!(put(&cluster, DOMAIN, &settings).expect_err("no bundle").contains("carrack bundle set host.test"));
-    put(&cluster, "host.test", &json!({ "Bundle": host.root.pem() })).expect("it is valid");
-    put(&cluster, DOMAIN, &settings).expect("it is valid");
+    put(&cluster, "host.test", &json!({ "Bundle": host.root.pem() })).expect("the bundle settings are accepted");
+    put(&cluster, DOMAIN, &settings).expect("the bundle settings are accepted");
     wait_for_keys(&cluster, 1, 1);
 
     let forged = partner.endpoint(id, &TLS13);
-    put(&cluster, DOMAIN, &json!({ "URL": forged.url("/bundle"), "SpiffeID": id })).expect("it is valid");
+    put(&cluster, DOMAIN, &json!({ "URL": forged.url("/bundle"), "SpiffeID": id }))
+        .expect("the bundle settings are accepted");
     wait_for_error(&cluster, "is not signed by a root in the stored bundle of host.test");
 }
 
@@ -223,7 +235,7 @@ fn https_web_checks_the_system_trust_store_and_the_host_name() {
     let (public_ca, partner) = (Partner::with_root_name("public CA"), Partner::new());
     let directory = tempfile::tempdir().expect("a directory");
     let (roots, program) = (directory.path().join("roots.pem"), directory.path().join("carrack"));
-    fs::write(&roots, public_ca.root.pem()).expect("it is written");
+    fs::write(&roots, public_ca.root.pem()).expect("the file is writable");
     let script =
         format!("#!/bin/sh\nSSL_CERT_FILE='{}' exec '{}' \"$@\"\n", roots.display(), binary::carrack().display());
     // A child process writes the script: a file that this process opens for writing could leak into a fork and fail
@@ -308,7 +320,7 @@ fn the_command_line_reads_and_prints_pem() {
     let (cluster, partner, directory) = (Cluster::form(1), Partner::new(), tempfile::tempdir().expect("a directory"));
     let set = |contents: &[u8]| {
         let file = directory.path().join("bundle");
-        fs::write(&file, contents).expect("it is written");
+        fs::write(&file, contents).expect("the file is writable");
         cluster.carrack(&["bundle", "set", DOMAIN, &file.display().to_string()])
     };
     let show = || cluster.carrack(&["bundle", "show", DOMAIN, "--pem"]);

@@ -21,7 +21,7 @@ fn two_datacenters(primary_size: usize, secondary_size: usize) -> (Wan, Cluster,
 /// Waits until the server's problems contain `text`, or until they do not.
 #[track_caller]
 fn wait_for_problem(server: &Server, token: &str, text: &str, is_present: bool) {
-    wait::until(&format!("`{text}` to be {is_present} on {}", server.name), || {
+    wait::until(&format!("`{text}` in the problems of {} (expected: {is_present})", server.name), || {
         let problems = server.status(token)?["Problems"].to_string();
         wait::holds(problems.contains(text) == is_present, || problems.clone())
     });

@@ -1,5 +1,5 @@
-//! The majority of a datacenter is lost for good, with no copy: the last data directory goes on alone, as
-//! docs/operations/recovery.md has it.
+//! A majority of servers is permanently lost, with no backup. The last server recovers alone from its data directory,
+//! following `docs/operations/recovery.md`.
 
 use std::fs;
 
@@ -21,7 +21,7 @@ fn wait_until_listening(server: &Server) {
 }
 
 #[test]
-fn the_last_data_directory_goes_on_alone_once_and_new_servers_join_it() {
+fn the_last_server_recovers_alone_once_and_new_servers_join_it() {
     let mut cluster = Cluster::form(3);
     let token = cluster.token.clone();
     cluster.any().carrack(&token, &["intention", "create", "web", "db", "--allow"]).expect_output();
@@ -29,10 +29,10 @@ fn the_last_data_directory_goes_on_alone_once_and_new_servers_join_it() {
     for name in ["a", "b", "c"] {
         cluster.server(name).stop();
     }
-    let order = cluster.server("c").data_directory().join("go-on-alone");
-    fs::write(&order, "").expect("a file can be written");
+    let marker = cluster.server("c").data_directory().join("go-on-alone");
+    fs::write(&marker, "").expect("a file can be written");
 
-    // Somebody was mistaken: one of the others is there after all.
+    // Recovery must be refused while a supposedly lost server is running.
     cluster.server("b").start(Start::Again);
     wait_until_listening(cluster.server("b"));
     cluster.server("c").start(Start::Again);
@@ -51,12 +51,14 @@ fn the_last_data_directory_goes_on_alone_once_and_new_servers_join_it() {
         let members: Option<Vec<Value>> = serde_json::from_str(&listed.output).ok();
         wait::holds(members.is_some_and(|members| members.len() == 1), || format!("{listed:?}"))
     });
-    let place = tempfile::tempdir().expect("a temporary directory can be made");
-    let leaf = place.path().display().to_string();
+    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let leaf = scratch.path().display().to_string();
     cluster.servers[2].carrack(&token, &["leaf", "get", "web", "--out", &leaf]).expect_output();
     let kept = cluster.servers[2].carrack(&token, &["intention", "list"]).expect_output();
     assert!(kept.contains("web"), "{kept}");
-    wait::until("the order to be carried out once", || wait::holds(!order.exists(), || "the file is there".into()));
+    wait::until("the go-on-alone file to be deleted", || {
+        wait::holds(!marker.exists(), || "the file still exists".into())
+    });
 
     cluster.servers.retain(|server| server.name == "c");
     crate::audit::one(&cluster, &["--action", "cluster.recover"]);
@@ -70,7 +72,7 @@ fn the_last_data_directory_goes_on_alone_once_and_new_servers_join_it() {
 }
 
 #[test]
-fn a_server_does_not_go_on_alone_while_another_one_answers_at_a_new_address() {
+fn recovery_is_refused_while_a_peer_responds_at_a_new_address() {
     let mut cluster = Cluster::form(2);
     cluster.kill_all();
     let moved = cluster.server("a");

@@ -1,4 +1,4 @@
-//! What vouches for workloads beside X.509: JWT-SVIDs, and the bundles of other trust domains; and who talks to whom.
+//! JWT-SVIDs, federation with other trust domains, and intentions suggested from observed connections.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -19,20 +19,20 @@ use rustix::process::getuid;
 use serde_json::{Value, json};
 use tonic::{Code, Request, metadata::MetadataValue, transport::Channel};
 
-fn part(token: &str, place: usize) -> Value {
-    let part = token.split('.').nth(place).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-    serde_json::from_slice(&part.expect("it is base64url")).expect("it is JSON")
+fn jwt_part(token: &str, position: usize) -> Value {
+    let part = token.split('.').nth(position).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
+    serde_json::from_slice(&part.expect("the JWT part is base64url")).expect("the text is valid JSON")
 }
 
-/// The ids of the keys that a server publishes for clients of OpenID.
-fn published(server: &Server) -> Result<Vec<String>, String> {
+/// Returns the key IDs in a server's JWKS.
+fn published_key_ids(server: &Server) -> Result<Vec<String>, String> {
     let set = server.client().read("/.well-known/jwks.json")?;
-    let keys = set["keys"].as_array().ok_or("no list")?.iter();
+    let keys = set["keys"].as_array().ok_or("the JWKS has no `keys` list")?.iter();
     Ok(keys.filter_map(|key| key["kid"].as_str().map(str::to_owned)).collect())
 }
 
 #[test]
-fn a_jwt_svid_is_signed_by_a_key_that_every_datacenter_publishes_and_outlives_its_server() {
+fn jwt_keys_are_published_in_every_datacenter_and_survive_a_restart() {
     let wan = Wan::new(Duration::from_millis(5));
     let mut primary = Cluster::form_primary(1, &wan);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
@@ -44,19 +44,22 @@ fn a_jwt_svid_is_signed_by_a_key_that_every_datacenter_publishes_and_outlives_it
     let mut keys = Vec::new();
     for cluster in [&primary, &secondary] {
         let token = get(cluster);
-        let key = part(&token, 0)["kid"].as_str().expect("it names its key").to_owned();
+        let key = jwt_part(&token, 0)["kid"].as_str().expect("the JWT header has a key ID").to_owned();
         for publisher in [&primary, &secondary] {
-            let all = published(publisher.any()).expect("the keys are public");
+            let all = published_key_ids(publisher.any()).expect("the keys are public");
             assert!(all.contains(&key), "{all:?} of {} lack {key}", publisher.any().name);
         }
-        let claims = part(&token, 1);
+        let claims = jwt_part(&token, 1);
         assert_eq!(claims["aud"], json!(["sts.example.org"]));
-        assert_eq!(claims["exp"].as_u64().expect("it ends") - claims["iat"].as_u64().expect("it begins"), 300);
+        assert_eq!(
+            claims["exp"].as_u64().expect("an expiry time") - claims["iat"].as_u64().expect("an issue time"),
+            300
+        );
         keys.push(key);
     }
-    assert_ne!(keys[0], keys[1], "each server has a key of its own");
+    assert_ne!(keys[0], keys[1], "two servers share a JWT signing key");
 
-    // The key is kept, and no other is made.
+    // After a restart, each server signs with the same key.
     for cluster in [&mut primary, &mut secondary] {
         cluster.kill_all();
         for server in &mut cluster.servers {
@@ -64,22 +67,22 @@ fn a_jwt_svid_is_signed_by_a_key_that_every_datacenter_publishes_and_outlives_it
             server.wait_until_ready();
         }
     }
-    let again: Vec<Value> = [&primary, &secondary].map(|cluster| part(&get(cluster), 0)["kid"].clone()).into();
+    let again: Vec<Value> = [&primary, &secondary].map(|cluster| jwt_part(&get(cluster), 0)["kid"].clone()).into();
     assert_eq!(json!(again), json!(keys));
 
-    // What a revoked key has signed counts nowhere any more, and its server makes another one.
+    // A revoked key is removed from the JWKS in every datacenter, and its server generates a new key.
     primary.carrack(&["jwt", "revoke", &keys[1]]).expect_output();
     for publisher in [&primary, &secondary] {
-        wait::until("the key to be gone", || {
-            let all = published(publisher.any())?;
+        wait::until("the revoked key to be removed from the JWKS", || {
+            let all = published_key_ids(publisher.any())?;
             wait::holds(!all.contains(&keys[1]), || format!("{all:?}"))
         });
     }
-    let next = part(&get(&secondary), 0)["kid"].clone();
+    let next = jwt_part(&get(&secondary), 0)["kid"].clone();
     assert_ne!(next, json!(keys[1]));
 }
 
-/// An agent with a socket, at which programs of this user are these services.
+/// Starts an agent with a Unix socket, and grants the current Unix user the identities in `services`.
 pub(crate) fn agent(cluster: &Cluster, directory: &Path, services: &[&str]) -> Agent {
     let manage = |arguments: &[&str]| cluster.carrack(arguments);
     let token = manage(&["token", "agent", "--node", "n1", "--format", "json"]).expect_json();
@@ -95,7 +98,7 @@ pub(crate) fn agent(cluster: &Cluster, directory: &Path, services: &[&str]) -> A
     agent
 }
 
-pub(crate) fn asked<T>(message: T) -> Request<T> {
+pub(crate) fn workload_request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("workload.spiffe.io", MetadataValue::from_static("true"));
     request
@@ -109,29 +112,31 @@ fn a_program_gets_jwt_svids_at_the_socket_and_verifies_those_of_others() {
     let directory = tempfile::tempdir().expect("a directory");
     let agent = agent(&cluster, directory.path(), &["web", "api"]);
     let runtime = runtime();
-    let channel = runtime.block_on(socket::connect(&directory.path().join("agent.sock"))).expect("it listens");
+    let channel = runtime
+        .block_on(socket::connect(&directory.path().join("agent.sock")))
+        .expect("the agent listens on its socket");
     let mut client: Client = SpiffeWorkloadApiClient::new(channel);
     let audience = vec!["db".to_owned()];
-    let question = JwtsvidRequest { audience, spiffe_id: String::new() };
+    let request = JwtsvidRequest { audience, spiffe_id: String::new() };
     let svids = wait::until("the SVIDs", || {
-        let answered = runtime.block_on(client.fetch_jwtsvid(asked(question.clone())));
+        let answered = runtime.block_on(client.fetch_jwtsvid(workload_request(request.clone())));
         answered.map(|answer| answer.into_inner().svids).map_err(|status| status.to_string())
     });
     assert_eq!(svids.iter().map(|svid| svid.hint.as_str()).collect::<Vec<_>>(), ["api", "web"]);
     let mut validate = |audience: &str, svid: &str| {
-        let question = ValidateJwtsvidRequest { audience: audience.into(), svid: svid.into() };
-        runtime.block_on(client.validate_jwtsvid(asked(question))).map(tonic::Response::into_inner)
+        let request = ValidateJwtsvidRequest { audience: audience.into(), svid: svid.into() };
+        runtime.block_on(client.validate_jwtsvid(workload_request(request))).map(tonic::Response::into_inner)
     };
-    let valid = validate("db", &svids[1].svid).expect("it is one of ours");
+    let valid = validate("db", &svids[1].svid).expect("a JWT-SVID from this trust domain is valid");
     assert_eq!(valid.spiffe_id, svids[1].spiffe_id);
-    assert!(valid.claims.expect("it has claims").fields.contains_key("exp"));
-    let refused = validate("cache", &svids[1].svid).expect_err("it is for somebody else");
+    assert!(valid.claims.expect("the response has claims").fields.contains_key("exp"));
+    let refused = validate("cache", &svids[1].svid).expect_err("the JWT-SVID is for another audience");
     assert_eq!((refused.code(), refused.message().contains("another audience")), (Code::InvalidArgument, true));
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
 }
 
 #[test]
-fn two_trust_domains_know_each_other_by_their_bundles() {
+fn two_trust_domains_federate_by_exchanging_bundles() {
     let form = |trust_domain: &str| {
         let bundle = free_address();
         let flags = ["--trust-domain", trust_domain, "--listen-bundle", &bundle.to_string()];
@@ -141,59 +146,67 @@ fn two_trust_domains_know_each_other_by_their_bundles() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("there.json");
     let manage = |cluster: &Cluster, arguments: &[&str]| cluster.carrack(arguments);
-    fs::write(&file, manage(&there, &["bundle", "show"]).expect_output()).expect("it is written");
-    // Since then the other one has a new key, which only its server can tell.
-    wait::until("a key", || manage(&there, &["jwt", "get", "web", "--audience", "a"]).output_or_reason());
+    fs::write(&file, manage(&there, &["bundle", "show"]).expect_output()).expect("the file is writable");
+    // The bundle list must show a JWT key of `there.org` below, so wait until its server has one.
+    wait::until("a JWT signing key in there.org", || {
+        manage(&there, &["jwt", "get", "web", "--audience", "a"]).output_or_reason()
+    });
     let url = format!("https://{address}/v1/carrack/bundle");
     let known = ["--spiffe-id", "spiffe://there.org/agent/server/dc/dc1", "--bundle", &file.display().to_string()];
     manage(&here, &[&["bundle", "federate", "there.org", &url], &known[..]].concat()).expect_output();
-    wait::until("the bundle to come", || {
+    wait::until("the federated bundle to have a root and a JWT key", || {
         let all = manage(&here, &["bundle", "list", "--format", "json"]).expect_json();
         wait::holds(all[0]["JWTKeys"] == 1 && all[0]["Roots"] == 1, || all.to_string())
     });
-    // Whoever answers there under another name is not believed.
+    // A bundle endpoint whose SPIFFE ID differs from the configured one is rejected.
     let wrong = ["--spiffe-id", "spiffe://there.org/agent/server/dc/dc9"];
     manage(&here, &[&["bundle", "federate", "there.org", &url], &wrong[..]].concat()).expect_output();
-    wait::until("it to be said why", || {
+    wait::until("the bundle list to report the SPIFFE ID mismatch", || {
         let all = manage(&here, &["bundle", "list", "--format", "json"]).expect_json();
         wait::holds(all[0]["Trouble"].to_string().contains("was expected"), || all.to_string())
     });
 
     let agent = agent(&here, directory.path(), &["web"]);
     let runtime = runtime();
-    let channel = runtime.block_on(socket::connect(&directory.path().join("agent.sock"))).expect("it listens");
+    let channel = runtime
+        .block_on(socket::connect(&directory.path().join("agent.sock")))
+        .expect("the agent listens on its socket");
     let mut client: Client = SpiffeWorkloadApiClient::new(channel);
     let first = wait::until("an SVID", || {
-        let stream = runtime.block_on(client.fetch_x509svid(asked(X509svidRequest {})));
+        let stream = runtime.block_on(client.fetch_x509svid(workload_request(X509svidRequest {})));
         let mut stream = stream.map_err(|status| status.to_string())?.into_inner();
         runtime.block_on(stream.message()).map_err(|status| status.to_string())?.ok_or_else(|| agent.log())
     });
     assert_eq!(first.federated_bundles.keys().collect::<Vec<_>>(), ["spiffe://there.org"]);
     let token = manage(&there, &["jwt", "get", "web", "--audience", "a"]).expect_output();
-    let question = ValidateJwtsvidRequest { audience: "a".into(), svid: token.trim().into() };
-    let valid = runtime.block_on(client.validate_jwtsvid(asked(question))).expect("the other trust domain is known");
+    let request = ValidateJwtsvidRequest { audience: "a".into(), svid: token.trim().into() };
+    let valid = runtime
+        .block_on(client.validate_jwtsvid(workload_request(request)))
+        .expect("a JWT-SVID from the federated trust domain is valid");
     assert!(valid.into_inner().spiffe_id.starts_with("spiffe://there.org/"));
 }
 
 #[test]
-fn who_talks_to_whom_becomes_the_intentions_that_this_needs() {
+fn intentions_are_suggested_from_observed_connections() {
     let cluster = Cluster::form_with(1, &["--default-intention-policy", "allow"]);
     let directory = tempfile::tempdir().expect("a directory");
     let agent = agent(&cluster, directory.path(), &[]);
-    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("they are public");
+    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("the roots need no token");
     let trust_domain = roots["TrustDomain"].as_str().expect("a trust domain").to_owned();
-    let ask = |source: &str, destination: &str| {
+    let authorize = |source: &str, destination: &str| {
         let client = format!("spiffe://{trust_domain}/ns/default/dc/dc1/svc/{source}");
-        let question = json!({ "Target": destination, "ClientCertURI": client });
+        let request = json!({ "Target": destination, "ClientCertURI": client });
         let answer =
-            agent.client().with_token(&cluster.token).send("POST", "/v1/agent/connect/authorize", Some(&question));
-        let answer = answer.expect("an answer comes");
-        serde_json::from_str::<Value>(&answer.body).expect("it is JSON")["Authorized"].clone()
+            agent.client().with_token(&cluster.token).send("POST", "/v1/agent/connect/authorize", Some(&request));
+        let answer = answer.expect("the server responds");
+        serde_json::from_str::<Value>(&answer.body).expect("the text is valid JSON")["Authorized"].clone()
     };
     let manage = |arguments: &[&str]| cluster.carrack(arguments);
     manage(&["intention", "create", "--deny", "web", "cache"]).expect_output();
-    assert_eq!(ask("web", "db"), true);
-    wait::until("the intention to be known", || wait::holds(ask("web", "cache") == false, || agent.log()));
+    assert_eq!(authorize("web", "db"), true);
+    wait::until("the agent to receive the intention", || {
+        wait::holds(authorize("web", "cache") == false, || agent.log())
+    });
     let edges = wait::until("the agent's report", || {
         let edges = manage(&["edges", "--format", "json"]).expect_json();
         wait::holds(edges.as_array().is_some_and(|edges| edges.len() == 2), || edges.to_string())?;
@@ -204,7 +217,7 @@ fn who_talks_to_whom_becomes_the_intentions_that_this_needs() {
     assert_eq!(manage(&["intention", "suggest"]).expect_output(), "carrack intention create --allow web db\n");
     manage(&["intention", "suggest", "--write"]).expect_output();
     assert!(manage(&["intention", "suggest"]).expect_output().contains("Every client that was seen has an intention"));
-    let metrics = agent.client().send("GET", "/metrics", None).expect("an answer comes").body;
+    let metrics = agent.client().send("GET", "/metrics", None).expect("the server responds").body;
     let line = format!(
         "carrack_agent_flows_total{{source=\"spiffe://{trust_domain}/ns/default/dc/dc1/svc/web\",destination=\"db\""
     );

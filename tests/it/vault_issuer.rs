@@ -1,5 +1,5 @@
-//! cert-manager's Vault issuer, request by request as it makes them, with the certificate requests of its `Certificate`
-//! resources; and what it makes of the answers: one chain for `tls.crt`, one root for `ca.crt`.
+//! Replays the requests of cert-manager's Vault issuer, with CSRs like those of its `Certificate` resources. Splits
+//! each response as cert-manager does: one chain for `tls.crt` and one root for `ca.crt`.
 
 use std::{fs, path::Path};
 
@@ -19,26 +19,27 @@ use carrack_tests::{
 };
 use serde_json::{Value, json};
 
-/// The duration of a `Certificate` that names none.
+/// cert-manager's default duration for a `Certificate`.
 const DURATION: &str = "2160h0m0s";
 const SIGN: &str = "/v1/pki/sign/web";
 
-fn ask(server: &Server, token: Option<&str>, method: &str, path: &str, body: &Value) -> Answer {
+fn vault_request(server: &Server, token: Option<&str>, method: &str, path: &str, body: &Value) -> Answer {
     let client = server.client().with_header("X-Vault-Request", "true");
     let client = token.map_or_else(|| client.clone(), |token| client.with_header("X-Vault-Token", token));
-    client.send(method, path, Some(body).filter(|body| !body.is_null())).expect("an answer comes")
+    client.send(method, path, Some(body).filter(|body| !body.is_null())).expect("the server responds")
 }
 
 #[track_caller]
 fn assert_refused(answer: &Answer, status: u16, words: &str) {
     let errors = answer.json()["errors"].clone();
-    let is_said = errors.as_array().is_some_and(|errors| errors.len() == 1) && errors[0].to_string().contains(words);
-    assert!(answer.status == status && is_said, "{words}: {} {}", answer.status, answer.body);
+    let has_message =
+        errors.as_array().is_some_and(|errors| errors.len() == 1) && errors[0].to_string().contains(words);
+    assert!(answer.status == status && has_message, "{words}: {} {}", answer.status, answer.body);
 }
 
-/// A cluster with the auth method `kubernetes`, whose binding rule lets each account of the namespace `shop` be the
-/// service of its name.
-fn cluster_beside(kubernetes: &Kubernetes, reviewer: &str, size: usize) -> Cluster {
+/// Forms a cluster with the auth method `kubernetes`. Its binding rule maps each service account in the namespace
+/// `shop` to the service of the same name.
+fn cluster_with_auth_method(kubernetes: &Kubernetes, reviewer: &str, size: usize) -> Cluster {
     let cluster = Cluster::form(size);
     let config = json!({
         "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer,
@@ -49,17 +50,17 @@ fn cluster_beside(kubernetes: &Kubernetes, reviewer: &str, size: usize) -> Clust
         "BindType": "service", "BindName": "${serviceaccount.name}" });
     for (path, body) in [("/v1/acl/auth-method", method), ("/v1/acl/binding-rule", rule)] {
         let client = cluster.any().client().with_token(&cluster.token);
-        let made = client.send("PUT", path, Some(&body)).expect("an answer comes");
-        assert_eq!(made.status, 200, "{}", made.body);
+        let created = client.send("PUT", path, Some(&body)).expect("the server responds");
+        assert_eq!(created.status, 200, "{}", created.body);
     }
     cluster
 }
 
-/// The login before each request: a token for the issuer's account, for the audiences that cert-manager asks for and
-/// `audiences` adds.
+/// Logs in as cert-manager does before each request. The service account token has cert-manager's default audiences and
+/// one from the Issuer's `audiences` field.
 fn log_in(server: &Server, kubernetes: &Kubernetes, role: &str) -> Answer {
     let jwt = kubernetes.token("shop", "web", &["carrack", "vault://shop/carrack", "https://carrack.example.org:8501"]);
-    ask(server, None, "POST", "/v1/auth/kubernetes/login", &json!({ "role": role, "jwt": jwt }))
+    vault_request(server, None, "POST", "/v1/auth/kubernetes/login", &json!({ "role": role, "jwt": jwt }))
 }
 
 #[track_caller]
@@ -69,21 +70,21 @@ fn token(server: &Server, kubernetes: &Kubernetes) -> String {
     token.unwrap_or_else(|| panic!("{} {}", answer.status, answer.body))
 }
 
-/// What cert-manager sends beside a request for these URIs: every field is a text.
+/// Builds the body that cert-manager sends with a CSR. Every field is a string.
 fn request(csr: &str, common_name: &str, uris: &str) -> Value {
     json!({ "common_name": common_name, "alt_names": "", "ip_sans": "", "uri_sans": uris, "ttl": DURATION, "csr": csr,
         "exclude_cn_from_sans": "true" })
 }
 
-/// The Secret of a `Certificate`, in files.
+/// The Kubernetes Secret of a `Certificate`, stored as files.
 struct Secret {
     files: LeafFiles,
     serial: String,
 }
 
 impl Secret {
-    /// Has a certificate signed for a new key, as for a `Certificate` with one URI, and writes what cert-manager makes
-    /// of the answer.
+    /// Requests a certificate for a new key and one URI, and writes the files that cert-manager derives from the
+    /// response.
     fn issue(server: &Server, kubernetes: &Kubernetes, id: &str, common_name: &str, directory: &Path) -> Self {
         fs::create_dir(directory).expect("a new directory");
         let path = |name: &str| directory.join(name).display().to_string();
@@ -94,24 +95,24 @@ impl Secret {
         let make = ["req", "-new", "-newkey", "rsa:2048", "-nodes", "-subj", &subject, "-addext", &names];
         let usages = ["-addext", "keyUsage=critical,digitalSignature,keyEncipherment"];
         expect_openssl(&[&make[..], &usages, &["-keyout", &path("tls.key"), "-out", &path("csr")]].concat());
-        let csr = fs::read_to_string(path("csr")).expect("it is read");
+        let csr = fs::read_to_string(path("csr")).expect("the file is readable");
         let token = token(server, kubernetes);
-        let answer = ask(server, Some(&token), "POST", SIGN, &request(&csr, common_name, id));
+        let answer = vault_request(server, Some(&token), "POST", SIGN, &request(&csr, common_name, id));
         assert_eq!(answer.status, 200, "{}", answer.body);
         let answer = answer.json();
         let data = &answer["data"];
-        let line = line(data);
+        let line = ordered_chain(data);
         let (root, chain) = line.split_last().expect("a chain has certificates");
         let write = |name: &str, certificates: &[Der]| {
-            fs::write(path(name), pem::encode_certificates(certificates)).expect("it is written");
+            fs::write(path(name), pem::encode_certificates(certificates)).expect("the file is writable");
         };
         write("ca.crt", std::slice::from_ref(root));
         write("tls.crt", chain);
         write("chain", &chain[1..]);
-        // It compares the keys of the certificate and of the Secret.
+        // cert-manager checks that the certificate matches the Secret's private key.
         let of_leaf = expect_openssl(&["x509", "-in", &path("tls.crt"), "-noout", "-pubkey"]);
         assert_eq!(of_leaf, expect_openssl(&["pkey", "-in", &path("tls.key"), "-pubout"]));
-        // It renews by what the certificate says, and the answer says the same.
+        // cert-manager schedules renewal from the certificate's expiry, which the response's `expiration` must match.
         let facts = CertificateFacts::read(chain[0].as_bytes()).expect("a leaf");
         assert_eq!((&facts.uris[..], facts.not_after.seconds()), (&[id.to_owned()][..], seconds(&data["expiration"])));
         assert_eq!((&answer["lease_duration"], &answer["renewable"]), (&json!(0), &json!(false)));
@@ -125,7 +126,7 @@ impl Secret {
             leaf: path("tls.crt"),
             key: path("tls.key"),
         };
-        Self { files, serial: data["serial_number"].as_str().expect("it has one").to_owned() }
+        Self { files, serial: data["serial_number"].as_str().expect("the response has this field").to_owned() }
     }
 }
 
@@ -133,10 +134,10 @@ fn seconds(value: &Value) -> u64 {
     value.as_u64().expect("seconds")
 }
 
-/// The certificates of an answer, from the leaf to a root. cert-manager refuses them unless they are one line without a
-/// branch.
+/// Orders the certificates of a response from leaf to root. cert-manager rejects them unless they form a single chain
+/// without branches.
 #[track_caller]
-fn line(data: &Value) -> Vec<Der> {
+fn ordered_chain(data: &Value) -> Vec<Der> {
     let text = |value: &Value| value.as_str().expect("PEM").to_owned();
     let chain = data["ca_chain"].as_array().expect("a list").iter().map(text);
     let texts = chain.chain([text(&data["issuing_ca"])]).collect::<Vec<_>>().join("\n");
@@ -164,60 +165,63 @@ fn line(data: &Value) -> Vec<Der> {
 
 fn identity(cluster: &Cluster, service: &str) -> String {
     let status = cluster.any().status(&cluster.token).expect("a status");
-    format!("spiffe://{}/ns/default/dc/dc1/svc/{service}", status["TrustDomain"].as_str().expect("it has one"))
+    format!(
+        "spiffe://{}/ns/default/dc/dc1/svc/{service}",
+        status["TrustDomain"].as_str().expect("the response has this field")
+    )
 }
 
 #[test]
 fn a_certificate_is_issued_and_renewed_while_the_root_is_rotated() {
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
-    let cluster = cluster_beside(&kubernetes, &reviewer, 1);
+    let cluster = cluster_with_auth_method(&kubernetes, &reviewer, 1);
     let (server, directory) = (cluster.any(), tempfile::tempdir().expect("a directory"));
     let id = identity(&cluster, "web");
-    assert_eq!(ask(server, None, "GET", "/v1/sys/health", &Value::Null).status, 200);
+    assert_eq!(vault_request(server, None, "GET", "/v1/sys/health", &Value::Null).status, 200);
     let issue =
         |name: &str, common_name| Secret::issue(server, &kubernetes, &id, common_name, &directory.path().join(name));
     let first = issue("first", "");
     assert_verified(&first.files, &first.files.roots);
 
-    // Who has renewed and who has not verify each other, each by his own ca.crt.
+    // Workloads with old and renewed certificates verify each other, each with its own `ca.crt`.
     let rotation = server.carrack(&cluster.token, &["ca", "rotate", "--format", "json"]).expect_json();
     let status = || server.client().with_token(&cluster.token).read("/v1/carrack/ca");
-    wait::until("the new root is active", || {
+    wait::until("the rotation to finish", || {
         let status = status()?;
         let last = &status["LastRotation"];
         wait::holds(last["ID"] == rotation["ID"] && last["Phase"] == "finished", || status["Rotation"].to_string())
     });
     let second = issue("second", "web");
-    let chain = fs::read_to_string(&second.files.chain).expect("it is read");
-    assert_eq!(chain.matches("BEGIN").count(), 2, "the issuer, and the bridge to the former root");
+    let chain = fs::read_to_string(&second.files.chain).expect("the file is readable");
+    assert_eq!(chain.matches("BEGIN").count(), 2, "expected the issuer and a cross-signed certificate");
     for (leaf, roots) in [(&first, &second), (&second, &first)] {
         assert_verified(&leaf.files, &roots.files.roots);
     }
 
-    // Its leaves keep the former root in ca.crt. When it has left, the new one is there.
-    let told = status().expect("a status");
-    let unattended = told["Roots"].to_string();
+    // `ca.crt` holds the previous root while leaves still use it. After that root is revoked, it holds the new root.
+    let ca_status = status().expect("a status");
+    let unattended = ca_status["Roots"].to_string();
     assert!(unattended.contains(&first.serial) && !unattended.contains(&second.serial), "{unattended}");
-    let former = told["LastRotation"]["FormerRootID"].as_str().expect("it has one");
+    let former = ca_status["LastRotation"]["FormerRootID"].as_str().expect("the response has this field");
     server.carrack(&cluster.token, &["ca", "revoke", "--root", former, "--force"]).expect_output();
     let last = issue("last", "");
     assert_verified(&last.files, &last.files.roots);
     assert_ne!(fs::read(&last.files.roots).expect("a root"), fs::read(&first.files.roots).expect("a root"));
     let bundle = directory.path().join("bundle");
-    let answer = server.client().send("GET", "/v1/connect/ca/roots?pem=true", None).expect("an answer comes");
-    fs::write(&bundle, answer.body).expect("it is written");
+    let answer = server.client().send("GET", "/v1/connect/ca/roots?pem=true", None).expect("the server responds");
+    fs::write(&bundle, answer.body).expect("the file is writable");
     assert_verified(&second.files, &bundle.display().to_string());
 }
 
 #[test]
 fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
-    let cluster = cluster_beside(&kubernetes, &reviewer, 1);
+    let cluster = cluster_with_auth_method(&kubernetes, &reviewer, 1);
     let server = cluster.any();
     let (web, db) = (identity(&cluster, "web"), identity(&cluster, "db"));
     let (token, key) = (token(server, &kubernetes), CsrKey::make());
     let sign = |path: &str, names: &[San<'_>]| {
-        ask(server, Some(&token), "POST", path, &request(&csr::pem(&key.request(names)), "", ""))
+        vault_request(server, Some(&token), "POST", path, &request(&csr::pem(&key.request(names)), "", ""))
     };
     let uri = San::Uri(&web);
     let write = format!("write `uris: [{web}]` in the Certificate");
@@ -235,7 +239,7 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
         assert_refused(&sign(SIGN, names), 400, words);
     }
     assert_refused(&sign("/v1/pki/sign/db", &[San::Uri(&db)]), 403, "lacks permission 'service:write' on \\\"db\\\"");
-    assert_eq!(sign("/v1/pki_int/sign/web", &[uri]).status, 200, "the name of the mount is free");
+    assert_eq!(sign("/v1/pki_int/sign/web", &[uri]).status, 200, "any mount name must be accepted");
     let csr = csr::pem(&key.request(&[uri]));
     for (body, words) in [
         (json!({ "csr": "" }), "`csr` is missing"),
@@ -244,14 +248,14 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
         (json!({ "csr": csr, "format": "der" }), "pem or pem_bundle"),
         (json!({ "csr": csr, "not_after": "2040-01-01T00:00:00Z" }), "not_after"),
     ] {
-        assert_refused(&ask(server, Some(&token), "PUT", SIGN, &body), 400, words);
+        assert_refused(&vault_request(server, Some(&token), "PUT", SIGN, &body), 400, words);
     }
-    assert_refused(&ask(server, Some(&token), "GET", SIGN, &Value::Null), 405, "allowed: POST, PUT");
+    assert_refused(&vault_request(server, Some(&token), "GET", SIGN, &Value::Null), 405, "allowed: POST, PUT");
     let tenant = server.client().with_header("X-Vault-Token", &token).with_header("X-Vault-Namespace", "team-a");
-    let answer = tenant.send("POST", SIGN, Some(&json!({ "csr": csr }))).expect("an answer comes");
+    let answer = tenant.send("POST", SIGN, Some(&json!({ "csr": csr }))).expect("the server responds");
     assert_refused(&answer, 400, "leave `namespace` out of the Issuer");
 
-    // Of the login.
+    // Login errors.
     assert_refused(&log_in(server, &kubernetes, "db"), 403, "the binding rules grant only the service web");
     let app_role = json!({ "role_id": "a", "secret_id": "b" });
     let no_app_role = "AppRole is not supported; in the `auth` section of the cert-manager Issuer, use `kubernetes`";
@@ -262,56 +266,65 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
         ("/v1/auth/kubernetes/login", json!({ "role": "web", "jwt": "a.b.c" }), 400, "is not a valid JWT"),
         ("/v1/auth/k8s/login", json!({ "role": "web", "jwt": "a.b.c" }), 403, "auth method \\\"k8s\\\" not found"),
     ] {
-        assert_refused(&ask(server, None, "POST", path, &body), status, words);
+        assert_refused(&vault_request(server, None, "POST", path, &body), status, words);
     }
 
-    // A token that has ended, and one of an operator in `tokenSecretRef`. Other routes know no such header.
-    assert_eq!(ask(server, Some(&token), "POST", "/v1/auth/token/revoke-self", &Value::Null).status, 204);
+    // A revoked token is rejected, and an operator's token from `tokenSecretRef` works. Routes outside the Vault API
+    // ignore `X-Vault-Token`.
+    assert_eq!(vault_request(server, Some(&token), "POST", "/v1/auth/token/revoke-self", &Value::Null).status, 204);
     assert_refused(&sign(SIGN, &[uri]), 403, "has expired; log in again");
-    assert_refused(&ask(server, None, "POST", SIGN, &json!({ "csr": csr })), 403, "anonymous token");
-    assert_eq!(ask(server, Some(&cluster.token), "POST", SIGN, &json!({ "csr": csr })).status, 200);
-    assert_eq!(ask(server, Some(&cluster.token), "GET", "/v1/acl/tokens", &Value::Null).status, 403);
+    assert_refused(&vault_request(server, None, "POST", SIGN, &json!({ "csr": csr })), 403, "anonymous token");
+    assert_eq!(vault_request(server, Some(&cluster.token), "POST", SIGN, &json!({ "csr": csr })).status, 200);
+    assert_eq!(vault_request(server, Some(&cluster.token), "GET", "/v1/acl/tokens", &Value::Null).status, 403);
 
-    // While issuing is halted the issuer is not ready, which cert-manager looks at again; a request that fails waits
-    // for an hour.
+    // During a halt, the health check reports `sealed`. cert-manager rechecks an issuer that is not ready, whereas it
+    // waits an hour after a failed request.
     server.carrack(&cluster.token, &["ca", "halt"]).expect_output();
-    assert_eq!(ask(server, None, "GET", "/v1/sys/health", &Value::Null).json()["sealed"], true);
-    assert_refused(&ask(server, Some(&cluster.token), "POST", SIGN, &json!({ "csr": csr })), 503, "issuing is halted");
+    assert_eq!(vault_request(server, None, "GET", "/v1/sys/health", &Value::Null).json()["sealed"], true);
+    assert_refused(
+        &vault_request(server, Some(&cluster.token), "POST", SIGN, &json!({ "csr": csr })),
+        503,
+        "issuing is halted",
+    );
 }
 
 #[test]
-fn health_tells_the_leader_its_followers_and_a_server_that_is_alone() {
+fn health_distinguishes_the_leader_followers_and_a_server_without_quorum() {
     let mut cluster = Cluster::form(3);
     let (leader, followers) = (cluster.leader(), cluster.followers());
     let health = |server: &Server, query: &str| {
-        let answer = ask(server, None, "GET", &format!("/v1/sys/health{query}"), &Value::Null);
+        let answer = vault_request(server, None, "GET", &format!("/v1/sys/health{query}"), &Value::Null);
         (answer.status, answer.json())
     };
-    // What cert-manager asked before it read the status: it wants an answer in any case.
-    let before = "?uninitcode=299&sealedcode=299&standbycode=299&drsecondarycode=299&performancestandbycode=299";
-    wait::until("one leads, and the others stand by", || {
-        let told = cluster.servers.iter().map(|server| {
-            let (status, told) = health(server, "");
-            assert_eq!(told["initialized"], true);
-            (server.name == leader, status, told["standby"] == true)
+    // The query of older cert-manager versions, which expect a success status in every state.
+    let legacy_query = "?uninitcode=299&sealedcode=299&standbycode=299&drsecondarycode=299&performancestandbycode=299";
+    wait::until("the leader to report active and the followers standby", || {
+        let states = cluster.servers.iter().map(|server| {
+            let (status, body) = health(server, "");
+            assert_eq!(body["initialized"], true);
+            (server.name == leader, status, body["standby"] == true)
         });
-        let told: Vec<_> = told.collect();
-        let is_so = |(leads, status, stands_by): &(bool, u16, bool)| {
+        let states: Vec<_> = states.collect();
+        let is_expected = |(leads, status, stands_by): &(bool, u16, bool)| {
             if *leads { (*status, *stands_by) == (200, false) } else { (*status, *stands_by) == (429, true) }
         };
-        wait::holds(told.iter().all(is_so), || format!("{told:?}"))
+        wait::holds(states.iter().all(is_expected), || format!("{states:?}"))
     });
     let follower = cluster.server(&followers[0]);
     assert_eq!(health(follower, "?standbyok=true&perfstandbyok=true").0, 200);
-    assert_eq!(health(follower, before).0, 299);
-    assert_refused(&ask(follower, None, "GET", "/v1/sys/health?standbycode=7", &Value::Null), 400, "standbycode");
+    assert_eq!(health(follower, legacy_query).0, 299);
+    assert_refused(
+        &vault_request(follower, None, "GET", "/v1/sys/health?standbycode=7", &Value::Null),
+        400,
+        "standbycode",
+    );
     for name in [&leader, &followers[1]] {
         cluster.server(name).kill();
     }
     let follower = cluster.server(&followers[0]);
-    wait::until("it is alone", || {
-        let (status, told) = health(follower, "");
-        wait::holds(status == 503 && told["sealed"] == true, || format!("{status} {told}"))
+    wait::until("the server without quorum to report sealed", || {
+        let (status, body) = health(follower, "");
+        wait::holds(status == 503 && body["sealed"] == true, || format!("{status} {body}"))
     });
-    assert_eq!(health(follower, before).0, 299);
+    assert_eq!(health(follower, legacy_query).0, 299);
 }

@@ -27,7 +27,7 @@ fn get(client: &Http, path: &str) -> Answer {
 fn cookie(response: &Answer) -> String {
     let header = response.header("set-cookie").unwrap_or_else(|| panic!("{}", response.body));
     assert!(header.contains("; HttpOnly; SameSite=Strict"), "{header}");
-    header.split(';').next().expect("it has a value").into()
+    header.split(';').next().expect("the cookie has a value").into()
 }
 
 #[track_caller]
@@ -177,7 +177,7 @@ fn a_namespace_administrator_gets_only_usable_links_and_names_in_its_namespace()
 }
 
 #[test]
-fn pages_admit_what_they_omit_and_offer_no_text_of_others_as_a_command() {
+fn pages_report_omitted_rows_and_keep_untrusted_text_out_of_copyable_commands() {
     let cluster = Cluster::form(1);
     let (server, directory) = (cluster.any(), tempfile::tempdir().unwrap());
     let operator = server.client().with_token(&cluster.token);

@@ -206,7 +206,7 @@ fn an_agent_of_a_busy_secondary_refuses_a_stale_token() {
     let mut services = 0..;
     wait::until("the agent to refuse the token", || {
         expect_leaf(&local, &format!("other-{}", services.next().unwrap()));
-        wait::holds(get(&workload, &leaf_path("web")).status == 403, || "it serves the certificate".into())
+        wait::holds(get(&workload, &leaf_path("web")).status == 403, || "the agent does not return 403 yet".into())
     });
 }
 

@@ -13,7 +13,7 @@ use carrack_tests::{
 use rustix::process::getuid;
 use tempfile::TempDir;
 
-use super::made;
+use super::json_field;
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -48,7 +48,8 @@ fn binding_rules_bind_names_in_the_named_namespace() {
     let cluster = cluster_with_team();
     let rule = |line: &str| manage(&cluster, &format!("acl binding-rule {line} --format json"));
     let create = "create --method unix --bind-type service --bind-name web";
-    let (own, other) = (made(rule(&format!("{create} --namespace team-a")), "ID"), made(rule(create), "ID"));
+    let (own, other) =
+        (json_field(rule(&format!("{create} --namespace team-a")), "ID"), json_field(rule(create), "ID"));
     let names = |line: &str| {
         let rules = rule(line).expect_json();
         let names = rules.as_array().expect("a list").iter().map(|rule| rule["BindName"].as_str().expect("a name"));
@@ -60,7 +61,7 @@ fn binding_rules_bind_names_in_the_named_namespace() {
     assert_eq!(names("list --namespace team-a"), ["team-a/web"]);
     assert_eq!(names("list --namespace default"), ["web"]);
 
-    assert_eq!(made(rule(&format!("update {own} --bind-name api --namespace team-a")), "BindName"), "team-a/api");
+    assert_eq!(json_field(rule(&format!("update {own} --bind-name api --namespace team-a")), "BindName"), "team-a/api");
     for change in [format!("update {other} --bind-name api"), format!("delete {other}")] {
         expect_usage_error(&rule(&format!("{change} --namespace team-a")), "is not in the namespace `team-a`");
     }
@@ -129,7 +130,7 @@ fn printed_service_names_mean_the_same_service_when_typed_back() {
     let create = words("--namespace team-a acl policy create --name administrators --rules");
     cluster.carrack(&[&create[..], &[rules]].concat()).expect_output();
     let token = manage(&cluster, "--namespace team-a acl token create --policy administrators --format json");
-    let administrator = made(token, "SecretID");
+    let administrator = json_field(token, "SecretID");
     let sources = ["default/web", "team-a/web", "default/*", "team-a/*", "*/*"];
     for source in sources {
         manage(&cluster, &format!("intention create --allow {source} team-a/db --description {source}"))
@@ -153,7 +154,7 @@ fn printed_service_names_mean_the_same_service_when_typed_back() {
     }
 
     let get = |name: &str| format!("leaf get {name} --out {} --format json", directory.path().display());
-    let identity = made(manage(&cluster, &format!("--namespace team-a {}", get("default/web"))), "SpiffeID");
+    let identity = json_field(manage(&cluster, &format!("--namespace team-a {}", get("default/web"))), "SpiffeID");
     assert!(identity.contains("/ns/default/"), "{identity}");
     for line in [get("default/web"), "acl token create --service-identity default/web".into()] {
         let ended = cluster.any().carrack(&administrator, &words(&line));
@@ -183,7 +184,7 @@ fn certificates_are_exported_and_revoked_only_in_the_named_namespace() {
     for selection in [text(&other, "SerialNumber"), format!("--spiffe-id {}", text(&other, "SpiffeID"))] {
         expect_usage_error(&within(&format!("leaf revoke {selection}")), "is not in the namespace `team-a`");
     }
-    let accessor = made(manage(&cluster, "acl token read self --format json"), "AccessorID");
+    let accessor = json_field(manage(&cluster, "acl token read self --format json"), "AccessorID");
     let revoked = within(&format!("leaf revoke --accessor {accessor}")).expect_output();
     assert!(revoked.contains("/ns/team-a/") && !revoked.contains("/ns/default/"), "{revoked}");
     within(&format!("leaf revoke {}", text(&own, "SerialNumber"))).expect_output();

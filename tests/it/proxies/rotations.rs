@@ -17,7 +17,7 @@ impl Meshes {
         let (linkerd, istio) = (free_address(), free_address());
         let cluster = form(&["--listen-linkerd", &linkerd.to_string(), "--listen-istio", &istio.to_string()]);
         let (kubernetes, reviewer) = Kubernetes::with_reviewer();
-        know(&cluster, &kubernetes, &reviewer);
+        create_k8s_method(&cluster, &kubernetes, &reviewer);
         Self { cluster, kubernetes, linkerd, istio }
     }
 
@@ -31,7 +31,7 @@ impl Meshes {
         let service = format!("linkerd-identity.linkerd.serviceaccount.identity.linkerd.{trust_domain}");
         let channel = runtime().block_on(connect(self.linkerd, service, anchors.clone()))?;
         let token = self.kubernetes.token("shop", "web", &[AUDIENCE]);
-        let request = Proxy::new("web.shop", trust_domain, anchors).asks(&token);
+        let request = Proxy::new("web.shop", trust_domain, anchors).certify_request(&token);
         runtime().block_on(IdentityClient::new(channel).certify(request)).map(drop).map_err(text)
     }
 

@@ -1,4 +1,4 @@
-//! A stream that was broken off ends with a reset, and a complete stream ends cleanly.
+//! The proxy forwards an aborted stream as a TCP reset, and a complete stream as a clean EOF.
 
 use std::{net::Shutdown, thread};
 
@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::*;
 
-/// More than the socket buffers on the way can hold.
+/// More than all socket buffers between client and server can hold.
 const LARGE_BYTES: usize = 24 << 20;
 
 /// A program behind two proxies.
@@ -56,15 +56,15 @@ fn resets_and_half_closes_are_passed_on_in_both_directions() {
         };
         // Closing a socket that has unread data sends a reset.
         let [mut near, mut far] = open();
-        far.write_all(b"unread").expect("it writes");
+        far.write_all(b"unread").expect("the write succeeds");
         near.peek(&mut [0]).expect("the data arrives");
-        near.write_all(b"error").expect("it writes");
+        near.write_all(b"error").expect("the write succeeds");
         drop(near);
         far.read_exact(&mut [0; 5]).expect("the data before the reset arrives");
         assert_reset(&mut far);
 
         let [mut near, mut far] = open();
-        near.shutdown(Shutdown::Write).expect("it half-closes");
+        near.shutdown(Shutdown::Write).expect("the half-close succeeds");
         assert_eq!(far.read(&mut [0]).expect("a clean end"), 0);
         let writer = thread::spawn(move || far.write_all(&vec![7; LARGE_BYTES]));
         assert_eq!(near.read_to_end(&mut Vec::new()).expect("a clean end"), LARGE_BYTES);

@@ -1,4 +1,4 @@
-//! Secrets in every form in which carelessness could write them, looked for in bytes of any kind.
+//! Searches arbitrary bytes for secrets, in every encoding in which they could leak by accident.
 
 use std::fmt::Write as _;
 
@@ -8,14 +8,14 @@ use base64::{
 };
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 
-/// What stands before the private number in the PKCS#8 form of an EC key (RFC 5915: version 1, 32 octets).
+/// The bytes that precede the private scalar in a PKCS#8 EC key (RFC 5915: version 1, 32 octets).
 const EC_SCALAR_MARK: [u8; 5] = [0x02, 0x01, 0x01, 0x04, 0x20];
-/// PKCS#8's version 0 and the algorithm of EC keys: what the encoding of every such private key begins with.
+/// PKCS#8 version 0 and the EC algorithm identifier, which start every PKCS#8 EC private key.
 const PKCS8_EC_MARK: [u8; 15] =
     [0x02, 0x01, 0x00, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06];
-/// The characters of base64 that are looked for: 18 bytes, and a line break in the middle of the rest does no harm.
+/// Length of the base64 prefix and suffix to search for (18 bytes). A line break between them does not hide a match.
 const BASE64_CHARACTERS: usize = 24;
-/// The bytes of a list in decimal that are looked for.
+/// Number of leading bytes to search for as a list of decimal numbers.
 const LISTED_BYTES: usize = 8;
 
 struct Needle {
@@ -23,29 +23,28 @@ struct Needle {
     bytes: Vec<u8>,
 }
 
-/// What must not be found, by the first two bytes.
+/// The byte patterns of secrets, indexed by their first two bytes.
 pub(crate) struct Needles {
     by_start: Vec<Vec<Needle>>,
 }
 
 impl Needles {
-    /// Nothing yet.
-    fn none() -> Self {
+    fn empty() -> Self {
         let mut by_start = Vec::new();
         by_start.resize_with(usize::from(u16::MAX) + 1, Vec::new);
         Self { by_start }
     }
 
-    /// Whatever looks like a private key, whosever it is.
+    /// Returns patterns that match any PEM private key, age identity or PKCS#8 EC key.
     pub(crate) fn of_any_key() -> Self {
-        let mut needles = Self::none();
+        let mut needles = Self::empty();
         needles.push("a private key in PEM", b"PRIVATE KEY-----".to_vec());
         needles.push("an age identity", b"AGE-SECRET-KEY-".to_vec());
         needles.push("a private key in PKCS#8", PKCS8_EC_MARK.to_vec());
         needles
     }
 
-    /// A text, as it is and in the other case.
+    /// Adds a string as given, in lowercase and in uppercase.
     pub(crate) fn add_text(&mut self, what: &str, text: &str) {
         self.push(what, text.as_bytes().to_vec());
         if text.to_lowercase() != text.to_uppercase() {
@@ -54,7 +53,7 @@ impl Needles {
         }
     }
 
-    /// Bytes: raw, in hexadecimal digits, in base64 at each of the three positions, as a list of numbers.
+    /// Adds bytes in raw form, in hex, in base64 at each of the three alignments, and as a decimal list.
     pub(crate) fn add_bytes(&mut self, what: &str, bytes: &[u8]) {
         self.push(what, bytes.to_vec());
         for separator in ["", ":"] {
@@ -76,25 +75,25 @@ impl Needles {
         }
     }
 
-    /// A token's secret, which is a UUID.
+    /// Adds a UUID token secret, as text and as bytes.
     pub(crate) fn add_uuid(&mut self, what: &str, secret: &str) {
         self.add_text(what, secret);
         let uuid: uuid::Uuid = secret.parse().expect("a secret is a UUID");
         self.add_bytes(what, uuid.as_bytes());
     }
 
-    /// A private EC key in PEM: the number that is the secret.
+    /// Adds the private scalar of a PEM-encoded EC key.
     pub(crate) fn add_key(&mut self, what: &str, pem: &[u8]) {
         self.add_bytes(what, &scalar(pem));
     }
 
-    /// An age identity (bech32).
+    /// Adds an age identity, as bech32 text and as decoded bytes.
     pub(crate) fn add_age_identity(&mut self, what: &str, text: &str) {
         self.add_text(what, text);
         self.add_bytes(what, &age_secret(text));
     }
 
-    /// What is in there and should not be.
+    /// Returns the labels of the secrets that occur in `haystack`.
     pub(crate) fn found_in(&self, haystack: &[u8]) -> Vec<&str> {
         let mut found = Vec::new();
         let mut window = 0_u16;
@@ -113,22 +112,22 @@ impl Needles {
     }
 
     fn push(&mut self, what: &str, bytes: Vec<u8>) {
-        assert!(bytes.len() >= 8, "{what} would be found by chance");
+        assert!(bytes.len() >= 8, "the pattern for {what} is so short that it could match by chance");
         let start = usize::from(u16::from_be_bytes([bytes[0], bytes[1]]));
         self.by_start[start].push(Needle { what: what.into(), bytes });
     }
 }
 
-/// The 32 bytes that are the secret of an EC key in PEM.
+/// Returns the 32-byte private scalar of a PEM-encoded EC key.
 pub(crate) fn scalar(pem: &[u8]) -> Vec<u8> {
-    let key = PrivateKeyDer::from_pem_slice(pem).expect("it is a private key in PEM");
+    let key = PrivateKeyDer::from_pem_slice(pem).expect("a PEM private key");
     let der = key.secret_der();
     let mark = der.windows(EC_SCALAR_MARK.len()).position(|window| window == EC_SCALAR_MARK);
-    let begin = mark.expect("it is an EC key") + EC_SCALAR_MARK.len();
+    let begin = mark.expect("the key is an EC key") + EC_SCALAR_MARK.len();
     der[begin..begin + 32].to_vec()
 }
 
-/// The 32 bytes behind an age identity.
+/// Decodes the 32-byte secret of an age identity.
 fn age_secret(text: &str) -> Vec<u8> {
     const ALPHABET: &str = "qpzry9x8gf2tvdw0s3jn54khce6mua7l";
     const CHECKSUM_CHARACTERS: usize = 6;
@@ -137,17 +136,17 @@ fn age_secret(text: &str) -> Vec<u8> {
     let data = &data[..data.len() - CHECKSUM_CHARACTERS];
     let mut bits = String::new();
     for character in data.chars() {
-        let value = ALPHABET.find(character).expect("it is bech32");
-        write!(bits, "{value:05b}").expect("a string takes every write");
+        let value = ALPHABET.find(character).expect("a bech32 character");
+        write!(bits, "{value:05b}").expect("writing to a String cannot fail");
     }
     let bytes = bits.as_bytes().chunks_exact(8).filter_map(|bits| std::str::from_utf8(bits).ok());
-    bytes.map(|bits| u8::from_str_radix(bits, 2).expect("they are bits")).collect()
+    bytes.map(|bits| u8::from_str_radix(bits, 2).expect("eight binary digits")).collect()
 }
 
 #[test]
 fn every_form_of_a_secret_is_found() {
     let secret: Vec<u8> = (100..132).collect();
-    let mut needles = Needles::none();
+    let mut needles = Needles::empty();
     needles.add_bytes("it", &secret);
     for prefix in 0..4 {
         let stream = [vec![7; prefix], secret.clone(), vec![9; 5]].concat();

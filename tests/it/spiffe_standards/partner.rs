@@ -76,7 +76,7 @@ impl Partner {
         self.endpoint_with_keys(name, version, &key, &key)
     }
 
-    /// The same, with a certificate for one key and handshake signatures by another.
+    /// Starts an endpoint whose certificate is for the key `certified`, but which signs handshakes with `signing`.
     pub(super) fn endpoint_with_keys(
         &self,
         name: &str,
