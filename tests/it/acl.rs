@@ -1,5 +1,5 @@
-//! Tokens, policies and limits in a datacenter of three: what one server is told holds on every server at once, and
-//! each server gives the same answer.
+//! Tokens, policies and rate limits in a three-server datacenter. A change through one server takes effect on all
+//! servers immediately, and all servers return the same responses.
 
 use carrack_tests::{
     cluster::Cluster,
@@ -12,34 +12,37 @@ use carrack_tests::{
 use serde_json::{Value, json};
 use tonic::Code;
 
-/// How often a token is made and deleted: each time with another pair of servers.
+/// Number of times a token is created and deleted. Each round uses a different pair of servers.
 const ROUNDS: usize = 6;
 
 #[test]
-fn what_one_server_is_told_about_tokens_and_limits_holds_on_every_server() {
+fn token_policy_and_rate_limit_changes_apply_on_every_server() {
     let cluster = Cluster::form(3);
-    let story = Story::of(&cluster);
-    story.the_first_token_is_made_once();
-    story.a_new_token_is_good_everywhere_and_a_deleted_one_nowhere();
-    story.rights_come_and_go_with_policies();
-    story.a_blocked_query_ends_with_its_token();
-    story.every_server_refuses_alike();
-    story.a_halt_holds_on_every_server();
-    story.a_limit_is_told_alike_by_leader_and_followers();
+    let fixture = Fixture::of(&cluster);
+    fixture.a_second_bootstrap_is_refused();
+    fixture.token_creation_and_deletion_apply_on_every_server();
+    fixture.permissions_follow_policy_changes();
+    fixture.a_blocking_query_fails_when_its_token_is_deleted();
+    fixture.every_server_returns_the_same_errors();
+    fixture.a_halt_applies_on_every_server();
+    fixture.leader_and_followers_report_the_same_rate_limit();
     for server in &cluster.servers {
         assert!(!server.log().contains("panicked"), "{}", server.log());
     }
 }
 
-struct Story<'a> {
+struct Fixture<'a> {
     cluster: &'a Cluster,
     trust_domain: String,
 }
 
-impl<'a> Story<'a> {
+impl<'a> Fixture<'a> {
     fn of(cluster: &'a Cluster) -> Self {
-        let status = cluster.any().status(&cluster.token).expect("a server tells its status");
-        Self { cluster, trust_domain: status["TrustDomain"].as_str().expect("it has one").to_owned() }
+        let status = cluster.any().status(&cluster.token).expect("the server's status");
+        Self {
+            cluster,
+            trust_domain: status["TrustDomain"].as_str().expect("the status has a trust domain").to_owned(),
+        }
     }
 
     fn servers(&self) -> &'a [Server] {
@@ -51,77 +54,77 @@ impl<'a> Story<'a> {
         CsrKey::make().request(&[San::Uri(&id)])
     }
 
-    fn ask(&self, server: &Server, token: &str, method: &str, path: &str, body: Option<&Value>) -> Answer {
+    fn send(&self, server: &Server, token: &str, method: &str, path: &str, body: Option<&Value>) -> Answer {
         let client = if token.is_empty() { server.client() } else { server.client().with_token(token) };
         client.send(method, path, body).unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }
 
     fn put(&self, server: &Server, path: &str, body: &Value) -> Value {
-        let answer = self.ask(server, &self.cluster.token, "PUT", path, Some(body));
+        let answer = self.send(server, &self.cluster.token, "PUT", path, Some(body));
         assert_eq!(answer.status, 200, "PUT {path}: {}", answer.body);
         if answer.body.is_empty() { Value::Null } else { answer.json() }
     }
 
     fn sign(&self, server: &Server, token: &str, service: &str) -> Answer {
         let body = json!({ "Csr": pem(&self.csr(service)) });
-        self.ask(server, token, "PUT", "/v1/carrack/sign", Some(&body))
+        self.send(server, token, "PUT", "/v1/carrack/sign", Some(&body))
     }
 
-    fn the_first_token_is_made_once(&self) {
+    fn a_second_bootstrap_is_refused(&self) {
         for server in self.servers() {
-            let answer = self.ask(server, "", "PUT", "/v1/acl/bootstrap", None);
+            let answer = self.send(server, "", "PUT", "/v1/acl/bootstrap", None);
             assert_eq!(answer.status, 403, "{}", answer.body);
             assert!(answer.body.starts_with("Permission denied: ACL bootstrap no longer allowed"), "{}", answer.body);
         }
     }
 
-    fn a_new_token_is_good_everywhere_and_a_deleted_one_nowhere(&self) {
+    fn token_creation_and_deletion_apply_on_every_server(&self) {
         for round in 0..ROUNDS {
-            let maker = &self.servers()[round % 3];
+            let creator = &self.servers()[round % 3];
             let body = json!({ "ServiceIdentities": [{ "ServiceName": "web" }], "Description": "short" });
-            let made = self.put(maker, "/v1/acl/token", &body);
-            let (secret, accessor) = (text(&made, "SecretID"), text(&made, "AccessorID"));
+            let created = self.put(creator, "/v1/acl/token", &body);
+            let (secret, accessor) = (text(&created, "SecretID"), text(&created, "AccessorID"));
             for server in self.servers() {
                 let signed = self.sign(server, secret, "web");
                 assert_eq!(signed.status, 200, "{}: {}", server.name, signed.body);
-                let signer = Signer::of(server).expect("the gRPC port answers");
+                let signer = Signer::of(server).expect("the gRPC port is reachable");
                 signer.sign(secret, &self.csr("web")).expect("a leaf is issued");
-                let leaf = self.ask(server, secret, "GET", "/v1/agent/connect/ca/leaf/web", None);
+                let leaf = self.send(server, secret, "GET", "/v1/agent/connect/ca/leaf/web", None);
                 assert_eq!(leaf.status, 200, "{}: {}", server.name, leaf.body);
             }
             let deleter = &self.servers()[(round + 1 + round / 3) % 3];
             let path = format!("/v1/acl/token/{accessor}");
-            let deleted = self.ask(deleter, &self.cluster.token, "DELETE", &path, None);
+            let deleted = self.send(deleter, &self.cluster.token, "DELETE", &path, None);
             assert_eq!((deleted.status, &*deleted.body), (200, "true"));
             let counted = self.issuances_of(accessor);
-            assert_eq!(counted, 9, "three leaves from each server");
+            assert_eq!(counted, 9, "expected three issuance records per server");
             for server in self.servers() {
                 let refused = self.sign(server, secret, "web");
                 assert_eq!(refused.status, 403, "{}: {}", server.name, refused.body);
-                let signer = Signer::of(server).expect("the gRPC port answers");
-                let status = signer.sign(secret, &self.csr("web")).expect_err("its token is deleted");
+                let signer = Signer::of(server).expect("the gRPC port is reachable");
+                let status = signer.sign(secret, &self.csr("web")).expect_err("a deleted token must be refused");
                 assert_eq!(status.code(), Code::PermissionDenied, "{}: {status}", server.name);
-                wait::until("a kept leaf to be refused too", || {
-                    let leaf = self.ask(server, secret, "GET", "/v1/agent/connect/ca/leaf/web", None);
+                wait::until("the request for the cached leaf to be refused", || {
+                    let leaf = self.send(server, secret, "GET", "/v1/agent/connect/ca/leaf/web", None);
                     wait::holds(leaf.status == 403, || leaf.status.to_string())
                 });
-                let read = self.ask(server, &self.cluster.token, "GET", &path, None);
+                let read = self.send(server, &self.cluster.token, "GET", &path, None);
                 assert_eq!(read.status, 404, "{}", read.body);
             }
-            assert_eq!(self.issuances_of(accessor), counted, "nothing was recorded after the deletion");
+            assert_eq!(self.issuances_of(accessor), counted, "a deleted token obtained a certificate");
         }
     }
 
-    /// The records of the issuance log that a token entitled.
+    /// Counts the issuance log records that the token with this accessor authorized.
     fn issuances_of(&self, accessor: &str) -> usize {
         let client = self.cluster.any().client().with_token(&self.cluster.token);
         let page = client.read("/v1/carrack/issuance").expect("the issuance log is read");
-        let records = page["Records"].as_array().expect("it has records");
+        let records = page["Records"].as_array().expect("the page has a list of records");
         records.iter().filter(|record| text(record, "Grant").contains(accessor)).count()
     }
 
-    /// What a token may do follows its policies on every server, also where it was used before.
-    fn rights_come_and_go_with_policies(&self) {
+    /// A policy change applies on every server, including servers on which the token was already used.
+    fn permissions_follow_policy_changes(&self) {
         let [first, second, third] = self.servers() else { panic!("there are three servers") };
         let rules = r#"service_prefix "team-" { policy = "write" } operator = "read""#;
         let policy = self.put(first, "/v1/acl/policy", &json!({ "Name": "team", "Rules": rules }));
@@ -133,33 +136,33 @@ impl<'a> Story<'a> {
             let refused = self.sign(server, secret, "other");
             assert_eq!(refused.status, 403);
             assert!(refused.body.contains("lacks permission 'service:write' on \"other\""), "{}", refused.body);
-            assert_eq!(self.ask(server, secret, "GET", "/v1/carrack/status", None).status, 200);
-            assert_eq!(self.ask(server, secret, "GET", "/v1/acl/tokens", None).status, 403);
+            assert_eq!(self.send(server, secret, "GET", "/v1/carrack/status", None).status, 200);
+            assert_eq!(self.send(server, secret, "GET", "/v1/acl/tokens", None).status, 403);
         }
         let changed = json!({ "Name": "team", "Rules": r#"service "other" { policy = "write" }"# });
         self.put(third, &path, &changed);
         for server in self.servers() {
             assert_eq!(self.sign(server, secret, "team-a").status, 403, "{}", server.name);
-            let signed = wait::until("the new right", || {
+            let signed = wait::until("the new permission to take effect", || {
                 let signed = self.sign(server, secret, "other");
                 wait::holds(signed.status == 200, || signed.body.clone()).map(|()| signed)
             });
             assert!(text(&signed.json(), "SpiffeID").ends_with("/svc/other"));
         }
-        assert_eq!(self.ask(second, &self.cluster.token, "DELETE", &path, None).body, "true");
+        assert_eq!(self.send(second, &self.cluster.token, "DELETE", &path, None).body, "true");
         for server in self.servers() {
             assert_eq!(self.sign(server, secret, "other").status, 403, "{}", server.name);
-            assert_eq!(self.ask(server, &self.cluster.token, "GET", &path, None).status, 404);
+            assert_eq!(self.send(server, &self.cluster.token, "GET", &path, None).status, 404);
         }
     }
 
-    /// Nomad's CVE-2022-3867: a stream outlived its token.
-    fn a_blocked_query_ends_with_its_token(&self) {
+    /// CVE-2022-3867 (Nomad): a stream stayed open after its token expired.
+    fn a_blocking_query_fails_when_its_token_is_deleted(&self) {
         let [first, second, third] = self.servers() else { panic!("there are three servers") };
-        let made = self.put(first, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }] }));
-        let (secret, accessor) = (text(&made, "SecretID"), text(&made, "AccessorID"));
-        let leaf = self.ask(second, secret, "GET", "/v1/agent/connect/ca/leaf/waits", None);
-        let policies = self.ask(third, secret, "GET", "/v1/acl/policies", None);
+        let created = self.put(first, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }] }));
+        let (secret, accessor) = (text(&created, "SecretID"), text(&created, "AccessorID"));
+        let leaf = self.send(second, secret, "GET", "/v1/agent/connect/ca/leaf/waits", None);
+        let policies = self.send(third, secret, "GET", "/v1/acl/policies", None);
         let index = |answer: &Answer| answer.header("x-consul-index").expect("an index").to_owned();
         // The wait is longer than the client's timeout, so a query that is not woken fails.
         let queries = [
@@ -169,24 +172,24 @@ impl<'a> Story<'a> {
         std::thread::scope(|scope| {
             let waiting: Vec<_> = queries
                 .iter()
-                .map(|(server, path)| scope.spawn(move || self.ask(server, secret, "GET", path, None)))
+                .map(|(server, path)| scope.spawn(move || self.send(server, secret, "GET", path, None)))
                 .collect();
             let path = format!("/v1/acl/token/{accessor}");
-            assert_eq!(self.ask(first, &self.cluster.token, "DELETE", &path, None).body, "true");
+            assert_eq!(self.send(first, &self.cluster.token, "DELETE", &path, None).body, "true");
             for query in waiting {
-                let answer = query.join().expect("an answer comes");
+                let answer = query.join().expect("a response");
                 assert_eq!((answer.status, &*answer.body), (403, "ACL not found"));
             }
         });
     }
 
-    /// Consul answers 429 on its leader and 500 through another agent.
-    fn every_server_refuses_alike(&self) {
+    /// Errors must not depend on the server. Consul returns 429 from its leader but 500 through another agent.
+    fn every_server_returns_the_same_errors(&self) {
         let token = self.put(&self.servers()[0], "/v1/acl/token", &json!({ "Description": "may nothing" }));
-        let (powerless, management) = (text(&token, "SecretID"), &*self.cluster.token);
-        let stranger = "0a0b0c0d-0000-4000-8000-000000000001";
+        let (unprivileged, management) = (text(&token, "SecretID"), &*self.cluster.token);
+        let unknown = "0a0b0c0d-0000-4000-8000-000000000001";
         let management_accessor = json!({ "AccessorID": text(&token, "AccessorID"), "Description": "again" });
-        let same_secret = json!({ "SecretID": powerless });
+        let same_secret = json!({ "SecretID": unprivileged });
         let same_name = json!({ "Name": "global-management", "Rules": "" });
         let csr = json!({ "Csr": pem(&self.csr("web")) });
         let no_provider = json!({ "Config": {} });
@@ -194,12 +197,12 @@ impl<'a> Story<'a> {
         let requests: [(&str, &str, &str, Option<&Value>, u16); 16] = [
             ("", "GET", "/v1/acl/tokens", None, 403),
             ("", "PUT", "/v1/carrack/sign", Some(&csr), 403),
-            (stranger, "GET", "/v1/acl/tokens", None, 403),
-            (stranger, "PUT", "/v1/carrack/sign", Some(&csr), 403),
-            (powerless, "GET", "/v1/carrack/status", None, 403),
-            (powerless, "PUT", "/v1/carrack/sign", Some(&csr), 403),
-            (powerless, "PUT", "/v1/connect/ca/configuration", Some(&no_provider), 403),
-            (powerless, "GET", "/v1/agent/connect/ca/leaf/web", None, 403),
+            (unknown, "GET", "/v1/acl/tokens", None, 403),
+            (unknown, "PUT", "/v1/carrack/sign", Some(&csr), 403),
+            (unprivileged, "GET", "/v1/carrack/status", None, 403),
+            (unprivileged, "PUT", "/v1/carrack/sign", Some(&csr), 403),
+            (unprivileged, "PUT", "/v1/connect/ca/configuration", Some(&no_provider), 403),
+            (unprivileged, "GET", "/v1/agent/connect/ca/leaf/web", None, 403),
             (management, "GET", "/v1/acl/token/0a0b0c0d-0000-4000-8000-000000000002", None, 404),
             (management, "GET", "/v1/acl/policy/name/no-such", None, 404),
             (management, "PUT", "/v1/acl/token", Some(&management_accessor), 400),
@@ -210,7 +213,7 @@ impl<'a> Story<'a> {
             (management, "DELETE", "/v1/carrack/members/no-such", None, 404),
         ];
         for (token, method, path, body, status) in requests {
-            let answers = self.servers().iter().map(|server| self.ask(server, token, method, path, body));
+            let answers = self.servers().iter().map(|server| self.send(server, token, method, path, body));
             let answers: Vec<Answer> = answers.collect();
             for answer in &answers {
                 assert_eq!(answer.status, status, "{method} {path}: {}", answer.body);
@@ -221,51 +224,52 @@ impl<'a> Story<'a> {
         }
     }
 
-    fn a_halt_holds_on_every_server(&self) {
+    fn a_halt_applies_on_every_server(&self) {
         self.put(&self.servers()[1], "/v1/carrack/halt", &json!({ "Halted": true }));
         for server in self.servers() {
             let refused = self.sign(server, &self.cluster.token, "web");
             assert_eq!(refused.status, 503, "{}: {}", server.name, refused.body);
             assert_eq!(refused.header("x-carrack-error-code"), Some("halted"), "{}", refused.body);
-            let signer = Signer::of(server).expect("the gRPC port answers");
+            let signer = Signer::of(server).expect("the gRPC port is reachable");
             let status = signer.sign(&self.cluster.token, &self.csr("web")).expect_err("issuing is halted");
             assert_eq!(status.code(), Code::FailedPrecondition, "{}: {status}", server.name);
         }
         self.put(&self.servers()[2], "/v1/carrack/halt", &json!({ "Halted": false }));
         for server in self.servers() {
-            wait::until("issuing again", || {
+            wait::until("issuance to resume", || {
                 let signed = self.sign(server, &self.cluster.token, "web");
                 wait::holds(signed.status == 200, || signed.body)
             });
         }
     }
 
-    fn a_limit_is_told_alike_by_leader_and_followers(&self) {
+    fn leader_and_followers_report_the_same_rate_limit(&self) {
         let limited = json!({ "Provider": "consul", "Config": { "CSRMaxPerSecond": 3 } });
         self.put(&self.servers()[0], "/v1/connect/ca/configuration", &limited);
         for server in self.servers() {
-            let refused = wait::until("the limit", || {
+            let refused = wait::until("the rate limit to reject a CSR", || {
                 let answer = self.sign(server, &self.cluster.token, "web");
-                wait::holds(answer.status != 200, || "it was signed".into()).map(|()| answer)
+                wait::holds(answer.status != 200, || "the CSR was signed".into()).map(|()| answer)
             });
             assert_eq!(refused.status, 429, "{}: {}", server.name, refused.body);
             assert!(refused.body.starts_with("Rate limit reached, try again later"), "{}", refused.body);
             assert_eq!(refused.header("x-carrack-error-code"), Some("rate_limited"));
-            assert_eq!(refused.header("retry-after"), Some("1"), "three servers share three a second");
-            // A second may have passed, after which one is admitted; a leaf that was issued is answered from memory.
+            assert_eq!(refused.header("retry-after"), Some("1"), "each server may sign one CSR per second");
+            // The limiter may admit another request by now. Cached leaves bypass it, so each attempt uses a new
+            // service.
             let mut services = (0..).map(|number| format!("/v1/agent/connect/ca/leaf/limited-{number}"));
-            let leaf = wait::until("the limit of leaves", || {
-                let answer = self.ask(server, &self.cluster.token, "GET", &services.next().expect("a name"), None);
-                wait::holds(answer.status != 200, || "it was issued".into()).map(|()| answer)
+            let leaf = wait::until("the rate limit to reject a leaf request", || {
+                let answer = self.send(server, &self.cluster.token, "GET", &services.next().expect("a name"), None);
+                wait::holds(answer.status != 200, || "the leaf was issued".into()).map(|()| answer)
             });
             assert_eq!((leaf.status, leaf.header("retry-after")), (429, Some("1")), "{}", leaf.body);
-            let signer = Signer::of(server).expect("the gRPC port answers");
-            let status = wait::until("the limit over gRPC", || {
-                signer.sign(&self.cluster.token, &self.csr("web")).err().ok_or_else(|| "it was signed".into())
+            let signer = Signer::of(server).expect("the gRPC port is reachable");
+            let status = wait::until("the rate limit to reject a gRPC request", || {
+                signer.sign(&self.cluster.token, &self.csr("web")).err().ok_or_else(|| "the CSR was signed".into())
             });
             assert_eq!(status.code(), Code::ResourceExhausted, "{}: {status}", server.name);
-            // Being refused costs nothing of the rate: soon one is admitted.
-            wait::until("a place", || {
+            // Rejected requests do not count against the rate limit, so a retry soon succeeds.
+            wait::until("the rate limit to admit a request", || {
                 let answer = self.sign(server, &self.cluster.token, "web");
                 wait::holds(answer.status == 200, || answer.status.to_string())
             });
@@ -277,5 +281,5 @@ impl<'a> Story<'a> {
 
 #[track_caller]
 fn text<'v>(value: &'v Value, field: &str) -> &'v str {
-    value[field].as_str().unwrap_or_else(|| panic!("{field} is no text in {value}"))
+    value[field].as_str().unwrap_or_else(|| panic!("{field} is not a string in {value}"))
 }

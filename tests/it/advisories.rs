@@ -1,5 +1,5 @@
-//! Holes that others had and that no other story here asks for: each test bears the advisory's name, and fails if the
-//! hole were here. `docs/reference/advisories.md` has them all.
+//! Regression tests for vulnerabilities in other products that no other test covers. Each test's comment names its
+//! advisories. `docs/reference/advisories.md` has the full list.
 
 use std::{fs, time::Duration};
 
@@ -24,8 +24,8 @@ use tower::ServiceExt;
 
 use crate::agent::{agent, expect_leaf, leaf_path};
 
-/// Every service that the gRPC port may have.
-const CALLS: [&str; 2] =
+/// The protobuf definitions of all services that the gRPC port can serve.
+const PROTO_FILES: [&str; 2] =
     [include_str!("../../proto/proto/server.proto"), include_str!("../../proto/proto/agent.proto")];
 
 fn send(client: &Http, method: &str, path: &str, body: Option<&Value>) -> Answer {
@@ -43,10 +43,10 @@ fn text<'a>(record: &'a Value, field: &str) -> &'a str {
     record[field].as_str().unwrap_or_else(|| panic!("no {field} in {record}"))
 }
 
-/// CVE-2021-41803 (Consul): names in a JWT were compared as they came. Here claims say what a binding rule gives, and
-/// to whom.
+/// CVE-2021-41803 (Consul): names were used in JWT claim checks without validation. In carrack, claims determine which
+/// binding rule matches and which identity it grants.
 #[test]
-fn claims_that_are_no_names_give_neither_a_service_nor_a_node() {
+fn malformed_claims_bind_no_service_or_node_identity() {
     let cluster = Cluster::form(1);
     let platform = Platform::new();
     put(&cluster, "/v1/acl/auth-method", &platform.method("platform", &["name", "team"]));
@@ -56,8 +56,8 @@ fn claims_that_are_no_names_give_neither_a_service_nor_a_node() {
     }
     let client = cluster.any().client();
     let login = |path: &str, name: &str, team: &str| {
-        let shown = platform.token(json!({ "name": name, "team": team }));
-        send(&client, "POST", path, Some(&json!({ "AuthMethod": "platform", "BearerToken": shown })))
+        let jwt = platform.token(json!({ "name": name, "team": team }));
+        send(&client, "POST", path, Some(&json!({ "AuthMethod": "platform", "BearerToken": jwt })))
     };
     let long = "a".repeat(129);
     let names = [
@@ -91,20 +91,20 @@ fn claims_that_are_no_names_give_neither_a_service_nor_a_node() {
         assert_eq!(login(path, "web", "shop").status, 200, "{path}");
     }
     let tokens = cluster.any().client().with_token(&cluster.token).read("/v1/acl/tokens?authmethod=platform");
-    assert_eq!(tokens.expect("they are listed").as_array().map(Vec::len), Some(1), "that of the one good login");
+    assert_eq!(tokens.expect("the token list").as_array().map(Vec::len), Some(1), "expected one login token");
 }
 
-/// CVE-2020-12797, CVE-2020-13170, CVE-2019-8336 (Consul): a secondary did not hear of changed rules, honoured tokens
-/// that were the primary's alone, and took the marker in the place of a secret for one.
+/// CVE-2020-12797, CVE-2020-13170, CVE-2019-8336 (Consul): a secondary did not replicate rule changes, accepted the
+/// primary's local tokens, and accepted the redaction marker as a secret.
 #[test]
-fn a_secondary_goes_by_the_rules_and_the_tokens_that_the_primary_has_for_it() {
+fn a_secondary_enforces_replicated_rules_and_accepts_only_valid_tokens() {
     let wan = Wan::new(Duration::ZERO);
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let rules =
         |service: &str| json!({ "Name": "team", "Rules": format!("service \"{service}\" {{ policy = \"write\" }}") });
     let policy = put(&primary, "/v1/acl/policy", &rules("web"));
-    // Before the one that comes by the same stream.
+    // Create the local token first. Once the global token has replicated, the stream has passed the local one too.
     let local =
         put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }], "Local": true }));
     let token = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "team" }] }));
@@ -124,8 +124,8 @@ fn a_secondary_goes_by_the_rules_and_the_tokens_that_the_primary_has_for_it() {
     let expect = |allowed: &str, denied: &str| {
         wait::until(&format!("the rules for {allowed} in the secondary"), || {
             let [allowed, denied] = [allowed, denied].map(|service| send(&team, "GET", &leaf_path(service), None));
-            let is_so = (allowed.status, denied.status) == (200, 403);
-            wait::holds(is_so, || format!("{}, {}", allowed.status, denied.status))
+            let is_expected = (allowed.status, denied.status) == (200, 403);
+            wait::holds(is_expected, || format!("{}, {}", allowed.status, denied.status))
         });
     };
     expect("web", "api");
@@ -133,15 +133,15 @@ fn a_secondary_goes_by_the_rules_and_the_tokens_that_the_primary_has_for_it() {
     expect("api", "web");
 }
 
-/// CVE-2023-1297 (Consul): a service of another cluster that had the name of one here damaged what the servers here
-/// knew.
+/// CVE-2023-1297 (Consul): a service in a peer cluster with the same name as a local service corrupted the local
+/// servers' state.
 #[test]
-fn what_becomes_of_a_name_in_another_datacenter_does_not_concern_the_same_name_here() {
+fn removals_and_revocations_do_not_affect_the_same_name_in_another_datacenter() {
     let wan = Wan::new(Duration::ZERO);
     let mut primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let directories = [(); 2].map(|()| TempDir::new().expect("a temporary directory"));
-    // In both: the server `a`, the agent `n1`, the service `web`.
+    // Both datacenters have a server `a`, an agent `n1` and a service `web`.
     let [here, there] = [(&primary, &directories[0]), (&secondary, &directories[1])]
         .map(|(cluster, directory)| agent(cluster, "n1", directory));
     let [own, other] = [&here, &there].map(|agent| expect_leaf(&agent.client().with_token(&primary.token), "web"));
@@ -149,7 +149,7 @@ fn what_becomes_of_a_name_in_another_datacenter_does_not_concern_the_same_name_h
 
     secondary.carrack(&["agent", "remove", "n1"]).expect_output();
     let refused = there.client().with_token(&secondary.token);
-    wait::until("the agent of the other datacenter to serve nothing", || {
+    wait::until("the secondary's removed agent to return 503", || {
         let answer = refused.send("GET", &leaf_path("web"), None)?;
         wait::holds(answer.status == 503, || answer.body.clone())
     });
@@ -172,9 +172,9 @@ fn what_becomes_of_a_name_in_another_datacenter_does_not_concern_the_same_name_h
     assert!(!server.log().contains("panicked"), "{}", server.log_tail());
 }
 
-/// CVE-2023-44487: streams that are reset as soon as they are opened, on the ports that speak TLS to everybody.
+/// CVE-2023-44487: HTTP/2 rapid reset, on the TLS ports that require no client certificate.
 #[test]
-fn streams_that_are_reset_at_once_end_their_connection_inside_of_tls_too() {
+fn rapid_reset_closes_the_connection_on_tls_ports() {
     let cluster = Cluster::form(1);
     let server = cluster.any();
     for address in [server.https, server.grpc] {
@@ -184,17 +184,17 @@ fn streams_that_are_reset_at_once_end_their_connection_inside_of_tls_too() {
     expect_leaf(&server.client().with_token(&cluster.token), "web");
 }
 
-/// CVE-2020-7955 (Consul): some endpoints asked for no right.
+/// CVE-2020-7955 (Consul): some endpoints did not check permissions.
 #[test]
-fn no_call_of_the_grpc_port_is_answered_to_who_shows_nothing() {
+fn every_grpc_method_refuses_unauthenticated_clients() {
     let cluster = Cluster::form(1);
     let server = cluster.any();
-    let roots = fs::read_to_string(server.data_directory().join("server-ca.pem")).expect("the server writes it");
-    let calls: Vec<String> = CALLS.into_iter().flat_map(paths).collect();
+    let roots = fs::read_to_string(server.data_directory().join("server-ca.pem")).expect("server-ca.pem exists");
+    let calls: Vec<String> = PROTO_FILES.into_iter().flat_map(method_paths).collect();
     assert!(calls.len() >= 9 && calls.contains(&"/carrack.server.v1.Certificates/Sign".into()), "{calls:?}");
     runtime().block_on(async {
-        let roots = ServerRoots::from_pem(&roots).expect("it is a bundle");
-        let channel = channel_to(&server.grpc.to_string(), roots).await.expect("anybody can connect");
+        let roots = ServerRoots::from_pem(&roots).expect("a valid PEM bundle");
+        let channel = channel_to(&server.grpc.to_string(), roots).await.expect("an anonymous TLS connection");
         for path in calls {
             let status = status_of(channel.clone(), &path).await;
             let is_refused = [Code::PermissionDenied, Code::Unauthenticated].contains(&status.code());
@@ -205,13 +205,13 @@ fn no_call_of_the_grpc_port_is_answered_to_who_shows_nothing() {
     });
 }
 
-/// The paths of the calls that a file of protobuf declares.
-fn paths(source: &str) -> Vec<String> {
+/// Returns the request path of each gRPC method that a protobuf file declares.
+fn method_paths(source: &str) -> Vec<String> {
     let word = |line: &str, before: &str| {
         let rest = line.trim().strip_prefix(before)?;
         Some(rest.split([';', ' ', '(', '{']).next().unwrap_or_default().to_owned())
     };
-    let package = source.lines().find_map(|line| word(line, "package ")).expect("it has a package");
+    let package = source.lines().find_map(|line| word(line, "package ")).expect("the protobuf file declares a package");
     let (mut service, mut found) = (String::new(), Vec::new());
     for line in source.lines() {
         service = word(line, "service ").unwrap_or(service);
@@ -220,14 +220,14 @@ fn paths(source: &str) -> Vec<String> {
     found
 }
 
-/// What comes of a call with an empty message.
+/// Calls a gRPC method with an empty message, and returns the status.
 async fn status_of(channel: Channel, path: &str) -> Status {
     const EMPTY: &[u8] = &[0; 5];
     let request = Request::post(path).header("content-type", "application/grpc").header("te", "trailers");
-    let request = request.body(Body::new(Full::new(Bytes::from_static(EMPTY)))).expect("it is a request");
+    let request = request.body(Body::new(Full::new(Bytes::from_static(EMPTY)))).expect("a valid request");
     let answer = channel.oneshot(request).await.unwrap_or_else(|error| panic!("{path}: {error}"));
     let (head, body) = answer.into_parts();
-    let trailers = body.collect().await.expect("it is whole").trailers().cloned().unwrap_or_default();
+    let trailers = body.collect().await.expect("a complete response body").trailers().cloned().unwrap_or_default();
     let status = Status::from_header_map(&head.headers).or_else(|| Status::from_header_map(&trailers));
     status.unwrap_or_else(|| panic!("{path}: no status in {head:?} {trailers:?}"))
 }

@@ -1,5 +1,5 @@
-//! Consul's tools ask the agent of their host for everything: what it does not know its servers answer, with the
-//! caller's own token.
+//! Consul's tools send every request to the local agent. The agent forwards the requests that it cannot handle to a
+//! server, with the caller's token.
 
 use carrack_tests::{cluster::Cluster, command::Carrack, http::Http, raw, wait};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ fn send(client: &Http, method: &str, path: &str, body: Option<&Value>, status: u
 }
 
 #[test]
-fn an_agent_has_its_servers_answer_what_it_does_not_know() {
+fn an_agent_forwards_requests_that_it_cannot_handle() {
     let mut cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
@@ -24,11 +24,11 @@ fn an_agent_has_its_servers_answer_what_it_does_not_know() {
 
     let rules = format!("service \"web\" {{ policy = \"write\" }}\n{}", "# a long comment\n".repeat(3000));
     send(&client, "PUT", "/v1/acl/policy", Some(&json!({ "Name": "web", "Rules": rules })), 200);
-    let made = send(&client, "PUT", "/v1/acl/token", Some(&json!({ "Policies": [{ "Name": "web" }] })), 200);
-    let own = agent.client().with_token(made["SecretID"].as_str().expect("a new token shows its secret"));
-    assert_eq!(send(&own, "GET", "/v1/acl/token/self", None, 200)["AccessorID"], made["AccessorID"]);
+    let created = send(&client, "PUT", "/v1/acl/token", Some(&json!({ "Policies": [{ "Name": "web" }] })), 200);
+    let own = agent.client().with_token(created["SecretID"].as_str().expect("a new token shows its secret"));
+    assert_eq!(send(&own, "GET", "/v1/acl/token/self", None, 200)["AccessorID"], created["AccessorID"]);
     let refused = send(&own, "GET", "/v1/acl/tokens", None, 403);
-    assert!(refused.to_string().contains("lacks permission 'acl:read'"), "its own token counts: {refused}");
+    assert!(refused.to_string().contains("lacks permission 'acl:read'"), "expected an ACL error: {refused}");
     assert_eq!(send(&agent.client(), "GET", "/v1/catalog/datacenters", None, 200), json!(["dc1"]));
     assert_eq!(send(&client, "GET", "/v1/agent/members", None, 200)[0]["Tags"]["role"], "consul");
     let about = send(&client, "GET", "/v1/agent/self", None, 200);
@@ -37,7 +37,7 @@ fn an_agent_has_its_servers_answer_what_it_does_not_know() {
         (&json!(agent.http.port()), &json!("node"))
     );
     assert_eq!((&about["Stats"]["consul"]["server"], &about["Member"]["Status"]), (&json!("false"), &json!(1)));
-    let roots = client.send("GET", "/v1/connect/ca/roots", None).expect("an answer comes");
+    let roots = client.send("GET", "/v1/connect/ca/roots", None).expect("a response");
     assert_eq!((roots.header("x-consul-lastcontact"), roots.header("x-consul-knownleader")), (Some("0"), Some("true")));
     let elsewhere = send(&client, "GET", "/v1/acl/tokens?dc=dc9", None, 500);
     assert!(elsewhere.to_string().contains("No path to datacenter"), "{elsewhere}");
@@ -50,10 +50,11 @@ fn an_agent_has_its_servers_answer_what_it_does_not_know() {
     assert!(status.expect_output().contains("dc1"));
 
     cluster.server("a").kill();
-    wait::until("the agent to say that it reaches no server", || {
+    wait::until("the agent to report that no server is reachable", || {
         let answer = client.send("GET", "/v1/acl/policies", None)?;
-        let is_told = answer.status == 503 && answer.header("x-carrack-error-reason") == Some("no_server_reachable");
-        wait::holds(is_told, || format!("{} {}", answer.status, answer.body))
+        let is_reported =
+            answer.status == 503 && answer.header("x-carrack-error-reason") == Some("no_server_reachable");
+        wait::holds(is_reported, || format!("{} {}", answer.status, answer.body))
     });
 }
 
@@ -66,14 +67,14 @@ fn a_forwarded_blocking_query_may_wait_longer_than_the_request_timeout() {
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     wait::until("the agent to reach its server", || client.read("/v1/acl/policies"));
-    let read = client.send("GET", "/v1/acl/policies", None).expect("an answer comes");
-    let index = read.header("x-consul-index").expect("it has an index").to_owned();
-    let asked = Instant::now();
+    let read = client.send("GET", "/v1/acl/policies", None).expect("a response");
+    let index = read.header("x-consul-index").expect("the response has an index").to_owned();
+    let started = Instant::now();
     let question = format!("GET /v1/acl/policies?index={index}&wait=62s");
     let (status, waited) = raw::ask(agent.http, &question, &[("X-Consul-Token", &cluster.token)], b"");
     assert_eq!(status, 200, "{waited}");
     assert!(waited.to_lowercase().contains(&format!("x-consul-index: {index}\r\n")), "{waited}");
-    assert!(asked.elapsed().as_secs() >= 62, "nothing has changed");
+    assert!(started.elapsed().as_secs() >= 62, "the query returned before its 62 s wait had elapsed");
 }
 
 #[test]

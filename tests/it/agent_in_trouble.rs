@@ -1,4 +1,5 @@
-//! An agent among bad neighbours and on a bad machine: it says what is wrong, serves nothing false, and recovers.
+//! An agent under a request flood, on a full disk, or with an unresponsive server. It reports the error, serves no
+//! wrong data, and recovers.
 
 use carrack_base::open_files::OpenFileLimit;
 use carrack_tests::{
@@ -16,24 +17,24 @@ use tempfile::TempDir;
 use crate::agent::{agent, leaf_path};
 
 const AUTHORIZE: &str = "/v1/agent/connect/authorize";
-/// Three times as many connections as one client of another machine may hold.
+/// Three times the connection limit for one remote client.
 const CONNECTIONS: usize = 600;
 
 fn get(client: &Http, path: &str) -> Answer {
-    client.send("GET", path, None).expect("an answer comes")
+    client.send("GET", path, None).expect("a response")
 }
 
-/// The serial of the leaf that a client gets.
+/// Requests a leaf and returns its serial number.
 fn serial(client: &Http, service: &str) -> Value {
     let answer = get(client, &leaf_path(service));
     assert_eq!(answer.status, 200, "{}", answer.body);
     answer.json()["SerialNumber"].clone()
 }
 
-/// CVE-2020-7219, CVE-2025-11374, CVE-2025-11375 (Consul), CVE-2025-12044 (Vault): work without bounds, or before
-/// limits. CVE-2023-44487: streams that are reset as soon as they are opened.
+/// CVE-2020-7219, CVE-2025-11374, CVE-2025-11375 (Consul), CVE-2025-12044 (Vault): requests caused unbounded work, or
+/// were processed before limits applied. CVE-2023-44487: HTTP/2 rapid reset.
 #[test]
-fn an_agent_that_is_flooded_goes_on_serving() {
+fn a_flooded_agent_keeps_serving() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
@@ -52,7 +53,7 @@ fn an_agent_that_is_flooded_goes_on_serving() {
     let mut slow_body =
         slow("POST /v1/agent/connect/authorize HTTP/1.1\r\nHost: localhost\r\nContent-Length: 90\r\n\r\n{\"T");
     assert_eq!(serial(&client, "web"), before, "while {CONNECTIONS} connections are open");
-    bad_requests(&agent, &cluster.token);
+    send_bad_requests(&agent, &cluster.token);
     for address in [agent.http, cluster.any().http] {
         let answer = Raw::connect(address).write(resets::connection()).read_bytes_to_end();
         assert_eq!(resets::code_of_end(&answer), Some(ENHANCE_YOUR_CALM), "{address}");
@@ -65,7 +66,7 @@ fn an_agent_that_is_flooded_goes_on_serving() {
     drop(idle);
 }
 
-fn bad_requests(agent: &Agent, token: &str) {
+fn send_bad_requests(agent: &Agent, token: &str) {
     let ask = |line: &str, body: &[u8]| {
         let length = body.len().to_string();
         raw::ask(agent.http, line, &[("X-Consul-Token", token), ("Content-Length", &length)], body)
@@ -73,12 +74,12 @@ fn bad_requests(agent: &Agent, token: &str) {
     let deep = "[".repeat(30_000);
     for (what, body, words) in [
         ("an unknown field", &br#"{"Nonsense": 1}"#[..], "unknown field `Nonsense`"),
-        ("a cut object", br#"{"Target": "a"#, "the body is not JSON"),
+        ("a truncated object", br#"{"Target": "a"#, "the body is not JSON"),
         ("a list", b"[1]", "must be an object"),
         ("two objects", b"{}{}", "the body is not JSON"),
-        ("lists in lists", deep.as_bytes(), "the body is not JSON"),
+        ("deeply nested lists", deep.as_bytes(), "the body is not JSON"),
         ("a number", br#"{"Target": 7}"#, "must be a string"),
-        ("nothing", b"{}", "Target"),
+        ("an empty object", b"{}", "Target"),
     ] {
         let (status, answer) = ask(&format!("POST {AUTHORIZE}"), body);
         assert_eq!(status, 400, "{what}: {answer}");
@@ -99,14 +100,14 @@ fn bad_requests(agent: &Agent, token: &str) {
     }
     let (status, answer) = ask(&format!("POST {AUTHORIZE}"), &vec![b' '; 300 * 1024]);
     assert_eq!(status, 413, "{answer}");
-    // A page in a browser, which has come here by a name of its own.
+    // A browser request from a page with a foreign origin, as in DNS rebinding.
     let page = [("X-Consul-Token", token), ("Origin", "http://page.example:8500"), ("Content-Length", "2")];
     let (status, answer) = raw::ask(agent.http, &format!("POST {AUTHORIZE}"), &page, b"{}");
     assert_eq!(status, 403, "{answer}");
 }
 
 #[test]
-fn an_agent_on_a_full_disk_says_so_joins_later_with_the_same_token_and_goes_on_without_writing() {
+fn a_full_disk_fails_an_agents_join_but_not_a_retry_or_later_service() {
     let mut cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
     let token = cluster.agent_token("n1");
@@ -121,7 +122,7 @@ fn an_agent_on_a_full_disk_says_so_joins_later_with_the_same_token_and_goes_on_w
     serial(&client, "web");
     assert!(agent.stop());
 
-    // It is full again: nothing that it serves needs the disk, and neither does another server that it hears of.
+    // The disk is full again. The agent needs no disk write to serve requests or to learn of a new server.
     agent.start_on_full_disk();
     agent.wait_until_ready();
     serial(&client, "web");
@@ -130,18 +131,18 @@ fn an_agent_on_a_full_disk_says_so_joins_later_with_the_same_token_and_goes_on_w
     let token = cluster.token.clone();
     wait::until("the agent to have the bundle with the second server", || {
         let bundle = cluster.any().status(&token)?["Bundle"].clone();
-        let shown = get(&client, "/v1/carrack/agent/cache").json();
-        wait::holds(shown["BundleRevision"].as_u64() >= bundle["Revision"].as_u64(), || shown.to_string())
+        let cache = get(&client, "/v1/carrack/agent/cache").json();
+        wait::holds(cache["BundleRevision"].as_u64() >= bundle["Revision"].as_u64(), || cache.to_string())
     });
     serial(&client, "api");
-    assert!(agent.stop(), "it ends well");
+    assert!(agent.stop(), "the agent did not exit successfully");
     agent.start(None);
     agent.wait_until_ready();
     serial(&client, "web");
 }
 
 #[test]
-fn an_agent_whose_server_falls_silent_says_so_and_answers_from_memory_until_it_speaks_again() {
+fn an_agent_reports_an_unresponsive_server_and_serves_from_its_cache() {
     let mut cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
@@ -150,20 +151,20 @@ fn an_agent_whose_server_falls_silent_says_so_and_answers_from_memory_until_it_s
     let before = leaf["SerialNumber"].clone();
 
     cluster.servers[0].pause();
-    wait::until("the agent to notice", || {
-        let shown = get(&client, "/v1/carrack/agent/cache").json();
-        let trouble = shown["Trouble"].as_str().unwrap_or_default().to_owned();
-        wait::holds(trouble.contains("timed out"), || shown.to_string())
+    wait::until("the agent to report a timeout", || {
+        let cache = get(&client, "/v1/carrack/agent/cache").json();
+        let error = cache["Trouble"].as_str().unwrap_or_default().to_owned();
+        wait::holds(error.contains("timed out"), || cache.to_string())
     });
-    assert_eq!(serial(&client, "web"), before, "from memory");
+    assert_eq!(serial(&client, "web"), before, "expected the cached leaf");
     let refused = get(&client, &leaf_path("other"));
     assert_eq!(refused.status, 503, "{}", refused.body);
-    let stranger = agent.client().with_token("11111111-2222-3333-4444-555555555555");
-    let unknown = get(&stranger, &leaf_path("web"));
-    assert_eq!(unknown.status, 503, "nobody can say whose it is: {}", unknown.body);
+    let uncached_token = agent.client().with_token("11111111-2222-3333-4444-555555555555");
+    let unknown = get(&uncached_token, &leaf_path("web"));
+    assert_eq!(unknown.status, 503, "an uncached token cannot be resolved: {}", unknown.body);
     let question = json!({ "Target": "db", "ClientCertURI": leaf["ServiceURI"], "ClientCertSerial": before });
-    let undecided = client.send("POST", AUTHORIZE, Some(&question)).expect("an answer");
-    assert_eq!(undecided.status, 503, "nothing is known of `db`: {}", undecided.body);
+    let undecided = client.send("POST", AUTHORIZE, Some(&question)).expect("a response");
+    assert_eq!(undecided.status, 503, "the intentions of `db` are not cached: {}", undecided.body);
 
     cluster.servers[0].resume();
     wait::until("another leaf", || {

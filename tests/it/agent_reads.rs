@@ -1,4 +1,4 @@
-//! What an agent may read on its stream: the intentions of the services whose tokens it holds, and of no others.
+//! On its stream, an agent can read only the intentions of services whose tokens it holds.
 
 use std::{fs, time::Duration};
 
@@ -18,27 +18,27 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use uuid::Uuid;
 
-/// No answer takes longer.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Maximum time to wait for a message from the server.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What is told next under this number.
-async fn told(stream: &mut Streaming<FollowResponse>, number: u32) -> Told {
+/// Returns the next update for the subscription with this number.
+async fn next_update(stream: &mut Streaming<FollowResponse>, number: u32) -> Told {
     loop {
-        let next = timeout(PATIENCE, stream.message()).await.expect("the server says something in time");
-        let next = next.expect("the stream goes on").expect("the server does not end it");
+        let next = timeout(MESSAGE_TIMEOUT, stream.message()).await.expect("a message before the timeout");
+        let next = next.expect("the stream does not fail").expect("the server keeps the stream open");
         if next.number == number {
-            return next.told.expect("it says what");
+            return next.told.expect("the message has a payload");
         }
     }
 }
 
 #[test]
-fn an_agent_reads_the_intentions_of_its_own_services_alone() {
+fn an_agent_reads_only_the_intentions_of_its_own_services() {
     let cluster = Cluster::form(1);
     let server = cluster.any();
     let client = server.client().with_token(&cluster.token);
     let put = |path: &str, body: Value| -> Value {
-        let answer = client.send("PUT", path, Some(&body)).expect("an answer comes");
+        let answer = client.send("PUT", path, Some(&body)).expect("a response");
         assert_eq!(answer.status, 200, "{path}: {}", answer.body);
         answer.json()
     };
@@ -48,39 +48,45 @@ fn an_agent_reads_the_intentions_of_its_own_services_alone() {
     }
     put("/v1/acl/policy", json!({ "Name": "web", "Rules": r#"service "web" { policy = "write" }"# }));
     let token = put("/v1/acl/token", json!({ "Policies": [{ "Name": "web" }] }));
-    let secret: Uuid = token["SecretID"].as_str().expect("a token has a secret").parse().expect("it is a UUID");
-    let joins = put("/v1/carrack/agent-token", json!({ "NodeName": "host" }));
-    let joins = joins["Token"].as_str().expect("it has a text").parse().expect("it is an agent token");
-    let roots = fs::read_to_string(server.data_directory().join("server-ca.pem")).expect("the server writes it");
-    let roots = ServerRoots::from_pem(&roots).expect("it is a bundle");
+    let secret: Uuid = token["SecretID"].as_str().expect("a token has a secret").parse().expect("the secret is a UUID");
+    let agent_token = put("/v1/carrack/agent-token", json!({ "NodeName": "host" }));
+    let agent_token =
+        agent_token["Token"].as_str().expect("the response has a token").parse().expect("a valid agent token");
+    let roots = fs::read_to_string(server.data_directory().join("server-ca.pem")).expect("server-ca.pem exists");
+    let roots = ServerRoots::from_pem(&roots).expect("a valid PEM bundle");
     let address = server.grpc.to_string();
 
     runtime().block_on(async {
-        let shown = join_agent(&address, &joins).await.expect("the agent joins");
-        let channel = connect_agent(&address, roots, &shown).await.expect("it connects");
-        let (asks, asked) = mpsc::channel(8);
-        let mut stream = AgentsClient::new(channel).follow(ReceiverStream::new(asked)).await.expect("it follows");
+        let credential = join_agent(&address, &agent_token).await.expect("the agent joins");
+        let channel = connect_agent(&address, roots, &credential).await.expect("the agent connects");
+        let (sender, receiver) = mpsc::channel(8);
+        let mut stream =
+            AgentsClient::new(channel).follow(ReceiverStream::new(receiver)).await.expect("the stream opens");
         let stream = stream.get_mut();
-        let ask = async |number: u32, what: What| {
+        let subscribe = async |number: u32, what: What| {
             let ask = Some(Ask::Subscribe(Subscribe { number, what: Some(what), by: 0 }));
-            asks.send(FollowRequest { ask }).await.expect("the stream is open");
+            sender.send(FollowRequest { ask }).await.expect("the stream is open");
         };
         let of = |name: &str| What::Destination(name.to_owned());
 
-        ask(1, of("web")).await;
-        assert!(matches!(told(stream, 1).await, Told::Unavailable(_)), "it follows no token yet");
-        ask(2, What::Token(secret.as_bytes().to_vec().into())).await;
-        assert!(matches!(told(stream, 2).await, Told::Rights(_)));
-        ask(3, of("web")).await;
-        assert!(matches!(told(stream, 3).await, Told::Intentions(known) if known.intentions.len() == 1));
-        ask(4, of("payments")).await;
-        assert!(matches!(told(stream, 4).await, Told::Unavailable(why) if why.contains("none of the ACL tokens")));
+        subscribe(1, of("web")).await;
+        assert!(matches!(next_update(stream, 1).await, Told::Unavailable(_)), "intentions need a subscribed token");
+        subscribe(2, What::Token(secret.as_bytes().to_vec().into())).await;
+        assert!(matches!(next_update(stream, 2).await, Told::Rights(_)));
+        subscribe(3, of("web")).await;
+        assert!(matches!(next_update(stream, 3).await, Told::Intentions(known) if known.intentions.len() == 1));
+        subscribe(4, of("payments")).await;
+        assert!(
+            matches!(next_update(stream, 4).await, Told::Unavailable(why) if why.contains("none of the ACL tokens"))
+        );
 
-        // With the token ends what it could read.
-        let accessor = token["AccessorID"].as_str().expect("a token has a public id");
+        // Deleting the token cancels the subscriptions that it authorized.
+        let accessor = token["AccessorID"].as_str().expect("a token has an accessor ID");
         let delete = || client.send("DELETE", &format!("/v1/acl/token/{accessor}"), None);
-        let deleted = block_in_place(delete).expect("an answer comes");
+        let deleted = block_in_place(delete).expect("a response");
         assert_eq!(deleted.status, 200, "{}", deleted.body);
-        assert!(matches!(told(stream, 3).await, Told::Unavailable(why) if why.contains("none of the ACL tokens")));
+        assert!(
+            matches!(next_update(stream, 3).await, Told::Unavailable(why) if why.contains("none of the ACL tokens"))
+        );
     });
 }

@@ -53,7 +53,7 @@ fn first_file(server: &Server) -> PathBuf {
 }
 
 #[test]
-fn a_change_names_its_actor_and_values_on_every_server_and_outlives_the_one_that_handled_it() {
+fn a_change_record_has_its_actor_and_values_and_survives_a_server_crash() {
     let mut cluster = Cluster::form(3);
     let follower = cluster.followers().remove(0);
     let (anonymous, token) = (cluster.server(&follower).client(), cluster.token.clone());
@@ -97,7 +97,7 @@ fn a_change_names_its_actor_and_values_on_every_server_and_outlives_the_one_that
     // The killed server loses its last record, as if it had crashed between the commit and the write.
     let file = first_file(cluster.server(&follower));
     let text = fs::read_to_string(&file).expect("the file exists");
-    fs::write(&file, &text[..text.find(request_id(&answer)).unwrap_or(text.len())]).expect("it is writable");
+    fs::write(&file, &text[..text.find(request_id(&answer)).unwrap_or(text.len())]).expect("the file is writable");
     cluster.kill_all();
     cluster.servers.iter_mut().for_each(|server| server.start(Start::Again));
     cluster.wait_until_all_issue();
@@ -106,7 +106,7 @@ fn a_change_names_its_actor_and_values_on_every_server_and_outlives_the_one_that
         wait::until("the request ID in the server's log", || {
             wait::holds(server.log().contains(request_id(&answer)), String::new)
         });
-        assert_eq!(fs::metadata(first_file(server)).expect("it exists").permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::metadata(first_file(server)).expect("the path exists").permissions().mode() & 0o777, 0o600);
     }
     cluster.carrack(&["audit", "verify"]).expect_output();
 }
@@ -150,13 +150,14 @@ fn verify_names_the_record_in_which_one_byte_was_changed() {
     }
     let directory = tempfile::tempdir().expect("a directory");
     let heads = directory.path().join("heads.json").display().to_string();
-    fs::write(&heads, cluster.carrack(&["audit", "verify", "--format", "json"]).expect_output()).expect("it is saved");
+    fs::write(&heads, cluster.carrack(&["audit", "verify", "--format", "json"]).expect_output())
+        .expect("the file is saved");
     cluster.carrack(&["audit", "verify", "--heads", &heads]).expect_output();
 
     let (file, data) = (first_file(cluster.any()), cluster.any().data_directory().display().to_string());
     let sequence = one(&cluster, &["--target", "policy/policy-42"])["Sequence"].clone();
     let text = fs::read_to_string(&file).expect("the file exists");
-    fs::write(&file, text.replacen("policy/policy-42", "policy/policy-43", 1)).expect("it is writable");
+    fs::write(&file, text.replacen("policy/policy-42", "policy/policy-43", 1)).expect("the file is writable");
     for flags in [&[][..], &["--path", &data]] {
         let listed = cluster.carrack(&[&["audit", "list", "--target", "policy/policy-43"], flags].concat());
         assert!(listed.errors.contains("changed or damaged") && listed.output.matches("policy-43").count() == 1);
@@ -172,10 +173,10 @@ fn verify_names_the_record_in_which_one_byte_was_changed() {
 
     cluster.server("a").stop();
     let saved_by_an_editor = format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"));
-    fs::write(&file, saved_by_an_editor).expect("it is writable");
+    fs::write(&file, saved_by_an_editor).expect("the file is writable");
     let offline = |flags: &[&str]| carrack_tests::command::Carrack::new([&["audit", "verify"], flags].concat()).run();
     offline(&["--path", &data, "--heads", &heads]).expect_output();
-    fs::write(directory.path().join("empty"), "").expect("it is created");
+    fs::write(directory.path().join("empty"), "").expect("the path is created");
     assert_eq!(offline(&["--path", &directory.path().join("empty").display().to_string()]).code, Some(3));
     let truncated = offline(&["--path", &file.display().to_string(), "--heads", &heads]);
     assert!(truncated.code == Some(3) && truncated.output.contains("truncated"), "{}", truncated.output);
@@ -207,8 +208,8 @@ fn a_failed_write_blocks_operations_only_if_the_setting_says_so_and_loses_no_cha
         let request =
             |method, path: &str| client.send(method, path, Some(&json!({ "Name": "p" })).filter(|_| method == "PUT"));
         // A file in place of the directory fails even for root.
-        fs::rename(&audit, audit.with_extension("moved")).expect("it is moved");
-        fs::write(&audit, "").expect("it is created");
+        fs::rename(&audit, audit.with_extension("moved")).expect("the directory is moved");
+        fs::write(&audit, "").expect("the path is created");
         let answer = request("PUT", "/v1/acl/policy").expect("a response");
         assert_eq!(answer.status, status, "{}", answer.body);
         client.read("/v1/agent/connect/ca/leaf/web").expect("issuing is not affected");
@@ -218,15 +219,15 @@ fn a_failed_write_blocks_operations_only_if_the_setting_says_so_and_loses_no_cha
             let problems = cluster.any().status(&cluster.token)?["ProblemDetails"].to_string();
             wait::holds(problems.contains("audit_failing") == expected, || problems.clone())
         };
-        wait::until("the problem", || has_problem(true));
+        wait::until("the status to report audit_failing", || has_problem(true));
 
-        fs::remove_file(&audit).expect("it is removed");
+        fs::remove_file(&audit).expect("the file is removed");
         // The server may recreate the directory at any moment, so move the old files into it.
-        fs::create_dir_all(&audit).expect("it is created");
-        for entry in fs::read_dir(audit.with_extension("moved")).expect("it exists").flatten() {
-            fs::rename(entry.path(), audit.join(entry.file_name())).expect("it is moved back");
+        fs::create_dir_all(&audit).expect("the path is created");
+        for entry in fs::read_dir(audit.with_extension("moved")).expect("the path exists").flatten() {
+            fs::rename(entry.path(), audit.join(entry.file_name())).expect("the file is moved back");
         }
-        wait::until("the recovery", || has_problem(false));
+        wait::until("audit_failing to clear", || has_problem(false));
         if status == 503 {
             assert_eq!(request("PUT", "/v1/acl/policy").expect("a response").status, 200);
         }
@@ -245,17 +246,17 @@ fn a_new_record_reaches_syslog_standard_output_and_a_follower_of_the_log() {
     let cluster = Cluster::form_with(1, &["--audit-stdout", "--audit-syslog", &path.display().to_string()]);
     let follow = ["audit", "list", "--follow", "--since", "1h", "--action", "token"];
     let mut command = cluster.any().command(&cluster.token, &follow).into_command();
-    let mut follower = command.stdout(Stdio::piped()).spawn().expect("it starts");
-    let mut lines = BufReader::new(follower.stdout.take().expect("it is piped")).lines().map_while(Result::ok);
+    let mut follower = command.stdout(Stdio::piped()).spawn().expect("the command starts");
+    let mut lines = BufReader::new(follower.stdout.take().expect("stdout is piped")).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.contains("token.bootstrap")));
     cluster.carrack(&["acl", "token", "create", "--policy", "global-management"]).expect_output();
     assert!(lines.next().is_some_and(|line| line.contains("token.create")));
-    follower.kill().and_then(|()| follower.wait()).expect("it exits");
+    follower.kill().and_then(|()| follower.wait()).expect("the command exits");
 
     // The syslog daemon starts late, and still receives every record.
     assert!(cluster.carrack(&["status", "--quiet"]).output.contains("[audit_failing]"));
-    let syslog = UnixDatagram::bind(&path).expect("it is bound");
-    syslog.set_read_timeout(Some(Duration::from_secs(120))).expect("it has a timeout");
+    let syslog = UnixDatagram::bind(&path).expect("the socket is bound");
+    syslog.set_read_timeout(Some(Duration::from_secs(120))).expect("the timeout is set");
     let mut buffer = vec![0; 1 << 16];
     let mut messages = std::iter::from_fn(|| {
         syslog.recv(&mut buffer).ok().map(|length| String::from_utf8_lossy(&buffer[..length]).into_owned())
@@ -265,7 +266,7 @@ fn a_new_record_reaches_syslog_standard_output_and_a_follower_of_the_log() {
     let (_, line) = message.split_once(": ").expect("the record follows the tag");
     wait::until("the copy on standard output", || wait::holds(cluster.any().log().contains(line), String::new));
     wait::until("the problem to clear", || cluster.carrack(&["status", "--quiet"]).output_or_reason());
-    fs::write(path.with_extension("txt"), &message).expect("it is saved");
+    fs::write(path.with_extension("txt"), &message).expect("the file is saved");
     for copy in [path.with_extension("txt"), cluster.any().log_file()].map(|copy| copy.display().to_string()) {
         one(&cluster, &["--path", &copy, "--action", "token.create"]);
         cluster.carrack(&["audit", "verify", "--path", &copy, "--server", "a"]).expect_output();

@@ -1,4 +1,4 @@
-//! The audit log against a lesser party: floods, impersonation, and records that claim too much or too little.
+//! The audit log resists floods and impersonation by less privileged users, and records each outcome accurately.
 
 use std::{fs, io::Write};
 
@@ -30,7 +30,7 @@ fn delegated_writes_displace_no_operator_record_and_status_reports_the_overflow(
     let first = write(0);
     (1..500).for_each(|number| drop(write(number)));
     for _ in 0..2 {
-        wait::until("the problem", || wait::holds(is_reported(&cluster), String::new));
+        wait::until("the status to report audit_overflow", || wait::holds(is_reported(&cluster), String::new));
         assert!(list(&cluster, &["--request-id", request_id(&first)]).is_empty());
         assert_eq!(one(&cluster, &["--action", "token.bootstrap"])["Log"], "archive");
         one(&cluster, &["--action", "namespace.create", "--log", "changes"]);
@@ -125,8 +125,9 @@ fn a_server_with_a_replaced_disk_does_not_look_like_tampering() {
     let mut cluster = Cluster::form(3);
     let directory = tempfile::tempdir().unwrap();
     let heads = directory.path().join("heads.json").display().to_string();
-    let saved =
-        wait::until("the heads", || cluster.carrack(&["audit", "verify", "--format", "json"]).output_or_reason());
+    let saved = wait::until("the heads of the audit logs", || {
+        cluster.carrack(&["audit", "verify", "--format", "json"]).output_or_reason()
+    });
     fs::write(&heads, saved).unwrap();
     cluster.server("c").kill();
     cluster.carrack(&["members", "remove", "c"]).expect_output();

@@ -1,5 +1,5 @@
-//! What strangers and clumsy clients send to a real server: each gets a status and a sentence that says why, and
-//! afterwards nothing has changed, nothing has panicked, and the server issues as before.
+//! Sends malformed and unauthorized input to a real server. Each request gets an error status and an explanation.
+//! Afterwards the server's state is unchanged, it has not panicked, and it still issues certificates.
 
 mod bodies;
 mod connections;
@@ -16,35 +16,35 @@ use carrack_tests::{
 };
 use serde_json::{Value, json};
 
-/// The longest sentence: it names what is wrong, and does not repeat what was sent.
-const SENTENCE_BYTES_MAX: usize = 1024;
+/// Maximum length of an error message. A message describes the problem and does not echo the input.
+const MESSAGE_BYTES_MAX: usize = 1024;
 
-/// A server that everything is sent to, and what it said of itself before.
-struct Victim {
+/// The server under test, and its status before any bad input was sent.
+struct Target {
     cluster: Cluster,
     trust_domain: String,
-    /// A leaf with its key, as the server's agent gives it.
+    /// A leaf and its private key, as returned by the server's leaf endpoint.
     leaf: Value,
     before: Value,
 }
 
-impl Victim {
+impl Target {
     fn new() -> Self {
         let cluster = Cluster::form(1);
-        let status = cluster.any().status(&cluster.token).expect("the server tells its status");
-        let trust_domain = status["TrustDomain"].as_str().expect("it has a trust domain").to_owned();
+        let status = cluster.any().status(&cluster.token).expect("the server's status");
+        let trust_domain = status["TrustDomain"].as_str().expect("the status has a trust domain").to_owned();
         let leaf = cluster.any().client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web");
         let leaf = leaf.expect("a leaf is issued");
-        let mut victim = Self { cluster, trust_domain, leaf, before: Value::Null };
-        victim.before = victim.facts();
-        victim
+        let mut target = Self { cluster, trust_domain, leaf, before: Value::Null };
+        target.before = target.stable_status();
+        target
     }
 
     fn server(&self) -> &Server {
         self.cluster.any()
     }
 
-    /// A client that may do everything.
+    /// Returns a client with the management token.
     fn management(&self) -> Http {
         self.server().client().with_token(&self.cluster.token)
     }
@@ -53,57 +53,57 @@ impl Victim {
         format!("spiffe://{}/ns/default/dc/dc1/svc/{service}", self.trust_domain)
     }
 
-    /// A token that may be one service.
+    /// Creates a token with one service identity.
     fn token_of(&self, service: &str) -> Value {
         let body = json!({ "ServiceIdentities": [{ "ServiceName": service }] });
-        let made = self.management().send("PUT", "/v1/acl/token", Some(&body)).expect("an answer comes");
-        assert_eq!(made.status, 200, "{}", made.body);
-        made.json()
+        let created = self.management().send("PUT", "/v1/acl/token", Some(&body)).expect("a response");
+        assert_eq!(created.status, 200, "{}", created.body);
+        created.json()
     }
 
     fn issue(&self) {
         let csr = pem(&CsrKey::make().request(&[San::Uri(&self.id("web"))]));
         let answer = self.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": csr })));
-        let answer = answer.expect("an answer comes");
+        let answer = answer.expect("a response");
         assert_eq!(answer.status, 200, "{}", answer.body);
     }
 
-    /// What must not change: everything that a status says but times and how far the log is.
-    fn facts(&self) -> Value {
-        let mut status = self.server().status(&self.cluster.token).expect("the server tells its status");
-        let facts = status.as_object_mut().expect("a status is an object");
-        for moving in ["LogTime", "LastLogIndex", "CommittedIndex", "AppliedIndex", "SnapshotIndex"] {
-            assert!(facts.remove(moving).is_some(), "{moving} is in a status");
+    /// Returns the status without the cluster time and the Raft indexes, which change without any request.
+    fn stable_status(&self) -> Value {
+        let mut status = self.server().status(&self.cluster.token).expect("the server's status");
+        let fields = status.as_object_mut().expect("a status is an object");
+        for volatile in ["LogTime", "LastLogIndex", "CommittedIndex", "AppliedIndex", "SnapshotIndex"] {
+            assert!(fields.remove(volatile).is_some(), "the status has no field {volatile}");
         }
         status
     }
 
-    /// Nothing has changed, nothing has panicked, and the next leaf is issued.
+    /// Asserts that the status is unchanged, that the server has not panicked, and that it still issues certificates.
     fn assert_unharmed(&mut self) {
-        assert_eq!(self.facts(), self.before);
+        assert_eq!(self.stable_status(), self.before);
         self.issue();
         let log = self.server().log();
         assert!(!log.contains("panicked"), "{log}");
-        assert!(self.cluster.servers[0].ended().is_none(), "the server runs");
+        assert!(self.cluster.servers[0].ended().is_none(), "the server has exited");
     }
 }
 
-/// The answer is a refusal with this status, in one printable sentence in which the words stand.
+/// Asserts that the response has this status and a printable one-line error message that contains `words`.
 #[track_caller]
 fn assert_refused(what: &str, answer: &Answer, status: u16, words: &str) {
     assert_eq!(answer.status, status, "{what}: {}", answer.body);
     if answer.header("content-type") == Some("application/json") {
-        // Vault's clients want it so.
-        return assert_sentence(what, answer.json()["errors"][0].as_str().unwrap_or_default(), words);
+        // Vault's clients expect errors as JSON.
+        return assert_error_message(what, answer.json()["errors"][0].as_str().unwrap_or_default(), words);
     }
-    assert_sentence(what, &answer.body, words);
+    assert_error_message(what, &answer.body, words);
     assert!(answer.header("x-carrack-error-code").is_some_and(|code| !code.is_empty()), "{what}: {:?}", answer.headers);
     assert_eq!(answer.header("content-type"), Some("text/plain; charset=utf-8"), "{what}");
 }
 
 #[track_caller]
-fn assert_sentence(what: &str, text: &str, words: &str) {
+fn assert_error_message(what: &str, text: &str, words: &str) {
     assert!(text.contains(words), "{what}: {words:?} is not in {text:?}");
-    assert!(!text.is_empty() && text.len() <= SENTENCE_BYTES_MAX, "{what}: {} bytes", text.len());
+    assert!(!text.is_empty() && text.len() <= MESSAGE_BYTES_MAX, "{what}: {} bytes", text.len());
     assert!(text.chars().all(|character| !character.is_control()), "{what}: {text:?}");
 }

@@ -115,11 +115,11 @@ fn three_servers_form_one_datacenter_and_survive_the_loss_of_the_founders_disk()
     let root = site.wait_for_voters(TOKEN);
     site.servers[2].client().with_token(TOKEN).read("/v1/agent/connect/ca/leaf/web").expect("a certificate");
 
-    let mut twin = Server::new("b", &site.directory.path().join("twin"));
-    twin.flags = site.servers[1].flags.clone();
-    twin.start(Start::Again);
-    expect_waiting(&twin, "a member named `b` is running");
-    twin.kill();
+    let mut duplicate = Server::new("b", &site.directory.path().join("twin"));
+    duplicate.flags = site.servers[1].flags.clone();
+    duplicate.start(Start::Again);
+    expect_waiting(&duplicate, "a member named `b` is running");
+    duplicate.kill();
 
     site.lose_disk(0);
     site.start_all();
@@ -166,7 +166,7 @@ fn backups_of_the_datacenter_prevent_a_second_formation_unless_it_is_forced() {
     site.start_all();
     let root = site.wait_for_voters(TOKEN);
     wait::until("a backup", || {
-        let mut names = fs::read_dir(backups.path()).expect("it exists").flatten().map(|entry| entry.path());
+        let mut names = fs::read_dir(backups.path()).expect("the directory exists").flatten().map(|entry| entry.path());
         wait::holds(names.any(|name| name.extension().is_some_and(|it| it == "snap")), String::new)
     });
     wait::until("the marker", || fs::remove_file(site.path("marker")).map_err(|error| error.to_string()));

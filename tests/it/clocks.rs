@@ -1,5 +1,5 @@
-//! Clocks that are wrong, and a cluster that slept too long. The servers run in this process, on clocks of the test's
-//! own.
+//! Clock skew, and a cluster that was down until its certificates expired. The servers run in this process, with clocks
+//! that the test controls.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,14 +31,14 @@ use uuid::Uuid;
 
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
-/// How far dates may be from what the true time says: the log's clock is slewed, and machines are busy.
+/// Allowed difference from the real time. Cluster time is adjusted gradually, and test machines can be slow.
 const TOLERANCE: Duration = Duration::from_secs(30);
 
-/// A token that ends after `ttl`, in the log.
+/// Commits a management token that expires after `ttl`.
 async fn token(server: &Server, number: u128, ttl: Duration) -> anyhow::Result<Arc<Token>> {
     let deadline = Instant::now() + Duration::from_secs(10);
-    // A server that has just started may not know yet what time it is.
-    let log_time = server.context().replica.read_linearizable(deadline).await?.cluster_time();
+    // A server that has just started may not have the current cluster time, so use a linearizable read.
+    let cluster_time = server.context().replica.read_linearizable(deadline).await?.cluster_time();
     let secret = Uuid::from_u128(0x4000_8000_0000_0000_0000 + number);
     let token = Token {
         accessor: AccessorId(Uuid::from_u128(0x1000 + number)),
@@ -50,7 +50,7 @@ async fn token(server: &Server, number: u128, ttl: Duration) -> anyhow::Result<A
         roles: Vec::new(),
         auth_method: None,
         is_local: false,
-        expires_at: Some(log_time.plus(ttl)),
+        expires_at: Some(cluster_time.plus(ttl)),
         created_at: Timestamp::EPOCH,
         created: Revision::default(),
         modified: Revision::default(),
@@ -62,7 +62,7 @@ async fn token(server: &Server, number: u128, ttl: Duration) -> anyhow::Result<A
     let applied = server.context().replica.wait_index(proposed.index, deadline).await;
     let applied = applied.ok_or_else(|| anyhow::anyhow!("the token was not applied here in time"))?;
     let token = applied.state.acl().token(accessor, applied.state.now());
-    token.cloned().ok_or_else(|| anyhow::anyhow!("the token does not live"))
+    token.cloned().ok_or_else(|| anyhow::anyhow!("the token is missing or has expired"))
 }
 
 async fn issue(server: &Server, token: &Arc<Token>) -> anyhow::Result<RecordedLeaf> {
@@ -82,44 +82,48 @@ async fn issue(server: &Server, token: &Arc<Token>) -> anyhow::Result<RecordedLe
     Ok(server.context().issuance_service.issue(request).await?)
 }
 
-fn assert_dated(issued: &RecordedLeaf, now: Timestamp) {
-    let facts = CertificateFacts::read(issued.certificate.as_bytes()).expect("an issued certificate is one");
-    let life = Duration::from_secs(72 * 3600);
-    assert!(facts.not_before <= now.plus(TOLERANCE), "begins at {}, it is {now}", facts.not_before);
-    assert!(facts.not_before.plus(TOLERANCE + Duration::from_secs(60)) >= now, "begins at {}", facts.not_before);
-    assert!(facts.not_after <= now.plus(life + TOLERANCE), "ends at {}, it is {now}", facts.not_after);
+fn assert_validity_period(issued: &RecordedLeaf, now: Timestamp) {
+    let facts = CertificateFacts::read(issued.certificate.as_bytes()).expect("the certificate parses");
+    let ttl = Duration::from_secs(72 * 3600);
+    assert!(facts.not_before <= now.plus(TOLERANCE), "NotBefore {} is too late at {now}", facts.not_before);
+    assert!(
+        facts.not_before.plus(TOLERANCE + Duration::from_secs(60)) >= now,
+        "NotBefore {} is too early at {now}",
+        facts.not_before
+    );
+    assert!(facts.not_after <= now.plus(ttl + TOLERANCE), "NotAfter {} is too late at {now}", facts.not_after);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_whose_clock_is_an_hour_off_kills_no_token_and_dates_certificates_right() -> anyhow::Result<()> {
+async fn a_one_hour_clock_skew_affects_neither_tokens_nor_certificate_validity() -> anyhow::Result<()> {
     let datacenter = Datacenter::form(3).await?;
     for (round, hours) in [1, -1].into_iter().enumerate() {
         let wrong = round + 1;
         let token = token(datacenter.places[0].running(), round as u128, Duration::from_secs(600)).await?;
         datacenter.places[wrong].clock.set_ahead(hours * HOUR);
-        // The server with the wrong clock leads: it takes the median of a majority's clocks, not its own.
+        // Make the skewed server the leader. It must use the median of a majority's clocks instead of its own.
         let server = datacenter.places[wrong].running();
         let leader = datacenter.leader().await?;
         if leader != wrong {
             let deadline = Instant::now() + Duration::from_secs(10);
             let node = server.context().identity.node;
             datacenter.places[leader].running().context().replica.transfer_leadership(node, deadline).await?;
-            until("the wrong clock's server leads", || server.context().replica.status().leadership.is_ready_leader())
+            until("the skewed server is the leader", || server.context().replica.status().leadership.is_ready_leader())
                 .await?;
         }
         for place in &datacenter.places {
-            assert_dated(&issue(place.running(), &token).await?, SystemClock.now());
+            assert_validity_period(&issue(place.running(), &token).await?, SystemClock.now());
         }
         let applied = server.context().replica.state();
-        assert!(applied.state.acl().token(token.accessor, applied.state.now()).is_some(), "the token was killed");
+        assert!(applied.state.acl().token(token.accessor, applied.state.now()).is_some(), "the token expired early");
         let off = applied.cluster_time().since(SystemClock.now()).max(SystemClock.now().since(applied.cluster_time()));
-        assert!(off <= TOLERANCE, "the log's time is {} s off", off.as_secs());
+        assert!(off <= TOLERANCE, "cluster time differs from real time by {} s", off.as_secs());
         datacenter.places[wrong].clock.set_ahead(0);
     }
     Ok(())
 }
 
-/// Away from the active root, to one of the provider's, as the commands begin it.
+/// Rotates to a new root from the same provider, as `carrack ca rotate` does, and waits for the rotation to finish.
 async fn rotate(server: &Server, is_cross_signed: bool) -> anyhow::Result<()> {
     let state = server.context().replica.state().state.clone();
     let active = state.roots(Ca::Mesh).active().ok_or_else(|| anyhow::anyhow!("there is no active root"))?;
@@ -140,12 +144,12 @@ async fn rotate(server: &Server, is_cross_signed: bool) -> anyhow::Result<()> {
         let state = replica.state().state.clone();
         state.rotation().is_none() && state.last_rotation().is_some_and(|last| last.rotation.id.0 == begun.index)
     };
-    until("the rotation is over", is_over).await
+    until("the rotation has finished", is_over).await
 }
 
-/// Everything of the mesh has ended, the root too: what `carrack ca rotate` does then.
+/// All mesh certificates have expired, including the root. `carrack ca rotate` must restore issuance.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_slept_past_its_root_says_so_and_a_rotation_repairs_it() -> anyhow::Result<()> {
+async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() -> anyhow::Result<()> {
     let mut datacenter = Datacenter::form(3).await?;
     let server = datacenter.places[0].running();
     let state = server.context().replica.state().state.clone();
@@ -171,12 +175,12 @@ async fn a_cluster_that_slept_past_its_root_says_so_and_a_rotation_repairs_it() 
     let refused = issue(server, &token).await.err().map(|error| error.to_string());
     assert!(
         refused.as_ref().is_some_and(|text| text.contains("which has expired: replace it with `carrack ca rotate`")),
-        "it says why: {refused:?}"
+        "expected an error about the expired root, got {refused:?}"
     );
     rotate(server, false).await?;
     let now = SystemClock.now().plus(Duration::from_secs(400 * 86_400));
     for place in &datacenter.places {
-        // It has the new root's issuer at work.
+        // Wait until this server signs with an issuer under the new root.
         let replica = &place.running().context().replica;
         until("an issuer under the active root", || {
             let state = replica.state().state.clone();
@@ -185,15 +189,15 @@ async fn a_cluster_that_slept_past_its_root_says_so_and_a_rotation_repairs_it() 
             issuer.and_then(|id| state.issuer(&id).map(|issuer| issuer.root)) == active
         })
         .await?;
-        assert_dated(&issue(place.running(), &token).await?, now);
+        assert_validity_period(&issue(place.running(), &token).await?, now);
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_slept_past_every_server_certificate_comes_up_renews_them_and_issues() -> anyhow::Result<()> {
+async fn a_cluster_whose_server_certificates_all_expired_starts_and_renews_them() -> anyhow::Result<()> {
     let mut datacenter = Datacenter::form(3).await?;
-    let before: Vec<_> = certificates(&datacenter);
+    let before: Vec<_> = certificate_expiries(&datacenter);
     for place in &mut datacenter.places {
         place.stop().await;
         place.clock.set_ahead(40 * DAY);
@@ -204,22 +208,22 @@ async fn a_cluster_that_slept_past_every_server_certificate_comes_up_renews_them
     datacenter.wait_until_all_issue().await?;
     let now = SystemClock.now().plus(Duration::from_secs(40 * 86_400));
     until("every server certificate is renewed", || {
-        certificates(&datacenter).iter().zip(&before).all(|(after, before)| after > before && *after > now)
+        certificate_expiries(&datacenter).iter().zip(&before).all(|(after, before)| after > before && *after > now)
     })
     .await?;
     let accepted: u64 = datacenter.places.iter().map(|place| place.running().context().metrics.expired_peers()).sum();
-    assert!(accepted > 0, "an expired certificate that is accepted by its recorded key raises an alarm");
+    assert!(accepted > 0, "the metrics did not count any peer that was accepted with an expired certificate");
     let token = token(datacenter.places[0].running(), 9, Duration::from_secs(600)).await?;
     for place in &datacenter.places {
         // The wait for the renewals may have taken longer than `TOLERANCE`.
         let now = SystemClock.now().plus(Duration::from_secs(40 * 86_400));
-        assert_dated(&issue(place.running(), &token).await?, now);
+        assert_validity_period(&issue(place.running(), &token).await?, now);
     }
     Ok(())
 }
 
-/// When each server's recorded certificate ends, as the first server knows it.
-fn certificates(datacenter: &Datacenter) -> Vec<Timestamp> {
+/// Returns the expiry time of each member's certificate, according to the first server's state.
+fn certificate_expiries(datacenter: &Datacenter) -> Vec<Timestamp> {
     let applied = datacenter.places[0].running().context().replica.state();
     let members = applied.state.members();
     members.filter_map(|member| member.certificate.as_ref()).map(|certificate| certificate.not_after).collect()

@@ -1,4 +1,4 @@
-//! The command line where no server is: exit codes, and a configuration with every kind of mistake.
+//! CLI behavior that needs no server: exit codes and configuration errors.
 
 use std::{fs, fs::File};
 
@@ -16,7 +16,7 @@ fn the_version_is_one_line_with_the_commit_feature_level_and_cargo_features() {
 }
 
 #[test]
-fn done_is_0_failed_is_1_and_wrong_use_is_2() {
+fn the_exit_code_is_0_on_success_1_on_failure_and_2_on_a_usage_error() {
     let code = |arguments: &[&str]| Carrack::new(arguments).run().code;
     assert_eq!(code(&["--version"]), Some(0));
     assert_eq!(code(&["status", "--http-addr", "127.0.0.1:1"]), Some(1));
@@ -25,7 +25,7 @@ fn done_is_0_failed_is_1_and_wrong_use_is_2() {
 }
 
 #[test]
-fn every_mistake_of_a_configuration_is_told_at_once() {
+fn all_configuration_errors_are_reported_together() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = "datacentre = \"dc1\"\n[listen]\nhttp = \"0.0.0.0:8500\"\n[ca]\nleaf_cert_ttl = \"1m\"\n";
     fs::write(directory.path().join("carrack.toml"), file).expect("the file is written");
@@ -33,13 +33,13 @@ fn every_mistake_of_a_configuration_is_told_at_once() {
     let ended = validate.directory(directory.path()).env("CARRACK_LOG_FORMAT", "xml").run();
     assert_eq!((ended.code, ended.output.as_str()), (Some(1), ""));
     for key in ["datacentre", "listen.http", "ca.leaf_cert_ttl", "node_name", "log.format"] {
-        assert!(ended.errors.contains(&format!("\n  {key} ")), "{key} in {}", ended.errors);
+        assert!(ended.errors.contains(&format!("\n  {key} ")), "expected {key} in {}", ended.errors);
     }
     assert!(ended.errors.contains("did you mean datacenter?"), "{}", ended.errors);
 }
 
 #[test]
-fn an_agent_is_told_its_mistakes_at_once_too_before_it_begins() {
+fn all_agent_configuration_errors_are_reported_before_startup() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = "data_dri = \"x\"\ndatacenter = \"dc1\"\n[listen]\nhttp = \"0.0.0.0:8500\"\n";
     fs::write(directory.path().join("agent.toml"), file).expect("the file is written");
@@ -48,7 +48,7 @@ fn an_agent_is_told_its_mistakes_at_once_too_before_it_begins() {
         let ended = command.directory(directory.path()).env("CARRACK_AGENT_LOG_FORMAT", "xml").run();
         assert_eq!((ended.code, ended.output.as_str()), (Some(1), ""), "{}", ended.errors);
         for key in ["data_dri", "datacenter", "listen.http", "log.format", "log.level"] {
-            assert!(ended.errors.contains(&format!("\n  {key} ")), "{key} in {}", ended.errors);
+            assert!(ended.errors.contains(&format!("\n  {key} ")), "expected {key} in {}", ended.errors);
         }
         assert!(ended.errors.contains("did you mean data_dir?"), "{}", ended.errors);
         assert!(ended.errors.contains("use 127.0.0.1:8500"), "{}", ended.errors);
@@ -63,20 +63,21 @@ fn an_agent_is_told_its_mistakes_at_once_too_before_it_begins() {
     let shown = Carrack::new(["config", "show", "--agent"].iter().chain(&own)).env("CARRACK_LOG", "debug").run();
     let shown = shown.expect_output();
     for (line, source) in [("staleness_max = \"1h\"", "--staleness-max"), ("level = \"debug\"", "CARRACK_LOG")] {
-        assert!(shown.lines().any(|own| own.starts_with(line) && own.ends_with(source)), "{line} in {shown}");
+        assert!(shown.lines().any(|own| own.starts_with(line) && own.ends_with(source)), "expected {line} in {shown}");
     }
 
-    fs::write(directory.path().join("agent.toml"), "[listen]\nhttp = \"127.0.0.1:8600\"\n").expect("it is written");
+    fs::write(directory.path().join("agent.toml"), "[listen]\nhttp = \"127.0.0.1:8600\"\n")
+        .expect("the file is written");
     let show = Carrack::new(["config", "show", "--agent"]).env("CARRACK_CONFIG", "agent.toml");
     let shown = show.env("CARRACK_AGENT_DATA_DIR", "agent").directory(directory.path()).run().expect_output();
     assert!(shown.contains("# CARRACK_AGENT_DATA_DIR\n") && shown.contains("# file\n"), "{shown}");
-    fs::write(directory.path().join("agent.toml"), shown).expect("it is written");
+    fs::write(directory.path().join("agent.toml"), shown).expect("the file is written");
     let agent = Carrack::new(["agent", "--config", "agent.toml"]).directory(directory.path()).run();
     assert!(agent.errors.contains("the data directory agent has no agent identity"), "{}", agent.errors);
 }
 
 #[test]
-fn the_files_that_an_agent_keeps_are_read_and_each_mistake_in_them_is_told() {
+fn an_agents_files_tables_are_parsed_and_each_error_is_reported() {
     let directory = tempfile::tempdir().expect("a directory");
     let run = |file: &str, command: &[&str]| {
         fs::write(directory.path().join("agent.toml"), file).expect("the file is written");
@@ -91,14 +92,14 @@ fn the_files_that_an_agent_keeps_are_read_and_each_mistake_in_them_is_told() {
     assert_eq!(
         files(&run(&shown, &["show"]).expect_output()),
         files(&shown),
-        "what is shown is a file that says the same"
+        "the output of `config show` must round-trip"
     );
 
     let bad = "[[files]]\nservcie = \"web\"\nmode = \"0644\"\nexec = \"a | b\"\nsignal = \"KILL:x\"\nowner = 7\n";
     let refused = run(&format!("{good}{good}{bad}"), &["validate"]);
     assert_eq!(refused.code, Some(1), "{}", refused.errors);
     for key in ["directory", "servcie", "service", "token_file", "mode", "exec", "signal", "owner"] {
-        assert!(refused.errors.contains(&format!("\n  files.{key} ")), "{key} in {}", refused.errors);
+        assert!(refused.errors.contains(&format!("\n  files.{key} ")), "expected {key} in {}", refused.errors);
     }
     assert!(
         refused.errors.contains("in [[files]] table number 2: another table uses the same directory"),
@@ -110,7 +111,7 @@ fn the_files_that_an_agent_keeps_are_read_and_each_mistake_in_them_is_told() {
 }
 
 #[test]
-fn a_configuration_that_is_shown_is_a_file_that_validates() {
+fn the_output_of_config_show_is_a_valid_configuration() {
     let directory = tempfile::tempdir().expect("a directory");
     let show = ["config", "show", "--data-dir", "data", "--listen-address", "127.0.0.1", "--datacenter", "dc7"];
     let shown = Carrack::new(show).run().expect_output();
@@ -124,9 +125,9 @@ fn a_configuration_that_is_shown_is_a_file_that_validates() {
 fn a_file_named_with_a_dash_is_standard_input() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("web.hcl");
-    fs::write(&file, "Name = \"web\"\nSources = api\n").expect("it is written");
+    fs::write(&file, "Name = \"web\"\nSources = api\n").expect("the file is written");
     let mut command = Carrack::new(["intention", "apply", "-"]).into_command();
-    let ended = command.stdin(File::open(&file).expect("it is there")).output().expect("it can be started");
+    let ended = command.stdin(File::open(&file).expect("the file exists")).output().expect("the command starts");
     let errors = String::from_utf8_lossy(&ended.stderr);
     assert!(errors.contains("line 2: the value `api` must be quoted"), "{errors}");
 }

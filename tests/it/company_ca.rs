@@ -47,8 +47,8 @@ impl Company {
     }
 
     fn sign(&self, root_extensions: &str, mesh_extensions: &str) {
-        fs::write(self.path("root.cnf"), format!("{CA}{root_extensions}\n")).expect("it is written");
-        fs::write(self.path("mesh.cnf"), format!("{CA}{mesh_extensions}\n")).expect("it is written");
+        fs::write(self.path("root.cnf"), format!("{CA}{root_extensions}\n")).expect("the file is written");
+        fs::write(self.path("mesh.cnf"), format!("{CA}{mesh_extensions}\n")).expect("the file is written");
         self.generate_request("root");
         self.openssl("x509 -req -in @root.csr -signkey @root.key -days 7300 -extfile @root.cnf -out @root.pem");
         self.openssl("x509 -req -in @mesh.csr -CA @root.pem -CAkey @root.key -set_serial 2 -days 1800 -extfile @mesh.cnf -out @mesh.pem");
@@ -102,7 +102,7 @@ fn names_outside_the_constraints_of_any_ca_in_the_chain_are_refused() {
     assert!(!served.contains(&fs::read_to_string(company.path("root.pem")).expect("a root")), "{served}");
 
     let status = cluster.any().status(&cluster.token).expect("a status");
-    let id = format!("spiffe://{}/ns/default/dc/dc1/svc/db", status["TrustDomain"].as_str().expect("it has one"));
+    let id = format!("spiffe://{}/ns/default/dc/dc1/svc/db", status["TrustDomain"].as_str().expect("a trust domain"));
     let request = csr::pem(&CsrKey::make().request(&[San::Uri(&id), San::Dns("db.internal")]));
     for (path, field) in [("/v1/carrack/sign", "Csr"), ("/v1/pki/sign/db", "csr")] {
         let client = cluster.any().client().with_token(&cluster.token);
@@ -118,10 +118,10 @@ fn a_chain_is_imported_from_each_format_that_ad_cs_and_openssl_export() {
     company.sign("", AD_CS);
     company.openssl("x509 -in @mesh.pem -outform DER -out @mesh.cer");
     company.openssl("x509 -in @root.pem -text -addtrust serverAuth -trustout -out @trusted.pem");
-    let pkcs7 = fs::read_to_string(company.path("chain.p7b.pem")).expect("it is written");
+    let pkcs7 = fs::read_to_string(company.path("chain.p7b.pem")).expect("the file is written");
     let windows = format!("\u{feff}{}", pkcs7.replace("PKCS7", "CERTIFICATE").replace('\n', "\r\n"));
     let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    fs::write(company.path("certnew.p7b"), utf16).expect("it is written");
+    fs::write(company.path("certnew.p7b"), utf16).expect("the file is written");
     for files in [&["chain.p7b"][..], &["chain.p7b.pem"], &["certnew.p7b", "mesh.cer"], &["trusted.pem", "mesh.cer"]] {
         let paths: Vec<String> = files.iter().map(|name| company.path(name)).collect();
         let arguments: Vec<&str> =

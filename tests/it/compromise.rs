@@ -1,4 +1,5 @@
-//! A server falls into other hands and is revoked: its issuers, its membership and each root that it had go.
+//! Revoking a compromised server revokes its issuers, removes it from the cluster, and replaces every root whose key it
+//! held.
 
 use carrack_authority::key::Der;
 use carrack_tests::{cluster::Cluster, http::Http, wait, wan::Wan};
@@ -12,11 +13,11 @@ use crate::{
 
 const SERVER_REVOCATION: &str = "/v1/carrack/ca/server-revocation";
 
-/// Waits until a rotation because of a compromised server has finished, and answers its id. The leader begins it by
-/// itself, and it can be over in half a second: an answer of `ca revoke` names it only while it runs.
+/// Waits for the rotation caused by a compromised server to finish, and returns its ID. The leader starts this rotation
+/// automatically, and it can finish within half a second. `ca revoke` reports the ID only while it runs.
 #[track_caller]
-fn wait_until_led_away(cluster: &Cluster) -> u64 {
-    wait::until("a finished rotation because of the server", || {
+fn wait_for_compromise_rotation(cluster: &Cluster) -> u64 {
+    wait::until("the rotation after the compromise to finish", || {
         let status = status(cluster.any(), &cluster.token)?;
         let last = &status["LastRotation"];
         let is_finished = last["Cause"] == "a server is compromised" && last["Phase"] == "finished";
@@ -24,23 +25,23 @@ fn wait_until_led_away(cluster: &Cluster) -> u64 {
     })
 }
 
-/// Waits until the bundle has one root, which is none of these, and answers it.
+/// Waits until the trust bundle contains a single root, which is not in `gone`. Returns that root.
 #[track_caller]
 fn wait_for_bundle_without(client: &Http, gone: &[&Der]) -> Der {
-    wait::until("the bundle without the roots of before", || match &roots(client, ROOTS)[..] {
+    wait::until("the old roots to leave the trust bundle", || match &roots(client, ROOTS)[..] {
         [(true, root)] if !gone.contains(&root) => Ok(root.clone()),
         bundle => Err(format!("{} roots", bundle.len())),
     })
 }
 
-/// Removes `b`. On a busy machine the command may end before the removal does; only by its id is a removed server found
-/// again.
+/// Removes server `b`. On a slow machine the command can time out before the removal completes, so it is retried. It
+/// uses the node ID, because a removed server can no longer be found by name.
 #[track_caller]
 fn remove_second(cluster: &Cluster) {
     wait::until("the removal of the server", || cluster.carrack(&["members", "remove", "2"]).output_or_reason());
 }
 
-/// Whoever has a server has its issuer's key and, in the primary, the root's.
+/// An attacker who controls a server has its issuer key and, in the primary datacenter, the root key.
 #[test]
 fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     let cluster = Cluster::form(3);
@@ -48,7 +49,7 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     let before: Vec<Value> = (0..6).map(|number| expect_leaf(&client, &format!("service-{number}"))).collect();
-    let [(true, former)] = &roots(&client, ROOTS)[..] else { panic!("one root") };
+    let [(true, former)] = &roots(&client, ROOTS)[..] else { panic!("expected one active root") };
     let unknown = cluster.any().command(&cluster.token, &["ca", "revoke", "--server", "nobody"]).run();
     assert_eq!(unknown.code, Some(2), "{}", unknown.errors);
     assert!(unknown.errors.contains("has this name or ID"), "{}", unknown.errors);
@@ -56,71 +57,72 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     assert!(elsewhere.errors.contains("there is no datacenter `dc9`"), "{}", elsewhere.errors);
 
     let arguments = ["ca", "revoke", "--server", "b", "--reason", "stolen", "--format", "json"];
-    // On a busy machine the command may end before the removal does, and says so: the same may be said again.
+    // On a slow machine the command can time out before the removal completes. It is idempotent, so retry it.
     let revoked = wait::until("the removal of the server", || {
-        let said = cluster.any().command(&cluster.token, &arguments).run();
-        wait::holds(!said.errors.contains("is not removed yet"), || said.errors.clone()).map(|()| said.expect_json())
+        let result = cluster.any().command(&cluster.token, &arguments).run();
+        wait::holds(!result.errors.contains("is not removed yet"), || result.errors.clone())
+            .map(|()| result.expect_json())
     });
     let members = carrack(&cluster, &["members", "list", "--format", "json"]);
     assert!(members.as_array().is_some_and(|all| all.iter().all(|it| it["NodeName"] != "b")), "{members}");
     let issuers = carrack(&cluster, &["ca", "revoked", "--format", "json"]);
-    // With the root that was above it, the record goes: on a busy machine that may have been before the question.
+    // The revocation record is deleted together with its root. On a slow machine that may already have happened.
     let is_over =
         roots(&cluster.any().client().with_token(&cluster.token), BUNDLE).iter().all(|(_, root)| root != former);
     assert!(issuers[0]["Reason"] == "stolen" || is_over, "{issuers}");
-    let id = wait_until_led_away(&cluster);
+    let id = wait_for_compromise_rotation(&cluster);
     assert!(revoked["Rotation"].is_null() || revoked["Rotation"] == id, "rotation {id}: {revoked}");
     let new = &wait_for_bundle_without(&client, &[former]);
     for (number, before) in before.iter().enumerate() {
         let leaf = expect_leaf(&client, &format!("service-{number}"));
-        assert!(leads_to(&leaf, new) && !leads_to(&leaf, former), "nothing leads from the one that it had");
+        assert!(leads_to(&leaf, new) && !leads_to(&leaf, former), "the leaf must chain only to the new root");
         assert!(!leads_to(before, new));
     }
     let again = carrack(&cluster, &["ca", "revoke", "--server", "dc1/2", "--format", "json"]);
     assert_eq!((&again["Rotation"], &again["IsMember"]), (&Value::Null, &false.into()), "{again}");
 }
 
-/// The root's key is sealed to a server from its admission on, and stays on its disk after its last issuer has ended.
+/// The root key is sealed to a server when it is admitted, and stays on its disk even if the server has no issuer.
 #[test]
-fn a_compromised_server_without_an_issuer_costs_the_root_too() {
+fn revoking_a_server_without_an_issuer_still_rotates_the_root() {
     let wan = Wan::new(std::time::Duration::from_millis(5));
     let mut primary = Cluster::form_primary(1, &wan);
     let _secondary = Cluster::form_secondary(1, "dc2", &primary);
     let client = primary.any().client().with_token(&primary.token);
-    let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("one root") };
+    let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("expected one active root") };
     primary.carrack(&["ca", "halt"]).expect_output();
     primary.start_joining("b");
     primary.wait_until_voting("b");
     remove_second(&primary);
     primary.carrack(&["ca", "unhalt"]).expect_output();
 
-    // The secondary holds the rotation up, so the command finds it running whenever it is said.
+    // The unreachable secondary blocks the rotation, so both commands find it still running.
     wan.cut();
     let revoke = || carrack(&primary, &["ca", "revoke", "--server", "b", "--format", "json"]);
     let (first, again) = (revoke(), revoke());
     assert_eq!(first["Issuers"], serde_json::json!([]), "{first}");
     assert!(first["Rotation"].is_u64() && again["Rotation"] == first["Rotation"], "{first} {again}");
     wan.heal();
-    assert_eq!(first["Rotation"], wait_until_led_away(&primary));
+    assert_eq!(first["Rotation"], wait_for_compromise_rotation(&primary));
     wait_for_bundle_without(&client, &[former]);
-    assert_eq!(revoke()["Rotation"], Value::Null, "it has never had the new root");
+    assert_eq!(revoke()["Rotation"], Value::Null, "the server never held the new root key");
 }
 
-/// A retired root stays for as long as a leaf under it lives, and its key is sealed to the servers for a roll back.
+/// A retired root stays in the bundle until its last leaf expires. Its key stays sealed to the servers for a rollback.
 #[test]
 fn the_retired_roots_of_a_compromised_server_leave_the_bundle_too() {
     let cluster = Cluster::form(2);
     let client = cluster.any().client().with_token(&cluster.token);
-    let [(true, first)] = &roots(&client, BUNDLE)[..] else { panic!("one root") };
+    let [(true, first)] = &roots(&client, BUNDLE)[..] else { panic!("expected one active root") };
     expect_leaf(&client, "web");
     let id = rotate(&cluster, &[]);
     assert_eq!(wait_until_over(&cluster, id), "finished");
     let (_, second) = roots(&client, BUNDLE).into_iter().find(|(is_active, _)| *is_active).expect("an active root");
     wait_for_leaf_under(&client, "web", &second);
-    assert_eq!(roots(&client, BUNDLE).len(), 2, "the first leaf has not ended");
+    assert_eq!(roots(&client, BUNDLE).len(), 2, "the retired root must stay while its leaf is unexpired");
 
     remove_second(&cluster);
-    // The leader and each of these want to replace the server CA's root: one does, and none fails for that.
+    // The leader and these commands race to replace the server CA root. One replaces it, and none may fail.
     let commands = [(); 4].map(|()| cluster.any().command(&cluster.token, &["ca", "revoke", "--server", "b"]));
     std::thread::scope(|scope| {
         for command in commands {
@@ -138,7 +140,7 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(2, "dc2", &primary);
     let client = secondary.any().client().with_token(&secondary.token);
-    let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("one root") };
+    let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("expected one active root") };
     let server_ca = || status(secondary.any(), &secondary.token).map(|it| it["ServerRoots"].to_string());
     let former_server_ca =
         status(secondary.any(), &secondary.token).expect("a status")["ServerRoots"][0]["ID"].to_string();
@@ -156,7 +158,7 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     });
     let members = carrack(&secondary, &["members", "list", "--format", "json"]);
     assert_eq!(members.as_array().map(Vec::len), Some(1), "{members}");
-    wait_until_led_away(&primary);
+    wait_for_compromise_rotation(&primary);
     let last = primary.carrack(&["ca", "revoke", "--server", "dc2/2", "--format", "json"]).expect_json();
     assert_eq!((&last["IsMember"], &last["Rotation"]), (&false.into(), &Value::Null), "{last}");
     for cluster in [&primary, &secondary] {
@@ -166,22 +168,22 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     assert!(there.contains("The server CA of this datacenter has a new root"), "{there}");
 }
 
-/// Commands start too far apart to meet each time: these requests are let go together.
+/// CLI processes start too far apart to race reliably, so this test releases HTTP requests from a barrier.
 #[test]
-fn of_those_who_replace_the_server_ca_after_a_removal_one_does_and_none_fails() {
-    const ASKING: usize = 16;
+fn concurrent_server_ca_rotations_after_a_removal_create_one_root_and_all_succeed() {
+    const CLIENTS: usize = 16;
     let cluster = Cluster::form(2);
     remove_second(&cluster);
-    let (together, body) = (std::sync::Barrier::new(ASKING), serde_json::json!({ "RemovedNodeID": 2 }));
-    let clients = [(); ASKING].map(|()| cluster.any().client().with_token(&cluster.token));
+    let (barrier, body) = (std::sync::Barrier::new(CLIENTS), serde_json::json!({ "RemovedNodeID": 2 }));
+    let clients = [(); CLIENTS].map(|()| cluster.any().client().with_token(&cluster.token));
     let ask = |client: Http| {
-        together.wait();
-        let answer = client.send("PUT", "/v1/carrack/ca/server-ca-rotation", Some(&body)).expect("it answers");
+        barrier.wait();
+        let answer = client.send("PUT", "/v1/carrack/ca/server-ca-rotation", Some(&body)).expect("a response");
         assert_eq!(answer.status, 200, "{}", answer.body);
         answer.json()
     };
     let answers = std::thread::scope(|scope| {
-        clients.map(|client| scope.spawn(|| ask(client))).map(|asking| asking.join().expect("it is not refused"))
+        clients.map(|client| scope.spawn(|| ask(client))).map(|thread| thread.join().expect("the request succeeds"))
     });
     assert_eq!(answers.iter().filter(|answer| answer["IsNew"] == true).count(), 1, "{answers:?}");
     assert!(answers.iter().all(|answer| answer["RootID"] == answers[0]["RootID"]), "{answers:?}");

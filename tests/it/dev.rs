@@ -1,4 +1,4 @@
-//! `carrack dev`: what its closing lines show, and the lines to try next, tried.
+//! Checks the startup summary of `carrack dev`, and runs the commands that it suggests.
 
 use std::{
     fs::{self, File},
@@ -10,7 +10,7 @@ use carrack_tests::{command::Carrack, http::Http, ports::free_offset, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// The ports of one server, of the agent beside it, and of a second datacenter.
+/// The ports of one server and its agent, in each of two datacenters.
 const PORTS: [u16; 12] = [8300, 8302, 8500, 8501, 8503, 8550, 9300, 9302, 9500, 9501, 9503, 9550];
 
 /// A running `carrack dev` of two datacenters with a server each.
@@ -24,11 +24,11 @@ impl<'a> Dev<'a> {
         let data = directory.join("data").display().to_string();
         let numbers = ["--servers", "1", "--port-offset", &offset.to_string()].map(str::to_owned);
         let arguments = ["dev".to_owned(), "--data-dir".into(), data].into_iter().chain(numbers);
-        let file = |name: &str| File::create(directory.join(name)).expect("a file can be made");
+        let file = |name: &str| File::create(directory.join(name)).expect("a file can be created");
         let mut command = Carrack::new(arguments).into_command();
         let child = command.stdout(file("output")).stderr(file("errors")).spawn();
         let dev = Self { child: child.expect("the carrack binary can be started"), directory };
-        wait::until("the closing lines", || {
+        wait::until("the startup summary", || {
             let is_there = dev.output().ends_with("Ctrl-C stops it.\n");
             wait::holds(is_there, || format!("{}\n{}", dev.output(), dev.read("errors")))
         });
@@ -60,33 +60,33 @@ impl<'a> Dev<'a> {
             .collect()
     }
 
-    /// Runs a command as a second terminal would.
+    /// Runs a command with the variables from the `env` file, as a user would in a second terminal.
     fn carrack(&self, arguments: &[&str]) -> String {
         let command = Carrack::new(arguments);
         let variables = self.variables();
         variables.iter().fold(command, |command, (name, value)| command.env(name, value)).run().expect_output()
     }
 
-    /// Starts a command as a second terminal would; what it prints goes to a file of this name.
-    fn start_beside(&self, arguments: &[&str], name: &str) -> Beside {
+    /// Starts a command in the background with the variables from the `env` file. Its output goes to the file `name`.
+    fn start_in_background(&self, arguments: &[&str], name: &str) -> BackgroundCommand {
         let command = Carrack::new(arguments);
         let variables = self.variables();
         let command = variables.iter().fold(command, |command, (name, value)| command.env(name, value));
-        let file = File::create(self.path(name)).expect("a file can be made");
-        let errors = file.try_clone().expect("a file can be shared");
+        let file = File::create(self.path(name)).expect("a file can be created");
+        let errors = file.try_clone().expect("the file handle can be cloned");
         let child = command.into_command().stdout(file).stderr(errors).spawn();
-        Beside(child.expect("the carrack binary can be started"))
+        BackgroundCommand(child.expect("the carrack binary can be started"))
     }
 
-    /// The lines to try that begin so.
-    fn lines(&self, beginning: &str) -> Vec<String> {
+    /// Returns the suggested commands that start with `prefix`.
+    fn lines(&self, prefix: &str) -> Vec<String> {
         let output = self.output();
-        let (_, next) = output.split_once("In a second terminal:").expect("there are lines to try");
-        let lines = next.lines().map(str::trim).filter(|line| line.starts_with(beginning));
+        let (_, next) = output.split_once("In a second terminal:").expect("the output suggests commands");
+        let lines = next.lines().map(str::trim).filter(|line| line.starts_with(prefix));
         lines.map(|line| line.split(" #").next().unwrap_or(line).trim().to_owned()).collect()
     }
 
-    /// Asks it to stop, as Ctrl-C does; whether it ended well.
+    /// Sends SIGINT, as Ctrl-C does. Returns whether the process exited successfully.
     fn stop(mut self) -> bool {
         kill_process(Pid::from_child(&self.child), Signal::INT).expect("a child can be signalled");
         self.child.wait().is_ok_and(|status| status.success())
@@ -95,33 +95,33 @@ impl<'a> Dev<'a> {
 
 impl Drop for Dev<'_> {
     fn drop(&mut self) {
-        // A process that has ended already needs no signal.
+        // Errors are ignored because the process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// A command that runs beside it, and ends with the test at the latest.
-struct Beside(Child);
+/// A child process that is killed on drop.
+struct BackgroundCommand(Child);
 
-impl Drop for Beside {
+impl Drop for BackgroundCommand {
     fn drop(&mut self) {
-        // A process that has ended already needs no signal.
+        // Errors are ignored because the process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-fn expect_shown(output: &str) {
+fn expect_startup_summary(output: &str) {
     assert!(output.contains("Running 2 datacenters with 1 server and an agent each."), "{output}");
     assert!(output.lines().count() < 22 && output.contains("The service api in dc2 has connected to web"), "{output}");
 }
 
 #[test]
-fn its_agents_decide_and_the_lines_to_try_work() {
+fn the_suggested_commands_work_and_a_restart_keeps_changes() {
     let (directory, offset) = (TempDir::with_prefix("it's a ").expect("a temporary directory"), free_offset(&PORTS));
     let dev = Dev::start(directory.path(), offset);
-    expect_shown(&dev.output());
+    expect_startup_summary(&dev.output());
 
     // The rotation has its own test. The shell does not have the binary's directory on its path.
     let lines = dev.lines("").into_iter().filter(|line| !line.contains(" ca rotate ") && !line.starts_with("Ctrl-C"));
@@ -130,13 +130,13 @@ fn its_agents_decide_and_the_lines_to_try_work() {
     let printed = shell(&script);
     assert!(printed.contains("Trust domain") && printed.contains("api => web: allowed"), "{printed}");
     let source = &dev.lines("source ")[0];
-    wait::until("who talks to whom to be known", || {
+    wait::until("`carrack edges` to list the connection from api to web", || {
         let edges = shell(&format!("{source}\ncarrack edges web"));
         wait::holds(edges.contains("api     web"), || edges.clone())
     });
 
     let link = dev.output().split_whitespace().find(|word| word.contains("/ui/link?")).expect("a link").to_owned();
-    let (address, path) = link.trim_start_matches("http://").split_once('/').expect("it has a path");
+    let (address, path) = link.trim_start_matches("http://").split_once('/').expect("the link has a path");
     let followed = Http::new(address.parse().expect("an address")).send("GET", &format!("/{path}"), None);
     assert!(followed.expect("a response").header("set-cookie").is_some());
 
@@ -150,7 +150,7 @@ fn its_agents_decide_and_the_lines_to_try_work() {
     for command in ["intention create --deny api web", "intention create --allow web api", "ca halt"] {
         dev.carrack(&Vec::from_iter(command.split(' ')));
     }
-    assert!(dev.stop(), "it ends well");
+    assert!(dev.stop(), "`carrack dev` did not exit successfully");
     let again = Dev::start(directory.path(), free_offset(&PORTS));
     assert!(again.carrack(&["intention", "explain", "api", "web"]).contains("api => web: denied"));
     again.carrack(&["ca", "unhalt"]);
@@ -159,7 +159,7 @@ fn its_agents_decide_and_the_lines_to_try_work() {
         Carrack::of(Path::new("bash"), ["-e", "-c", &command]).run().output_or_reason()
     });
     assert!(!again.read("errors").contains("joining"), "{}", again.read("errors"));
-    assert!(again.stop(), "it ends well");
+    assert!(again.stop(), "`carrack dev` did not exit successfully");
 }
 
 #[test]
@@ -171,11 +171,11 @@ fn a_first_start_that_failed_is_repeated() {
         Carrack::new(["dev", "--servers", "1", "--data-dir", &data, "--port-offset", &offset.to_string()]).run();
     assert!(failed.errors.contains("a port of server dc2/a is in use"), "{failed:?}");
     drop(busy);
-    expect_shown(&Dev::start(directory.path(), free_offset(&PORTS)).output());
+    expect_startup_summary(&Dev::start(directory.path(), free_offset(&PORTS)).output());
 }
 
-/// How many handshakes a line tells of, and how many have failed.
-fn counted(line: &str) -> Option<(u64, u64)> {
+/// Parses the numbers of successful and failed handshakes from an output line.
+fn handshake_counts(line: &str) -> Option<(u64, u64)> {
     let (_, counts) = line.split_once("handshakes: ")?;
     let number = |end: &str| {
         let text = counts.split_once(end)?.0.rsplit(' ').next()?;
@@ -193,19 +193,19 @@ fn a_rotation_is_shown_live_with_its_handshakes_and_none_fails() {
     assert_eq!(arguments, ["ca", "rotate", "--watch"]);
     arguments.extend(["--pause-before", "activate", "--key-type", "ec-p384"]);
     let live = || dev.output().split_once("Ctrl-C stops it.\n").map(|(_, live)| live.to_owned()).unwrap_or_default();
-    assert_eq!(live(), "", "nothing is shown while there is no rotation");
+    assert_eq!(live(), "", "expected no progress output before the rotation");
 
-    let mut watching = dev.start_beside(&arguments, "watched");
+    let mut watching = dev.start_in_background(&arguments, "watched");
     wait::until("the rotation to be shown as paused, with handshakes", || {
         let is_paused = |line: &str| line.starts_with("rotation ") && line.contains(": paused: ");
-        let has_some = |line: &str| counted(line).is_some_and(|(all, _)| all > 0);
+        let has_some = |line: &str| handshake_counts(line).is_some_and(|(all, _)| all > 0);
         let live = live();
         wait::holds(live.lines().any(|line| is_paused(line) && has_some(line)), || {
             format!("{live}\n{}", dev.read("errors"))
         })
     });
     dev.carrack(&["ca", "resume"]);
-    let status = wait::until("the command that watches to end", || {
+    let status = wait::until("`ca rotate --watch` to exit", || {
         let ended = watching.0.try_wait().expect("a child can be waited for");
         ended.ok_or_else(|| format!("{}\n{}", dev.read("watched"), live()))
     });
@@ -213,7 +213,7 @@ fn a_rotation_is_shown_live_with_its_handshakes_and_none_fails() {
     assert!(status.success(), "{watched}");
     let summary = watched.lines().last().expect("a summary");
     assert!(summary.starts_with("handshakes: "), "{watched}");
-    assert!(counted(summary).is_some_and(|(all, failed)| all > 0 && failed == 0), "{watched}");
+    assert!(handshake_counts(summary).is_some_and(|(all, failed)| all > 0 && failed == 0), "{watched}");
     assert!(watched.lines().any(|line| line.starts_with("rotation ") && line.contains(" finished: all ")), "{watched}");
 
     let shown = wait::until("the end of the rotation to be shown", || {
@@ -222,8 +222,8 @@ fn a_rotation_is_shown_live_with_its_handshakes_and_none_fails() {
         wait::holds(is_over, || live.clone())?;
         Ok(live)
     });
-    let told: Vec<(u64, u64)> = shown.lines().filter_map(counted).collect();
-    assert!(told.iter().all(|(_, failed)| *failed == 0), "{shown}");
-    assert!(told.is_sorted() && told.last().is_some_and(|(all, _)| *all > 0), "{shown}");
-    assert!(dev.stop(), "it ends well");
+    let counts: Vec<(u64, u64)> = shown.lines().filter_map(handshake_counts).collect();
+    assert!(counts.iter().all(|(_, failed)| *failed == 0), "{shown}");
+    assert!(counts.is_sorted() && counts.last().is_some_and(|(all, _)| *all > 0), "{shown}");
+    assert!(dev.stop(), "`carrack dev` did not exit successfully");
 }

@@ -1,5 +1,5 @@
-//! Disks that are nearly full: nothing new is taken where a majority has no room, and what the datacenter lives on goes
-//! on. The reserve is larger than any disk here, so that no disk has to be filled.
+//! While a majority of the servers is low on disk space, new records are rejected but essential writes still succeed.
+//! The tests set a disk reserve larger than any real disk, so no disk has to be filled.
 
 use carrack_tests::{
     cluster::Cluster,
@@ -9,11 +9,11 @@ use carrack_tests::{
 };
 use serde_json::{Value, json};
 
-/// No disk has as much.
+/// Larger than any real disk.
 const RESERVE: &str = "1000000TiB";
 
 #[test]
-fn new_records_are_refused_while_a_majority_of_the_disks_is_nearly_full_and_the_rest_goes_on() {
+fn only_essential_writes_succeed_while_a_majority_is_low_on_disk_space() {
     let mut cluster = Cluster::form(3);
     let token = cluster.token.clone();
     let policy = json!({ "Name": "former", "Rules": "service \"web\" { policy = \"write\" }" });
@@ -22,15 +22,15 @@ fn new_records_are_refused_while_a_majority_of_the_disks_is_nearly_full_and_the_
     let intention = "/v1/connect/intentions/exact?source=api&destination=web";
     assert_eq!(send(cluster.any(), &token, "PUT", intention, &json!({ "Action": "allow" })).status, 200);
 
-    // One of three: the others go on, and say so.
+    // With one of three servers low on space, writes still succeed and the status reports the problem.
     start_with_reserve(&mut cluster, "b", Some(RESERVE));
     wait_for_problem(&cluster, "a", "b: ", "free space");
     for name in ["a", "b"] {
-        let made = send(cluster.server(name), &token, "PUT", "/v1/acl/token", &json!({ "Description": "one" }));
-        assert_eq!(made.status, 200, "{made:?}");
+        let created = send(cluster.server(name), &token, "PUT", "/v1/acl/token", &json!({ "Description": "one" }));
+        assert_eq!(created.status, 200, "{created:?}");
     }
     start_with_reserve(&mut cluster, "c", Some(RESERVE));
-    // Each server decides by what it has heard itself.
+    // Each server decides from the disk reports that it has received, so wait for all three.
     for name in ["a", "b", "c"] {
         wait_for_problem(&cluster, name, "new records are rejected", "free up disk space");
     }
@@ -47,35 +47,35 @@ fn new_records_are_refused_while_a_majority_of_the_disks_is_nearly_full_and_the_
         ),
     ] {
         for server in &cluster.servers {
-            expect_no_room(&send(server, &token, "PUT", path, &body));
+            expect_disk_full(&send(server, &token, "PUT", path, &body));
         }
     }
     let client = cluster.any().client().with_token(&token);
-    expect_no_room(&client.send("GET", "/v1/agent/connect/ca/leaf/web", None).expect("it answers"));
-    let ready = client.send("GET", "/readyz", None).expect("it answers");
+    expect_disk_full(&client.send("GET", "/v1/agent/connect/ca/leaf/web", None).expect("a response"));
+    let ready = client.send("GET", "/readyz", None).expect("a response");
     assert!(ready.status == 503 && ready.body.contains("nearly full"), "{ready:?}");
-    let metrics = cluster.server("b").client().send("GET", "/metrics", None).expect("it answers").body;
+    let metrics = cluster.server("b").client().send("GET", "/metrics", None).expect("a response").body;
     assert!(
         value_of(&metrics, "carrack_disk_free_bytes") < value_of(&metrics, "carrack_disk_reserve_bytes"),
         "{metrics}"
     );
 
-    // What takes rights away, and what keeps the datacenter alive.
-    let changed = format!("/v1/acl/policy/{}", policy["ID"].as_str().expect("it has an id"));
+    // Writes that remove permissions or keep the datacenter running still succeed.
+    let changed = format!("/v1/acl/policy/{}", policy["ID"].as_str().expect("an ID"));
     let less = json!({ "Name": "former", "Rules": "service \"web\" { policy = \"read\" }" });
     assert_eq!(send(cluster.any(), &token, "PUT", &changed, &less).status, 200);
     assert_eq!(send(cluster.any(), &token, "PUT", intention, &json!({ "Action": "deny" })).status, 200);
-    let accessor = format!("/v1/acl/token/{}", former["AccessorID"].as_str().expect("it has an id"));
+    let accessor = format!("/v1/acl/token/{}", former["AccessorID"].as_str().expect("an ID"));
     assert_eq!(client.send("DELETE", &accessor, None).map(|answer| answer.status), Ok(200));
     cluster.add("d");
 
-    // Two of four have room: no majority.
-    expect_no_room(&send(cluster.any(), &token, "PUT", "/v1/acl/token", &json!({})));
+    // Two of four servers have free space, which is not a majority.
+    expect_disk_full(&send(cluster.any(), &token, "PUT", "/v1/acl/token", &json!({})));
     start_with_reserve(&mut cluster, "b", None);
     start_with_reserve(&mut cluster, "c", None);
-    wait::until("new tokens to be made again", || {
-        let made = cluster.any().client().with_token(&token).send("PUT", "/v1/acl/token", Some(&json!({})))?;
-        wait::holds(made.status == 200, || made.body)
+    wait::until("token creation to succeed again", || {
+        let created = cluster.any().client().with_token(&token).send("PUT", "/v1/acl/token", Some(&json!({})))?;
+        wait::holds(created.status == 200, || created.body)
     });
     cluster.wait_until_all_issue();
 }
@@ -90,30 +90,30 @@ fn start_with_reserve(cluster: &mut Cluster, name: &str, reserve: Option<&str>) 
 
 #[track_caller]
 fn wait_for_problem(cluster: &Cluster, name: &str, words: &str, advice: &str) {
-    let server = cluster.servers.iter().find(|server| server.name == name).expect("there is one");
-    wait::until(&format!("{name} to tell of it"), || {
+    let server = cluster.servers.iter().find(|server| server.name == name).expect("the server exists");
+    wait::until(&format!("{name} to report low disk space"), || {
         let problems = server.status(&cluster.token)?["Problems"].clone();
-        let tells = |problem: &Value| {
+        let is_match = |problem: &Value| {
             problem
                 .as_str()
                 .is_some_and(|text| text.contains(words) && text.contains("disk_reserve") && text.contains(advice))
         };
-        wait::holds(problems.as_array().is_some_and(|all| all.iter().any(tells)), || problems.to_string())
+        wait::holds(problems.as_array().is_some_and(|all| all.iter().any(is_match)), || problems.to_string())
     });
 }
 
 #[track_caller]
 fn send(server: &Server, token: &str, method: &str, path: &str, body: &Value) -> Answer {
-    server.client().with_token(token).send(method, path, Some(body)).expect("it answers")
+    server.client().with_token(token).send(method, path, Some(body)).expect("a response")
 }
 
 #[track_caller]
-fn expect_no_room(answer: &Answer) {
+fn expect_disk_full(answer: &Answer) {
     assert_eq!((answer.status, answer.header("x-carrack-error-code")), (503, Some("no_room")), "{answer:?}");
     assert!(answer.body.contains("nearly full") && answer.body.contains("disk_reserve"), "{answer:?}");
 }
 
 fn value_of(metrics: &str, name: &str) -> f64 {
     let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("{name} is not shown: {metrics}"))
+    line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("the metric {name} is missing: {metrics}"))
 }

@@ -81,11 +81,13 @@ impl Federation {
         Ok(response.map_err(|status| status.to_string())?.into_inner().status.expect("a verdict").code == 0)
     }
 
-    /// Waits until the agent decides as `expected`, then checks that every other way to ask agrees.
+    /// Waits until `ext_authz` decides as `expected`, then checks that `authorize` and the CLI agree.
     #[track_caller]
     fn expect(&self, client: &str, expected: bool) {
         wait::until("ext_authz to decide as expected", || {
-            wait::holds(self.ext_authz(client, None)? == expected, || format!("{client} is not {expected}"))
+            wait::holds(self.ext_authz(client, None)? == expected, || {
+                format!("{client} should have allowed={expected}")
+            })
         });
         assert_eq!(self.authorize(&json!({ "Target": "web", "ClientCertURI": client })), [expected; 2], "{client}");
         let source = client.strip_prefix("spiffe://ours.test/ns/default/dc/dc1/svc/").unwrap_or(client);

@@ -1,5 +1,4 @@
-//! What a host does to its agent over the years: its configuration is reloaded, it is stopped while workloads wait, and
-//! it is cloned.
+//! An agent's lifecycle: configuration reloads, shutdown with pending queries, cloned hosts and connection limits.
 
 use std::{
     fs,
@@ -16,7 +15,7 @@ use crate::{
 };
 
 #[test]
-fn a_reload_changes_the_log_and_ends_nothing() {
+fn a_reload_applies_log_settings_and_keeps_the_agent_running() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
     let configuration = directory.path().join("agent.toml");
@@ -25,21 +24,21 @@ fn a_reload_changes_the_log_and_ends_nothing() {
     agent.flags = vec!["--config".into(), configuration.display().to_string()];
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
-    for (text, said) in [
+    for (text, message) in [
         ("[log]\nlevel = \"info\"\n", "SIGHUP: reloaded the configuration"),
         ("[log]\nlevel = \"info\"\nformat = \"json\"\n", "\"log.format\""),
         ("[log]\nlevel = \"=,,[\"\n", "keeping the current settings"),
     ] {
         fs::write(&configuration, text).expect("a file can be written");
         agent.hang_up();
-        wait::until("the log to say it", || wait::holds(agent.log().contains(said), || agent.log()));
+        wait::until("the reload to be logged", || wait::holds(agent.log().contains(message), || agent.log()));
     }
     expect_leaf(&agent.client().with_token(&cluster.token), "web");
-    assert!(agent.stop(), "it ends well");
+    assert!(agent.stop(), "the agent did not exit successfully");
 }
 
 #[test]
-fn who_waits_for_a_change_is_answered_when_the_agent_stops() {
+fn a_blocking_query_gets_a_response_when_the_agent_stops() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
     let mut agent = agent(&cluster, "n1", &directory);
@@ -54,7 +53,7 @@ fn who_waits_for_a_change_is_answered_when_the_agent_stops() {
     let mut connection = TcpStream::connect(agent.http).expect("the agent accepts connections");
     connection.write_all(requests.as_bytes()).expect("the requests are sent");
     connection.peek(&mut [0]).expect("the first response arrives");
-    assert!(agent.stop(), "it ends well");
+    assert!(agent.stop(), "the agent did not exit successfully");
     let mut responses = String::new();
     connection.read_to_string(&mut responses).expect("the agent closes the connection");
     assert!(responses.starts_with("HTTP/1.1 200 "), "{responses}");
@@ -62,17 +61,17 @@ fn who_waits_for_a_change_is_answered_when_the_agent_stops() {
 }
 
 #[test]
-fn a_second_host_with_the_name_of_another_is_named_as_the_cause() {
+fn an_agent_reports_that_another_host_joined_with_its_name() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
     let first = agent(&cluster, "ubuntu", &directory);
-    let made = cluster.carrack(&["token", "agent", "--node", "ubuntu"]).expect_output();
-    assert!(made.contains("Warning: an agent named `ubuntu` already joined at"), "{made}");
+    let output = cluster.carrack(&["token", "agent", "--node", "ubuntu"]).expect_output();
+    assert!(output.contains("Warning: an agent named `ubuntu` already joined at"), "{output}");
     let mut second = Agent::new("second", directory.path());
     second.start(Some(&cluster.agent_token("ubuntu")));
     second.wait_until_ready();
     let named = "another host has joined as `ubuntu` at";
-    wait::until("the first host to hear of the second", || {
+    wait::until("the first agent to report the duplicate name", || {
         let answer = first.client().send("GET", "/readyz", None)?;
         wait::holds(answer.status == 503 && answer.body.contains(named), || answer.body.clone())
     });
@@ -99,30 +98,30 @@ fn the_leaves_of_a_host_and_of_its_clone_both_count() {
     for agent in [&first, &clone] {
         expect_leaf(&agent.client().with_token(&cluster.token), "web");
     }
-    assert_eq!(current(), Some(before + 2), "neither takes the place of the other");
+    assert_eq!(current(), Some(before + 2), "expected one current leaf for each of the two agents");
 }
 
 #[test]
-fn a_port_that_is_full_answers_monitoring_and_says_at_which_number() {
+fn a_port_at_its_connection_limit_serves_health_checks_and_logs_the_limit() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("a temporary directory");
     let mut agent = Agent::new("n1", directory.path());
     agent.flags = vec!["--http-connections".into(), "16".into()];
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
-    // Each has shown a token: others would make room.
+    // Each connection presents a token, because the agent evicts unauthenticated connections at the limit.
     let request =
         format!("GET /v1/agent/self HTTP/1.1\r\nHost: localhost\r\nX-Consul-Token: {}\r\n\r\n", cluster.token);
     let connect = || {
-        let mut connection = TcpStream::connect(agent.http).expect("it connects");
-        connection.write_all(request.as_bytes()).expect("it is taken");
-        let answered = connection.read(&mut [0; 64]).expect("it is answered");
-        assert!(answered > 0, "it is answered, and not ended");
+        let mut connection = TcpStream::connect(agent.http).expect("the agent accepts the connection");
+        connection.write_all(request.as_bytes()).expect("the request is sent");
+        let answered = connection.read(&mut [0; 64]).expect("the agent responds");
+        assert!(answered > 0, "the agent closed the connection without a response");
         connection
     };
     let mut idle: Vec<TcpStream> = (0..16).map(|_| connect()).collect();
-    let fresh = wait::until("the port to be full", || {
-        // The connection on which it was asked whether it is ready may give its place back only now.
+    let fresh = wait::until("the port to reach its connection limit", || {
+        // The connection of the readiness check may release its slot late, so keep adding connections.
         idle.push(connect());
         let fresh = agent.client();
         let answer = fresh.send("GET", ROOTS, None)?;
@@ -131,10 +130,10 @@ fn a_port_that_is_full_answers_monitoring_and_says_at_which_number() {
     });
     assert_eq!(get(&fresh, "/livez").status, 200);
     assert_eq!(get(&fresh, "/readyz").status, 200);
-    let said = "the port rejects new connections until some close";
-    assert!(agent.log().lines().any(|line| line.contains(said) && line.contains("16")), "{}", agent.log());
+    let message = "the port rejects new connections until some close";
+    assert!(agent.log().lines().any(|line| line.contains(message) && line.contains("16")), "{}", agent.log());
     drop(idle);
-    wait::until("a place to be free", || {
+    wait::until("the port to accept requests again", || {
         let answer = fresh.send("GET", ROOTS, None)?;
         wait::holds(answer.status == 200, || format!("{} {}", answer.status, answer.body))
     });

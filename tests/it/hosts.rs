@@ -154,7 +154,7 @@ fn the_leader_reports_a_server_that_cannot_reach_its_advertised_address() {
     leader.start(Start::Again);
     leader.wait_until_ready();
     cluster.start_joining("b");
-    wait::until("the problem", || {
+    wait::until("the status to report that issuance fails on b", || {
         let problems = cluster.servers[0].carrack(&cluster.token, &["status", "--quiet"]).output;
         wait::holds(problems.contains("on server b, issuance fails"), || problems)
     });

@@ -45,7 +45,7 @@ fn the_certificate_follows_the_configured_names_and_the_advertised_address() {
 
     let shown =
         Carrack::new(["config", "show", "--advertise-address=192.0.2.1", "--advertise-address=192.0.2.2"]).run();
-    assert!(shown.errors.contains("cannot be used multiple times"), "unlike https.names, it is no list: {shown:?}");
+    assert!(shown.errors.contains("cannot be used multiple times"), "a repeated flag must be refused: {shown:?}");
 
     let server = cluster.server("a");
     server.stop();
@@ -108,7 +108,7 @@ fn the_expiry_of_an_operators_certificate_is_exported_and_reported() {
     };
     write_certificate(29);
     let cluster = Cluster::form_with(1, &["--https-cert-file", &expiring, "--https-key-file", &key]);
-    wait::until("the problem", || {
+    wait::until("the status to report the expiring certificate", || {
         let problems = cluster.carrack(&["status", "--quiet"]).output;
         wait::holds(problems.contains("the chain in https.cert_file"), || problems)
     });

@@ -34,7 +34,7 @@ fn unpack(archive: &[u8]) -> Members {
     let mut tar = tar::Archive::new(GzDecoder::new(archive));
     let entries = tar.entries().expect("a tar archive").map(|entry| {
         let (mut entry, mut content) = (entry.expect("a member"), Vec::new());
-        entry.read_to_end(&mut content).expect("its content");
+        entry.read_to_end(&mut content).expect("the member's content");
         (String::from_utf8_lossy(&entry.path_bytes()).into_owned(), content)
     });
     entries.collect()
@@ -59,7 +59,7 @@ fn with_head(archive: &[u8], schema: Schema, head: &BackupHead) -> Vec<u8> {
     edited(archive, |members| {
         let state = members.get_mut("state.bin").expect("the state");
         let length = stored::length(state).expect("a header");
-        state.splice(..length, stored::encode(Kind::BackupHead, schema, head).expect("it can be encoded"));
+        state.splice(..length, stored::encode(Kind::BackupHead, schema, head).expect("encoding succeeds"));
     })
 }
 
@@ -80,7 +80,7 @@ fn forged(archive: &[u8], recipient: &str) -> Vec<u8> {
     };
     root.made.certificate = create_server_root(&*signer, &profile).expect("a certificate").der;
     let secret = key.to_pem().as_bytes().to_vec();
-    let sealed = AgeSealer.seal(&secret, &[recipient.parse().expect("a recipient")]).expect("it can be sealed");
+    let sealed = AgeSealer.seal(&secret, &[recipient.parse().expect("a recipient")]).expect("the key can be sealed");
     root.made.sealed_key.as_mut().expect("a sealed key").ciphertext = sealed.into();
     let head = BackupHead { signer: root.made.certificate.clone(), ..head };
     let accessor = AccessorId(uuid::Uuid::from_u128(1000));
@@ -88,7 +88,7 @@ fn forged(archive: &[u8], recipient: &str) -> Vec<u8> {
     let records = state.to_records().filter(|record| !matches!(record, StateRecord::Root(Ca::Server, _)));
     let added = [StateRecord::Root(Ca::Server, Arc::new(root)), StateRecord::Token(Arc::new(token))];
     let state = State::from_records(records.chain(added)).expect("a valid state");
-    file::write(&head, &state, &*signer, &[secret.into()]).expect("it can be encoded")
+    file::write(&head, &state, &*signer, &[secret.into()]).expect("encoding succeeds")
 }
 
 #[test]

@@ -52,7 +52,7 @@ fn rotate_server_ca(cluster: &Cluster) {
 }
 
 #[test]
-fn a_recovered_primary_keeps_its_peers_and_what_they_know_to_be_revoked() {
+fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
     let (operator, hosts) = (Operator::new(), TempDir::new().expect("a temporary directory"));
     let mut primary = operator.form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);

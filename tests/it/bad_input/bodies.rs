@@ -1,19 +1,19 @@
-//! Bodies that are no requests: every route that takes one says what is wrong with it, and reads no more than it needs.
+//! Malformed request bodies. Every route that takes a body explains the error and enforces a size limit.
 
 use carrack_api::http::routes::{ROUTES, Route};
 use carrack_tests::{http::Answer, raw};
 use serde_json::{Value, json};
 
-use super::{Victim, assert_refused};
+use super::{Target, assert_refused};
 
-/// Above every limit of a body.
+/// Exceeds the body size limit of every JSON route except the Consul import.
 const TOO_LONG: usize = 300 * 1024;
 
-/// CVE-2025-11374, CVE-2025-11375 (Consul): bodies were read whatever their length was.
+/// CVE-2025-11374, CVE-2025-11375 (Consul): request bodies were read without a size limit.
 #[test]
-fn a_body_that_is_no_request_is_refused_on_every_route_that_takes_one() {
-    let mut victim = Victim::new();
-    let accessor = victim.token_of("db")["AccessorID"].as_str().expect("a token has one").to_owned();
+fn every_route_refuses_a_malformed_body() {
+    let mut target = Target::new();
+    let accessor = target.token_of("db")["AccessorID"].as_str().expect("an accessor ID").to_owned();
     let mut tried = 0;
     // The body of the snapshot routes is an archive, which `backups::files` tests.
     let takes_json =
@@ -26,26 +26,26 @@ fn a_body_that_is_no_request_is_refused_on_every_route_that_takes_one() {
         let line = format!("{} {path}", route.method);
         let ask = |body: &[u8]| {
             let length = body.len().to_string();
-            let headers = [("X-Consul-Token", &*victim.cluster.token), ("Content-Length", &length)];
-            raw::ask(victim.server().http, &line, &headers, body)
+            let headers = [("X-Consul-Token", &*target.cluster.token), ("Content-Length", &length)];
+            raw::ask(target.server().http, &line, &headers, body)
         };
         let deep = "[".repeat(30_000);
         let deep_objects = r#"{"a":"#.repeat(10_000);
         for (what, body, words) in [
             ("an unknown field", &br#"{"Nonsense": 1}"#[..], "unknown field `Nonsense`"),
             ("an unknown field that needs escaping", br#"{"a\"\n\u0000": 1}"#, "unknown field"),
-            ("a cut object", br#"{"Description": "a"#, "the body is not JSON"),
+            ("a truncated object", br#"{"Description": "a"#, "the body is not JSON"),
             ("a list", b"[1]", "must be an object"),
-            ("a text", br#""text""#, "must be an object"),
+            ("a string", br#""text""#, "must be an object"),
             ("two objects", b"{}{}", "the body is not JSON"),
             ("a field twice", br#"{"Name": "a", "name": "b"}"#, "duplicate field"),
             ("XML", b"<a/>", "the body is not JSON"),
             ("NUL", b"\0\0\0\0", "the body is not JSON"),
-            ("bytes that are no text", b"{\"Name\": \"\xff\xfe\"}", "the body is not JSON"),
-            ("lists in lists", deep.as_bytes(), "the body is not JSON"),
-            ("objects in objects", deep_objects.as_bytes(), "the body is not JSON"),
+            ("invalid UTF-8", b"{\"Name\": \"\xff\xfe\"}", "the body is not JSON"),
+            ("deeply nested lists", deep.as_bytes(), "the body is not JSON"),
+            ("deeply nested objects", deep_objects.as_bytes(), "the body is not JSON"),
         ] {
-            // Questions come as a list.
+            // The body of `/acl/authorize` is a list.
             let words = match (route.path.ends_with("/acl/authorize"), body) {
                 (true, [b'{' | b'"', ..]) if !words.contains("JSON") => "must be a list",
                 (true, b"[1]") => "each item is an object",
@@ -60,40 +60,40 @@ fn a_body_that_is_no_request_is_refused_on_every_route_that_takes_one() {
         }
         // An import can have 256 MiB.
         if !route.path.contains("/import/consul") {
-            too_long(&victim, route, &line);
+            check_oversized_body(&target, route, &line);
         }
     }
     assert!(tried > 100, "{tried}");
-    wrong_types(&victim);
-    victim.assert_unharmed();
+    check_invalid_fields(&target);
+    target.assert_unharmed();
 }
 
-/// Announced or not, a body that is too long is not read.
-fn too_long(victim: &Victim, route: &Route, line: &str) {
+/// Checks that an oversized body is refused, both with `Content-Length` and with chunked encoding.
+fn check_oversized_body(target: &Target, route: &Route, line: &str) {
     assert!(route.body_bytes_max < TOO_LONG);
     let body = vec![b' '; TOO_LONG];
     let head = |length: &str| {
-        let token = &victim.cluster.token;
+        let token = &target.cluster.token;
         format!("{line} HTTP/1.1\r\nHost: a\r\nConnection: close\r\nX-Consul-Token: {token}\r\n{length}\r\n\r\n")
     };
     let announced =
-        raw::Raw::connect(victim.server().http).write(head(&format!("Content-Length: {TOO_LONG}"))).read_to_end();
+        raw::Raw::connect(target.server().http).write(head(&format!("Content-Length: {TOO_LONG}"))).read_to_end();
     assert_eq!(raw::status(&announced), 413, "{line}: {announced}");
     assert!(announced.contains(&format!("max size: {} bytes", route.body_bytes_max)), "{announced}");
-    let mut connection = raw::Raw::connect(victim.server().http);
+    let mut connection = raw::Raw::connect(target.server().http);
     connection.write(head("Transfer-Encoding: chunked"));
     for part in body.chunks(1024) {
         connection.write("400\r\n").write(part).write("\r\n");
     }
     let streamed = connection.write("0\r\n\r\n").read_to_end();
-    // Whoever goes on sending may find the connection reset before he reads the refusal.
+    // A client that keeps sending may get a connection reset before it can read the 413 response.
     assert!(streamed.is_empty() || raw::status(&streamed) == 413, "{line}: {streamed}");
     let cut =
-        raw::Raw::connect(victim.server().http).write(head("Content-Length: 50")).write("{").finish().read_to_end();
+        raw::Raw::connect(target.server().http).write(head("Content-Length: 50")).write("{").finish().read_to_end();
     assert!(cut.is_empty() || raw::status(&cut) == 400, "{line}: {cut}");
 }
 
-fn wrong_types(victim: &Victim) {
+fn check_invalid_fields(target: &Target) {
     let long = "a".repeat(40_000);
     let end = json!({ "ExpirationTTL": "1h", "ExpirationTime": "2040-01-01T00:00:00Z" });
     let configuration = |config: Value| json!({ "Provider": "consul", "Config": config });
@@ -131,16 +131,16 @@ fn wrong_types(victim: &Victim) {
         ("/v1/connect/intentions/exact?source=web&destination=db", json!({ "Action": 7 }), "must be a string"),
         ("/v1/connect/intentions/exact?source=web&destination=db", json!({ "Description": long }), "512"),
     ] {
-        let answer = victim.management().send("PUT", path, Some(&body)).expect("an answer comes");
+        let answer = target.management().send("PUT", path, Some(&body)).expect("a response");
         assert_refused(&format!("{path} {body}"), &answer, 400, words);
     }
 }
 
 #[test]
-fn a_wrong_method_is_told_the_right_ones() {
-    let mut victim = Victim::new();
+fn a_wrong_method_gets_405_with_the_allowed_methods() {
+    let mut target = Target::new();
     let ask =
-        |method: &str, path: &str| -> Answer { victim.management().send(method, path, None).expect("an answer comes") };
+        |method: &str, path: &str| -> Answer { target.management().send(method, path, None).expect("a response") };
     for path in ROUTES.iter().map(|route| route.path) {
         let allowed: Vec<&str> =
             ROUTES.iter().filter(|route| route.path == path).map(|route| route.method.as_str()).collect();
@@ -157,5 +157,5 @@ fn a_wrong_method_is_told_the_right_ones() {
         assert_refused(path, &ask("GET", path), 501, words);
     }
     assert_refused("an unknown path", &ask("GET", "/v2/nothing"), 404, "Invalid URL path");
-    victim.assert_unharmed();
+    target.assert_unharmed();
 }

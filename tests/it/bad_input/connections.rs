@@ -1,4 +1,4 @@
-//! Connections that speak nonsense, too slowly, or with somebody else's certificate.
+//! Connections that send garbage, stall, or present an untrusted client certificate.
 
 use std::net::SocketAddr;
 
@@ -7,19 +7,19 @@ use carrack_tests::{
     tls::{Credential, is_served_http_2},
 };
 
-use super::Victim;
+use super::Target;
 
-/// The beginning of a TLS record that announces a handshake and never comes to its end.
+/// The start of a TLS handshake record that is never completed.
 const HALF_A_HANDSHAKE: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
 
-/// CVE-2021-37219 (Consul): Raft took any certificate of the same CA. Here a certificate of the mesh, and one that the
-/// stranger made himself, are shown to the Raft port too.
+/// CVE-2021-37219 (Consul): the Raft port accepted any certificate from the same CA. This test also presents a mesh
+/// leaf and a self-signed certificate to the Raft port.
 #[test]
-fn connections_that_speak_nonsense_or_nothing_are_ended_and_disturb_nobody() {
-    let mut victim = Victim::new();
-    let server = victim.server();
+fn malformed_stalled_and_untrusted_connections_are_closed() {
+    let mut target = Target::new();
+    let server = target.server();
     let (http, https, grpc, raft) = (server.http, server.https, server.grpc, server.raft);
-    // The slow ones first, so that their time runs while the others are tried.
+    // Open the stalled connections first, so that their timeouts elapse during the other checks.
     let slow_heads: Vec<Raw> = (0..20)
         .map(|_| {
             let mut connection = Raw::connect(http);
@@ -28,7 +28,7 @@ fn connections_that_speak_nonsense_or_nothing_are_ended_and_disturb_nobody() {
         })
         .collect();
     let mut slow_body = Raw::connect(http);
-    let token = &victim.cluster.token;
+    let token = &target.cluster.token;
     slow_body.write(format!(
         "PUT /v1/carrack/sign HTTP/1.1\r\nHost: a\r\nX-Consul-Token: {token}\r\nContent-Length: 90\r\n\r\n{{\"Csr\""
     ));
@@ -40,8 +40,8 @@ fn connections_that_speak_nonsense_or_nothing_are_ended_and_disturb_nobody() {
             connection
         })
         .collect();
-    nonsense(http, &[https, grpc, raft]);
-    strangers(&victim, &[https, grpc], raft);
+    send_garbage(http, &[https, grpc, raft]);
+    present_untrusted_certificates(&target, &[https, grpc], raft);
     for mut connection in slow_heads {
         let answer = connection.read_to_end();
         assert!(answer.is_empty() || status(&answer) == 408, "{answer}");
@@ -52,10 +52,10 @@ fn connections_that_speak_nonsense_or_nothing_are_ended_and_disturb_nobody() {
     for mut connection in half_handshakes {
         connection.read_to_end();
     }
-    victim.assert_unharmed();
+    target.assert_unharmed();
 }
 
-fn nonsense(plain: SocketAddr, secured: &[SocketAddr]) {
+fn send_garbage(plain: SocketAddr, secured: &[SocketAddr]) {
     let random: Vec<u8> = (0..5000_u32).map(|number| number.wrapping_mul(0x9e37_79b9).to_le_bytes()[3]).collect();
     let inputs: [&[u8]; 6] = [
         &random,
@@ -75,7 +75,7 @@ fn nonsense(plain: SocketAddr, secured: &[SocketAddr]) {
         let answer = Raw::connect(plain).write(input).finish().read_to_end();
         assert!(answer.is_empty() || status(&answer) == 400, "{answer}");
     }
-    // An HTTP/2 connection whose first frame is a lie, and one whose frames are too long.
+    // One HTTP/2 connection starts with a PING instead of SETTINGS. The other announces an oversized frame.
     for frames in [&b"\0\0\x08\x06\0\0\0\0\0too late"[..], b"\xff\xff\xff\0\0\0\0\0\x01"] {
         let beginning = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", frames].concat();
         Raw::connect(plain).write(beginning).finish().read_to_end();
@@ -92,15 +92,15 @@ fn nonsense(plain: SocketAddr, secured: &[SocketAddr]) {
     assert!(answer.contains("the query has more than"), "{answer}");
 }
 
-/// A certificate of the mesh, or one that the stranger made himself, opens no Raft port.
-fn strangers(victim: &Victim, public: &[SocketAddr], raft: SocketAddr) {
-    let text = |field: &str| victim.leaf[field].as_str().expect("a leaf has it");
+/// Checks that the Raft port rejects clients without a server certificate, and that the public ports accept them.
+fn present_untrusted_certificates(target: &Target, public: &[SocketAddr], raft: SocketAddr) {
+    let text = |field: &str| target.leaf[field].as_str().expect("the leaf has the field");
     let leaf = Credential::from_pem(text("CertPEM"), text("PrivateKeyPEM"));
-    let own = rcgen::generate_simple_self_signed(["a.server.dc1".to_owned()]).expect("anybody can make one");
+    let own = rcgen::generate_simple_self_signed(["a.server.dc1".to_owned()]).expect("a certificate");
     let own = Credential::from_pem(&own.cert.pem(), &own.signing_key.serialize_pem());
-    for (who, credential) in [("nobody", None), ("a leaf", Some(&leaf)), ("a self-made server", Some(&own))] {
+    for (who, credential) in [("no certificate", None), ("a leaf", Some(&leaf)), ("self-signed", Some(&own))] {
         let refusal = is_served_http_2(raft, credential).expect_err(who);
-        assert!(!refusal.contains("timed out"), "{who} was left waiting: {refusal}");
+        assert!(!refusal.contains("timed out"), "{who}: expected a rejection, got a timeout: {refusal}");
         for address in public {
             assert_eq!(is_served_http_2(*address, credential), Ok(()), "{who} on {address}");
         }

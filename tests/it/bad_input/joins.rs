@@ -1,5 +1,5 @@
-//! Joining without a token: it costs the servers nothing, holds nobody up, and whoever joins sends no secret to a
-//! server that is not the token's.
+//! Join attempts without a valid token neither accumulate in the server's memory nor block other requests. A joining
+//! server sends its secret only to a server that matches the token's pinned CA.
 
 use std::{
     io::Read,
@@ -27,80 +27,82 @@ use serde_json::{Value, json};
 use tokio::task::{JoinSet, block_in_place};
 use tonic::Code;
 
-use super::Victim;
+use super::Target;
 
-/// Joins without a token at a time, and how often each tries.
-const STRANGERS: usize = 32;
+/// Number of concurrent clients without a valid token. Each makes `TRIES` attempts.
+const CLIENTS: usize = 32;
 const TRIES: usize = 25;
-/// The size of what each brings along, just below what a message may have: it is not kept.
-const BROUGHT_BYTES: usize = 60 * 1024;
-/// More than the server may grow by while it refuses them: what is kept of 800 joins would take 50 MiB.
+/// Payload size of each join request, just below the message size limit.
+const PAYLOAD_BYTES: usize = 60 * 1024;
+/// Limit on the server's memory growth. Retaining the payloads of 800 join requests would take about 50 MiB.
 const GROWTH_MIB_MAX: u64 = 40;
 
 fn resident_mib(process: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("the server runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it has memory");
-    line.trim().trim_end_matches(" kB").parse::<u64>().expect("it is a number") / 1024
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a VmRSS line");
+    line.trim().trim_end_matches(" kB").parse::<u64>().expect("VmRSS is a number") / 1024
 }
 
-/// Vault CVE-2024-8185 and CVE-2026-5807: who was not let in filled the memory with joins, or held the one place where
-/// an operation goes on.
+/// CVE-2024-8185, CVE-2026-5807 (Vault): unauthenticated clients could exhaust memory with join requests, or occupy the
+/// only slot for an operation.
 #[test]
-fn joins_without_a_token_cost_nothing_and_hold_nobody_up() {
-    let mut victim = Victim::new();
-    let (address, process) = (victim.server().grpc.to_string(), victim.server().process_id());
-    let roots = victim.server().data_directory().join("server-ca.pem");
-    let roots = std::fs::read_to_string(roots).expect("the server writes it");
+fn unauthenticated_joins_neither_grow_memory_nor_block_operators() {
+    let mut target = Target::new();
+    let (address, process) = (target.server().grpc.to_string(), target.server().process_id());
+    let roots = target.server().data_directory().join("server-ca.pem");
+    let roots = std::fs::read_to_string(roots).expect("server-ca.pem exists");
     let before = resident_mib(process);
-    let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key can be made");
-    let signer = AwsLcKeyFactory.signer(&key).expect("it signs");
-    let csr = build_csr(&*signer, &RequestedName::Server).expect("a server's request has no name to refuse");
+    let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key can be generated");
+    let signer = AwsLcKeyFactory.signer(&key).expect("a signer for the key");
+    let csr = build_csr(&*signer, &RequestedName::Server).expect("a server CSR can be built");
     let csr = csr.as_bytes().to_vec();
     runtime().block_on(async {
-        let mut strangers = JoinSet::new();
-        for number in 0..STRANGERS {
-            let roots = ServerRoots::from_pem(&roots).expect("it is a bundle");
+        let mut clients = JoinSet::new();
+        for number in 0..CLIENTS {
+            let roots = ServerRoots::from_pem(&roots).expect("a valid PEM bundle");
             let (address, csr) = (address.clone(), csr.clone());
-            strangers.spawn(async move {
-                let channel = channel_to(&address, roots).await.expect("anybody can connect");
+            clients.spawn(async move {
+                let channel = channel_to(&address, roots).await.expect("an anonymous TLS connection");
                 for _ in 0..TRIES {
-                    let secret = vec![u8::try_from(number).expect("there are few"); 32];
+                    let secret = vec![u8::try_from(number).expect("the client number fits in a byte"); 32];
                     let join = server::JoinRequest {
                         secret: secret.clone().into(),
-                        node_name: "z".repeat(BROUGHT_BYTES),
+                        node_name: "z".repeat(PAYLOAD_BYTES),
                         csr: csr.clone().into(),
                         ..Default::default()
                     };
-                    let refused = ClusterClient::new(channel.clone()).join(join).await.expect_err("it has no token");
+                    let refused =
+                        ClusterClient::new(channel.clone()).join(join).await.expect_err("the token is invalid");
                     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
                     let join = agent::JoinRequest {
                         secret: secret.into(),
-                        node_name: "z".repeat(BROUGHT_BYTES),
+                        node_name: "z".repeat(PAYLOAD_BYTES),
                         csr: csr.clone().into(),
                     };
-                    let refused = AgentsClient::new(channel.clone()).join(join).await.expect_err("it has no token");
+                    let refused =
+                        AgentsClient::new(channel.clone()).join(join).await.expect_err("the token is invalid");
                     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
                 }
             });
         }
-        // Beside them an operator goes on.
+        // An operator's request succeeds during the flood.
         let body = json!({ "NodeName": "host" });
-        let token = block_in_place(|| victim.management().send("PUT", "/v1/carrack/agent-token", Some(&body)));
-        assert_eq!(token.expect("an answer comes").status, 200);
-        while let Some(ended) = strangers.join_next().await {
+        let token = block_in_place(|| target.management().send("PUT", "/v1/carrack/agent-token", Some(&body)));
+        assert_eq!(token.expect("a response").status, 200);
+        while let Some(ended) = clients.join_next().await {
             ended.expect("every join was refused");
         }
     });
     let grown = resident_mib(process).saturating_sub(before);
     assert!(grown < GROWTH_MIB_MAX, "the server has grown by {grown} MiB");
-    let removed = victim.management().send("GET", "/v1/carrack/unused-tokens", None).expect("an answer comes").json();
-    let secrets: Vec<&Value> = removed.as_array().into_iter().flatten().collect();
-    assert_eq!(secrets.len(), 1, "only the operator's token is kept: {removed}");
-    victim.assert_unharmed();
+    let unused = target.management().send("GET", "/v1/carrack/unused-tokens", None).expect("a response").json();
+    let secrets: Vec<&Value> = unused.as_array().into_iter().flatten().collect();
+    assert_eq!(secrets.len(), 1, "expected only the operator's token: {unused}");
+    target.assert_unharmed();
 }
 
-/// The token, for servers at this address.
-fn moved(token: &str, address: SocketAddr) -> String {
+/// Returns the join token with its server addresses replaced by `address`.
+fn with_address(token: &str, address: SocketAddr) -> String {
     let (prefix, fields) = token.split_once('.').expect("a token has a prefix");
     let fields = URL_SAFE_NO_PAD.decode(fields).expect("a token is base64url");
     let mut fields: Value = serde_json::from_slice(&fields).expect("a token holds JSON");
@@ -108,49 +110,49 @@ fn moved(token: &str, address: SocketAddr) -> String {
     format!("{prefix}.{}", URL_SAFE_NO_PAD.encode(fields.to_string()))
 }
 
-/// Consul CVE-2018-19653: servers spoke in clear. Whoever listens where a joiner expects a server reads the beginning
-/// of a TLS handshake.
+/// CVE-2018-19653 (Consul): RPC connections used plaintext. The first bytes from a joining server must start a TLS
+/// handshake.
 #[test]
-fn a_joiner_says_nothing_in_clear() {
-    let victim = Victim::new();
+fn a_joining_server_sends_no_plaintext() {
+    let target = Target::new();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let address = listener.local_addr().expect("it has an address");
-    let (heard, hears) = mpsc::sync_channel(1);
+    let address = listener.local_addr().expect("the listener has an address");
+    let (sender, receiver) = mpsc::sync_channel(1);
     thread::spawn(move || {
         let (mut connection, _) = listener.accept().expect("the joiner connects");
         let mut bytes = [0; 2];
         connection.read_exact(&mut bytes).expect("the joiner writes first");
-        heard.send(bytes).expect("the test waits for it");
+        sender.send(bytes).expect("the receiver is still open");
     });
-    let token = victim.cluster.join_token("b");
-    let ended = join(&moved(&token, address));
+    let token = target.cluster.join_token("b");
+    let ended = join(&with_address(&token, address));
     assert_ne!(ended.code, Some(0), "{ended:?}");
-    let heard = hears.recv_timeout(Duration::from_secs(30)).expect("it was heard");
-    assert_eq!(heard, [0x16, 3], "a TLS handshake: {heard:?}");
+    let first_bytes = receiver.recv_timeout(Duration::from_secs(30)).expect("the joiner's first bytes");
+    assert_eq!(first_bytes, [0x16, 3], "expected a TLS handshake record, got {first_bytes:?}");
 }
 
-/// Consul CVE-2019-9764: the name of a server was not verified. Here a self-made server stands where the joiner's is
-/// expected, and where the command line asks; what Consul's programs take as leave not to look changes nothing.
+/// CVE-2019-9764 (Consul): server hostnames were not verified. A joining server and the CLI must both reject an
+/// impostor with a self-signed certificate. `CONSUL_HTTP_SSL_VERIFY=false` must not disable the verification.
 #[test]
-fn nobody_takes_a_self_made_server_for_a_real_one() {
-    let victim = Victim::new();
+fn a_joining_server_and_the_cli_reject_a_self_signed_server() {
+    let target = Target::new();
     let impostor = serve_as(&["server.dc1.consul", "localhost"]);
-    let ended = join(&moved(&victim.cluster.join_token("b"), impostor.address));
+    let ended = join(&with_address(&target.cluster.join_token("b"), impostor.address));
     assert_ne!(ended.code, Some(0), "{ended:?}");
     assert!(ended.errors.contains("none of the presented certificates is the pinned server CA root"), "{ended:?}");
 
-    let roots = victim.server().data_directory().join("server-ca.pem");
+    let roots = target.server().data_directory().join("server-ca.pem");
     let ended = Carrack::new(["status", "--http-addr", &format!("https://{}", impostor.address)])
         .env("CONSUL_CACERT", &roots)
         .env("CONSUL_HTTP_SSL_VERIFY", "false")
-        .env("CONSUL_HTTP_TOKEN", &victim.cluster.token)
+        .env("CONSUL_HTTP_TOKEN", &target.cluster.token)
         .run();
     assert_ne!(ended.code, Some(0), "{ended:?}");
-    assert_eq!(impostor.heard(), Vec::<u8>::new(), "neither has said anything to it");
+    assert_eq!(impostor.heard(), Vec::<u8>::new(), "the impostor received application data");
 }
 
 fn join(token: &str) -> carrack_tests::command::Ended {
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let data = directory.path().join("data").display().to_string();
     let port = || carrack_tests::ports::free_address().to_string();
     let arguments = ["server", "--node-name", "b", "--data-dir", &data, "--join", token];

@@ -1,11 +1,11 @@
-//! Names that would need escaping are refused wherever they come in, by one grammar (CVE-2021-41803).
+//! Every route validates names with the same grammar, which rejects names that would need escaping (CVE-2021-41803).
 
 use carrack_tests::raw;
 use serde_json::json;
 
-use super::{Victim, assert_refused};
+use super::{Target, assert_refused};
 
-/// Names in a path, as they are written there, with the status and words of the refusal.
+/// Each case is a name as written in the URL path, the expected status, and a substring of the expected error.
 const IN_PATHS: &[(&str, u16, &str)] = &[
     ("we%22b", 400, "has the character '\"'"),
     ("we'b", 400, "has the character"),
@@ -33,11 +33,11 @@ const IN_PATHS: &[(&str, u16, &str)] = &[
     ("", 501, "carrack does not offer"),
 ];
 
-/// CVE-2021-41803 (Consul): names were put together with others unchecked.
+/// CVE-2021-41803 (Consul): names were interpolated into other strings without validation.
 #[test]
-fn names_that_need_escaping_get_nothing_on_any_route() {
-    let mut victim = Victim::new();
-    let (address, token) = (victim.server().http, victim.cluster.token.clone());
+fn names_that_need_escaping_are_refused_on_every_route() {
+    let mut target = Target::new();
+    let (address, token) = (target.server().http, target.cluster.token.clone());
     let headers = [("X-Consul-Token", &*token)];
     let long = "a".repeat(129);
     let in_paths = IN_PATHS.iter().copied().chain([(&*long, 400, "at most 128")]);
@@ -48,12 +48,12 @@ fn names_that_need_escaping_get_nothing_on_any_route() {
         assert!(answer.contains(words), "{name}: {answer}");
         assert!(!answer.to_lowercase().contains("\nx-injected"), "{name}: {answer}");
     }
-    // What no path may hold at all never reaches a route.
+    // Characters that are illegal in a URL path are rejected before routing.
     for line in ["GET /v1/agent/connect/ca/leaf/we\"b\u{1}", "GET /v1/agent/connect/ca/leaf/w\u{435}b"] {
         let (found, answer) = raw::ask(address, line, &headers, &[]);
         assert_eq!(found, 400, "{line}: {answer}");
     }
-    in_bodies(&victim);
+    check_names_in_bodies(&target);
     for (path, status) in [
         ("/v1/acl/policy/name/..%2f", 404),
         ("/v1/acl/policy/name/%22", 404),
@@ -66,15 +66,15 @@ fn names_that_need_escaping_get_nothing_on_any_route() {
         ("/v1/connect/ca/roots?wait=%00", 400),
         ("/v1/connect/ca/roots?stale&consistent", 400),
     ] {
-        let answer = victim.management().send("GET", path, None).expect("an answer comes");
+        let answer = target.management().send("GET", path, None).expect("a response");
         assert_refused(path, &answer, status, "");
     }
-    let removed = victim.management().send("DELETE", "/v1/carrack/members/%22%0a", None).expect("an answer comes");
+    let removed = target.management().send("DELETE", "/v1/carrack/members/%22%0a", None).expect("a response");
     assert_refused("an unknown member", &removed, 404, "no server has this name or id");
-    victim.assert_unharmed();
+    target.assert_unharmed();
 }
 
-fn in_bodies(victim: &Victim) {
+fn check_names_in_bodies(target: &Target) {
     for name in ["we\"b", "we\nb", "web\0", "..", "a/b", "w\u{435}b", "", " ", &"a".repeat(129)] {
         let bodies = [
             ("/v1/acl/token", json!({ "ServiceIdentities": [{ "ServiceName": name }] })),
@@ -83,11 +83,11 @@ fn in_bodies(victim: &Victim) {
             ("/v1/carrack/join-token", json!({ "NodeName": name })),
         ];
         for (path, body) in bodies {
-            let answer = victim.management().send("PUT", path, Some(&body)).expect("an answer comes");
+            let answer = target.management().send("PUT", path, Some(&body)).expect("a response");
             assert_refused(&format!("{path} {name:?}"), &answer, 400, "");
         }
     }
     let rules = r#"service "web" { policy = "write" } service "${name}" { policy = "write" "#;
-    let answer = victim.management().send("PUT", "/v1/acl/policy", Some(&json!({ "Name": "cut", "Rules": rules })));
-    assert_refused("cut rules", &answer.expect("an answer comes"), 400, "Invalid Policy");
+    let answer = target.management().send("PUT", "/v1/acl/policy", Some(&json!({ "Name": "cut", "Rules": rules })));
+    assert_refused("truncated rules", &answer.expect("a response"), 400, "Invalid Policy");
 }

@@ -1,4 +1,4 @@
-//! Certificate requests that ask for too much, prove too little, or are none: over HTTP and over gRPC.
+//! CSRs with forbidden names, unacceptable keys or signatures, or malformed encoding, over HTTP and gRPC.
 
 use carrack_tests::{
     csr::{CsrKey, P224, P521, San, alternative_names, ca_true, ec_spki, nested, pem, rsa_spki},
@@ -7,42 +7,42 @@ use carrack_tests::{
 use serde_json::json;
 use tonic::Code;
 
-use super::{Victim, assert_refused, assert_sentence};
+use super::{Target, assert_error_message, assert_refused};
 
-/// A request and the words that its refusal has.
-type Bad = (&'static str, Vec<u8>, &'static str);
+/// A description, a DER-encoded CSR, and a substring of the expected error.
+type BadCsr = (&'static str, Vec<u8>, &'static str);
 
 const EXPONENT: &[u8] = &[1, 0, 1];
 
 /// CVE-2022-40716 (Consul): several URIs in a request. CVE-2022-25243 (Vault): wildcards. CVE-2023-29409 (Go): RSA keys
 /// of any size.
 #[test]
-fn a_request_gets_one_service_of_this_datacenter_for_its_own_good_key_or_nothing() {
-    let mut victim = Victim::new();
-    let signer = Signer::of(victim.server()).expect("the gRPC port answers");
+fn a_csr_needs_exactly_one_local_service_id_and_an_acceptable_key() {
+    let mut target = Target::new();
+    let signer = Signer::of(target.server()).expect("the gRPC port is reachable");
     let key = CsrKey::make();
-    let bad = [bad_names(&victim, &key), bad_uris(&victim, &key), bad_keys(&victim, &key), bad_bytes(&victim, &key)];
+    let bad = [bad_names(&target, &key), bad_uris(&target, &key), bad_keys(&target, &key), bad_bytes(&target, &key)];
     for (what, csr, words) in bad.into_iter().flatten() {
-        let answer = victim.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&csr) })));
-        // Over HTTP, PEM is judged before what is in it.
+        let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&csr) })));
+        // Over HTTP, the size of the PEM text is checked before its content.
         let of_pem = if csr.len() > 27_000 { "at most" } else { words };
-        assert_refused(what, &answer.expect("an answer comes"), 400, of_pem);
-        let status = signer.sign(&victim.cluster.token, &csr).expect_err(what);
+        assert_refused(what, &answer.expect("a response"), 400, of_pem);
+        let status = signer.sign(&target.cluster.token, &csr).expect_err(what);
         assert_eq!(status.code(), Code::InvalidArgument, "{what}: {status}");
-        assert_sentence(what, status.message(), words);
+        assert_error_message(what, status.message(), words);
     }
-    let other = key.request(&[San::Uri(&victim.id("web").replace("/default/", "/other/"))]);
+    let other = key.request(&[San::Uri(&target.id("web").replace("/default/", "/other/"))]);
     let words = "namespace `other` not found";
-    let answer = victim.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&other) })));
-    assert_refused("another namespace", &answer.expect("an answer comes"), 404, words);
-    let status = signer.sign(&victim.cluster.token, &other).expect_err("another namespace");
+    let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&other) })));
+    assert_refused("another namespace", &answer.expect("a response"), 404, words);
+    let status = signer.sign(&target.cluster.token, &other).expect_err("another namespace");
     assert!(status.code() == Code::PermissionDenied && status.message().contains(words), "{status}");
     assert!(status.metadata().get("x-carrack-error-reason").is_some_and(|reason| reason == "namespace_not_found"));
-    victim.assert_unharmed();
+    target.assert_unharmed();
 }
 
-fn bad_names(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
-    let (web, db) = (victim.id("web"), victim.id("db"));
+fn bad_names(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
+    let (web, db) = (target.id("web"), target.id("db"));
     let with = |other| key.request(&[San::Uri(&web), other]);
     let only = "only a single URI SAN and the DNS names of its service";
     vec![
@@ -50,17 +50,17 @@ fn bad_names(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
         ("an empty list of names", key.request(&[]), "invalid number of URIs: 0"),
         ("two URIs", with(San::Uri(&db)), "invalid number of URIs: 2"),
         ("the same URI twice", with(San::Uri(&web)), "invalid number of URIs: 2"),
-        ("a DNS name of another", with(San::Dns("web.example.org")), "is not assigned to service `web`"),
-        ("an address too", with(San::Ip([10, 0, 0, 1])), only),
+        ("an unassigned DNS name", with(San::Dns("web.example.org")), "is not assigned to service `web`"),
+        ("an additional IP address", with(San::Ip([10, 0, 0, 1])), only),
         ("an e-mail address too", with(San::Email("root@example.org")), only),
         ("an e-mail address first", key.request(&[San::Email("root@example.org"), San::Uri(&web)]), only),
         ("a DNS name alone", key.request(&[San::Dns("web.example.org")]), "lacks a URI"),
         ("a URI as DNS name", key.request(&[San::Dns(&web)]), "the name in the CSR is refused"),
         ("a wildcard", key.request(&[San::Dns("*.example.org")]), "wildcard"),
-        ("a wildcard in a URI", key.request(&[San::Uri(&victim.id("*"))]), "the name in the CSR is refused"),
+        ("a wildcard in a URI", key.request(&[San::Uri(&target.id("*"))]), "the name in the CSR is refused"),
         ("an address alone", key.request(&[San::Ip([127, 0, 0, 1])]), only),
         (
-            "names twice",
+            "a duplicate SAN extension",
             {
                 let names = alternative_names(&[San::Uri(&web)]);
                 key.request_with(&key.spki(), &[names.clone(), names])
@@ -71,8 +71,8 @@ fn bad_names(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
     ]
 }
 
-fn bad_uris(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
-    let (domain, web) = (&victim.trust_domain, victim.id("web"));
+fn bad_uris(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
+    let (domain, web) = (&target.trust_domain, target.id("web"));
     let uri = |uri: &str| key.request(&[San::Uri(uri)]);
     let refused = "the name in the CSR is refused";
     vec![
@@ -86,31 +86,31 @@ fn bad_uris(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
         ("a trailing slash", uri(&format!("{web}/")), refused),
         ("an empty segment", uri(&web.replace("/svc/", "/svc//")), refused),
         ("a segment too many", uri(&format!("{web}/x")), refused),
-        ("dots", uri(&victim.id("..")), refused),
-        ("an escaped slash", uri(&victim.id("a%2fb")), refused),
+        ("dots", uri(&target.id("..")), refused),
+        ("an escaped slash", uri(&target.id("a%2fb")), refused),
         ("a query", uri(&format!("{web}?x=1")), refused),
         ("a fragment", uri(&format!("{web}#x")), refused),
         ("a port", uri(&web.replace(&**domain, &format!("{domain}:8500"))), refused),
         ("user information", uri(&web.replace("//", "//root@")), refused),
-        ("quotes", uri(&victim.id("we\"b' or 1=1")), refused),
-        ("a newline", uri(&victim.id("we\nb")), "the"),
-        ("NUL", uri(&victim.id("web\0.evil")), "the"),
-        ("a Cyrillic letter", uri(&victim.id("w\u{435}b")), "the CSR"),
-        ("a long name", uri(&victim.id(&"a".repeat(200))), "at most 128"),
-        ("a long path", uri(&victim.id(&"a/".repeat(1500))), refused),
+        ("quotes", uri(&target.id("we\"b' or 1=1")), refused),
+        ("a newline", uri(&target.id("we\nb")), "the"),
+        ("NUL", uri(&target.id("web\0.evil")), "the"),
+        ("a Cyrillic letter", uri(&target.id("w\u{435}b")), "the CSR"),
+        ("a long name", uri(&target.id(&"a".repeat(200))), "at most 128"),
+        ("a long path", uri(&target.id(&"a/".repeat(1500))), refused),
         ("no URI at all", uri(""), refused),
     ]
 }
 
-fn bad_keys(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
-    let names = [alternative_names(&[San::Uri(&victim.id("web"))])];
+fn bad_keys(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
+    let names = [alternative_names(&[San::Uri(&target.id("web"))])];
     let of = |spki: &[u8]| key.request_with(spki, &names);
     let mut tampered = of(&key.spki());
     *tampered.last_mut().expect("a request has bytes") ^= 1;
     let accepted = "accepted key types are EC P-256, EC P-384, Ed25519, ML-DSA, and RSA";
     vec![
         ("a changed signature", tampered, "not signed with its own key"),
-        ("somebody else's key", of(&CsrKey::make().spki()), "not signed with its own key"),
+        ("another key", of(&CsrKey::make().spki()), "not signed with its own key"),
         ("EC P-224", of(&ec_spki(P224)), accepted),
         ("EC P-521", of(&ec_spki(P521)), accepted),
         ("RSA 1024", of(&rsa_spki(1024, true, EXPONENT)), "1024 bits"),
@@ -124,35 +124,35 @@ fn bad_keys(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
     ]
 }
 
-fn bad_bytes(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
-    let good = key.request(&[San::Uri(&victim.id("web"))]);
+fn bad_bytes(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
+    let good = key.request(&[San::Uri(&target.id("web"))]);
     let random: Vec<u8> = (0..700_u32).map(|number| number.wrapping_mul(0x9e37_79b9).to_le_bytes()[3]).collect();
     vec![
-        ("nothing", Vec::new(), "the CSR"),
+        ("empty input", Vec::new(), "the CSR"),
         ("random bytes", random, "the CSR cannot be read"),
-        ("a cut request", good[..good.len() - 10].to_vec(), "ends inside"),
+        ("a truncated CSR", good[..good.len() - 10].to_vec(), "ends inside"),
         ("a byte too many", [&good[..], &[0]].concat(), "1 unexpected bytes follow"),
         ("two requests", [&good[..], &good[..]].concat(), "follow"),
         ("a request that is too long", key.request(&[San::Uri(&"a".repeat(30_000))]), "at most 24576"),
-        ("elements in elements", nested(40), "nested more than 16 levels deep"),
+        ("deep nesting", nested(40), "nested more than 16 levels deep"),
         (
-            "elements in elements, inside",
+            "deep nesting in an extension",
             key.request_with(&key.spki(), &[nested(40)]),
             "nested more than 16 levels deep",
         ),
         ("a length of indefinite form", vec![0x30, 0x80, 0, 0], "the CSR cannot be read"),
-        ("a length beyond memory", vec![0x30, 0x88, 0x7f, 255, 255, 255, 255, 255, 255, 255], "the CSR cannot be read"),
+        ("a huge length", vec![0x30, 0x88, 0x7f, 255, 255, 255, 255, 255, 255, 255], "the CSR cannot be read"),
         ("a tag number above 30", vec![0x3f, 0x81, 0x01, 0], "the CSR cannot be read"),
     ]
 }
 
 #[test]
-fn text_that_is_not_the_pem_of_one_request_is_refused() {
-    let mut victim = Victim::new();
-    let good = pem(&CsrKey::make().request(&[San::Uri(&victim.id("web"))]));
+fn text_that_is_not_exactly_one_pem_csr_is_refused() {
+    let mut target = Target::new();
+    let good = pem(&CsrKey::make().request(&[San::Uri(&target.id("web"))]));
     let middle = good.len() / 2;
     for (what, text, words) in [
-        ("cut PEM", good[..middle].to_owned(), "the CSR is invalid"),
+        ("truncated PEM", good[..middle].to_owned(), "the CSR is invalid"),
         ("two blocks", format!("{good}{good}"), "2 CERTIFICATE REQUEST blocks, but must have exactly one"),
         ("a certificate", good.replace("CERTIFICATE REQUEST", "CERTIFICATE"), "a `CERTIFICATE` block"),
         ("a line of hyphens before it", format!("-----\n{good}"), "line 1"),
@@ -160,11 +160,11 @@ fn text_that_is_not_the_pem_of_one_request_is_refused() {
         ("no base64", good.replace('A', "!"), "the CSR is invalid"),
         ("DER without PEM", "0\u{1}\u{2}".into(), "the CSR is invalid"),
         ("blanks", " \n\t".into(), "must have exactly one"),
-        ("nothing", String::new(), "Csr is missing"),
-        ("very much", "A".repeat(60_000), "at most"),
+        ("empty input", String::new(), "Csr is missing"),
+        ("oversized text", "A".repeat(60_000), "at most"),
     ] {
-        let answer = victim.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": text })));
-        assert_refused(what, &answer.expect("an answer comes"), 400, words);
+        let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": text })));
+        assert_refused(what, &answer.expect("a response"), 400, words);
     }
-    victim.assert_unharmed();
+    target.assert_unharmed();
 }

@@ -19,10 +19,10 @@ const HOSTS: [&str; 4] = ["admin.internal", "ADMIN.internal:8443", "web", "web:8
 const ROLES: [&str; 3] = ["admin", "Admin", "user"];
 const METHODS: [&str; 2] = ["GET", "POST"];
 
-/// A reproducible sequence of choices.
-struct Dice(u64);
+/// A deterministic pseudorandom generator.
+struct Generator(u64);
 
-impl Dice {
+impl Generator {
     fn below(&mut self, limit: usize) -> usize {
         self.0 += 1;
         let roll = BuildHasherDefault::<DefaultHasher>::default().hash_one(self.0);
@@ -34,9 +34,9 @@ impl Dice {
     }
 
     fn permission(&mut self) -> Value {
-        let header = |dice: &mut Self, name: &str, values: &[&str]| {
-            let test = dice.pick(&["Exact", "Prefix", "Suffix", "Contains"]);
-            json!({ "Header": [{ "Name": name, test: dice.pick(values), "Invert": dice.below(4) == 0 }] })
+        let header = |generator: &mut Self, name: &str, values: &[&str]| {
+            let test = generator.pick(&["Exact", "Prefix", "Suffix", "Contains"]);
+            json!({ "Header": [{ "Name": name, test: generator.pick(values), "Invert": generator.below(4) == 0 }] })
         };
         let http = match self.below(6) {
             0 => json!({ "PathPrefix": self.pick(&["/", "/admin", "/v1/"]) }),
@@ -81,11 +81,11 @@ fn explain(federation: &Federation, source: &str, request: &[(&str, String)]) ->
 fn explain_authorize_and_ext_authz_agree_on_random_rules_and_requests() {
     let federation = Federation::form("allow");
     let own_id = |service: &str| format!("spiffe://ours.test/ns/default/dc/dc1/svc/{service}");
-    let (mut dice, mut outcomes) = (Dice(0), BTreeSet::new());
+    let (mut generator, mut outcomes) = (Generator(0), BTreeSet::new());
     for round in 0..ROUNDS {
         // Only this round's entry allows the marker, so the agent has the whole entry once it does.
         let marker = format!("{PARTNER_WORKLOAD}/round-{round}");
-        let sources = ["api", "*", PARTNER_API, PARTNER_WORKLOAD].into_iter().filter_map(|name| dice.source(name));
+        let sources = ["api", "*", PARTNER_API, PARTNER_WORKLOAD].into_iter().filter_map(|name| generator.source(name));
         let sources: Vec<Value> = sources.chain([json!({ "Name": marker, "Action": "allow" })]).collect();
         let entry = json!({ "Kind": "service-intentions", "Name": "web", "Sources": sources });
         let server = federation.ours.any().client().with_token(&federation.ours.token);
@@ -101,10 +101,10 @@ fn explain_authorize_and_ext_authz_agree_on_random_rules_and_requests() {
             assert_eq!(federation.ext_authz(&client, None), Ok(is_allowed), "{source} under {entry}");
 
             for _ in 0..REQUESTS_PER_CLIENT {
-                let segments: Vec<&str> = (0..=dice.below(3)).map(|_| dice.pick(&SEGMENTS)).collect();
-                let path = format!("/{}{}", segments.join("/"), dice.pick(&["", "?a=/admin"]));
-                let (method, host) = (dice.pick(&METHODS), dice.pick(&HOSTS));
-                let roles: Vec<&str> = (0..dice.below(3)).map(|_| dice.pick(&ROLES)).collect();
+                let segments: Vec<&str> = (0..=generator.below(3)).map(|_| generator.pick(&SEGMENTS)).collect();
+                let path = format!("/{}{}", segments.join("/"), generator.pick(&["", "?a=/admin"]));
+                let (method, host) = (generator.pick(&METHODS), generator.pick(&HOSTS));
+                let roles: Vec<&str> = (0..generator.below(3)).map(|_| generator.pick(&ROLES)).collect();
                 let mut request =
                     vec![("method", method.into()), ("path", path.clone()), ("header", format!("Host: {host}"))];
                 request.extend(roles.iter().map(|role| ("header", format!("X-Role: {role}"))));
