@@ -1,5 +1,5 @@
-//! Rules of the house that no compiler checks: which crate may know which, how files begin and how long they are,
-//! names, attributes. Each rule has a test with a violation made for it, so that a rule that sees nothing is noticed.
+//! Repository checks that the compiler cannot do: crate dependencies, file headers and lengths, names and attributes.
+//! The checks have their own tests with deliberate violations, to catch a check that never reports anything.
 
 mod tidy {
     pub(crate) mod advisories;
@@ -23,28 +23,28 @@ mod mutants;
 use tidy::{advisories, arrows, attributes, features, files, layers, links, names, readers, stored, tiers};
 
 #[track_caller]
-fn expect_none(violations: &[String]) {
+fn assert_no_violations(violations: &[String]) {
     assert!(violations.is_empty(), "{} violations:\n  {}", violations.len(), violations.join("\n  "));
 }
 
 #[test]
 fn crates_depend_only_in_the_allowed_direction() {
-    expect_none(&arrows::violations(&arrows::declared()));
+    assert_no_violations(&arrows::violations(&arrows::declared()));
 }
 
 #[test]
-fn the_pure_crate_has_only_the_dependencies_of_its_list() {
-    expect_none(&arrows::impurities(&arrows::declared()));
+fn the_authority_crate_has_only_allowed_dependencies() {
+    assert_no_violations(&arrows::unlisted_authority_dependencies(&arrows::declared()));
 }
 
 #[test]
 fn no_dependency_is_built_twice() {
-    expect_none(&features::built_twice());
+    assert_no_violations(&features::built_twice());
 }
 
 #[test]
 fn the_release_binary_has_no_test_feature() {
-    expect_none(&features::with_test_features(&features::of_release_binary()));
+    assert_no_violations(&features::with_test_features(&features::of_release_binary()));
 }
 
 /// Test builds get these features from other crates too, so no unit test would notice that the release binary lacks
@@ -52,7 +52,10 @@ fn the_release_binary_has_no_test_feature() {
 #[test]
 fn the_release_binary_supports_unicode_in_regular_expressions() {
     let dependencies = features::of_release_binary();
-    let parser = dependencies.iter().find(|line| line.starts_with("regex-syntax ")).expect("regex has a parser");
+    let parser = dependencies
+        .iter()
+        .find(|line| line.starts_with("regex-syntax "))
+        .expect("the release binary does not depend on regex-syntax");
     assert!(parser.split([',', '|']).any(|feature| feature == "unicode"), "{parser}");
 }
 
@@ -75,44 +78,48 @@ fn only_the_simulator_replaces_the_internal_parameters() {
 
 #[test]
 fn the_top_level_holds_only_known_entries() {
-    expect_none(&files::unknown_entries(&files::paths()));
+    assert_no_violations(&files::unknown_entries(&files::paths()));
 }
 
 #[test]
-fn every_file_says_what_it_is_for_and_is_short() {
+fn every_file_has_a_header_and_is_short() {
     let sources = files::rust_sources();
-    expect_none(&sources.iter().flat_map(|(path, text)| files::head_and_length(path, text)).collect::<Vec<_>>());
+    assert_no_violations(
+        &sources.iter().flat_map(|(path, text)| files::header_and_length(path, text)).collect::<Vec<_>>(),
+    );
 }
 
 #[test]
-fn no_file_names_a_machine() {
+fn no_file_contains_a_machine_specific_path() {
     let texts = files::texts();
-    expect_none(&texts.iter().flat_map(|(path, text)| files::machine_paths(path, text)).collect::<Vec<_>>());
+    assert_no_violations(&texts.iter().flat_map(|(path, text)| files::machine_paths(path, text)).collect::<Vec<_>>());
 }
 
 #[test]
-fn every_link_of_the_manual_leads_somewhere_and_the_readme_links_every_page() {
+fn docs_have_no_broken_links_or_unlinked_pages() {
     let is_page = |path: &str| path == "README.md" || path.starts_with("docs/") && path.ends_with(".md");
     let pages: Vec<_> = files::texts().into_iter().filter(|(path, _)| is_page(path)).collect();
-    expect_none(&links::violations(&pages, &files::paths()));
+    assert_no_violations(&links::violations(&pages, &files::paths()));
 }
 
 #[test]
 fn no_banned_names() {
-    expect_none(&files::paths().iter().flat_map(|path| names::in_path(path)).collect::<Vec<_>>());
+    assert_no_violations(&files::paths().iter().flat_map(|path| names::in_path(path)).collect::<Vec<_>>());
     let sources = files::rust_sources();
-    expect_none(&sources.iter().flat_map(|(path, text)| names::in_source(path, text)).collect::<Vec<_>>());
+    assert_no_violations(&sources.iter().flat_map(|(path, text)| names::in_source(path, text)).collect::<Vec<_>>());
 }
 
 #[test]
 fn no_unfinished_code_and_no_unexplained_exceptions() {
     let sources = files::rust_sources();
-    expect_none(&sources.iter().flat_map(|(path, text)| attributes::violations(path, text)).collect::<Vec<_>>());
+    assert_no_violations(
+        &sources.iter().flat_map(|(path, text)| attributes::violations(path, text)).collect::<Vec<_>>(),
+    );
 }
 
 #[test]
 fn every_test_is_in_a_tier() {
-    let read = |path| std::fs::read_to_string(files::root().join(path)).expect("the file exists");
+    let read = |path| std::fs::read_to_string(files::root().join(path)).expect("failed to read a CI file");
     let (run, full) = (read(".ci/run"), read(".ci/full"));
     let (packages, sources) = (tiers::packages(), files::rust_sources());
     let violations = [
@@ -122,14 +129,14 @@ fn every_test_is_in_a_tier() {
         tiers::untested_features(&tiers::declared_features(&packages), &(run + &full), &read(".cargo/config.toml")),
         tiers::undeclared_files(&tiers::target_roots(&packages), &sources),
     ];
-    expect_none(&violations.concat());
+    assert_no_violations(&violations.concat());
 }
 
 #[test]
-fn each_layer_of_the_api_keeps_to_its_job() {
+fn api_code_is_in_the_right_layer() {
     let sources = files::rust_sources();
-    expect_none(&Vec::from_iter(sources.iter().flat_map(|(path, text)| layers::violations(path, text))));
-    expect_none(&layers::unused_exceptions(&sources));
+    assert_no_violations(&Vec::from_iter(sources.iter().flat_map(|(path, text)| layers::violations(path, text))));
+    assert_no_violations(&layers::unused_exceptions(&sources));
 }
 
 #[test]
@@ -153,28 +160,30 @@ fn code_in_the_wrong_layer_is_reported() {
 #[test]
 fn files_are_read_only_through_the_bounded_reader() {
     let sources = files::rust_sources();
-    expect_none(&sources.iter().flat_map(|(path, text)| readers::violations(path, text)).collect::<Vec<_>>());
+    assert_no_violations(&sources.iter().flat_map(|(path, text)| readers::violations(path, text)).collect::<Vec<_>>());
 }
 
 #[test]
-fn each_advisory_of_the_page_has_its_test() {
-    let page = std::fs::read_to_string(files::root().join(advisories::PAGE)).expect("the page is there");
-    expect_none(&advisories::violations(&page, &files::rust_sources()));
+fn each_listed_advisory_has_a_test() {
+    let page =
+        std::fs::read_to_string(files::root().join(advisories::PAGE)).expect("failed to read the advisories page");
+    assert_no_violations(&advisories::violations(&page, &files::rust_sources()));
 }
 
 #[test]
 fn each_row_of_the_threat_model_names_a_test() {
-    let page = std::fs::read_to_string(files::root().join("docs/SECURITY.md")).expect("the page exists");
-    expect_none(&advisories::untested_threats(&page, &files::rust_sources()));
+    let page =
+        std::fs::read_to_string(files::root().join("docs/SECURITY.md")).expect("failed to read docs/SECURITY.md");
+    assert_no_violations(&advisories::untested_threats(&page, &files::rust_sources()));
 }
 
 #[test]
-fn released_types_of_the_log_and_of_messages_stay_as_they_are() {
+fn released_log_and_message_types_are_unchanged() {
     let sources = files::rust_sources();
     let stored = sources.iter().filter(|(path, _)| {
         ["authority/src/", "proto/src/stored", "raft/src/network"].iter().any(|folder| path.starts_with(folder))
     });
-    let today = stored::shapes(&stored.map(|(_, text)| text.as_str()).collect::<String>());
-    let levels = sources.iter().find(|(path, _)| path == "authority/src/levels.rs").expect("levels have a file");
-    expect_none(&stored::violations(stored::RELEASED, &today, &levels.1));
+    let current = stored::shapes(&stored.map(|(_, text)| text.as_str()).collect::<String>());
+    let levels = sources.iter().find(|(path, _)| path == "authority/src/levels.rs").expect("levels.rs is missing");
+    assert_no_violations(&stored::violations(stored::RELEASED, &current, &levels.1));
 }

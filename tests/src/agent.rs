@@ -1,4 +1,4 @@
-//! One real agent: a process with its own data directory, port and log, which is killed when the test lets go of it.
+//! Runs a real agent process with its own data directory, port and log. The process is killed on drop.
 
 use std::{
     fs::{self, OpenOptions},
@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
     binary,
-    command::{Carrack, Ended},
+    command::{Carrack, CommandResult},
     http::Http,
     ports::free_address,
     wait,
@@ -19,18 +19,18 @@ use crate::{
 
 /// An agent process, running or not.
 pub struct Agent {
-    /// Its HTTP listener.
+    /// The address of the HTTP listener.
     pub http: SocketAddr,
-    /// Further flags for each start.
+    /// Extra flags that are passed on every start.
     pub flags: Vec<String>,
-    /// What its starts run; `None`: the build under test.
+    /// The binary to run. `None` selects the build under test.
     pub program: Option<PathBuf>,
     directory: PathBuf,
     child: Option<Child>,
 }
 
 impl Agent {
-    /// An agent that is not started yet, with a place of its own in `directory` and a free port.
+    /// Creates a stopped agent with a free port and its own subdirectory of `directory`.
     pub fn new(name: &str, directory: &Path) -> Self {
         Self { http: free_address(), flags: Vec::new(), program: None, directory: directory.join(name), child: None }
     }
@@ -50,139 +50,140 @@ impl Agent {
         arguments
     }
 
-    /// The process's id.
+    /// Returns the process ID.
     ///
     /// # Panics
-    /// Panics if it does not run.
+    /// Panics if the process is not running.
     pub fn process_id(&self) -> u32 {
-        self.child.as_ref().expect("the agent runs").id()
+        self.child.as_ref().expect("the agent is not running").id()
     }
 
-    /// Its data directory.
+    /// Returns the path of the data directory.
     pub fn data_directory(&self) -> PathBuf {
         self.directory.join("data")
     }
 
-    /// Starts the process, with a token for its first time.
+    /// Starts the process. The first start needs a join token.
     ///
     /// # Panics
-    /// Panics if it cannot be started.
+    /// Panics if the process cannot be started.
     #[track_caller]
     pub fn start(&mut self, token: Option<&str>) {
-        assert!(self.child.is_none(), "the agent runs already");
-        fs::create_dir_all(&self.directory).expect("a temporary directory can be made");
-        let log = OpenOptions::new().create(true).append(true).open(self.log_file()).expect("a log file can be made");
-        let errors = log.try_clone().expect("a file can be shared");
+        assert!(self.child.is_none(), "the agent is already running");
+        fs::create_dir_all(&self.directory).expect("failed to create a temporary directory");
+        let log =
+            OpenOptions::new().create(true).append(true).open(self.log_file()).expect("failed to create the log file");
+        let errors = log.try_clone().expect("failed to clone the log file handle");
         let program = self.program.as_deref().unwrap_or_else(|| binary::carrack());
         let mut command = Carrack::of(program, self.arguments(token)).env("RUST_BACKTRACE", "1").into_command();
-        self.child = Some(command.stdout(log).stderr(errors).spawn().expect("the carrack binary can be started"));
+        self.child = Some(command.stdout(log).stderr(errors).spawn().expect("failed to start carrack"));
     }
 
-    /// Starts the process again where no file can grow; it has no log then.
+    /// Restarts the agent on a simulated full disk. Its log is discarded.
     ///
     /// # Panics
-    /// Panics if it cannot be started.
+    /// Panics if the process cannot be started.
     #[track_caller]
     pub fn start_on_full_disk(&mut self) {
-        assert!(self.child.is_none(), "the agent runs already");
+        assert!(self.child.is_none(), "the agent is already running");
         let mut command = Carrack::new(self.arguments(None)).on_full_disk().into_command();
         command.stdout(Stdio::null()).stderr(Stdio::null());
-        self.child = Some(command.spawn().expect("the carrack binary can be started"));
+        self.child = Some(command.spawn().expect("failed to start carrack"));
     }
 
-    /// Starts it for the first time where no file can grow, and gives how it ended.
-    pub fn start_in_vain_on_full_disk(&self, token: &str) -> Ended {
+    /// Runs the agent's first start on a simulated full disk, and waits for the process to exit.
+    pub fn run_until_exit_on_full_disk(&self, token: &str) -> CommandResult {
         Carrack::new(self.arguments(Some(token))).on_full_disk().run()
     }
 
-    /// Starts it where it cannot run, and gives how it ended.
-    pub fn start_in_vain(&self, token: Option<&str>) -> Ended {
-        fs::create_dir_all(&self.directory).expect("a temporary directory can be made");
+    /// Runs an agent that is expected to fail at startup, and waits for the process to exit.
+    pub fn run_until_exit(&self, token: Option<&str>) -> CommandResult {
+        fs::create_dir_all(&self.directory).expect("failed to create a temporary directory");
         Carrack::new(self.arguments(token)).run()
     }
 
-    /// Waits until it serves.
+    /// Waits until `/readyz` returns 200.
     ///
     /// # Panics
-    /// Panics if it does not.
+    /// Panics on timeout.
     #[track_caller]
     pub fn wait_until_ready(&self) {
         let client = self.client();
         wait::until("the agent to be ready", || {
-            let answer = client.send("GET", "/readyz", None)?;
-            wait::holds(answer.status == 200, || format!("{} {}\n{}", answer.status, answer.body, self.log()))
+            let response = client.send("GET", "/readyz", None)?;
+            wait::holds(response.status == 200, || format!("{} {}\n{}", response.status, response.body, self.log()))
         });
     }
 
-    /// A client of its HTTP listener.
+    /// Returns a client for the agent's HTTP listener.
     pub fn client(&self) -> Http {
         Http::new(self.http)
     }
 
-    /// A `carrack` command that speaks to it.
+    /// Builds a `carrack` command that connects to this agent.
     pub fn command(&self, token: &str, arguments: &[&str]) -> Carrack {
         let command = Carrack::new(arguments).env("CARRACK_HTTP_ADDR", format!("http://{}", self.http));
         command.env("CARRACK_TOKEN", token)
     }
 
-    /// Ends it at once.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // A process that has ended already needs no signal.
+            // These calls fail only if the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 
-    /// Asks it to stop; whether it ended well.
+    /// Stops the process with SIGTERM. Returns whether it exited successfully.
     ///
     /// # Panics
-    /// Panics if it does not run.
+    /// Panics if the process is not running.
     #[track_caller]
     pub fn stop(&mut self) -> bool {
         self.signal(Signal::TERM);
-        let mut child = self.child.take().expect("it was started");
+        let mut child = self.child.take().expect("the process is not running");
         child.wait().is_ok_and(|status| status.success())
     }
 
-    /// Stops the process where it is, as a suspended machine does.
+    /// Pauses the process with SIGSTOP, which simulates a suspended machine.
     ///
     /// # Panics
-    /// Panics if it does not run.
+    /// Panics if the process is not running.
     #[track_caller]
     pub fn pause(&mut self) {
         self.signal(Signal::STOP);
     }
 
-    /// Lets a paused process go on.
+    /// Resumes a paused process with SIGCONT.
     ///
     /// # Panics
-    /// Panics if it does not run.
+    /// Panics if the process is not running.
     #[track_caller]
     pub fn resume(&mut self) {
         self.signal(Signal::CONT);
     }
 
-    /// Asks it to read its configuration again, as a service manager does.
+    /// Sends SIGHUP, which reloads the configuration.
     ///
     /// # Panics
-    /// Panics if it does not run.
+    /// Panics if the process is not running.
     #[track_caller]
-    pub fn hang_up(&self) {
+    pub fn send_sighup(&self) {
         self.signal(Signal::HUP);
     }
 
     #[track_caller]
     fn signal(&self, signal: Signal) {
-        let child = self.child.as_ref().expect("it was started");
-        kill_process(Pid::from_child(child), signal).expect("a child can be signalled");
+        let child = self.child.as_ref().expect("the process is not running");
+        kill_process(Pid::from_child(child), signal).expect("failed to signal the process");
     }
 
     fn log_file(&self) -> PathBuf {
         self.directory.join("log")
     }
 
-    /// Its whole log.
+    /// Returns the contents of the log file.
     pub fn log(&self) -> String {
         fs::read(self.log_file()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     }

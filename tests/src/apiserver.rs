@@ -1,4 +1,4 @@
-//! A real Kubernetes API server with its etcd, on loopback, for as long as a test needs it; and `kubectl`.
+//! Runs a real Kubernetes API server and its etcd on loopback, and provides `kubectl` access to it.
 
 use std::{
     fs,
@@ -14,20 +14,20 @@ use tempfile::TempDir;
 
 use crate::{http::Http, ports::free_address, program, tls::root_store, wait};
 
-/// The packages with the programs, where the machine has none.
+/// The conda-forge packages to install if the programs are not on `PATH`.
 pub const SERVER: &str = "kubernetes-server=1.34.3";
 pub const CLIENT: &str = "kubernetes-client=1.34.3";
 pub const ETCD: &str = "etcd=3.4.16";
-/// What the administrator shows.
+/// The bearer token of the cluster administrator.
 pub const ADMINISTRATOR: &str = "of-the-administrator";
 /// The token of the kubelet on the node `n1`.
 pub const KUBELET: &str = "kubelet-n1";
-/// A busy machine takes its time to fill an empty etcd.
-const READY_WITHIN: Duration = Duration::from_secs(180);
+/// Startup timeout. Initializing an empty etcd is slow on a busy machine.
+const READY_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A running API server.
 pub struct RealApiServer {
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
     directory: TempDir,
     kubectl: PathBuf,
@@ -35,7 +35,7 @@ pub struct RealApiServer {
 }
 
 impl RealApiServer {
-    /// Starts one, and waits until it is ready.
+    /// Starts the API server and waits until it is ready.
     pub fn start() -> anyhow::Result<Self> {
         Self::start_with(&[])
     }
@@ -67,7 +67,7 @@ impl RealApiServer {
         let mut started = Self { address, directory, kubectl, processes: vec![etcd] };
         let server = started.server(&clients, flags)?;
         started.processes.push(server);
-        wait::until_within("the API server to be ready", READY_WITHIN, || {
+        wait::until_within("the API server to be ready", READY_TIMEOUT, || {
             started.kubectl(&["get", "--raw", "/readyz"])
         });
         Ok(started)
@@ -89,7 +89,7 @@ impl RealApiServer {
             .context("starting kube-apiserver")
     }
 
-    /// The file with its certificate and CA.
+    /// Returns the path of the file with the server's certificate and its CA.
     pub fn ca(&self) -> PathBuf {
         self.directory.path().join("certificates/apiserver.crt")
     }
@@ -100,7 +100,7 @@ impl RealApiServer {
         Ok(client.with_header("Authorization", &format!("Bearer {token}")))
     }
 
-    /// What `kubectl` prints for the administrator; an error is what it says.
+    /// Runs `kubectl` as the administrator. Returns its standard output, or its error message.
     pub fn kubectl(&self, arguments: &[&str]) -> Result<String, String> {
         self.run(arguments, None).map_err(|error| format!("{error:#}"))
     }
@@ -122,11 +122,11 @@ impl RealApiServer {
         }
         let output = running.wait_with_output()?;
         let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        ensure!(output.status.success(), "kubectl {arguments:?}: {err}{}", self.last_words());
+        ensure!(output.status.success(), "kubectl {arguments:?}: {err}{}", self.log_tails());
         Ok(out.into_owned())
     }
 
-    fn last_words(&self) -> String {
+    fn log_tails(&self) -> String {
         let last = |path: &Path| {
             let text = fs::read_to_string(path).unwrap_or_default();
             text.lines().rev().take(3).map(|line| format!("\n{line}")).collect::<String>()
@@ -138,7 +138,7 @@ impl RealApiServer {
 impl Drop for RealApiServer {
     fn drop(&mut self) {
         for process in self.processes.iter_mut().rev() {
-            // One that has ended by itself has said why in its log.
+            // A process that has already exited has logged the reason.
             drop(process.kill());
             drop(process.wait());
         }

@@ -15,7 +15,7 @@ const BENCH_BINARY: &str = "CARRACK_BENCH_BINARY";
 /// one.
 ///
 /// # Panics
-/// Panics if it cannot be built: no black-box test means anything then.
+/// Panics if the build fails.
 pub fn carrack() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(build)
@@ -24,7 +24,7 @@ pub fn carrack() -> &'static Path {
 /// The directory that cargo builds into.
 pub fn target_directory() -> PathBuf {
     let directory = profile_directory();
-    directory.parent().expect("a profile's directory lies in the target directory").into()
+    directory.parent().expect("the profile directory has no parent").into()
 }
 
 fn build() -> PathBuf {
@@ -35,9 +35,8 @@ fn build() -> PathBuf {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--locked", "--quiet", "--bin", "carrack"]);
     if is_test() {
-        // Features are unified over what is built together. With the workspace and one of its tests they are those of
-        // `cargo test --workspace`, which has built everything but the binary; otherwise all dependencies would be
-        // built again.
+        // Cargo unifies features across the packages that it builds together. Selecting the workspace and one test
+        // gives the same features as `cargo test --workspace`, so the dependencies are not rebuilt.
         cargo.args(["--workspace", "--test", "tidy"]);
     } else {
         cargo.args(["--package", "carrack-tests", "--package", "carrack"]);
@@ -46,31 +45,31 @@ fn build() -> PathBuf {
     if profile_directory().ends_with("release") {
         cargo.arg("--release");
     }
-    let status = cargo.current_dir(workspace()).status().expect("cargo can be started");
-    assert!(status.success(), "building the carrack binary ended with {status}");
+    let status = cargo.current_dir(workspace()).status().expect("failed to start cargo");
+    assert!(status.success(), "failed to build carrack: cargo exited with {status}");
     profile_directory().join("carrack")
 }
 
 /// The root of the workspace.
 pub(crate) fn workspace() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests package lies in the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the package directory has no parent")
 }
 
-/// `target/debug` or `target/release`: where the running executable's own profile puts its binaries.
+/// Returns the output directory of the running executable's profile: `target/debug` or `target/release`.
 fn profile_directory() -> PathBuf {
-    let directory = own_directory();
+    let directory = executable_directory();
     match is_test() {
-        true => directory.parent().expect("deps lies in a profile's directory").into(),
+        true => directory.parent().expect("`deps` has no parent directory").into(),
         false => directory,
     }
 }
 
-/// Cargo puts tests into `deps`, and binaries beside it.
+/// Cargo puts test executables in `deps`, and binaries in its parent directory.
 fn is_test() -> bool {
-    own_directory().ends_with("deps")
+    executable_directory().ends_with("deps")
 }
 
-fn own_directory() -> PathBuf {
-    let own = std::env::current_exe().expect("the running executable knows its path");
-    own.parent().expect("an executable lies in a directory").into()
+fn executable_directory() -> PathBuf {
+    let executable = std::env::current_exe().expect("failed to find the current executable");
+    executable.parent().expect("the executable has no parent directory").into()
 }

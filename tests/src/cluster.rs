@@ -1,4 +1,4 @@
-//! Servers of one datacenter, formed with the commands that the README shows.
+//! Forms a datacenter of real server processes with the commands from the README.
 
 use std::{path::Path, time::Duration};
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    command::Ended,
+    command::CommandResult,
     issuance::IssuanceLog,
     server::{Server, Start},
     wait,
@@ -31,64 +31,64 @@ pub struct Cluster {
     pub servers: Vec<Server>,
     /// The secret of the management token.
     pub token: String,
-    /// The tokens with which the servers after the first joined.
+    /// The join tokens that the servers after the first one used.
     pub join_tokens: Vec<String>,
     wan: Option<Wan>,
-    /// The network between its own servers; `None`: they connect directly.
+    /// The simulated network between this cluster's servers. With `None`, they connect directly.
     links: Option<Wan>,
     directory: TempDir,
 }
 
 impl Cluster {
-    /// A datacenter of `size` voters that all can issue.
+    /// Forms a datacenter of `size` voters, and waits until all of them can issue certificates.
     ///
     /// # Panics
-    /// Panics if it does not form.
+    /// Panics if the cluster does not form in time.
     #[track_caller]
     pub fn form(size: usize) -> Self {
         Self::form_with(size, &[])
     }
 
-    /// The same, with further flags for each server.
+    /// Like [`Self::form`], with extra flags for each server.
     ///
     /// # Panics
-    /// Panics if it does not form.
+    /// Panics if the cluster does not form in time.
     #[track_caller]
     pub fn form_with(size: usize, flags: &[&str]) -> Self {
-        Self::begin(size, flags, None, None, None, None)
+        Self::bootstrap(size, flags, None, None, None, None)
     }
 
-    /// The same, of another build than the one under test.
+    /// Like [`Self::form`], but runs `program` instead of the build under test.
     ///
     /// # Panics
-    /// Panics if it does not form.
+    /// Panics if the cluster does not form in time.
     #[track_caller]
-    pub fn form_of(program: &Path, size: usize) -> Self {
-        Self::begin(size, &[], None, None, Some(program), None)
+    pub fn form_with_binary(program: &Path, size: usize) -> Self {
+        Self::bootstrap(size, &[], None, None, Some(program), None)
     }
 
-    /// A datacenter whose servers reach each other over `links`.
+    /// Forms a datacenter whose servers reach each other over `links`.
     ///
     /// # Panics
-    /// Panics if it does not form.
+    /// Panics if the cluster does not form in time.
     #[track_caller]
     pub fn form_over(size: usize, links: &Wan) -> Self {
-        Self::begin(size, &[], None, None, None, Some(links.clone()))
+        Self::bootstrap(size, &[], None, None, None, Some(links.clone()))
     }
 
-    /// The same as the primary of others, which reach it over this WAN.
+    /// Forms a primary datacenter that secondaries reach over `wan`.
     ///
     /// # Panics
-    /// Panics if it does not form.
+    /// Panics if the cluster does not form in time.
     #[track_caller]
     pub fn form_primary(size: usize, wan: &Wan) -> Self {
-        Self::begin(size, &[], Some(wan.clone()), None, None, None)
+        Self::bootstrap(size, &[], Some(wan.clone()), None, None, None)
     }
 
-    /// A secondary of `size` voters, over the primary's WAN.
+    /// Forms a secondary datacenter of `size` voters on the primary's WAN.
     ///
     /// # Panics
-    /// Panics if it does not form.
+    /// Panics if the cluster does not form in time.
     #[track_caller]
     pub fn form_secondary(size: usize, datacenter: &str, primary: &Self) -> Self {
         Self::form_secondary_with(size, datacenter, primary, &[])
@@ -97,17 +97,17 @@ impl Cluster {
     /// Like [`Self::form_secondary`], with more flags for the first server.
     ///
     /// # Panics
-    /// Panics if it does not form.
+    /// Panics if the cluster does not form in time.
     #[track_caller]
     pub fn form_secondary_with(size: usize, datacenter: &str, primary: &Self, flags: &[&str]) -> Self {
         let token = primary.federation_token(datacenter);
         let joins = Some((token.as_str(), primary.token.as_str()));
-        Self::begin(size, &[&["--datacenter", datacenter], flags].concat(), primary.wan.clone(), joins, None, None)
+        Self::bootstrap(size, &[&["--datacenter", datacenter], flags].concat(), primary.wan.clone(), joins, None, None)
     }
 
-    /// `joins`: the federation token of a secondary, and the management token, which it will know.
+    /// For a secondary, `joins` holds the federation token and the primary's management token.
     #[track_caller]
-    fn begin(
+    fn bootstrap(
         size: usize,
         flags: &[&str],
         wan: Option<Wan>,
@@ -115,12 +115,12 @@ impl Cluster {
         program: Option<&Path>,
         links: Option<Wan>,
     ) -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory can be made");
+        let directory = tempfile::tempdir().expect("failed to create a temporary directory");
         let mut first = Server::new(NAMES[0], directory.path());
         first.program = program.map(Path::to_owned);
-        first.advertised_wan = wan.as_ref().map(|wan| wan.before(first.wan));
+        first.advertised_wan = wan.as_ref().map(|wan| wan.proxy_for(first.wan));
         first.advertised_raft_and_grpc =
-            links.as_ref().map(|links| (links.before(first.raft), links.before(first.grpc)));
+            links.as_ref().map(|links| (links.proxy_for(first.raft), links.proxy_for(first.grpc)));
         first.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let recovery = first.flags.clone();
         if !recovery.iter().any(|flag| flag == "--recovery-recipient") {
@@ -129,7 +129,7 @@ impl Cluster {
         first.start(joins.map_or(Start::Bootstrap, |(token, _)| Start::BootstrapSecondary(token)));
         first.flags = recovery;
         first.wait_until_ready();
-        let token = joins.map_or_else(|| first_token(&first), |(_, management)| management.to_owned());
+        let token = joins.map_or_else(|| bootstrap_acl(&first), |(_, management)| management.to_owned());
         let mut cluster = Self { servers: vec![first], token, join_tokens: Vec::new(), wan, links, directory };
         cluster.wait_until_known(&cluster.token);
         for name in &NAMES[1..size] {
@@ -139,58 +139,59 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until every running server knows a token.
+    /// Waits until every running server has replicated the ACL token.
     ///
     /// # Panics
-    /// Panics if one does not get there.
+    /// Panics on timeout.
     #[track_caller]
     pub fn wait_until_known(&self, token: &str) {
         for server in self.servers.iter().filter(|server| server.is_running()) {
             let client = server.client().with_token(token);
-            wait::until(&format!("{} to know a token", server.name), || client.read("/v1/acl/token/self?stale"));
+            wait::until(&format!("{} to replicate the token", server.name), || client.read("/v1/acl/token/self?stale"));
         }
     }
 
-    /// A federation token for a datacenter of this name.
+    /// Creates a federation token for `datacenter`.
     ///
     /// # Panics
-    /// Panics if none is made.
+    /// Panics if the token cannot be created.
     #[track_caller]
     pub fn federation_token(&self, datacenter: &str) -> String {
         let arguments = ["federation", "token", "--datacenter", datacenter, "--format", "json"];
-        let made = wait::until("a federation token", || self.any().carrack(&self.token, &arguments).output_or_reason());
-        let made: Value = serde_json::from_str(&made).expect("a federation token is JSON");
-        made["Token"].as_str().expect("a federation token has its text").to_owned()
+        let output =
+            wait::until("a federation token", || self.any().carrack(&self.token, &arguments).output_or_reason());
+        let output: Value = serde_json::from_str(&output).expect("the federation token output is not JSON");
+        output["Token"].as_str().expect("the output has no `Token`").to_owned()
     }
 
-    /// Adds a server, and waits until it votes.
+    /// Adds a server, and waits until it is a voter.
     ///
     /// # Panics
-    /// Panics if it does not.
+    /// Panics on timeout.
     #[track_caller]
     pub fn add(&mut self, name: &str) -> &mut Server {
         self.start_joining(name);
         self.wait_until_voting(name);
-        self.servers.last_mut().expect("it was just added")
+        self.servers.last_mut().expect("the new server is missing")
     }
 
-    /// Starts a new server with a join token; it is not waited for.
+    /// Starts a new server with a new join token, without waiting for it to join.
     ///
     /// # Panics
-    /// Panics if no token is made.
+    /// Panics if the token cannot be created.
     #[track_caller]
     pub fn start_joining(&mut self, name: &str) {
         let token = self.join_token(name);
         self.start_joining_with(name, token);
     }
 
-    /// The same with a token that was made before.
+    /// Like [`Self::start_joining`], with an existing join token.
     #[track_caller]
     pub fn start_joining_with(&mut self, name: &str, token: String) {
         let mut server = Server::new(name, self.directory.path());
-        server.advertised_wan = self.wan.as_ref().map(|wan| wan.before(server.wan));
+        server.advertised_wan = self.wan.as_ref().map(|wan| wan.proxy_for(server.wan));
         server.advertised_raft_and_grpc =
-            self.links.as_ref().map(|links| (links.before(server.raft), links.before(server.grpc)));
+            self.links.as_ref().map(|links| (links.proxy_for(server.raft), links.proxy_for(server.grpc)));
         server.flags = self.servers[0].flags.clone();
         server.program = self.servers[0].program.clone();
         server.start(Start::Join(&token));
@@ -198,68 +199,68 @@ impl Cluster {
         self.servers.push(server);
     }
 
-    /// A join token for a server of this name.
+    /// Creates a join token for the server `name`.
     ///
     /// # Panics
-    /// Panics if none is made.
+    /// Panics if the token cannot be created.
     #[track_caller]
     pub fn join_token(&self, name: &str) -> String {
-        let made = wait::until("a join token", || {
+        let output = wait::until("a join token", || {
             self.any().carrack(&self.token, &["token", "join", "--node", name, "--format", "json"]).output_or_reason()
         });
-        let made: Value = serde_json::from_str(&made).expect("a join token is JSON");
-        made["Token"].as_str().expect("a join token has its text").to_owned()
+        let output: Value = serde_json::from_str(&output).expect("the join token output is not JSON");
+        output["Token"].as_str().expect("the output has no `Token`").to_owned()
     }
 
-    /// The token with which an agent of this name joins.
+    /// Creates a join token for the agent `node`.
     ///
     /// # Panics
-    /// Panics if none is made.
+    /// Panics if the token cannot be created.
     #[track_caller]
     pub fn agent_token(&self, node: &str) -> String {
-        let made = self.carrack(&["token", "agent", "--node", node, "--format", "json"]).expect_json();
-        made["Token"].as_str().expect("an agent's token has its text").to_owned()
+        let output = self.carrack(&["token", "agent", "--node", node, "--format", "json"]).expect_json();
+        output["Token"].as_str().expect("the output has no `Token`").to_owned()
     }
 
-    /// Runs a command with the management token, and again if it meets an election: a machine that stalls can cause one
-    /// at any time. Every other failure is given back. The first try may have taken effect, and then a command that
-    /// cannot be done twice fails.
+    /// Runs a command with the management token, and retries if it fails because of an election. A stalled machine can
+    /// cause an election at any time. Other failures are returned. The first attempt may have taken effect, so the
+    /// retry of a command that is not idempotent can fail.
     ///
     /// # Panics
-    /// Panics if no server comes to lead.
+    /// Panics if no leader is elected in time.
     #[track_caller]
-    pub fn carrack(&self, arguments: &[&str]) -> Ended {
-        wait::until("a leader that answers", || {
-            let ended = self.any().carrack(&self.token, arguments);
-            let met_election = ended.code == Some(1) && LEADER_LOST.iter().any(|words| ended.errors.contains(words));
-            // A lone server has no election: what it loses is a fault.
-            if met_election && self.servers.len() > 1 { Err(format!("{ended:?}")) } else { Ok(ended) }
+    pub fn carrack(&self, arguments: &[&str]) -> CommandResult {
+        wait::until("the leader to respond", || {
+            let result = self.any().carrack(&self.token, arguments);
+            let hit_election = result.code == Some(1) && LEADER_LOST.iter().any(|words| result.errors.contains(words));
+            // A single server never loses an election, so these errors indicate a bug and are not retried.
+            if hit_election && self.servers.len() > 1 { Err(format!("{result:?}")) } else { Ok(result) }
         })
     }
 
-    /// Some server that should answer.
+    /// Returns the first running server.
     ///
     /// # Panics
-    /// Panics if there is none.
+    /// Panics if no server is running.
     pub fn any(&self) -> &Server {
-        self.servers.iter().find(|server| server.is_running()).expect("a server is running")
+        self.servers.iter().find(|server| server.is_running()).expect("no server is running")
     }
 
-    /// The server of this name.
+    /// Returns the server named `name`.
     ///
     /// # Panics
-    /// Panics if there is none.
+    /// Panics if there is no such server.
     pub fn server(&mut self, name: &str) -> &mut Server {
-        self.servers.iter_mut().find(|server| server.name == name).expect("there is a server of this name")
+        self.servers.iter_mut().find(|server| server.name == name).expect("no server has this name")
     }
 
-    /// The name of the leader, once every running server agrees on it.
+    /// Waits until all running servers agree on the leader, and returns its name.
     ///
     /// # Panics
-    /// Panics if they do not.
+    /// Panics on timeout.
     #[track_caller]
     pub fn leader(&self) -> String {
-        wait::until("one leader", || {
+        wait::until("all servers to agree on the leader", || {
             let mut leaders = Vec::new();
             for server in self.servers.iter().filter(|server| server.is_running()) {
                 let status = server.status(&self.token)?;
@@ -273,28 +274,28 @@ impl Cluster {
             }
             leaders.dedup();
             match leaders.as_slice() {
-                [leader] => self.started(leader).map(|()| leader.clone()),
+                [leader] => self.check_running(leader).map(|()| leader.clone()),
                 _ => Err(format!("{leaders:?}")),
             }
         })
     }
 
-    /// The server that leads, once every running server agrees on it.
+    /// Waits until all running servers agree on the leader, and returns that server.
     ///
     /// # Panics
-    /// Panics if they do not.
+    /// Panics on timeout.
     #[track_caller]
-    pub fn leading(&self) -> &Server {
+    pub fn leader_server(&self) -> &Server {
         let leader = self.leader();
-        self.servers.iter().find(|server| server.name == leader).expect("the leader is one of them")
+        self.servers.iter().find(|server| server.name == leader).expect("the leader is not in this cluster")
     }
 
-    fn started(&self, name: &str) -> Result<(), String> {
+    fn check_running(&self, name: &str) -> Result<(), String> {
         let is_started = self.servers.iter().any(|server| server.name == name && server.is_running());
-        wait::holds(is_started, || format!("{name} leads no more"))
+        wait::holds(is_started, || format!("the reported leader {name} is not running"))
     }
 
-    /// The names of the running servers that do not lead.
+    /// Returns the names of the running followers.
     ///
     /// # Panics
     /// Panics if there is no leader.
@@ -305,39 +306,39 @@ impl Cluster {
         started.map(|server| server.name.clone()).collect()
     }
 
-    /// Waits until a server votes.
+    /// Waits until the server `name` is a voter.
     ///
     /// # Panics
-    /// Panics if it does not, or ends.
+    /// Panics on timeout, or if the server exits.
     #[track_caller]
     pub fn wait_until_voting(&mut self, name: &str) {
-        let change = wait::until(&format!("{name} to vote"), || {
-            if let Some(status) = self.server(name).ended() {
-                panic!("{name} ended with {status}\n{}", self.server(name).log_tail());
+        let change = wait::until(&format!("{name} to become a voter"), || {
+            if let Some(status) = self.server(name).exit_status() {
+                panic!("{name} exited with {status}\n{}", self.server(name).log_tail());
             }
             let status = self.servers[0].status(&self.token)?;
-            let members = status["Members"].as_array().ok_or("no members are shown")?;
+            let members = status["Members"].as_array().ok_or("the status has no `Members`")?;
             let is_voting = members.iter().any(|member| member["NodeName"] == name && member["Voter"] == true);
             wait::holds(is_voting, || format!("{members:?}"))?;
-            Ok(status["LastLogIndex"].as_u64().expect("an index is a number"))
+            Ok(status["LastLogIndex"].as_u64().expect("the log index is not a number"))
         });
         // Until the joint configuration is committed, the previous voters must still form a majority.
         wait::until("the membership change to be committed", || {
             let committed = self.servers[0].status(&self.token)?["CommittedIndex"].as_u64().unwrap_or_default();
-            wait::holds(committed >= change, || format!("{committed} of {change}"))
+            wait::holds(committed >= change, || format!("commit index {committed}, expected {change}"))
         });
     }
 
-    /// Waits until each running server has an issuer of its own and knows it.
+    /// Waits until each running server reports its own issuer in its status.
     ///
     /// # Panics
-    /// Panics if one does not get there.
+    /// Panics on timeout.
     #[track_caller]
     pub fn wait_until_all_issue(&self) {
         for server in self.servers.iter().filter(|server| server.is_running()) {
-            wait::until(&format!("{} to issue", server.name), || {
+            wait::until(&format!("{} to have an issuer", server.name), || {
                 let status = server.status(&self.token)?;
-                let issuers = status["Ca"]["Issuers"].as_array().ok_or("no issuers are shown")?;
+                let issuers = status["Ca"]["Issuers"].as_array().ok_or("the status has no `Ca.Issuers`")?;
                 let has_issuer = issuers.iter().any(|issuer| issuer["NodeName"] == server.name.as_str());
                 wait::holds(has_issuer, || status["Ca"].to_string())
             });
@@ -347,21 +348,21 @@ impl Cluster {
     /// Waits until every running server has applied what the leader had committed when the call began.
     ///
     /// # Panics
-    /// Panics if one does not get there.
+    /// Panics on timeout.
     #[track_caller]
     pub fn wait_until_caught_up(&self) {
-        let leading = self.leading();
-        let committed = wait::until("the leader's status", || leading.status(&self.token));
-        let committed = committed["CommittedIndex"].as_u64().expect("an index is a number");
+        let leader_server = self.leader_server();
+        let committed = wait::until("the leader's status", || leader_server.status(&self.token));
+        let committed = committed["CommittedIndex"].as_u64().expect("the log index is not a number");
         for server in self.servers.iter().filter(|server| server.is_running()) {
             wait::until(&format!("{} to catch up", server.name), || {
                 let applied = server.status(&self.token)?["AppliedIndex"].as_u64().unwrap_or_default();
-                wait::holds(applied >= committed, || format!("{applied} of {committed}"))
+                wait::holds(applied >= committed, || format!("applied index {applied}, expected {committed}"))
             });
         }
     }
 
-    /// Ends every process at once, as a power failure would.
+    /// Kills all servers at once, which simulates a power failure.
     pub fn kill_all(&mut self) {
         for server in self.servers.iter().filter(|server| server.is_started()) {
             server.signal(Signal::KILL);
@@ -371,7 +372,7 @@ impl Cluster {
         }
     }
 
-    /// The issuance log of each server, which all must be the same.
+    /// Returns the issuance log of each server, and asserts that the logs are identical.
     ///
     /// # Panics
     /// Panics if two servers that have applied the same entries hold different logs.
@@ -386,7 +387,7 @@ impl Cluster {
         logs
     }
 
-    /// Waits for a moment at which every server has applied the same entry, and compares their heads.
+    /// Waits until all servers have the same applied index, and asserts that their issuance log heads match.
     #[track_caller]
     fn wait_until_equal(&self) {
         let heads = wait::until("every server to have applied the same entry", || {
@@ -399,27 +400,27 @@ impl Cluster {
             let head = |status: &Value| (status["IssuanceHead"].clone(), status["IssuanceCount"].clone());
             Ok(statuses.iter().map(head).collect::<Vec<_>>())
         });
-        assert!(heads.iter().all(|head| *head == heads[0]), "the heads differ at the same entry: {heads:?}");
+        assert!(heads.iter().all(|head| *head == heads[0]), "issuance log heads differ at one index: {heads:?}");
     }
 
-    /// The time until a leaf can be had again, from now.
+    /// Measures how long it takes until the cluster issues a certificate for `service`.
     ///
     /// # Panics
-    /// Panics if none can be had.
+    /// Panics on timeout.
     #[track_caller]
     pub fn time_until_issuing(&self, service: &str) -> Duration {
         let start = wait::now();
         let path = format!("/v1/agent/connect/ca/leaf/{service}");
-        wait::until("a leaf", || self.any().client().with_token(&self.token).read(&path));
+        wait::until("a certificate", || self.any().client().with_token(&self.token).read(&path));
         start.elapsed()
     }
 }
 
 #[track_caller]
-fn first_token(server: &Server) -> String {
-    let made = wait::until("the first token", || {
+fn bootstrap_acl(server: &Server) -> String {
+    let output = wait::until("the ACL bootstrap", || {
         server.carrack("", &["acl", "bootstrap", "--format", "json"]).output_or_reason()
     });
-    let made: Value = serde_json::from_str(&made).expect("the first token is JSON");
-    made["SecretID"].as_str().expect("the first token has a secret").to_owned()
+    let output: Value = serde_json::from_str(&output).expect("the `acl bootstrap` output is not JSON");
+    output["SecretID"].as_str().expect("the bootstrap token has no `SecretID`").to_owned()
 }

@@ -1,4 +1,4 @@
-//! The `carrack` command as a person runs it: arguments and environment in, exit code, output and errors out.
+//! Runs the `carrack` command as a user would, and captures its exit code, standard output and standard error.
 
 use std::{
     ffi::OsStr,
@@ -10,68 +10,68 @@ use serde_json::Value;
 
 use crate::binary;
 
-/// A `carrack` command in an environment without settings of the machine that runs the tests.
+/// A `carrack` command that does not inherit the `CARRACK_*` and `CONSUL_*` environment variables.
 pub struct Carrack {
     command: Command,
 }
 
-/// How a command ended.
+/// The exit code and the output of a finished command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ended {
+pub struct CommandResult {
     /// The command line, for messages.
     pub line: String,
-    /// The exit code; `None`: a signal ended it.
+    /// The exit code, or `None` if a signal killed the process.
     pub code: Option<i32>,
-    /// What it printed.
+    /// Standard output.
     pub output: String,
-    /// What it printed on standard error.
+    /// Standard error.
     pub errors: String,
 }
 
 impl Carrack {
-    /// The command with these arguments.
+    /// Creates a command that runs the build under test.
     pub fn new(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Self {
         Self::of(binary::carrack(), arguments)
     }
 
-    /// The command of another build.
+    /// Creates a command that runs `program`.
     pub fn of(program: &Path, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Self {
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::null());
-        let foreign = |name: &str| ["CARRACK_", "CONSUL_"].iter().any(|prefix| name.starts_with(prefix));
+        let is_setting = |name: &str| ["CARRACK_", "CONSUL_"].iter().any(|prefix| name.starts_with(prefix));
         for (name, _) in std::env::vars_os() {
-            if name.to_str().is_none_or(foreign) {
+            if name.to_str().is_none_or(is_setting) {
                 command.env_remove(name);
             }
         }
         Self { command }
     }
 
-    /// Sets a variable.
+    /// Sets an environment variable.
     pub fn env(mut self, name: &str, value: impl AsRef<OsStr>) -> Self {
         self.command.env(name, value);
         self
     }
 
-    /// Runs in this directory.
+    /// Sets the working directory.
     pub fn directory(mut self, directory: &Path) -> Self {
         self.command.current_dir(directory);
         self
     }
 
-    /// Runs it where no file can grow: every write to a disk fails, as on a full one.
+    /// Simulates a full disk: the file size limit is 0, so every write to a file fails.
     pub fn on_full_disk(self) -> Self {
-        // Ignored, so that the write fails and does not end the process.
-        self.after("trap '' XFSZ; ulimit -f 0")
+        // SIGXFSZ is ignored, so that the write fails instead of killing the process.
+        self.with_shell_setup("trap '' XFSZ; ulimit -f 0")
     }
 
-    /// Runs it where a process may have no more files and connections open than this.
+    /// Limits the process to `max` file descriptors.
     pub fn with_open_files(self, max: usize) -> Self {
-        self.after(&format!("ulimit -n {max}"))
+        self.with_shell_setup(&format!("ulimit -n {max}"))
     }
 
-    /// Runs it in a shell that has done this before.
-    fn after(self, script: &str) -> Self {
+    /// Wraps the command in a shell that runs `script` first.
+    fn with_shell_setup(self, script: &str) -> Self {
         let mut command = Command::new("sh");
         command.arg("-c").arg(format!("{script} && exec \"$0\" \"$@\""));
         command.arg(self.command.get_program()).args(self.command.get_args()).stdin(Stdio::null());
@@ -84,20 +84,20 @@ impl Carrack {
         Self { command }
     }
 
-    /// The command itself, for a process that stays.
+    /// Returns the underlying command, to spawn a long-running process.
     pub fn into_command(self) -> Command {
         self.command
     }
 
-    /// Runs it to its end.
+    /// Runs the command and waits for it to exit.
     ///
     /// # Panics
-    /// Panics if it cannot be started.
-    pub fn run(mut self) -> Ended {
+    /// Panics if the process cannot be started.
+    pub fn run(mut self) -> CommandResult {
         let line = self.line();
-        let Output { status, stdout, stderr } = self.command.output().expect("the carrack binary can be started");
+        let Output { status, stdout, stderr } = self.command.output().expect("failed to start carrack");
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        Ended { line, code: status.code(), output: text(stdout), errors: text(stderr) }
+        CommandResult { line, code: status.code(), output: text(stdout), errors: text(stderr) }
     }
 
     fn line(&self) -> String {
@@ -106,28 +106,28 @@ impl Carrack {
     }
 }
 
-impl Ended {
-    /// Its output, if it ended well; else why not.
+impl CommandResult {
+    /// Returns the standard output on success, or else a description of the failure.
     pub fn output_or_reason(self) -> Result<String, String> {
         match self.code {
             Some(0) => Ok(self.output),
-            code => Err(format!("`{}` ended with {code:?}\n{}{}", self.line, self.output, self.errors)),
+            code => Err(format!("`{}` exited with {code:?}\n{}{}", self.line, self.output, self.errors)),
         }
     }
 
-    /// Its output.
+    /// Returns the standard output.
     ///
     /// # Panics
-    /// Panics if it did not end well.
+    /// Panics if the command failed.
     #[track_caller]
     pub fn expect_output(self) -> String {
         self.output_or_reason().unwrap_or_else(|reason| panic!("{reason}"))
     }
 
-    /// Its output as JSON.
+    /// Parses the standard output as JSON.
     ///
     /// # Panics
-    /// Panics if it did not end well or printed something else.
+    /// Panics if the command failed or its output is not JSON.
     #[track_caller]
     pub fn expect_json(self) -> Value {
         let output = self.expect_output();

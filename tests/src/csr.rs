@@ -1,5 +1,4 @@
-//! Certificate requests as an attacker writes them: DER by hand, so that nothing well-meant stands between a test and
-//! the server.
+//! Builds malformed and hostile CSRs. The DER is encoded directly, so that no library corrects or rejects the input.
 
 use std::sync::Arc;
 
@@ -22,12 +21,12 @@ const EXTENSION_REQUEST: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 14]
 const SUBJECT_ALTERNATIVE_NAME: &[u8] = &[0x55, 0x1d, 17];
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
 
-/// secp224r1 with the length of its points.
+/// The OID of secp224r1, and the length of an uncompressed point in bytes.
 pub const P224: (&[u8], usize) = (&[0x2b, 0x81, 4, 0, 33], 57);
-/// secp521r1 with the length of its points.
+/// The OID of secp521r1, and the length of an uncompressed point in bytes.
 pub const P521: (&[u8], usize) = (&[0x2b, 0x81, 4, 0, 35], 133);
 
-/// A name in a request.
+/// A subject alternative name in a CSR.
 #[derive(Clone, Copy, Debug)]
 pub enum San<'a> {
     /// A URI.
@@ -40,17 +39,17 @@ pub enum San<'a> {
     Ip([u8; 4]),
 }
 
-/// A P-256 key that signs requests.
+/// A P-256 key that signs CSRs.
 pub struct CsrKey(Arc<dyn Signer>);
 
 impl CsrKey {
-    /// A new key.
+    /// Generates a key.
     ///
     /// # Panics
-    /// Panics if none can be made.
-    pub fn make() -> Self {
-        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key can be made");
-        Self(AwsLcKeyFactory.signer(&key).expect("it can sign"))
+    /// Panics if key generation fails.
+    pub fn generate() -> Self {
+        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("failed to generate a key");
+        Self(AwsLcKeyFactory.signer(&key).expect("failed to create a signer"))
     }
 
     /// The SubjectPublicKeyInfo.
@@ -58,26 +57,26 @@ impl CsrKey {
         self.0.public_key().spki.as_bytes().to_vec()
     }
 
-    /// The request of this key for these names.
+    /// Builds a CSR for this key with the given subject alternative names.
     pub fn request(&self, names: &[San<'_>]) -> Vec<u8> {
         self.request_with(&self.spki(), &[alternative_names(names)])
     }
 
-    /// A request for any public key with any extensions, signed by this key.
+    /// Builds a CSR with an arbitrary public key and extensions, signed by this key.
     ///
     /// # Panics
-    /// Panics if the key does not sign.
+    /// Panics if signing fails.
     pub fn request_with(&self, spki: &[u8], extensions: &[Vec<u8>]) -> Vec<u8> {
         let extensions = element(SEQUENCE, &extensions.concat());
         let attribute = sequence(&[object(EXTENSION_REQUEST), element(SET, &extensions)]);
         let (version, subject) = (element(INTEGER, &[0]), element(SEQUENCE, &[]));
         let info = sequence(&[version, subject, spki.to_vec(), element(ATTRIBUTES, &attribute)]);
-        let signature = self.0.sign(&info).expect("the key signs");
+        let signature = self.0.sign(&info).expect("failed to sign");
         sequence(&[info, sequence(&[object(ECDSA_WITH_SHA256)]), bits(&signature)])
     }
 }
 
-/// The extension with these names.
+/// Encodes a subject alternative name extension.
 pub fn alternative_names(names: &[San<'_>]) -> Vec<u8> {
     let names = names.iter().map(|name| match name {
         San::Uri(uri) => element(0x86, uri.as_bytes()),
@@ -88,19 +87,19 @@ pub fn alternative_names(names: &[San<'_>]) -> Vec<u8> {
     extension(SUBJECT_ALTERNATIVE_NAME, &element(SEQUENCE, &names.collect::<Vec<_>>().concat()))
 }
 
-/// The extension that asks for a CA.
+/// Encodes a basic constraints extension with `CA:TRUE`.
 pub fn ca_true() -> Vec<u8> {
     extension(BASIC_CONSTRAINTS, &sequence(&[element(0x01, &[0xff])]))
 }
 
-/// The public key of a curve, with a point that is none.
+/// Encodes an EC public key whose point is not on the curve.
 pub fn ec_spki((curve, point_bytes): (&[u8], usize)) -> Vec<u8> {
     let mut point = vec![0x55; point_bytes];
     point[0] = 4;
     sequence(&[sequence(&[object(EC_PUBLIC_KEY), object(curve)]), bits(&point)])
 }
 
-/// An RSA public key with a modulus of these many bits, odd or even, and this exponent.
+/// Encodes an RSA public key with the given modulus size, modulus parity and exponent.
 pub fn rsa_spki(modulus_bits: usize, is_odd: bool, exponent: &[u8]) -> Vec<u8> {
     let mut modulus = vec![0xc3; modulus_bits / 8 + 1];
     modulus[0] = 0;
@@ -109,12 +108,12 @@ pub fn rsa_spki(modulus_bits: usize, is_odd: bool, exponent: &[u8]) -> Vec<u8> {
     sequence(&[sequence(&[object(RSA_ENCRYPTION), element(0x05, &[])]), bits(&key)])
 }
 
-/// Elements in elements, this deep.
+/// Encodes `depth` nested DER sequences.
 pub fn nested(depth: usize) -> Vec<u8> {
     (0..depth).fold(Vec::new(), |inside, _| element(SEQUENCE, &inside))
 }
 
-/// The request in PEM.
+/// Encodes a DER CSR as PEM.
 pub fn pem(der: &[u8]) -> String {
     let body = STANDARD.encode(der);
     let lines: Vec<&str> = body.as_bytes().chunks(64).filter_map(|line| std::str::from_utf8(line).ok()).collect();
@@ -145,7 +144,7 @@ fn element(tag: u8, content: &[u8]) -> Vec<u8> {
     match u8::try_from(length) {
         Ok(short) if short < 0x80 => whole.push(short),
         _ => {
-            whole.push(0x80 | u8::try_from(significant.len()).expect("a length has few octets"));
+            whole.push(0x80 | u8::try_from(significant.len()).expect("the length has too many octets"));
             whole.extend_from_slice(significant);
         }
     }
@@ -160,12 +159,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_without_mischief_is_accepted() {
+    fn a_well_formed_csr_is_accepted() {
         let id = "spiffe://example.org/ns/default/dc/dc1/svc/web";
-        let csr = CsrKey::make().request(&[San::Uri(id)]);
-        let verified = VerifiedCsr::verify(&csr, &CsrLimits::default()).expect("it is a request");
+        let csr = CsrKey::generate().request(&[San::Uri(id)]);
+        let verified = VerifiedCsr::verify(&csr, &CsrLimits::default()).expect("the DER CSR was rejected");
         assert_eq!(verified.identity().to_string(), id);
-        let verified = VerifiedCsr::verify_pem(&pem(&csr), &CsrLimits::default()).expect("it is PEM");
+        let verified = VerifiedCsr::verify_pem(&pem(&csr), &CsrLimits::default()).expect("the PEM CSR was rejected");
         assert_eq!(verified.identity().to_string(), id);
     }
 }

@@ -1,5 +1,5 @@
-//! Clients that others wrote, in `target/foreign`: a Python of its own with those of `tests/foreign/requirements.txt`,
-//! and the packages of `tests/foreign/package.json` for Node.js. Scripts are run with them.
+//! Installs third-party clients in `target/foreign`, and runs scripts that use them. Python clients come from
+//! `tests/foreign/requirements.txt`, and Node.js clients from `tests/foreign/package.json`.
 
 use std::{
     fs,
@@ -11,19 +11,19 @@ use anyhow::{Context, bail, ensure};
 
 use crate::binary;
 
-/// The clients and their versions.
+/// The Python clients and their versions.
 const REQUIREMENTS: &str = include_str!("../foreign/requirements.txt");
-/// The same for Node.js, and what those packages need.
+/// The Node.js clients and their locked dependencies.
 const PACKAGE: &str = include_str!("../foreign/package.json");
 const PACKAGE_LOCK: &str = include_str!("../foreign/package-lock.json");
 
-/// A Python interpreter that has the clients.
+/// A Python virtual environment with the clients installed.
 pub struct Python {
     executable: PathBuf,
 }
 
 impl Python {
-    /// Makes the environment and installs the clients, unless an earlier run has done so with the same list.
+    /// Creates the virtual environment and installs the clients, unless the same requirements are already installed.
     pub fn with_clients() -> anyhow::Result<Self> {
         Self::with("foreign", REQUIREMENTS)
     }
@@ -31,7 +31,7 @@ impl Python {
     /// Like [`Self::with_clients`], for other packages in another subdirectory of the target directory.
     pub fn with(directory: &str, requirements: &str) -> anyhow::Result<Self> {
         let directory = binary::target_directory().join(directory);
-        fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
+        fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
         let lock = fs::File::create(directory.join("lock"))?;
         lock.lock().context("waiting for another run that installs the clients")?;
         let python = Self { executable: directory.join("venv/bin/python") };
@@ -46,17 +46,17 @@ impl Python {
 
     fn install(&self, directory: &Path, packages: &str) -> anyhow::Result<()> {
         let environment = directory.join("venv");
-        let made = Command::new("python3").args(["-m", "venv", "--clear"]).arg(&environment).output();
-        succeeded("python3 -m venv (Debian: apt install python3-venv)", made?)?;
+        let created = Command::new("python3").args(["-m", "venv", "--clear"]).arg(&environment).output();
+        check_output("python3 -m venv (Debian: apt install python3-venv)", created?)?;
         let requirements = directory.join("requirements.txt");
         fs::write(&requirements, packages)?;
         // Compiling all of Ansible's modules takes longer than its test.
         let pip = ["-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check", "--requirement"];
         let installed = Command::new(&self.executable).args(pip).arg(&requirements).output();
-        succeeded("pip install of the foreign clients", installed?).map(|_| ())
+        check_output("pip install of the third-party clients", installed?).map(|_| ())
     }
 
-    /// Where this Python is.
+    /// Returns the path of the interpreter.
     pub fn path(&self) -> &Path {
         &self.executable
     }
@@ -66,11 +66,10 @@ impl Python {
         Command::new(&self.executable)
     }
 
-    /// Runs a script's text with arguments and gives its standard output; an exit code other than 0 is an error with
-    /// its traceback.
+    /// Runs `script` and returns its standard output. A nonzero exit code is an error that includes the traceback.
     pub fn run(&self, script: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let output = self.command().arg("-c").arg(script).args(arguments).output();
-        succeeded("a Python script", output.context("starting Python")?)
+        check_output("a Python script", output.context("starting Python")?)
     }
 }
 
@@ -83,7 +82,7 @@ impl Node {
     /// Installs the clients, unless an earlier run has done so with the same lock file.
     pub fn with_clients() -> anyhow::Result<Self> {
         let directory = binary::target_directory().join("foreign/node");
-        fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
+        fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
         let lock = fs::File::create(directory.join("lock"))?;
         lock.lock().context("waiting for another run that installs the clients")?;
         let stamp = directory.join("installed.json");
@@ -95,29 +94,29 @@ impl Node {
         }
         let install = ["ci", "--ignore-scripts", "--no-audit", "--no-fund"];
         let installed = Command::new("npm").args(install).current_dir(&directory).output();
-        succeeded("npm ci", installed.context("starting npm (Debian: apt install npm)")?)?;
+        check_output("npm ci", installed.context("starting npm (Debian: apt install npm)")?)?;
         fs::write(&stamp, PACKAGE_LOCK)?;
         Ok(Self { directory })
     }
 
-    /// Runs a script's text with arguments and gives its standard output; an exit code other than 0 is an error with
-    /// what it said.
+    /// Runs `script` and returns its standard output. A nonzero exit code is an error that includes the script's
+    /// output.
     pub fn run(&self, script: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let output =
             Command::new("node").args(["-e", script, "--"]).args(arguments).current_dir(&self.directory).output();
-        succeeded("a script of Node.js", output.context("starting Node.js")?)
+        check_output("a Node.js script", output.context("starting Node.js")?)
     }
 }
 
-/// The standard output of a command that ended well.
-fn succeeded(what: &str, output: Output) -> anyhow::Result<String> {
+/// Returns the standard output of a successful command, or an error with all of its output.
+fn check_output(what: &str, output: Output) -> anyhow::Result<String> {
     if !output.status.success() {
         let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        bail!("{what} ended with {}\n{out}{err}", output.status);
+        bail!("{what} exited with {}\n{out}{err}", output.status);
     }
     ensure!(output.stdout.len() < OUTPUT_BYTES_MAX, "{what} printed more than {OUTPUT_BYTES_MAX} bytes");
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// A script that prints more than this has gone wrong.
+/// Maximum size of a script's output. More output indicates a bug.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;

@@ -1,4 +1,4 @@
-//! Clients of a server's gRPC port, as agents connect: TLS that trusts the server CA alone.
+//! gRPC clients that connect to a server as agents do, over TLS that trusts only the server CA.
 
 use std::{fs, sync::Arc};
 
@@ -37,31 +37,31 @@ pub async fn connect(address: &str, roots: ServerRoots) -> anyhow::Result<Certif
     Ok(CertificatesClient::new(channel_to(address, roots).await?))
 }
 
-/// A connection that shows nothing.
+/// Opens a channel without a client certificate.
 pub async fn channel_to(address: &str, roots: ServerRoots) -> anyhow::Result<Channel> {
     channel(ClientDialer::new(Arc::new(Tcp), roots, &clock(), Alpn::Http2), address).await
 }
 
-/// Joins as the agent that the token is for; what it shows its servers from then on.
+/// Joins as the agent that `token` names, and returns the agent's client certificate and key.
 pub async fn join_agent(address: &str, token: &AgentTokenText) -> anyhow::Result<ServerCredential> {
     let key = AwsLcKeyFactory.generate(KeyKind::EcP256)?;
     let signer = AwsLcKeyFactory.signer(&key)?;
     let path = SpiffePath::Agent { datacenter: token.datacenter.clone(), node: token.node.clone() };
-    let own = Identity::Spiffe(SpiffeId { trust_domain: token.trust_domain.clone(), path });
-    let csr = build_csr(&*signer, &RequestedName::Leaf(&own))?;
+    let agent_identity = Identity::Spiffe(SpiffeId { trust_domain: token.trust_domain.clone(), path });
+    let csr = build_csr(&*signer, &RequestedName::Leaf(&agent_identity))?;
     let dialer = ClientDialer::new(Arc::new(Tcp), ServerRoots::Pinned(token.pin), &clock(), Alpn::Http2);
     let request = JoinRequest {
         secret: token.secret.to_vec().into(),
         node_name: token.node.to_string(),
         csr: csr.as_bytes().to_vec().into(),
     };
-    let answer = AgentsClient::new(channel(dialer, address).await?).join(request).await?.into_inner();
-    let chain = std::iter::once(&answer.certificate).chain(&answer.chain).map(|der| Der::from(der.as_ref()));
+    let response = AgentsClient::new(channel(dialer, address).await?).join(request).await?.into_inner();
+    let chain = std::iter::once(&response.certificate).chain(&response.chain).map(|der| Der::from(der.as_ref()));
     let chain: Vec<Der> = chain.collect();
     Ok(ServerCredential { key, chain_pem: pem::encode_certificates(chain.iter()) })
 }
 
-/// A connection that shows what an agent has.
+/// Opens an mTLS channel with an agent's client certificate.
 pub async fn connect_agent(
     address: &str,
     roots: ServerRoots,
@@ -77,9 +77,9 @@ pub async fn connect_agent_over(
     roots: ServerRoots,
     credential: &ServerCredential,
 ) -> anyhow::Result<Channel> {
-    let shown = Arc::new(ServerIdentity::default());
-    shown.set_credential(credential)?;
-    channel(ClientDialer::with_client_identity(network, roots, &clock(), shown), address).await
+    let client_identity = Arc::new(ServerIdentity::default());
+    client_identity.set_credential(credential)?;
+    channel(ClientDialer::with_client_identity(network, roots, &clock(), client_identity), address).await
 }
 
 async fn channel(dialer: ClientDialer, address: &str) -> anyhow::Result<Channel> {
@@ -89,18 +89,18 @@ async fn channel(dialer: ClientDialer, address: &str) -> anyhow::Result<Channel>
         async move { dialer.dial(&address).await.map(TokioIo::new) }
     });
     let endpoint = Endpoint::from_static("https://server.carrack.invalid");
-    endpoint.connect_with_connector(connector).await.context("no connection to the server")
+    endpoint.connect_with_connector(connector).await.context("failed to connect to the server")
 }
 
 fn clock() -> TlsClock {
     TlsClock::new(|| SystemClock.now())
 }
 
-/// A connection to one server, used from tests that are not async.
+/// A blocking client for one server's certificate signing service.
 pub struct Signer(CertificatesClient<Channel>);
 
 impl Signer {
-    /// Connects, trusting what the server put into its data directory for its clients.
+    /// Connects to `server`, and trusts the `server-ca.pem` in its data directory.
     pub fn of(server: &Server) -> anyhow::Result<Self> {
         let path = server.data_directory().join("server-ca.pem");
         let roots = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -108,14 +108,14 @@ impl Signer {
         Ok(Self(runtime().block_on(connect(&address, roots))?))
     }
 
-    /// Asks for a leaf, with this secret in the metadata unless it is empty.
+    /// Requests a certificate. `secret` is sent as the ACL token unless it is empty.
     ///
     /// # Panics
-    /// Panics if the secret is no metadata value.
+    /// Panics if `secret` is not a valid gRPC metadata value.
     pub fn sign(&self, secret: &str, csr: &[u8]) -> Result<SignResponse, Status> {
         let mut request = Request::new(SignRequest { csr: csr.to_vec().into(), slot: String::new() });
         if !secret.is_empty() {
-            let value = secret.parse().expect("the secret is a metadata value");
+            let value = secret.parse().expect("the secret is not a valid metadata value");
             request.metadata_mut().insert("x-consul-token", value);
         }
         let mut client = self.0.clone();

@@ -1,4 +1,4 @@
-//! Plain requests to a server's HTTP API, as `curl` makes them.
+//! A minimal client for a server's HTTP API, comparable to `curl`.
 
 use std::{
     net::SocketAddr,
@@ -9,22 +9,22 @@ use std::{
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-/// No request of a test blocks for longer; less than the patience of a wait, which can then ask again.
+/// Request timeout. It is shorter than the timeout of `wait::until`, which leaves time for a retry.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
-pub struct Answer {
-    /// The status.
+pub struct HttpResponse {
+    /// The status code.
     pub status: u16,
-    /// The headers, in lower case, one line each.
+    /// The headers as name and value pairs, with lowercase names.
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: String,
 }
 
-impl Answer {
-    /// The first header of this name.
+impl HttpResponse {
+    /// Returns the value of the first header called `name`.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
     }
@@ -32,7 +32,7 @@ impl Answer {
     /// The body as JSON.
     ///
     /// # Panics
-    /// Panics if it is something else.
+    /// Panics if the body is not JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error} in {}: {}", self.status, self.body))
@@ -49,10 +49,10 @@ pub struct Http {
 }
 
 impl Http {
-    /// A client of the server at this address, without a token.
+    /// Creates a client for the server at `address`, without an ACL token.
     ///
     /// # Panics
-    /// Panics if no client can be made.
+    /// Panics if the client cannot be built.
     pub fn new(address: SocketAddr) -> Self {
         Self::for_url(format!("http://{address}"), rustls::RootCertStore::empty())
     }
@@ -60,53 +60,53 @@ impl Http {
     pub(crate) fn for_url(base: String, roots: rustls::RootCertStore) -> Self {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let tls = tls.expect("the provider has TLS 1.3").with_root_certificates(roots);
+        let tls = tls.expect("TLS 1.3 is unsupported").with_root_certificates(roots);
         let client = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.with_no_client_auth())
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
             .timeout(TIMEOUT)
             .build();
-        let client = client.expect("an HTTP client can be made");
+        let client = client.expect("failed to build the HTTP client");
         Self { client, base, token: None, headers: Vec::new() }
     }
 
-    /// The same client with a token.
+    /// Returns a copy of the client that sends this ACL token.
     pub fn with_token(&self, token: &str) -> Self {
         Self { token: Some(token.into()), ..self.clone() }
     }
 
-    /// Its token.
+    /// Returns the client's ACL token.
     pub fn token(&self) -> Option<&str> {
         self.token.as_deref()
     }
 
-    /// The same client with a header of its own.
+    /// Returns a copy of the client that adds this header to every request.
     pub fn with_header(&self, name: &str, value: &str) -> Self {
         let mut client = self.clone();
         client.headers.push((name.into(), value.into()));
         client
     }
 
-    /// Sends a request from any thread that is not async.
-    pub fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Answer, String> {
+    /// Sends a request and blocks until the response arrives. Must not be called from async code.
+    pub fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<HttpResponse, String> {
         runtime().block_on(self.send_async(method, path, body))
     }
 
-    /// Sends a request; an error says that no answer came.
-    pub async fn send_async(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Answer, String> {
+    /// Sends a request. An error means that no response arrived.
+    pub async fn send_async(&self, method: &str, path: &str, body: Option<&Value>) -> Result<HttpResponse, String> {
         let method = method.parse().map_err(|error| format!("{error}"))?;
         let request = self.client.request(method, format!("{}{path}", self.base));
         self.execute(if let Some(body) = body { request.json(body) } else { request }).await
     }
 
     /// Posts a form whose fields are already URL-encoded.
-    pub fn post_form(&self, path: &str, form: &str) -> Result<Answer, String> {
+    pub fn post_form(&self, path: &str, form: &str) -> Result<HttpResponse, String> {
         let request = self.client.post(format!("{}{path}", self.base)).body(form.to_owned());
         runtime().block_on(self.execute(request.header("content-type", "application/x-www-form-urlencoded")))
     }
 
-    async fn execute(&self, mut request: reqwest::RequestBuilder) -> Result<Answer, String> {
+    async fn execute(&self, mut request: reqwest::RequestBuilder) -> Result<HttpResponse, String> {
         if let Some(token) = &self.token {
             request = request.header("X-Consul-Token", token);
         }
@@ -120,21 +120,21 @@ impl Http {
         };
         let headers = response.headers().iter().map(header).collect();
         let body = response.text().await.map_err(|error| format!("{error:?}"))?;
-        Ok(Answer { status, headers, body })
+        Ok(HttpResponse { status, headers, body })
     }
 
-    /// Reads a path; anything but 200 is an error with the answer in it.
+    /// Sends a GET request and parses the JSON body. Any status other than 200 is an error that includes the response.
     pub fn read(&self, path: &str) -> Result<Value, String> {
-        let answer = self.send("GET", path, None)?;
-        match answer.status {
-            200 => serde_json::from_str(&answer.body).map_err(|error| format!("{path}: {error}")),
-            status => Err(format!("{path}: {status} {}", answer.body)),
+        let response = self.send("GET", path, None)?;
+        match response.status {
+            200 => serde_json::from_str(&response.body).map_err(|error| format!("{path}: {error}")),
+            status => Err(format!("{path}: {status} {}", response.body)),
         }
     }
 }
 
-/// The runtime behind the requests of tests that are not async.
+/// Returns the runtime that synchronous tests use for async calls.
 pub fn runtime() -> &'static Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
-    RUNTIME.get_or_init(|| Runtime::new().expect("a runtime can be made"))
+    RUNTIME.get_or_init(|| Runtime::new().expect("failed to create a runtime"))
 }

@@ -1,5 +1,5 @@
-//! Servers inside the test's own process, for what cannot be done to a process from outside: a wrong clock, a key maker
-//! of one's own.
+//! Runs servers inside the test process, so that a test can inject dependencies such as a skewed clock or a key
+//! factory.
 
 use std::{
     collections::BTreeMap,
@@ -32,56 +32,56 @@ use tokio::time::{Instant, sleep};
 
 use crate::{http::Http, ports::free_address};
 
-/// How long a condition may take to come true on a busy machine: twice the minute for which a rotation waits for agents
-/// that a restarted server does not know.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// How often it is looked at.
-const LOOK: Duration = Duration::from_millis(20);
+/// Timeout for a condition on a busy machine. It is twice the 60 s for which a rotation waits for agents that a
+/// restarted server does not know.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Interval between two checks of a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The names of the servers, in the order in which they join.
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// The machine's clock, wrong by what a test says.
+/// The system clock plus an offset that the test controls.
 #[derive(Clone, Debug, Default)]
-pub struct WrongClock(Arc<AtomicI64>);
+pub struct SkewedClock(Arc<AtomicI64>);
 
-impl WrongClock {
-    /// Sets how many seconds it is ahead; negative: behind.
+impl SkewedClock {
+    /// Sets the offset in seconds. A negative offset puts the clock behind.
     pub fn set_ahead(&self, seconds: i64) {
         self.0.store(seconds * 1000, Ordering::SeqCst);
     }
 }
 
-impl WallClock for WrongClock {
+impl WallClock for SkewedClock {
     fn now(&self) -> Timestamp {
         Timestamp(SystemClock.now().0.saturating_add_signed(self.0.load(Ordering::SeqCst)))
     }
 }
 
-/// A server of this process that can be stopped and started.
-pub struct Place {
-    /// Its name.
+/// An in-process server that can be stopped and restarted.
+pub struct InProcessNode {
+    /// The node name.
     pub name: String,
-    /// Its clock.
-    pub clock: WrongClock,
+    /// The server's wall clock.
+    pub clock: SkewedClock,
     /// The server, while it runs.
     pub server: Option<Server>,
     config: Config,
 }
 
-/// Further settings of each server, by their keys.
+/// Extra settings for every server, as key and value pairs.
 type Settings = Vec<(&'static str, String)>;
 
-/// A datacenter of this process.
+/// A datacenter of in-process servers.
 pub struct Datacenter {
     /// The servers.
-    pub places: Vec<Place>,
+    pub nodes: Vec<InProcessNode>,
     name: String,
     settings: Settings,
     directory: TempDir,
 }
 
-impl Place {
+impl InProcessNode {
     fn new(name: &str, datacenter: &str, settings: &Settings, directory: &Path) -> Self {
         let at = || free_address().to_string();
         let mut flags = BTreeMap::from([
@@ -97,42 +97,42 @@ impl Place {
         ]);
         flags.extend(settings.iter().map(|(key, value)| (*key, value.clone())));
         let layers = Layers { file: None, environment: BTreeMap::new(), flags, ..Layers::default() };
-        let config = config::load(&layers, Purpose::Bootstrap).expect("the settings are right").config;
-        Self { name: name.into(), clock: WrongClock::default(), server: None, config }
+        let config = config::load(&layers, Purpose::Bootstrap).expect("invalid settings").config;
+        Self { name: name.into(), clock: SkewedClock::default(), server: None, config }
     }
 
-    /// Where it keeps its data.
+    /// Returns the path of the data directory.
     pub fn data_directory(&self) -> &PathBuf {
         &self.config.data_dir
     }
 
-    /// A client of its plain HTTP listener.
+    /// Returns a client for the server's plain HTTP listener.
     ///
     /// # Panics
-    /// Panics if it has none.
+    /// Panics if the listener is disabled.
     pub fn client(&self) -> Http {
-        Http::new(self.config.listen.http.expect("it listens for plain HTTP"))
+        Http::new(self.config.listen.http.expect("the HTTP listener is disabled"))
     }
 
-    /// Starts it.
+    /// Starts the server.
     pub async fn start(&mut self, start: StartMode) -> anyhow::Result<()> {
-        // A program that another test starts has the files of this process until it runs, and with them the lock of a
-        // server that was stopped.
+        // A child process of another test inherits this process's file descriptors until it calls `exec`. It can
+        // therefore still hold the lock of a stopped server.
         let lock = self.config.data_dir.join("lock");
-        // Unlocked, not only closed: such a program may have this file too.
+        // Unlock explicitly. Closing is not enough, because such a child may have inherited this descriptor too.
         let is_unused = |file: File| file.try_lock().is_ok() && file.unlock().is_ok();
-        until("nobody uses its data directory", || File::open(&lock).map_or(true, is_unused)).await?;
-        // A test's runtime that ends takes a server's tasks one by one; that must not end the process of the other
-        // tests.
+        until("the data directory is unlocked", || File::open(&lock).map_or(true, is_unused)).await?;
+        // A test's runtime drops the server's tasks one by one when it shuts down. The resulting fatal error must not
+        // exit the process, which other tests share.
         let name = self.name.clone();
-        let fatal: FatalHook = Arc::new(move |reason| tracing::error!("server {name} cannot go on: {reason}"));
+        let fatal: FatalHook = Arc::new(move |reason| tracing::error!("server {name} hit a fatal error: {reason}"));
         let wall_clock = Arc::new(self.clock.clone());
         let ports = ServerPorts { wall_clock, fatal, ..ServerPorts::for_host()? };
         self.server = Some(Server::start(self.config.clone(), start, ports).await?);
         Ok(())
     }
 
-    /// Stops it cleanly.
+    /// Stops the server gracefully.
     pub async fn stop(&mut self) {
         if let Some(server) = self.server.take() {
             server.stop().await;
@@ -142,38 +142,38 @@ impl Place {
     /// The running server.
     ///
     /// # Panics
-    /// Panics if it does not run.
+    /// Panics if the server is not running.
     pub fn running(&self) -> &Server {
-        self.server.as_ref().expect("the server runs")
+        self.server.as_ref().expect("the server is not running")
     }
 }
 
 impl Datacenter {
-    /// A datacenter of `size` servers that all issue.
+    /// Forms a datacenter of `size` servers, and waits until all of them can issue certificates.
     pub async fn form(size: usize) -> anyhow::Result<Self> {
-        Self::begin(size, "dc1", Settings::new(), StartMode::Bootstrap).await
+        Self::bootstrap(size, "dc1", Settings::new(), StartMode::Bootstrap).await
     }
 
-    /// A secondary of `size` servers with these settings that all issue.
+    /// Like [`Self::form`], for a secondary datacenter with extra settings.
     pub async fn form_secondary(
         size: usize,
         name: &str,
         settings: &[(&'static str, &str)],
         primary: &Self,
     ) -> anyhow::Result<Self> {
-        let context = primary.places[0].running().context();
+        let context = primary.nodes[0].running().context();
         let datacenter = Name::parse("datacenter", name)?;
         let token = create_federation_token(context, datacenter, TOKEN_TTL_DEFAULT).await?.0;
         let settings = settings.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
-        Self::begin(size, name, settings, StartMode::BootstrapSecondary(token)).await
+        Self::bootstrap(size, name, settings, StartMode::BootstrapSecondary(token)).await
     }
 
-    async fn begin(size: usize, name: &str, settings: Settings, start: StartMode) -> anyhow::Result<Self> {
+    async fn bootstrap(size: usize, name: &str, settings: Settings, start: StartMode) -> anyhow::Result<Self> {
         show_logs();
         let directory = tempfile::tempdir()?;
-        let mut first = Place::new(NAMES[0], name, &settings, directory.path());
+        let mut first = InProcessNode::new(NAMES[0], name, &settings, directory.path());
         first.start(start).await?;
-        let mut datacenter = Self { places: vec![first], name: name.into(), settings, directory };
+        let mut datacenter = Self { nodes: vec![first], name: name.into(), settings, directory };
         datacenter.wait_until_all_issue().await?;
         for name in &NAMES[1..size] {
             datacenter.add(name).await?;
@@ -181,21 +181,21 @@ impl Datacenter {
         Ok(datacenter)
     }
 
-    /// Adds a server, and waits until everybody votes and issues.
+    /// Adds a server, and waits until all servers are voters and can issue certificates.
     pub async fn add(&mut self, name: &str) -> anyhow::Result<()> {
-        let mut place = Place::new(name, &self.name, &self.settings, self.directory.path());
-        let first = self.places[0].running().context();
+        let mut node = InProcessNode::new(name, &self.name, &self.settings, self.directory.path());
+        let first = self.nodes[0].running().context();
         let token = create_join_token(first, Name::parse("node name", name)?, TOKEN_TTL_DEFAULT, None, None).await?.0;
-        place.start(StartMode::Join(token)).await?;
-        self.places.push(place);
+        node.start(StartMode::Join(token)).await?;
+        self.nodes.push(node);
         self.wait_until_all_issue().await
     }
 
-    /// Waits until every running server votes and has an issuer, as each of them sees it.
+    /// Waits until every running server sees all servers as voters with a live issuer.
     pub async fn wait_until_all_issue(&self) -> anyhow::Result<()> {
-        let size = self.places.len();
-        until("every server votes and issues", || {
-            self.places.iter().filter_map(|place| place.server.as_ref()).all(|server| {
+        let size = self.nodes.len();
+        until("every server is a voter and has an issuer", || {
+            self.nodes.iter().filter_map(|node| node.server.as_ref()).all(|server| {
                 let context = server.context();
                 let applied = context.replica.state();
                 let live = applied.state.issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
@@ -207,38 +207,36 @@ impl Datacenter {
         .await
     }
 
-    /// The position of the leader.
+    /// Waits for a leader, and returns its index in `nodes`.
     pub async fn leader(&self) -> anyhow::Result<usize> {
         let mut found = None;
-        until("a leader that admits commands", || {
-            found = self.places.iter().position(|place| {
-                place
-                    .server
+        until("a leader is ready to accept commands", || {
+            found = self.nodes.iter().position(|node| {
+                node.server
                     .as_ref()
                     .is_some_and(|server| server.context().replica.status().leadership.is_ready_leader())
             });
             found.is_some()
         })
         .await?;
-        found.ok_or_else(|| anyhow::anyhow!("no server leads"))
+        found.ok_or_else(|| anyhow::anyhow!("there is no leader"))
     }
 }
 
-/// Prints what the servers log, if a filter is set in [`FILTER_VARIABLE`]: for whoever looks for the cause of a
-/// failure.
+/// Prints the servers' logs if [`FILTER_VARIABLE`] sets a filter. Use it to debug a failing test.
 fn show_logs() {
     if let Ok(level) = std::env::var(FILTER_VARIABLE) {
-        // Another test of this process may have begun it already.
+        // Another test in this process may have initialized logging already.
         drop(logs::init(&LogSettings { format: LogFormat::Json, level }, None));
     }
 }
 
 /// Waits until a condition holds.
-pub async fn until(what: &str, mut is_so: impl FnMut() -> bool) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_so() {
-        anyhow::ensure!(Instant::now() < deadline, "it did not come true within {} s: {what}", PATIENCE.as_secs());
-        sleep(LOOK).await;
+pub async fn until(what: &str, mut condition: impl FnMut() -> bool) -> anyhow::Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        anyhow::ensure!(Instant::now() < deadline, "timed out after {} s waiting until: {what}", TIMEOUT.as_secs());
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! A Kubernetes API server as far as logins know one: HTTPS with a CA of its own, and the answers that a real
-//! kube-apiserver was seen to give. It can fail, hang and lie.
+//! A mock Kubernetes API server for login tests. It serves HTTPS with its own CA, and its responses are modeled on
+//! those of a real kube-apiserver. Tests can make it fail, hang or return wrong data.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,35 +29,35 @@ use uuid::Uuid;
 
 use crate::{binary, http::runtime, script};
 
-/// For whom tokens are that name nobody.
-const OWN_AUDIENCE: &str = "https://kubernetes.default.svc.cluster.local";
-/// What a reviewer of carrack's needs.
-const REVIEWER: [&str; 2] = ["create tokenreviews", "get serviceaccounts"];
+/// The default audience of a token: the API server itself.
+const DEFAULT_AUDIENCE: &str = "https://kubernetes.default.svc.cluster.local";
+/// The permissions that carrack's token reviewer needs.
+const REVIEWER_PERMISSIONS: [&str; 2] = ["create tokenreviews", "get serviceaccounts"];
 
-/// Shows a directory where pods have their secrets, to the process alone that it becomes.
+/// A shell script that mounts the directory `$0` at a pod's service account path, and then executes its arguments.
 const IN_POD: &str = "mount -t tmpfs carrack-test /run && mkdir -p /run/secrets/kubernetes.io/serviceaccount \
 && mount --bind \"$0\" /run/secrets/kubernetes.io/serviceaccount && exec \"$@\"";
 
-/// What goes wrong.
+/// A fault to inject into the mock API server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Every request is answered with this status.
+    /// Every request gets this status.
     Status(u16),
-    /// No request is answered.
-    Silence,
-    /// Every good token is said to be of this user.
+    /// Every request hangs without a response.
+    Hang,
+    /// The review of every valid token reports this user name.
     User(String),
-    /// No audience is confirmed, as before audiences were known.
+    /// Token reviews omit the audiences, as on API servers that predate audience support.
     NoAudiences,
     /// Requests for objects in namespaces that start with this prefix get this status.
     Namespaces(&'static str, u16),
 }
 
-/// The API server of a cluster.
+/// A mock Kubernetes API server.
 pub struct Kubernetes {
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
-    /// Its CA in PEM.
+    /// The CA certificate in PEM.
     pub ca: String,
     objects: Arc<Mutex<Objects>>,
 }
@@ -65,16 +65,16 @@ pub struct Kubernetes {
 #[derive(Default)]
 struct Objects {
     accounts: BTreeMap<(String, String), Account>,
-    /// Every good token, with its user. As with the real one, a deletion is not heard of at once.
-    tokens: BTreeMap<String, Issued>,
-    rights: BTreeSet<(String, String)>,
+    /// The valid tokens and their users. As in Kubernetes, deleting an account does not invalidate them immediately.
+    tokens: BTreeMap<String, TokenInfo>,
+    permissions: BTreeSet<(String, String)>,
     /// The data of every ConfigMap, by namespace and name.
     config_maps: BTreeMap<(String, String), Value>,
     fault: Option<Fault>,
-    /// How many requests are still refused with 503.
+    /// Number of upcoming requests to reject with 503.
     refused: usize,
     connections: usize,
-    made: u128,
+    last_id: u128,
 }
 
 #[derive(Clone)]
@@ -84,31 +84,31 @@ struct Account {
 }
 
 #[derive(Clone)]
-struct Issued {
+struct TokenInfo {
     namespace: String,
     name: String,
     uid: String,
     audiences: Vec<String>,
 }
 
-impl Issued {
+impl TokenInfo {
     fn user(&self) -> String {
         format!("system:serviceaccount:{}:{}", self.namespace, self.name)
     }
 }
 
 impl Kubernetes {
-    /// Starts one on a free port of loopback.
+    /// Starts the server on a free loopback port.
     ///
     /// # Panics
     /// Panics if no port is free.
     pub fn start() -> Self {
-        let (ca, config) = certified();
+        let (ca, config) = generate_tls_config();
         let objects = Arc::<Mutex<Objects>>::default();
         let (acceptor, served) = (TlsAcceptor::from(Arc::new(config)), objects.clone());
         let address = runtime().block_on(async move {
-            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-            let address = listener.local_addr().expect("a listener has an address");
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind a loopback port");
+            let address = listener.local_addr().expect("the listener has no address");
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
                     tokio::spawn(serve(acceptor.clone(), stream, served.clone()));
@@ -119,12 +119,13 @@ impl Kubernetes {
         Self { address, ca, objects }
     }
 
-    /// One with an account `web` in the namespace `shop`, and the token of a reviewer that may do what it is for.
+    /// Starts a server with the service account `shop/web`. Also returns the token of a reviewer with the required
+    /// permissions.
     pub fn with_reviewer() -> (Self, String) {
         let kubernetes = Self::start();
-        kubernetes.make_account("shop", "web");
-        kubernetes.make_account("carrack", "reviewer");
-        kubernetes.allow("carrack", "reviewer", &REVIEWER);
+        kubernetes.create_account("shop", "web");
+        kubernetes.create_account("carrack", "reviewer");
+        kubernetes.allow("carrack", "reviewer", &REVIEWER_PERMISSIONS);
         let token = kubernetes.token("carrack", "reviewer", &[]);
         (kubernetes, token)
     }
@@ -133,15 +134,15 @@ impl Kubernetes {
         self.objects.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes a service account, or makes it anew.
-    pub fn make_account(&self, namespace: &str, name: &str) {
+    /// Creates a service account, or recreates it with a new UID.
+    pub fn create_account(&self, namespace: &str, name: &str) {
         let mut objects = self.objects();
-        objects.made += 1;
-        let uid = Uuid::from_u128(0x8f7b_2c1d_0000_4000_8000_0000_0000_0000 + objects.made).to_string();
+        objects.last_id += 1;
+        let uid = Uuid::from_u128(0x8f7b_2c1d_0000_4000_8000_0000_0000_0000 + objects.last_id).to_string();
         objects.accounts.insert((namespace.into(), name.into()), Account { uid, annotations: BTreeMap::new() });
     }
 
-    /// Deletes a service account. Its tokens are good for a while.
+    /// Deletes a service account. Its tokens remain valid, as they do for a short time in Kubernetes.
     pub fn delete_account(&self, namespace: &str, name: &str) {
         self.objects().accounts.remove(&(namespace.to_owned(), name.to_owned()));
     }
@@ -149,20 +150,23 @@ impl Kubernetes {
     /// Annotates a service account.
     ///
     /// # Panics
-    /// Panics if there is none.
+    /// Panics if there is no such account.
     pub fn annotate(&self, namespace: &str, name: &str, annotation: &str, text: &str) {
         let mut objects = self.objects();
-        let account = objects.accounts.get_mut(&(namespace.to_owned(), name.to_owned())).expect("it is there");
+        let account =
+            objects.accounts.get_mut(&(namespace.to_owned(), name.to_owned())).expect("no such service account");
         account.annotations.insert(annotation.into(), text.into());
     }
 
-    /// Lets a service account do such things as `get serviceaccounts`.
-    pub fn allow(&self, namespace: &str, name: &str, rights: &[&str]) {
+    /// Grants permissions such as `get serviceaccounts` to a service account.
+    pub fn allow(&self, namespace: &str, name: &str, permissions: &[&str]) {
         let user = format!("system:serviceaccount:{namespace}:{name}");
-        self.objects().rights.extend(rights.iter().map(|right| (user.clone(), (*right).to_owned())));
+        self.objects()
+            .permissions
+            .extend(permissions.iter().map(|permission| (user.clone(), (*permission).to_owned())));
     }
 
-    /// Signs a token for a service account; without audiences for this API server.
+    /// Signs a token for a service account. If `audiences` is empty, the audience is this API server.
     ///
     /// # Panics
     /// Panics if there is no such account.
@@ -181,13 +185,13 @@ impl Kubernetes {
 
     fn sign(&self, namespace: &str, name: &str, audiences: &[&str], lifetime_seconds: Option<u64>) -> String {
         let mut objects = self.objects();
-        objects.made += 1;
-        let account = objects.accounts.get(&(namespace.to_owned(), name.to_owned())).expect("it is there");
-        let audiences = if audiences.is_empty() { &[OWN_AUDIENCE] } else { audiences };
+        objects.last_id += 1;
+        let account = objects.accounts.get(&(namespace.to_owned(), name.to_owned())).expect("no such service account");
+        let audiences = if audiences.is_empty() { &[DEFAULT_AUDIENCE] } else { audiences };
         let audiences = audiences.iter().map(|audience| (*audience).to_owned()).collect();
-        let issued = Issued { namespace: namespace.into(), name: name.into(), uid: account.uid.clone(), audiences };
+        let issued = TokenInfo { namespace: namespace.into(), name: name.into(), uid: account.uid.clone(), audiences };
         let mut claims = json!({
-            "aud": issued.audiences, "iss": OWN_AUDIENCE, "sub": issued.user(), "jti": objects.made.to_string(),
+            "aud": issued.audiences, "iss": DEFAULT_AUDIENCE, "sub": issued.user(), "jti": objects.last_id.to_string(),
             "kubernetes.io": { "namespace": namespace, "serviceaccount": { "name": name, "uid": issued.uid } },
         });
         if let Some(seconds) = lifetime_seconds {
@@ -195,39 +199,39 @@ impl Kubernetes {
             (claims["iat"], claims["exp"]) = (json!(now), json!(now + seconds));
         }
         let parts = [r#"{"alg":"RS256","kid":"of-the-cluster"}"#.to_owned(), claims.to_string()];
-        // Nobody but this server verifies it, and it knows what it has signed.
-        let signature = format!("{:0256x}", objects.made);
+        // The signature is fake. Only this server verifies tokens, and it does so by looking them up.
+        let signature = format!("{:0256x}", objects.last_id);
         let token = parts.into_iter().chain([signature]).map(|part| URL_SAFE_NO_PAD.encode(part));
         let token = token.collect::<Vec<_>>().join(".");
         objects.tokens.insert(token.clone(), issued);
         token
     }
 
-    /// The data of a ConfigMap; null: there is none.
+    /// Returns the data of a ConfigMap, or null if it does not exist.
     pub fn config_map(&self, namespace: &str, name: &str) -> Value {
         self.objects().config_maps.get(&(namespace.to_owned(), name.to_owned())).cloned().unwrap_or_default()
     }
 
-    /// The token is good no more.
-    pub fn end_token(&self, token: &str) {
+    /// Invalidates a token.
+    pub fn invalidate_token(&self, token: &str) {
         self.objects().tokens.remove(token);
     }
 
-    /// Goes wrong in this way from now on, or in none.
+    /// Injects a fault into all later requests. `None` clears the fault.
     pub fn fail(&self, fault: Option<Fault>) {
         self.objects().fault = fault;
     }
 
-    /// Refuses this many requests with 503, and is well then.
+    /// Rejects the next `count` requests with 503.
     pub fn refuse(&self, count: usize) {
         self.objects().refused = count;
     }
 
-    /// A `carrack` that runs in a pod: Kubernetes tells it the address of the API server, and what is in `files` is
-    /// where pods have their token and their CA.
+    /// Writes a wrapper script that runs `carrack` as if in a pod, and returns its path. The script exports the API
+    /// server's address and mounts `files` as the service account directory (token and CA).
     ///
     /// # Panics
-    /// Panics if it cannot be written.
+    /// Panics if the script cannot be written.
     pub fn pod(&self, files: &Path) -> PathBuf {
         let program = files.with_extension("pod");
         let user = if geteuid().is_root() { "" } else { "--user --map-root-user " };
@@ -243,55 +247,59 @@ exec unshare --mount --propagation private {user}sh -c '{IN_POD}' '{}' '{}' \"$@
         program
     }
 
-    /// How many connections were made to it.
+    /// Returns the number of TLS connections accepted so far.
     pub fn connections(&self) -> usize {
         self.objects().connections
     }
 }
 
-/// A CA, and a server certificate under it.
-fn certified() -> (String, ServerConfig) {
-    let key = KeyPair::generate().expect("a key can be made");
+/// Generates a CA, and a TLS configuration with a server certificate that the CA signed.
+fn generate_tls_config() -> (String, ServerConfig) {
+    let key = KeyPair::generate().expect("failed to generate a key");
     let mut ca = CertificateParams::default();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     ca.distinguished_name.push(rcgen::DnType::CommonName, "kubernetes");
-    let root = ca.self_signed(&key).expect("it signs itself").pem();
-    let own = KeyPair::generate().expect("a key can be made");
+    let root = ca.self_signed(&key).expect("failed to self-sign the CA").pem();
+    let server_key = KeyPair::generate().expect("failed to generate a key");
     let names = ["127.0.0.1", "localhost", "kubernetes.default.svc"].map(Into::into);
-    let leaf = CertificateParams::new(names).expect("they are names").signed_by(&own, &Issuer::new(ca, key));
-    let leaf = leaf.expect("it signs").der().clone();
-    let own = PrivateKeyDer::from_pem_slice(own.serialize_pem().as_bytes()).expect("it is a key");
+    let leaf = CertificateParams::new(names).expect("invalid names").signed_by(&server_key, &Issuer::new(ca, key));
+    let leaf = leaf.expect("failed to sign the server certificate").der().clone();
+    let server_key = PrivateKeyDer::from_pem_slice(server_key.serialize_pem().as_bytes()).expect("invalid private key");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.expect("the provider has them").with_no_client_auth().with_single_cert(vec![leaf], own);
-    (root, config.expect("the key is that of the certificate"))
+    let config =
+        config.expect("unsupported TLS versions").with_no_client_auth().with_single_cert(vec![leaf], server_key);
+    (root, config.expect("the key does not match the certificate"))
 }
 
 async fn serve(acceptor: TlsAcceptor, stream: TcpStream, objects: Arc<Mutex<Objects>>) {
     let Ok(stream) = acceptor.accept(stream).await else { return };
     objects.lock().unwrap_or_else(PoisonError::into_inner).connections += 1;
-    let service = service_fn(move |request| answer(request, objects.clone()));
-    // Whoever asks may go away.
+    let service = service_fn(move |request| respond(request, objects.clone()));
+    // The client may disconnect at any time.
     drop(http1::Builder::new().serve_connection(TokioIo::new(stream), service).await);
 }
 
-async fn answer(request: Request<Incoming>, objects: Arc<Mutex<Objects>>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn respond(
+    request: Request<Incoming>,
+    objects: Arc<Mutex<Objects>>,
+) -> Result<Response<Full<Bytes>>, Infallible> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
     let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
     let bearer = head.headers.get("authorization").and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-    let answered = {
+    let reply = {
         let mut objects = objects.lock().unwrap_or_else(PoisonError::into_inner);
-        objects.answer(head.method.as_str(), head.uri.path(), bearer.unwrap_or_default(), &body)
+        objects.respond(head.method.as_str(), head.uri.path(), bearer.unwrap_or_default(), &body)
     };
-    let Some((status, body)) = answered else {
+    let Some((status, body)) = reply else {
         loop {
             std::future::pending::<()>().await;
         }
     };
     let mut response = Response::new(Full::new(Bytes::from(body.to_string())));
-    *response.status_mut() = status.try_into().expect("it is a status");
-    response.headers_mut().insert("content-type", "application/json".parse().expect("it is a value"));
+    *response.status_mut() = status.try_into().expect("invalid status code");
+    response.headers_mut().insert("content-type", "application/json".parse().expect("invalid header value"));
     Ok(response)
 }
 
@@ -304,14 +312,14 @@ fn failure(code: u16, reason: &str, message: &str, details: &Value) -> (u16, Val
 }
 
 impl Objects {
-    /// `None`: it is silent.
-    fn answer(&mut self, method: &str, path: &str, bearer: &str, body: &Value) -> Option<(u16, Value)> {
+    /// Returns the status and the body, or `None` if the request should hang.
+    fn respond(&mut self, method: &str, path: &str, bearer: &str, body: &Value) -> Option<(u16, Value)> {
         if self.refused > 0 {
             self.refused -= 1;
             return Some(failure(503, "ServiceUnavailable", "apiserver is shutting down", &Value::Null));
         }
         match &self.fault {
-            Some(Fault::Silence) => return None,
+            Some(Fault::Hang) => return None,
             Some(Fault::Status(status)) => {
                 return Some(failure(*status, "InternalError", "it goes wrong", &Value::Null));
             }
@@ -320,26 +328,31 @@ impl Objects {
             }
             _ => {}
         }
-        let is_own = |issued: &&Issued| issued.audiences.iter().any(|audience| audience == OWN_AUDIENCE);
-        let Some(user) = self.tokens.get(bearer).filter(is_own).map(Issued::user) else {
+        let is_own = |issued: &&TokenInfo| issued.audiences.iter().any(|audience| audience == DEFAULT_AUDIENCE);
+        let Some(user) = self.tokens.get(bearer).filter(is_own).map(TokenInfo::user) else {
             return Some(failure(401, "Unauthorized", "Unauthorized", &Value::Null));
         };
-        let may = |right: &str| self.rights.contains(&(user.clone(), right.to_owned()));
-        let forbidden = |right: &str| {
-            let (verb, resource) = right.split_once(' ').unwrap_or_default();
+        let may = |permission: &str| self.permissions.contains(&(user.clone(), permission.to_owned()));
+        let forbidden = |permission: &str| {
+            let (verb, resource) = permission.split_once(' ').unwrap_or_default();
             let message = format!("{resource} is forbidden: User \"{user}\" cannot {verb} resource \"{resource}\"");
             failure(403, "Forbidden", &message, &json!({ "kind": resource }))
         };
         Some(match (method, path) {
-            ("POST", "/apis/authentication.k8s.io/v1/tokenreviews") if !may(REVIEWER[0]) => forbidden(REVIEWER[0]),
+            ("POST", "/apis/authentication.k8s.io/v1/tokenreviews") if !may(REVIEWER_PERMISSIONS[0]) => {
+                forbidden(REVIEWER_PERMISSIONS[0])
+            }
             ("POST", "/apis/authentication.k8s.io/v1/tokenreviews") => (201, self.review(body)),
             ("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews") => {
-                let asked = &body["spec"]["resourceAttributes"];
-                let right = [&asked["verb"], &asked["resource"]].map(|part| part.as_str().unwrap_or_default());
-                (201, json!({ "kind": "SelfSubjectAccessReview", "status": { "allowed": may(&right.join(" ")) } }))
+                let requested = &body["spec"]["resourceAttributes"];
+                let permission =
+                    [&requested["verb"], &requested["resource"]].map(|part| part.as_str().unwrap_or_default());
+                (201, json!({ "kind": "SelfSubjectAccessReview", "status": { "allowed": may(&permission.join(" ")) } }))
             }
             ("GET", path) => match path.split('/').collect::<Vec<_>>()[..] {
-                ["", "api", "v1", "namespaces", _, "serviceaccounts", _] if !may(REVIEWER[1]) => forbidden(REVIEWER[1]),
+                ["", "api", "v1", "namespaces", _, "serviceaccounts", _] if !may(REVIEWER_PERMISSIONS[1]) => {
+                    forbidden(REVIEWER_PERMISSIONS[1])
+                }
                 ["", "api", "v1", "namespaces", namespace, "serviceaccounts", name] => self.account(namespace, name),
                 _ => failure(404, "NotFound", "the server could not find the requested resource", &json!({})),
             },
@@ -359,21 +372,22 @@ impl Objects {
 
     fn review(&self, body: &Value) -> Value {
         let spec = &body["spec"];
-        let asked = spec["audiences"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        let mut asked: Vec<&str> = asked.collect();
-        if asked.is_empty() {
-            asked.push(OWN_AUDIENCE);
+        let requested = spec["audiences"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let mut requested: Vec<&str> = requested.collect();
+        if requested.is_empty() {
+            requested.push(DEFAULT_AUDIENCE);
         }
         let issued = self.tokens.get(spec["token"].as_str().unwrap_or_default());
         let confirmed = issued.map(|issued| {
-            let both = asked.iter().filter(|asked| issued.audiences.iter().any(|audience| audience == *asked));
+            let both =
+                requested.iter().filter(|requested| issued.audiences.iter().any(|audience| audience == *requested));
             (issued, both.collect::<Vec<_>>())
         });
         let status = match confirmed {
             None => json!({ "user": {}, "error": "[invalid bearer token, token lookup failed]" }),
             Some((issued, confirmed)) if confirmed.is_empty() && self.fault != Some(Fault::NoAudiences) => {
                 let text =
-                    format!("token audiences {:?} is invalid for the target audiences {asked:?}", issued.audiences);
+                    format!("token audiences {:?} is invalid for the target audiences {requested:?}", issued.audiences);
                 json!({ "user": {}, "error": format!("[invalid bearer token, {text}]") })
             }
             Some((issued, confirmed)) => {
@@ -382,7 +396,7 @@ impl Objects {
                     _ => issued.user(),
                 };
                 let groups = ["system:serviceaccounts", "system:authenticated"];
-                // The real one knows of a projected token for which pod it was made.
+                // A real API server reports the pod that a projected token is bound to.
                 let extra = json!({
                     "authentication.kubernetes.io/pod-name": [format!("{}-1", issued.name)],
                     "authentication.kubernetes.io/pod-uid": [format!("pod-of-{}", issued.uid)],

@@ -1,4 +1,4 @@
-//! A leaf as `carrack leaf get` writes it.
+//! Issues a certificate with `carrack leaf get`, and locates the files that the command writes.
 
 use std::path::Path;
 
@@ -6,44 +6,44 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 
-/// The files of a leaf, and who it is.
+/// The identity of a leaf certificate and the paths of its files.
 #[derive(Clone, Debug)]
 pub struct LeafFiles {
-    /// Its SPIFFE id.
+    /// The SPIFFE ID.
     pub identity: String,
-    /// The roots that its own datacenter serves.
+    /// Path of the trust bundle of the issuing datacenter.
     pub roots: String,
-    /// The issuers between it and a root.
+    /// Path of the intermediate certificates.
     pub chain: String,
-    /// Itself, and its chain.
+    /// Path of the certificate, followed by its chain.
     pub leaf: String,
-    /// Its key.
+    /// Path of the private key.
     pub key: String,
 }
 
 impl LeafFiles {
-    /// Has a leaf of a service made by some server of the cluster, in a directory of its own under `directory`.
+    /// Issues a certificate for `service`, and writes its files to a subdirectory of `directory`.
     ///
     /// # Panics
-    /// Panics if none is made.
+    /// Panics if issuance fails.
     #[track_caller]
-    pub fn make(cluster: &Cluster, service: &str, directory: &Path) -> Self {
-        Self::make_of_kind(cluster, service, "ec-p256", directory)
+    pub fn generate(cluster: &Cluster, service: &str, directory: &Path) -> Self {
+        Self::generate_with_key_type(cluster, service, "ec-p256", directory)
     }
 
-    /// The same with a key of this kind.
+    /// Like [`Self::generate`], with a key of the given type.
     ///
     /// # Panics
-    /// Panics if none is made.
+    /// Panics if issuance fails.
     #[track_caller]
-    pub fn make_of_kind(cluster: &Cluster, service: &str, kind: &str, directory: &Path) -> Self {
+    pub fn generate_with_key_type(cluster: &Cluster, service: &str, kind: &str, directory: &Path) -> Self {
         let out = directory.join(format!("{service}-{kind}"));
-        let out = out.to_str().expect("the directory is text");
+        let out = out.to_str().expect("the path is not UTF-8");
         let arguments = ["leaf", "get", service, "--key", kind, "--out", out, "--format", "json"];
-        let made: Value = cluster.carrack(&arguments).expect_json();
+        let output: Value = cluster.carrack(&arguments).expect_json();
         let file = |name: &str| format!("{out}/{name}");
         Self {
-            identity: made["SpiffeID"].as_str().expect("a leaf has an identity").to_owned(),
+            identity: output["SpiffeID"].as_str().expect("the output has no `SpiffeID`").to_owned(),
             roots: file("roots.pem"),
             chain: file("chain.pem"),
             leaf: file(&format!("{service}.pem")),

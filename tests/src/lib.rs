@@ -1,5 +1,5 @@
-//! The harness that runs real `carrack` processes for the black-box tests and benches: nothing of it reaches into a
-//! server. What a test waits for is a condition with a deadline; when one fails, the servers' logs are shown.
+//! The harness that runs real `carrack` processes for the black-box tests and benchmarks. Tests wait for conditions
+//! with a timeout. When a test fails, the harness prints the servers' logs.
 
 pub mod agent;
 pub mod apiserver;

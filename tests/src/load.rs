@@ -1,5 +1,5 @@
-//! Clients that ask for certificates all the time, each one request after the other and each request at the next
-//! server. They keep what they receive.
+//! Generates issuance load. Each client sends one signing request at a time, round-robin across the servers, and
+//! records the certificates that it receives.
 
 use std::{
     sync::{
@@ -20,98 +20,104 @@ use serde_json::{Value, json};
 
 use crate::{
     cluster::Cluster,
-    http::{Answer, Http},
+    http::{Http, HttpResponse},
     wait,
 };
 
-/// After a refusal, before the next server is asked: clients do not burn the CPU that an election needs.
-const PAUSE: Duration = Duration::from_millis(10);
-/// A PEM certificate is smaller.
+/// Delay after a failed request, so that the clients do not use the CPU time that an election needs.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+/// Upper bound on the size of a PEM certificate.
 const CERTIFICATE_BYTES_MAX: usize = 16 << 10;
 
 /// A certificate that a client received.
 #[derive(Clone, Debug)]
 pub struct Received {
-    /// Its serial number, as the answer says.
+    /// The serial number from the response.
     pub serial: String,
-    /// SHA-256 of its DER.
+    /// The SHA-256 digest of the DER certificate.
     pub digest: String,
-    /// When it was asked for.
-    pub asked_at: Instant,
-    /// When it came.
+    /// When the request was sent.
+    pub requested_at: Instant,
+    /// When the response arrived.
     pub received_at: Instant,
 }
 
-/// What all clients have seen.
+/// The combined results of all clients.
 #[derive(Debug, Default)]
-struct Seen {
+struct LoadResults {
     received: Vec<Received>,
-    /// Answers that a client must never get, whatever happens to servers.
-    wrong: Vec<String>,
+    /// Responses that are never acceptable, even while servers fail.
+    unexpected: Vec<String>,
 }
 
-/// Running clients. Dropped, they stop.
+/// Running load clients. They stop on drop.
 pub struct Load {
     is_stopping: Arc<AtomicBool>,
-    seen: Arc<Mutex<Seen>>,
+    results: Arc<Mutex<LoadResults>>,
     clients: Vec<JoinHandle<()>>,
 }
 
 impl Load {
-    /// Starts so many clients of a cluster.
+    /// Starts `clients` client threads against `cluster`.
     pub fn start(cluster: &Cluster, clients: usize) -> Self {
         let is_stopping = Arc::new(AtomicBool::new(false));
-        let seen = Arc::new(Mutex::new(Seen::default()));
+        let results = Arc::new(Mutex::new(LoadResults::default()));
         let servers: Vec<Http> =
             cluster.servers.iter().map(|server| server.client().with_token(&cluster.token)).collect();
         let start = |number: usize| {
-            let (is_stopping, seen, servers) = (is_stopping.clone(), seen.clone(), servers.clone());
+            let (is_stopping, results, servers) = (is_stopping.clone(), results.clone(), servers.clone());
             let body = json!({ "Csr": csr(cluster, &format!("load-{number}")) });
-            thread::spawn(move || run(number, &servers, &body, &is_stopping, &seen))
+            thread::spawn(move || run(number, &servers, &body, &is_stopping, &results))
         };
         let clients = (0..clients).map(start).collect();
-        Self { is_stopping, seen, clients }
+        Self { is_stopping, results, clients }
     }
 
-    /// Waits until a certificate was received that was asked for after `moment`, and gives how long after it that was.
+    /// Waits until a request sent after `moment` succeeds. Returns the time from `moment` to its response.
     ///
     /// # Panics
-    /// Panics if none comes.
+    /// Panics on timeout.
     #[track_caller]
     pub fn wait_for_one_after(&self, moment: Instant) -> Duration {
         wait::until("a certificate for a client", || {
-            let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-            let first = seen.received.iter().rev().take_while(|received| received.received_at > moment);
-            let first = first.filter(|received| received.asked_at > moment).map(|received| received.received_at).min();
-            first.map(|at| at - moment).ok_or_else(|| format!("{} were received before", seen.received.len()))
+            let results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+            let first = results.received.iter().rev().take_while(|received| received.received_at > moment);
+            let first =
+                first.filter(|received| received.requested_at > moment).map(|received| received.received_at).min();
+            first.map(|at| at - moment).ok_or_else(|| format!("only {} earlier certificates", results.received.len()))
         })
     }
 
-    /// Waits until so many certificates were received.
+    /// Waits until the clients have received `count` certificates in total.
     ///
     /// # Panics
-    /// Panics if they do not come.
+    /// Panics on timeout.
     #[track_caller]
     pub fn wait_for_count(&self, count: usize) {
         wait::until(&format!("{count} certificates"), || {
-            let received = self.seen.lock().unwrap_or_else(PoisonError::into_inner).received.len();
+            let received = self.results.lock().unwrap_or_else(PoisonError::into_inner).received.len();
             wait::holds(received >= count, || format!("{received} were received"))
         });
     }
 
-    /// Stops the clients, and gives all that they received.
+    /// Stops the clients, and returns all certificates that they received.
     ///
     /// # Panics
-    /// Panics if one got an answer that is wrong whatever happens to servers.
+    /// Panics if a client got a status other than 200, 429 or 503.
     #[track_caller]
     pub fn stop(mut self) -> Vec<Received> {
         self.is_stopping.store(true, Ordering::Relaxed);
         for client in self.clients.drain(..) {
-            client.join().expect("a client does not panic");
+            client.join().expect("a client thread panicked");
         }
-        let seen = std::mem::take(&mut *self.seen.lock().unwrap_or_else(PoisonError::into_inner));
-        assert!(seen.wrong.is_empty(), "{} wrong answers, the first: {}", seen.wrong.len(), seen.wrong[0]);
-        seen.received
+        let results = std::mem::take(&mut *self.results.lock().unwrap_or_else(PoisonError::into_inner));
+        assert!(
+            results.unexpected.is_empty(),
+            "{} unexpected responses; the first: {}",
+            results.unexpected.len(),
+            results.unexpected[0]
+        );
+        results.received
     }
 }
 
@@ -121,10 +127,10 @@ impl Drop for Load {
     }
 }
 
-/// The PEM of a request for a new key and this service.
+/// Returns a PEM CSR for `service` with a new key.
 ///
 /// # Panics
-/// Panics if the cluster does not say its names.
+/// Panics if the cluster does not report its trust domain and datacenter.
 #[track_caller]
 pub fn csr(cluster: &Cluster, service: &str) -> String {
     csr_with_key(cluster, service, KeyKind::EcP256)
@@ -132,48 +138,50 @@ pub fn csr(cluster: &Cluster, service: &str) -> String {
 
 /// Like [`csr`], for a key of the given type.
 pub fn csr_with_key(cluster: &Cluster, service: &str, kind: KeyKind) -> String {
-    let status = wait::until("a status", || cluster.any().status(&cluster.token));
+    let status = wait::until("the server status", || cluster.any().status(&cluster.token));
     let (domain, datacenter) = (&status["TrustDomain"], &status["Datacenter"]);
-    let (domain, datacenter) = (domain.as_str().expect("a name"), datacenter.as_str().expect("a name"));
-    let id: SpiffeId = format!("spiffe://{domain}/ns/default/dc/{datacenter}/svc/{service}").parse().expect("an id");
-    let key = AwsLcKeyFactory.generate(kind).expect("a key can be made");
-    let signer = AwsLcKeyFactory.signer(&key).expect("a key can sign");
-    let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id))).expect("a request can be signed");
+    let (domain, datacenter) =
+        (domain.as_str().expect("missing `TrustDomain`"), datacenter.as_str().expect("missing `Datacenter`"));
+    let id: SpiffeId =
+        format!("spiffe://{domain}/ns/default/dc/{datacenter}/svc/{service}").parse().expect("invalid SPIFFE ID");
+    let key = AwsLcKeyFactory.generate(kind).expect("failed to generate a key");
+    let signer = AwsLcKeyFactory.signer(&key).expect("failed to create a signer");
+    let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id))).expect("failed to build the CSR");
     pem::encode(pem::CERTIFICATE_REQUEST, &csr)
 }
 
-/// What a signing answer holds.
+/// Extracts the certificate's serial number and digest from a signing response.
 ///
 /// # Panics
-/// Panics if it holds no certificate.
-pub fn received(answer: &Answer, asked_at: Instant) -> Received {
-    let answer = answer.json();
-    let certificate = answer["CertPEM"].as_str().expect("a certificate");
-    let der = pem::decode_one(certificate, pem::CERTIFICATE, CERTIFICATE_BYTES_MAX).expect("a PEM certificate");
-    let serial = answer["SerialNumber"].as_str().expect("a serial number").to_owned();
-    Received { serial, digest: der.digest().to_string(), asked_at, received_at: wait::now() }
+/// Panics if the response has no certificate.
+pub fn received(response: &HttpResponse, requested_at: Instant) -> Received {
+    let response = response.json();
+    let certificate = response["CertPEM"].as_str().expect("missing `CertPEM`");
+    let der = pem::decode_one(certificate, pem::CERTIFICATE, CERTIFICATE_BYTES_MAX).expect("invalid PEM certificate");
+    let serial = response["SerialNumber"].as_str().expect("missing `SerialNumber`").to_owned();
+    Received { serial, digest: der.digest().to_string(), requested_at, received_at: wait::now() }
 }
 
-fn run(number: usize, servers: &[Http], body: &Value, is_stopping: &AtomicBool, seen: &Mutex<Seen>) {
+fn run(number: usize, servers: &[Http], body: &Value, is_stopping: &AtomicBool, results: &Mutex<LoadResults>) {
     for server in servers.iter().cycle().skip(number % servers.len()) {
         if is_stopping.load(Ordering::Relaxed) {
             return;
         }
-        let asked_at = wait::now();
-        let answer = server.send("PUT", "/v1/carrack/sign", Some(body));
-        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-        match answer {
-            Ok(answer) if answer.status == 200 => {
-                seen.received.push(received(&answer, asked_at));
+        let requested_at = wait::now();
+        let response = server.send("PUT", "/v1/carrack/sign", Some(body));
+        let mut results = results.lock().unwrap_or_else(PoisonError::into_inner);
+        match response {
+            Ok(response) if response.status == 200 => {
+                results.received.push(received(&response, requested_at));
                 continue;
             }
-            // No server leads yet, the outcome is unknown, or there is too much to do.
-            Ok(answer) if matches!(answer.status, 429 | 503) => {}
-            Ok(answer) => seen.wrong.push(format!("{} {}", answer.status, answer.body)),
+            // There is no leader yet, the outcome is unknown, or the server is overloaded.
+            Ok(response) if matches!(response.status, 429 | 503) => {}
+            Ok(response) => results.unexpected.push(format!("{} {}", response.status, response.body)),
             // The server was killed.
             Err(_) => {}
         }
-        drop(seen);
-        thread::sleep(PAUSE);
+        drop(results);
+        thread::sleep(RETRY_DELAY);
     }
 }

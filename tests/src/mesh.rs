@@ -1,5 +1,6 @@
-//! Workloads beside agents: each follows its leaf and the bundle by blocking queries, and opens mutual TLS connections
-//! to the others without a pause, each a full handshake by rustls over TCP. What fails is kept with its reason.
+//! Simulates a service mesh. Each workload watches its certificate and the trust bundle with blocking queries to its
+//! agent. The workloads continuously open mTLS connections to each other, each with a full rustls handshake over TCP.
+//! Failed connections are recorded with their error.
 
 use std::{
     net::SocketAddr,
@@ -34,42 +35,42 @@ use crate::{
     tls::verifier,
 };
 
-/// How many connections are opened at once: the machine has other work too.
-const OPENERS: usize = 6;
-/// A pause between two connections of one opener.
+/// Number of concurrent connections. It is low because other tests share the machine.
+const CLIENT_TASKS: usize = 6;
+/// Delay between two connections of one client task.
 const PAUSE: Duration = Duration::from_millis(4);
 /// A handshake that takes longer has failed.
-const SHAKEN_WITHIN: Duration = Duration::from_secs(20);
-/// A pause after an answer that was none.
-const RETRY: Duration = Duration::from_millis(200);
-/// The most failures that are kept.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Delay before retrying a failed blocking query.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Maximum number of failures to record.
 const FAILURES_MAX: usize = 20;
 
-/// What a workload shows.
+/// A workload's certificate and key.
 #[derive(Clone, Debug)]
 pub struct Leaf {
-    /// `CertPEM`: the leaf and what is served with it.
+    /// `CertPEM`: the certificate, followed by its chain.
     pub chain_pem: String,
-    /// `PrivateKeyPEM`
+    /// `PrivateKeyPEM`: the private key.
     pub key_pem: String,
-    /// Its identity.
+    /// The SPIFFE ID.
     pub uri: String,
 }
 
 /// A host: its agent, its workloads, and the port where they accept connections.
 pub struct Host {
-    /// Where its workloads accept, each by its name.
+    /// The listen address that the host's workloads share. SNI selects the workload.
     pub accepts: SocketAddr,
     bundle: watch::Receiver<Arc<Vec<CertificateDer<'static>>>>,
     workloads: Vec<Workload>,
 }
 
-/// A workload.
+/// A service instance that watches its certificate.
 pub struct Workload {
-    /// Its service.
+    /// The service name.
     pub service: String,
     leaf: watch::Receiver<Arc<Leaf>>,
-    shown: watch::Receiver<Arc<CertifiedKey>>,
+    certified_key: watch::Receiver<Arc<CertifiedKey>>,
 }
 
 /// Hosts with workloads that talk to each other.
@@ -82,7 +83,7 @@ pub struct Mesh {
 
 #[derive(Default)]
 struct Counts {
-    shaken: AtomicU64,
+    handshakes: AtomicU64,
     failures: Mutex<Vec<String>>,
 }
 
@@ -96,10 +97,11 @@ impl Counts {
 }
 
 impl Mesh {
-    /// A mesh of these agents, by clients with a token, each with so many workloads, which all have their leaves.
+    /// Starts `workloads` workloads per agent, and waits until each has a certificate. The clients in `agents` must
+    /// carry an ACL token.
     ///
     /// # Panics
-    /// Panics if one gets none.
+    /// Panics if an agent returns a malformed certificate or trust bundle.
     pub fn start(agents: &[Http], workloads: usize) -> Self {
         let tasks = Mutex::new(JoinSet::new());
         let counts = Arc::new(Counts::default());
@@ -109,13 +111,13 @@ impl Mesh {
         });
         let hosts: Arc<Vec<_>> = Arc::new(hosts.collect());
         let mesh = Self { hosts, counts, next: Arc::default(), tasks };
-        mesh.talk();
+        mesh.start_traffic();
         mesh
     }
 
-    fn talk(&self) {
+    fn start_traffic(&self) {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
-        for _ in 0..OPENERS {
+        for _ in 0..CLIENT_TASKS {
             let (hosts, counts, next) = (self.hosts.clone(), self.counts.clone(), self.next.clone());
             tasks.spawn_on(
                 async move {
@@ -130,17 +132,17 @@ impl Mesh {
         }
     }
 
-    /// Its hosts.
+    /// Returns the hosts, one per agent.
     pub fn hosts(&self) -> &[Arc<Host>] {
         &self.hosts
     }
 
     /// How many handshakes have succeeded.
-    pub fn shaken(&self) -> u64 {
-        self.counts.shaken.load(Ordering::Relaxed)
+    pub fn handshakes(&self) -> u64 {
+        self.counts.handshakes.load(Ordering::Relaxed)
     }
 
-    /// Why others have not: the first of them.
+    /// Returns the errors of the first failed handshakes.
     pub fn failures(&self) -> Vec<String> {
         self.counts.failures.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -158,7 +160,7 @@ impl Drop for Mesh {
 }
 
 impl Workload {
-    /// What it shows now.
+    /// Returns the workload's current certificate and key.
     pub fn leaf(&self) -> Arc<Leaf> {
         self.leaf.borrow().clone()
     }
@@ -166,35 +168,39 @@ impl Workload {
 
 impl Host {
     async fn start(agent: &Http, workloads: usize, tasks: &mut JoinSet<()>) -> Self {
-        let bundle = follow(agent.clone(), "/v1/agent/connect/ca/roots".into(), read_bundle, tasks).await;
+        let bundle = watch_path(agent.clone(), "/v1/agent/connect/ca/roots".into(), read_bundle, tasks).await;
         let mut all = Vec::new();
         for number in 0..workloads {
             let service = format!("service-{number}");
             let path = format!("/v1/agent/connect/ca/leaf/{service}");
-            let leaf = follow(agent.clone(), path, read_leaf, tasks).await;
-            let shown = shown(leaf.clone(), tasks);
-            all.push(Workload { service, leaf, shown });
+            let leaf = watch_path(agent.clone(), path, read_leaf, tasks).await;
+            let certified_key = watch_certified_key(leaf.clone(), tasks);
+            all.push(Workload { service, leaf, certified_key });
         }
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let accepts = listener.local_addr().expect("a listener has an address");
-        let by_name = Arc::new(ByName(all.iter().map(|it| (it.service.clone(), it.shown.clone())).collect()));
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind a loopback port");
+        let accepts = listener.local_addr().expect("the listener has no address");
+        let by_name =
+            Arc::new(SniResolver(all.iter().map(|it| (it.service.clone(), it.certified_key.clone())).collect()));
         tasks.spawn(accept(listener, by_name, bundle.clone()));
         Self { accepts, bundle, workloads: all }
     }
 
-    /// Its workloads.
+    /// Returns the workloads on this host.
     pub fn workloads(&self) -> &[Workload] {
         &self.workloads
     }
 
-    /// The certificates of the bundle.
+    /// Returns the root certificates of the current trust bundle.
     pub fn bundle(&self) -> Arc<Vec<CertificateDer<'static>>> {
         self.bundle.borrow().clone()
     }
 }
 
-/// The key and the chain as rustls shows them, made anew when the leaf is another one.
-fn shown(mut leaf: watch::Receiver<Arc<Leaf>>, tasks: &mut JoinSet<()>) -> watch::Receiver<Arc<CertifiedKey>> {
+/// Converts the certificate and key to the form that rustls needs, again after each renewal.
+fn watch_certified_key(
+    mut leaf: watch::Receiver<Arc<Leaf>>,
+    tasks: &mut JoinSet<()>,
+) -> watch::Receiver<Arc<CertifiedKey>> {
     let (sender, receiver) = watch::channel(Arc::new(certified(&leaf.borrow())));
     tasks.spawn(async move {
         while leaf.changed().await.is_ok() {
@@ -205,49 +211,49 @@ fn shown(mut leaf: watch::Receiver<Arc<Leaf>>, tasks: &mut JoinSet<()>) -> watch
 }
 
 fn certified(leaf: &Leaf) -> CertifiedKey {
-    let key = PrivateKeyDer::from_pem_slice(leaf.key_pem.as_bytes()).expect("a key is PEM");
-    let key = provider().key_provider.load_private_key(key).expect("it is a key");
+    let key = PrivateKeyDer::from_pem_slice(leaf.key_pem.as_bytes()).expect("the key is not PEM");
+    let key = provider().key_provider.load_private_key(key).expect("invalid private key");
     CertifiedKey::new(certificates(&leaf.chain_pem), key)
 }
 
 fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {
-    CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().expect("certificates are PEM")
+    CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().expect("invalid PEM certificate")
 }
 
 fn read_leaf(body: &Value) -> Arc<Leaf> {
-    let text = |key: &str| body[key].as_str().expect("a leaf has it").to_owned();
+    let text = |key: &str| body[key].as_str().expect("the leaf response lacks a field").to_owned();
     Arc::new(Leaf { chain_pem: text("CertPEM"), key_pem: text("PrivateKeyPEM"), uri: text("ServiceURI") })
 }
 
 fn read_bundle(body: &Value) -> Arc<Vec<CertificateDer<'static>>> {
-    let roots = body["Roots"].as_array().expect("a bundle has roots").iter();
-    Arc::new(roots.flat_map(|root| certificates(root["RootCert"].as_str().expect("a root has it"))).collect())
+    let roots = body["Roots"].as_array().expect("missing `Roots`").iter();
+    Arc::new(roots.flat_map(|root| certificates(root["RootCert"].as_str().expect("missing `RootCert`"))).collect())
 }
 
-/// Follows a path by blocking queries; the first answer is waited for.
-async fn follow<T: Send + Sync + 'static>(
+/// Watches `path` with blocking queries. Returns after the first response.
+async fn watch_path<T: Send + Sync + 'static>(
     agent: Http,
     path: String,
     read: fn(&Value) -> T,
     tasks: &mut JoinSet<()>,
 ) -> watch::Receiver<T> {
-    let ask = async move |index: &str| {
+    let query = async move |index: &str| {
         let path = format!("{path}?index={index}&wait=10s");
         loop {
             match agent.send_async("GET", &path, None).await {
-                Ok(answer) if answer.status == 200 => {
-                    let index = answer.header("x-consul-index").unwrap_or("0").to_owned();
-                    return (index, answer.json());
+                Ok(response) if response.status == 200 => {
+                    let index = response.header("x-consul-index").unwrap_or("0").to_owned();
+                    return (index, response.json());
                 }
-                _ => sleep(RETRY).await,
+                _ => sleep(RETRY_DELAY).await,
             }
         }
     };
-    let (mut index, body) = ask("0").await;
+    let (mut index, body) = query("0").await;
     let (sender, receiver) = watch::channel(read(&body));
     tasks.spawn(async move {
         loop {
-            let (next, body) = ask(&index).await;
+            let (next, body) = query(&index).await;
             if next != index {
                 sender.send_replace(read(&body));
             }
@@ -264,61 +270,61 @@ fn provider() -> Arc<CryptoProvider> {
 fn roots(bundle: &[CertificateDer<'static>]) -> Arc<RootCertStore> {
     let mut store = RootCertStore::empty();
     for root in bundle {
-        store.add(root.clone()).expect("a root is an anchor");
+        store.add(root.clone()).expect("the root is not a valid trust anchor");
     }
     Arc::new(store)
 }
 
-/// Opens a connection from one workload to another one, which the number chooses.
+/// Opens one connection between two workloads. `number` selects the pair.
 async fn connect(hosts: &[Arc<Host>], number: usize, counts: &Counts) {
-    let opening_host = &hosts[number % hosts.len()];
-    let accepting_host = &hosts[number / hosts.len() % hosts.len()];
-    let opening = &opening_host.workloads[number % opening_host.workloads.len()];
-    let accepting = &accepting_host.workloads[number.wrapping_mul(7) % accepting_host.workloads.len()];
-    match timeout(SHAKEN_WITHIN, shake(opening_host, opening, accepting_host, accepting)).await {
-        Ok(Ok(())) => drop(counts.shaken.fetch_add(1, Ordering::Relaxed)),
-        Ok(Err(error)) => counts.fail(format!("{} to {}: {error}", opening.service, accepting.service)),
-        Err(_) => counts.fail(format!("{} to {}: it took too long", opening.service, accepting.service)),
+    let client_host = &hosts[number % hosts.len()];
+    let server_host = &hosts[number / hosts.len() % hosts.len()];
+    let client = &client_host.workloads[number % client_host.workloads.len()];
+    let server = &server_host.workloads[number.wrapping_mul(7) % server_host.workloads.len()];
+    match timeout(HANDSHAKE_TIMEOUT, handshake(client_host, client, server_host, server)).await {
+        Ok(Ok(())) => drop(counts.handshakes.fetch_add(1, Ordering::Relaxed)),
+        Ok(Err(error)) => counts.fail(format!("{} to {}: {error}", client.service, server.service)),
+        Err(_) => counts.fail(format!("{} to {}: handshake timed out", client.service, server.service)),
     }
 }
 
-async fn shake(from: &Host, opening: &Workload, to: &Host, accepting: &Workload) -> Result<(), String> {
+async fn handshake(from: &Host, client: &Workload, to: &Host, server: &Workload) -> Result<(), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let verifier = verifier(provider(), Some(roots(&from.bundle())));
-    let shown = opening.shown.borrow().clone();
+    let certified_key = client.certified_key.borrow().clone();
     let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
     let config = config.map_err(|error| text(&error))?.dangerous().with_custom_certificate_verifier(verifier);
-    let resolver = rustls::sign::SingleCertAndKey::from(CertifiedKey::clone(&shown));
+    let resolver = rustls::sign::SingleCertAndKey::from(CertifiedKey::clone(&certified_key));
     let mut config = config.with_client_cert_resolver(Arc::new(resolver));
     config.resumption = Resumption::disabled();
-    let name = ServerName::try_from(format!("{}.mesh.test", accepting.service)).map_err(|error| text(&error))?;
+    let name = ServerName::try_from(format!("{}.mesh.test", server.service)).map_err(|error| text(&error))?;
     let stream = TcpStream::connect(to.accepts).await.map_err(|error| text(&error))?;
     let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| text(&error))?;
-    // TLS 1.3 tells a client of its certificate's refusal only afterwards.
+    // In TLS 1.3, the client learns that its certificate was rejected only after the handshake, so exchange a byte.
     stream.write_all(b"?").await.map_err(|error| text(&error))?;
-    let mut answer = [0];
-    stream.read_exact(&mut answer).await.map_err(|error| text(&error))?;
+    let mut response = [0];
+    stream.read_exact(&mut response).await.map_err(|error| text(&error))?;
     Ok(())
 }
 
 async fn accept(
     listener: TcpListener,
-    by_name: Arc<ByName>,
+    by_name: Arc<SniResolver>,
     bundle: watch::Receiver<Arc<Vec<CertificateDer<'static>>>>,
 ) {
     while let Ok((stream, _)) = listener.accept().await {
         let (by_name, bundle) = (by_name.clone(), bundle.borrow().clone());
         tokio::spawn(async move {
             let verifier = WebPkiClientVerifier::builder_with_provider(roots(&bundle), provider()).build();
-            let verifier = verifier.expect("a bundle has roots");
+            let verifier = verifier.expect("the trust bundle is empty");
             let config = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
-            let config = config.expect("the provider has TLS 1.3").with_client_cert_verifier(verifier);
+            let config = config.expect("TLS 1.3 is unsupported").with_client_cert_verifier(verifier);
             let mut config = config.with_cert_resolver(by_name);
             config.send_tls13_tickets = 0;
-            // The client says why it failed.
+            // The client side records the failure.
             let Ok(mut stream) = TlsAcceptor::from(Arc::new(config)).accept(stream).await else { return };
-            let mut question = [0];
-            if stream.read_exact(&mut question).await.is_ok() {
+            let mut request = [0];
+            if stream.read_exact(&mut request).await.is_ok() {
                 drop(stream.write_all(b"!").await);
                 drop(stream.shutdown().await);
             }
@@ -326,14 +332,14 @@ async fn accept(
     }
 }
 
-/// The leaf of the workload that the client names.
+/// Selects the server certificate by SNI.
 #[derive(Debug)]
-struct ByName(Vec<(String, watch::Receiver<Arc<CertifiedKey>>)>);
+struct SniResolver(Vec<(String, watch::Receiver<Arc<CertifiedKey>>)>);
 
-impl ResolvesServerCert for ByName {
+impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let service = hello.server_name()?.split('.').next()?;
         let found = self.0.iter().find(|(name, _)| name == service);
-        found.map(|(_, shown)| shown.borrow().clone())
+        found.map(|(_, certified_key)| certified_key.borrow().clone())
     }
 }

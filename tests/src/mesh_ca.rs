@@ -1,5 +1,5 @@
-//! Roots by the real provider in this process, leaves under them, and what is served with these as PEM files for
-//! verifiers that nobody here wrote.
+//! Creates roots, issuers and leaves with the built-in CA provider in this process. Writes the resulting chains as PEM
+//! files for third-party verifiers.
 
 use std::{
     fs,
@@ -35,14 +35,14 @@ use tokio::runtime::Runtime;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// The provider of one server, which can open what it has sealed.
+/// The built-in CA provider of one server, with the key that unseals its root keys.
 pub struct MeshCa {
     provider: BuiltinProvider,
     seal_to: SealRecipients,
     runtime: Runtime,
 }
 
-/// A root, an issuer under it and a leaf under that.
+/// A certificate hierarchy: a root, an issuer and a leaf.
 pub struct Mesh {
     /// The root.
     pub root: Root,
@@ -50,28 +50,28 @@ pub struct Mesh {
     leaf: SignedCertificate,
 }
 
-/// Files of a leaf and of what is served with it.
+/// The identity of a leaf certificate, and the paths of the files with the leaf and its chain.
 #[derive(Clone, Debug)]
 pub struct ServedFiles {
-    /// The leaf.
+    /// Path of the leaf certificate.
     pub leaf: String,
-    /// What is served above it.
+    /// Path of the chain that is served with the leaf.
     pub chain: String,
-    /// Both, the leaf first.
+    /// Path of the leaf, followed by its chain.
     pub full: String,
-    /// Its identity.
+    /// The leaf's SPIFFE ID.
     pub identity: String,
 }
 
 impl Default for MeshCa {
     /// # Panics
-    /// Panics if its own keys cannot be made.
+    /// Panics if the sealing key cannot be generated.
     fn default() -> Self {
-        let (maker, sealer) = (Arc::new(AwsLcKeyFactory), Arc::new(AgeSealer));
-        let keys = ServerKeys::new(Arc::new(MemoryKeyStore::default()), maker.clone(), sealer.clone());
-        let own = keys.sealing().expect("a sealing key can be made").recipient().to_string();
-        let provider = BuiltinProvider::new(maker, sealer, Arc::new(keys), Arc::new(SystemEntropy));
-        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime can be made");
+        let (key_factory, sealer) = (Arc::new(AwsLcKeyFactory), Arc::new(AgeSealer));
+        let keys = ServerKeys::new(Arc::new(MemoryKeyStore::default()), key_factory.clone(), sealer.clone());
+        let own = keys.sealing().expect("failed to generate a sealing key").recipient().to_string();
+        let provider = BuiltinProvider::new(key_factory, sealer, Arc::new(keys), Arc::new(SystemEntropy));
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("failed to create a runtime");
         let seal_to = SealRecipients { slots: vec![(NodeId(1), own)], recovery: None };
         Self { provider, seal_to, runtime }
     }
@@ -96,19 +96,20 @@ impl MeshCa {
         }
     }
 
-    /// A new root of this kind, with a leaf under it.
+    /// Creates a root with the given key type, and an issuer and a leaf under it.
     ///
     /// # Panics
-    /// Panics if none is made.
+    /// Panics if a certificate cannot be created.
     pub fn mesh(&self, kind: KeyKind) -> Mesh {
-        let made = self.runtime.block_on(self.provider.create_root(self.request(kind))).expect("a root can be made");
+        let made =
+            self.runtime.block_on(self.provider.create_root(self.request(kind))).expect("failed to create the root");
         self.mesh_under(made)
     }
 
-    /// The root that an operator brings, with a leaf under it.
+    /// Imports an operator-supplied root, and creates an issuer and a leaf under it.
     ///
     /// # Panics
-    /// Panics if it is refused.
+    /// Panics if the provider rejects the root.
     pub fn import(&self, private_key: &str, root_cert: &str) -> Mesh {
         let supplied = SuppliedRoot {
             private_key: private_key.to_owned().into(),
@@ -125,49 +126,51 @@ impl MeshCa {
         let (created, modified, phase_since) = (Revision::default(), Revision::default(), SystemClock.now());
         let root = Root { made, phase: RootPhase::Active, activation: 1, bridge: None, phase_since, created, modified };
         let key = new_key();
-        let csr = build_csr(&*key, &RequestedName::Issuer(&trust_domain())).expect("a request can be made");
-        let wanted = IssuerToSign {
-            csr: VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default()).expect("it is well-formed"),
+        let csr = build_csr(&*key, &RequestedName::Issuer(&trust_domain())).expect("failed to build the CSR");
+        let to_sign = IssuerToSign {
+            csr: VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default()).expect("invalid CSR"),
             datacenter: name("dc1"),
             server: name("a"),
             now: SystemClock.now(),
             ttl: DAY * 365,
             serial: serial(),
         };
-        let issuer = self.runtime.block_on(self.provider.sign_issuer(&root, wanted)).expect("it signs issuers");
-        let facts = CertificateFacts::read(root.made.certificate.as_bytes()).expect("the root can be read");
+        let issuer =
+            self.runtime.block_on(self.provider.sign_issuer(&root, to_sign)).expect("failed to sign the issuer");
+        let facts = CertificateFacts::read(root.made.certificate.as_bytes()).expect("failed to parse the root");
         let leaf_issuer = LeafIssuer::new(issuer.der.clone(), &facts, key, trust_domain(), name("dc1"));
-        let csr = build_csr(&*new_key(), &RequestedName::Leaf(&identity())).expect("a request can be made");
-        let csr = VerifiedCsr::verify(csr.as_bytes(), &CsrLimits::default()).expect("it is well-formed");
+        let csr = build_csr(&*new_key(), &RequestedName::Leaf(&identity())).expect("failed to build the CSR");
+        let csr = VerifiedCsr::verify(csr.as_bytes(), &CsrLimits::default()).expect("invalid CSR");
         let now = SystemClock.now();
         let profile = LeafProfile { csr: &csr, serial: serial(), now, clocks: now, ttl: DAY * 3 };
-        let leaf = leaf_issuer.expect("the issuer is one").sign(&profile).expect("it signs leaves");
+        let leaf = leaf_issuer.expect("invalid issuer").sign(&profile).expect("failed to sign the leaf");
         Mesh { root, issuer, leaf }
     }
 
-    fn bridge(&self, old: &Root, new: &Root) -> CrossCert {
+    fn cross_sign(&self, old: &Root, new: &Root) -> CrossCert {
         let next_root = new.made.certificate.clone();
-        let wanted = CrossCertToSign {
+        let to_sign = CrossCertToSign {
             next_root,
             request: None,
             trust_domain: trust_domain(),
             now: SystemClock.now(),
             serial: serial(),
         };
-        self.runtime.block_on(self.provider.cross_sign(old, wanted)).expect("it cross-signs")
+        self.runtime.block_on(self.provider.cross_sign(old, to_sign)).expect("failed to cross-sign the root")
     }
 
-    /// What is served with the leaf of `new`, as files in this directory: with a bridge from the root of `old` if there
-    /// is one, and what is above that root while it is in the bundle.
+    /// Writes the leaf of `new` and its served chain to `directory`. If `old` is given, the chain includes a
+    /// certificate cross-signed by the old root. It also includes the old root's parents while that root is in the
+    /// trust bundle.
     ///
     /// # Panics
-    /// Panics if they cannot be written.
+    /// Panics if the files cannot be written.
     pub fn write_served(&self, old: Option<(&Mesh, IsInBundle)>, new: &Mesh, directory: &Path) -> ServedFiles {
         let mut root = new.root.clone();
-        root.bridge = old.map(|(old, _)| self.bridge(&old.root, &new.root));
+        root.bridge = old.map(|(old, _)| self.cross_sign(&old.root, &new.root));
         let former = old.filter(|(_, in_bundle)| in_bundle.0).map(|(old, _)| &old.root);
-        let above = ParentCertificates::new(&root, former).expect("the roots can be read");
-        let chain = above.chain_for_leaf(&new.issuer.der, new.leaf.facts.not_after);
+        let parents = ParentCertificates::new(&root, former).expect("failed to parse the roots");
+        let chain = parents.chain_for_leaf(&new.issuer.der, new.leaf.facts.not_after);
         let leaf = [&new.leaf.der];
         ServedFiles {
             leaf: write(directory, "leaf.pem", leaf),
@@ -178,35 +181,37 @@ impl MeshCa {
     }
 }
 
-/// Whether the former root is still in the bundle.
+/// Whether the previous root is still in the trust bundle.
 #[derive(Clone, Copy, Debug)]
 pub struct IsInBundle(pub bool);
 
-/// Writes roots as one file.
+/// Writes the root certificates to one PEM file, and returns its path.
 ///
 /// # Panics
-/// Panics if it cannot be written.
+/// Panics if the file cannot be written.
 pub fn write_roots(roots: &[&Root], directory: &Path, file: &str) -> String {
     write(directory, file, roots.iter().map(|root| &root.made.certificate))
 }
 
 fn write<'a>(directory: &Path, file: &str, certificates: impl IntoIterator<Item = &'a Der>) -> String {
     let path: PathBuf = directory.join(file);
-    fs::create_dir_all(directory).expect("a directory can be made");
-    fs::write(&path, pem::encode_certificates(certificates)).expect("a file can be written");
+    fs::create_dir_all(directory).expect("failed to create the directory");
+    fs::write(&path, pem::encode_certificates(certificates)).expect("failed to write the file");
     path.display().to_string()
 }
 
 fn new_key() -> Arc<dyn Signer> {
-    AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key can be made")).expect("it can sign")
+    AwsLcKeyFactory
+        .signer(&AwsLcKeyFactory.generate(KeyKind::EcP256).expect("failed to generate a key"))
+        .expect("failed to create a signer")
 }
 
 fn trust_domain() -> TrustDomain {
-    "example.org".parse().expect("it is one")
+    "example.org".parse().expect("invalid trust domain")
 }
 
 fn name(text: &str) -> Name {
-    Name::parse("name", text).expect("it is one")
+    Name::parse("name", text).expect("invalid name")
 }
 
 fn identity() -> Identity {

@@ -1,24 +1,24 @@
-//! The `openssl` command: a verifier that nobody here wrote.
+//! Runs the `openssl` command as an independent certificate verifier.
 
 use std::process::{Command, Stdio};
 
 use crate::leaf::LeafFiles;
 
-/// Runs it; the exit code and everything that it printed.
+/// Runs `openssl`, and returns its exit code and its combined standard output and standard error.
 ///
 /// # Panics
-/// Panics if it cannot be started.
+/// Panics if the process cannot be started.
 pub fn openssl(arguments: &[&str]) -> (Option<i32>, String) {
     let output = Command::new("openssl").args(arguments).stdin(Stdio::null()).output();
-    let output = output.expect("openssl can be started (Debian: apt install openssl)");
+    let output = output.expect("failed to start openssl (Debian: apt install openssl)");
     let text = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Runs it, and gives what it printed.
+/// Runs `openssl`, and returns its output.
 ///
 /// # Panics
-/// Panics if it ends badly.
+/// Panics if the exit code is not 0.
 #[track_caller]
 pub fn expect_openssl(arguments: &[&str]) -> String {
     let (code, text) = openssl(arguments);
@@ -26,10 +26,10 @@ pub fn expect_openssl(arguments: &[&str]) -> String {
     text
 }
 
-/// A leaf with its chain is good for either end of a connection, for whoever trusts the roots in this file.
+/// Asserts that the leaf verifies against the roots in the file `roots`, both as a TLS server and as a TLS client.
 ///
 /// # Panics
-/// Panics if it is not.
+/// Panics if verification fails, or if it also succeeds without the roots.
 #[track_caller]
 pub fn assert_verified(leaf: &LeafFiles, roots: &str) {
     for purpose in ["sslserver", "sslclient"] {

@@ -1,4 +1,4 @@
-//! A platform that signs JWTs for its workloads (ES256), as auth methods of the type `jwt` know one by its public key.
+//! A mock workload platform that signs ES256 JWTs. Auth methods of type `jwt` verify them with its public key.
 
 use aws_lc_rs::{
     rand::SystemRandom,
@@ -8,26 +8,26 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use rcgen::KeyPair;
 use serde_json::{Value, json};
 
-/// When every token ends: 3000-01-01.
-const END: u64 = 32_503_680_000;
+/// The expiry time of every token: 3000-01-01.
+const EXPIRES_AT: u64 = 32_503_680_000;
 
-/// The platform.
+/// A JWT issuer with its own signing key.
 pub struct Platform {
-    /// Its public key in PEM.
+    /// The public key in PEM.
     pub public_key: String,
     key: EcdsaKeyPair,
 }
 
 impl Platform {
-    /// A platform with a key of its own.
+    /// Creates a platform with a new signing key.
     ///
     /// # Panics
-    /// Panics if no key can be made.
-    #[expect(clippy::new_without_default, reason = "each has another key")]
+    /// Panics if key generation fails.
+    #[expect(clippy::new_without_default, reason = "each instance generates a new key")]
     pub fn new() -> Self {
-        let made = KeyPair::generate().expect("a key can be made");
-        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &made.serialize_der());
-        Self { public_key: made.public_key_pem(), key: key.expect("rcgen's keys are for P-256") }
+        let generated = KeyPair::generate().expect("failed to generate a key");
+        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &generated.serialize_der());
+        Self { public_key: generated.public_key_pem(), key: key.expect("the generated key is not P-256") }
     }
 
     /// Returns the settings of an auth method that accepts the tokens of this platform. `claims` names the claims that
@@ -38,15 +38,15 @@ impl Platform {
         json!({ "Name": name, "Type": "jwt", "Config": config })
     }
 
-    /// Signs these claims.
+    /// Returns a signed JWT with these claims, plus `nbf` and `exp`.
     ///
     /// # Panics
-    /// Panics if they are no object, or it cannot sign.
+    /// Panics if `claims` is not a JSON object, or if signing fails.
     pub fn token(&self, mut claims: Value) -> String {
-        (claims["nbf"], claims["exp"]) = (json!(1), json!(END));
+        (claims["nbf"], claims["exp"]) = (json!(1), json!(EXPIRES_AT));
         let parts = [json!({ "alg": "ES256", "typ": "JWT" }), claims];
         let text = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-        let signature = self.key.sign(&SystemRandom::new(), text.as_bytes()).expect("the key signs");
+        let signature = self.key.sign(&SystemRandom::new(), text.as_bytes()).expect("failed to sign");
         format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature))
     }
 }

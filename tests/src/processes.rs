@@ -68,7 +68,7 @@ impl ServerProcesses {
                 }
             }
             match step() {
-                Err(_) if began.elapsed() < wait::PATIENCE => thread::sleep(POLL_INTERVAL),
+                Err(_) if began.elapsed() < wait::DEFAULT_TIMEOUT => thread::sleep(POLL_INTERVAL),
                 result => return result,
             }
         }

@@ -1,4 +1,4 @@
-//! Programs that others wrote: the machine's own, else conda-forge's build, which goes to `target/foreign`.
+//! Finds third-party programs on `PATH`, or installs them from conda-forge into `target/foreign`.
 
 use std::{
     env, fs,
@@ -16,10 +16,10 @@ pub fn on_path(name: &str) -> Option<PathBuf> {
     env::split_paths(&path).map(|directory| directory.join(name)).find(|program| program.is_file())
 }
 
-/// Where a program is. `package`: conda-forge's, with its version.
+/// Returns the path of the program `name`. If it is not on `PATH`, installs the conda-forge `package` (`name=version`).
 pub fn find(name: &str, package: &str) -> anyhow::Result<PathBuf> {
-    if let Some(own) = on_path(name) {
-        return Ok(own);
+    if let Some(found) = on_path(name) {
+        return Ok(found);
     }
     Ok(install(package)?.join("bin").join(name))
 }
@@ -27,7 +27,7 @@ pub fn find(name: &str, package: &str) -> anyhow::Result<PathBuf> {
 /// Installs a conda-forge package unless it is already installed, and returns its directory.
 pub fn install(package: &str) -> anyhow::Result<PathBuf> {
     let directory = binary::target_directory().join("foreign");
-    fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
+    fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
     let lock = fs::File::create(directory.join("programs.lock"))?;
     lock.lock().context("waiting for another run that installs a program")?;
     let environment = directory.join(package);

@@ -1,4 +1,4 @@
-//! One real proxy of a service, and the program behind it.
+//! Runs a real `carrack proxy`, with an echo server and an echo client to send traffic through it.
 
 use std::{
     fs::{self, File},
@@ -15,31 +15,31 @@ use rustls::{client::danger::ServerCertVerifier, crypto::aws_lc_rs::default_prov
 
 use crate::{command::Carrack, tls, wait};
 
-/// How long an answer may take: a connection that is refused ends at once.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
+/// Read timeout. A rejected connection is closed immediately and does not wait for it.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A `carrack proxy` that is killed when the test lets go of it.
+/// A `carrack proxy` process, which is killed on drop.
 pub struct Proxy {
     child: Child,
     log: PathBuf,
 }
 
 impl Proxy {
-    /// Starts it at an agent's socket.
+    /// Starts a proxy for the service `name` that uses the agent's Workload API at `socket`.
     ///
     /// # Panics
-    /// Panics if it cannot be started.
+    /// Panics if the process cannot be started.
     #[track_caller]
     pub fn start(name: &str, socket: &Path, arguments: &[&str]) -> Self {
         let log = socket.with_file_name(format!("{name}.log"));
-        let file = File::create(&log).expect("a log file can be made");
-        let errors = file.try_clone().expect("a file can be shared");
+        let file = File::create(&log).expect("failed to create the log file");
+        let errors = file.try_clone().expect("failed to clone the log file handle");
         let mut command = Carrack::new([&["proxy", "--service", name], arguments].concat()).into_command();
         command.env("SPIFFE_ENDPOINT_SOCKET", format!("unix://{}", socket.display())).stdout(file).stderr(errors);
-        Self { child: command.spawn().expect("the carrack binary can be started"), log }
+        Self { child: command.spawn().expect("failed to start carrack"), log }
     }
 
-    /// The process's id.
+    /// Returns the process ID.
     pub fn process_id(&self) -> u32 {
         self.child.id()
     }
@@ -50,7 +50,7 @@ impl Proxy {
         wait::until(text, || wait::holds(self.log().contains(text), || self.log()));
     }
 
-    /// What it has printed.
+    /// Returns the contents of the log file.
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
@@ -58,28 +58,28 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // A process that has ended already needs no signal.
+        // These calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Serves a program that repeats each line, until the test's process ends.
+/// Starts a TCP server that echoes each line, and returns its address. It runs until the test process exits.
 ///
 /// # Panics
 /// Panics if there is no free port.
-pub fn repeating_program() -> SocketAddr {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("there is a free port");
-    let address = listener.local_addr().expect("it has an address");
+pub fn start_echo_server() -> SocketAddr {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("failed to bind a loopback port");
+    let address = listener.local_addr().expect("the listener has no address");
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            thread::spawn(move || repeat(&stream));
+            thread::spawn(move || echo_lines(&stream));
         }
     });
     address
 }
 
-fn repeat(mut stream: &TcpStream) {
+fn echo_lines(mut stream: &TcpStream) {
     let mut lines = BufReader::new(stream);
     let mut line = String::new();
     while lines.read_line(&mut line).is_ok_and(|read| read > 0) && stream.write_all(line.as_bytes()).is_ok() {
@@ -92,33 +92,37 @@ pub fn any_server_verifier() -> Arc<dyn ServerCertVerifier> {
     tls::verifier(Arc::new(default_provider()), None)
 }
 
-/// A connection to the program, through whatever stands in between.
-pub struct Talk {
+/// A connection to the echo server, directly or through proxies.
+pub struct EchoClient {
     lines: BufReader<TcpStream>,
 }
 
-impl Talk {
-    /// Connects, and says something.
-    pub fn begin(address: SocketAddr) -> Result<Self, String> {
+impl EchoClient {
+    /// Connects, and checks that a first line is echoed.
+    pub fn connect(address: SocketAddr) -> Result<Self, String> {
         let text = |error: std::io::Error| error.to_string();
         let stream = TcpStream::connect(address).map_err(text)?;
-        stream.set_read_timeout(Some(ANSWERED_WITHIN)).map_err(text)?;
-        let mut talk = Self { lines: BufReader::new(stream) };
-        talk.say("hello").map(|()| talk)
+        stream.set_read_timeout(Some(READ_TIMEOUT)).map_err(text)?;
+        let mut client = Self { lines: BufReader::new(stream) };
+        client.echo("hello").map(|()| client)
     }
 
-    /// Says something, and hears it again.
-    pub fn say(&mut self, text: &str) -> Result<(), String> {
+    /// Sends a line, and checks that it is echoed.
+    pub fn echo(&mut self, text: &str) -> Result<(), String> {
         let sent = self.lines.get_mut().write_all(format!("{text}\n").as_bytes());
         sent.map_err(|error| error.to_string())?;
-        let heard = self.hear()?;
-        if heard == format!("{text}\n") { Ok(()) } else { Err(format!("`{heard}` came back")) }
+        let received = self.receive_line()?;
+        if received == format!("{text}\n") {
+            Ok(())
+        } else {
+            Err(format!("expected the echo `{text}`, got `{received}`"))
+        }
     }
 
-    /// The next line; empty: the connection has ended.
-    pub fn hear(&mut self) -> Result<String, String> {
-        let mut heard = String::new();
-        self.lines.read_line(&mut heard).map_err(|error| error.to_string())?;
-        Ok(heard)
+    /// Reads the next line. An empty string means that the connection is closed.
+    pub fn receive_line(&mut self) -> Result<String, String> {
+        let mut received = String::new();
+        self.lines.read_line(&mut received).map_err(|error| error.to_string())?;
+        Ok(received)
     }
 }

@@ -28,7 +28,7 @@ impl Release {
     /// Returns the path of the release's `carrack` binary, and builds it if necessary.
     ///
     /// # Panics
-    /// Panics if it cannot be built: no upgrade can be tested without it.
+    /// Panics if the build fails.
     pub fn carrack(self) -> PathBuf {
         build(self.commit).unwrap_or_else(|error| panic!("building carrack of {}: {error:#}", self.commit))
     }
@@ -36,9 +36,9 @@ impl Release {
 
 fn build(commit: &str) -> anyhow::Result<PathBuf> {
     let directory = binary::target_directory().join("foreign").join(commit);
-    fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
+    fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
     let lock = File::create(directory.join("lock"))?;
-    lock.lock().context("waiting for another run that builds it")?;
+    lock.lock().context("waiting for another run that builds the release")?;
     let (sources, target) = (directory.join("sources"), directory.join("target"));
     let built = target.join("debug/carrack");
     if !sources.exists() {
@@ -48,17 +48,18 @@ fn build(commit: &str) -> anyhow::Result<PathBuf> {
         reuse_dependencies(&binary::target_directory().join("debug"), &target.join("debug"))?;
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["build", "--locked", "--quiet", "--bin", "carrack"]);
-        // Built once: what makes a second build faster would only fill the disk.
+        // The release is built only once, so incremental compilation would only waste disk space.
         cargo.env("CARGO_INCREMENTAL", "0");
-        // Not from its own directory: cargo would join its compiler flags to ours, and build everything again for that.
+        // Run from the current workspace. In the release's directory, cargo would merge the compiler flags of both
+        // configurations and rebuild every dependency.
         cargo.arg("--manifest-path").arg(sources.join("Cargo.toml")).current_dir(binary::workspace());
         let status = cargo.arg("--target-dir").arg(&target).status()?;
-        ensure!(status.success(), "cargo build ended with {status}");
+        ensure!(status.success(), "cargo build exited with {status}");
     }
     Ok(built)
 }
 
-/// The sources of the commit, as `git archive` gives them.
+/// Extracts the sources of `commit` with `git archive`.
 fn check_out(commit: &str, directory: &Path, sources: &Path) -> anyhow::Result<()> {
     let partial = directory.join("partial");
     fs::create_dir_all(&partial)?;
@@ -69,10 +70,10 @@ fn check_out(commit: &str, directory: &Path, sources: &Path) -> anyhow::Result<(
     let unpacked =
         Command::new("tar").arg("-x").current_dir(&partial).stdin(archive).status().context("starting tar")?;
     let found = git.wait()?;
-    ensure!(found.success(), "this clone lacks the commit (a shallow one? `git fetch --unshallow` brings it): {found}");
-    ensure!(unpacked.success(), "tar ended with {unpacked}");
+    ensure!(found.success(), "the commit is missing; in a shallow clone, run `git fetch --unshallow`: {found}");
+    ensure!(unpacked.success(), "tar exited with {unpacked}");
     use_current_profiles(&partial)?;
-    fs::rename(&partial, sources).context("moving the sources to their place")
+    fs::rename(&partial, sources).context("renaming the source directory")
 }
 
 /// Replaces the profiles of the released sources with the current ones, so that cargo can reuse the dependencies of the
@@ -84,15 +85,15 @@ fn use_current_profiles(sources: &Path) -> anyhow::Result<()> {
     Ok(fs::write(sources.join("Cargo.toml"), manifest.to_string())?)
 }
 
-/// Copies what was compiled of other projects: cargo builds again only what differs. Times stay, because cargo compares
-/// them.
+/// Copies the compiled third-party dependencies, so that cargo rebuilds only those that differ. Modification times are
+/// preserved, because cargo compares them.
 fn reuse_dependencies(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from).with_context(|| format!("reading {}", from.display()))? {
         let entry = entry?;
         let (path, copy) = (entry.path(), to.join(entry.file_name()));
         let name = entry.file_name().to_string_lossy().into_owned();
-        // In `deps` lie the binaries of our tests too, which bear other names and fill hundreds of megabytes each.
+        // Skip the test executables in `deps`. Their names do not contain `carrack`, and each is hundreds of megabytes.
         let binary = from.ends_with("deps") && path.extension().is_none();
         if binary || name.contains("carrack") || name == "incremental" {
             continue;

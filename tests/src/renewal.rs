@@ -1,4 +1,4 @@
-//! `carrack leaf get --renew`: a process that keeps files fresh, and is killed when the test lets go of it.
+//! Runs `carrack leaf get --renew`, which keeps renewing certificate files. The process is killed on drop.
 
 use std::{
     fs::{self, File},
@@ -10,9 +10,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{cluster::Cluster, wait};
 
-/// The process, with its log.
+/// A running renewal process and its log.
 pub struct Renewal {
-    /// Where the files are.
+    /// The output directory.
     pub directory: PathBuf,
     service: String,
     log: PathBuf,
@@ -20,62 +20,62 @@ pub struct Renewal {
 }
 
 impl Renewal {
-    /// Starts it against some server of the cluster.
+    /// Starts the process against a running server of `cluster`.
     ///
     /// # Panics
-    /// Panics if it cannot be started.
+    /// Panics if the process cannot be started.
     #[track_caller]
     pub fn start(cluster: &Cluster, service: &str, directory: &Path, flags: &[&str]) -> Self {
-        let out = directory.to_str().expect("the directory is text");
+        let out = directory.to_str().expect("the path is not UTF-8");
         let arguments = [&["leaf", "get", service, "--out", out, "--renew"][..], flags].concat();
         let log = directory.with_extension("log");
-        let errors = File::options().create(true).append(true).open(&log).expect("a log file can be made");
+        let errors = File::options().create(true).append(true).open(&log).expect("failed to create the log file");
         let mut command = cluster.any().command(&cluster.token, &arguments).into_command();
-        let child = command.stderr(errors).spawn().expect("the carrack binary can be started");
+        let child = command.stderr(errors).spawn().expect("failed to start carrack");
         Self { directory: directory.into(), service: service.into(), log, child }
     }
 
-    /// A file of the directory.
+    /// Returns the path of the file `name` in the output directory.
     pub fn file(&self, name: &str) -> String {
         self.directory.join(name).display().to_string()
     }
 
-    /// The file with the leaf.
+    /// Returns the path of the certificate file.
     pub fn leaf(&self) -> String {
         self.file(&format!("{}.pem", self.service))
     }
 
-    /// Waits until the leaf is there and not this one, and gives the text of its file.
+    /// Waits until the certificate file exists and differs from `previous`, and returns its contents.
     ///
     /// # Panics
-    /// Panics if none comes.
+    /// Panics on timeout.
     #[track_caller]
-    pub fn wait_for_other(&self, former: &str) -> String {
-        wait::until("another leaf in its file", || {
+    pub fn wait_for_new_leaf(&self, previous: &str) -> String {
+        wait::until("a new certificate in the file", || {
             let leaf = fs::read_to_string(self.leaf()).map_err(|error| format!("{error}\n{}", self.log()))?;
-            wait::holds(leaf != former, || self.log()).map(|()| leaf)
+            wait::holds(leaf != previous, || self.log()).map(|()| leaf)
         })
     }
 
-    /// Its whole log.
+    /// Returns the contents of the log file.
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Asks it to stop, and gives its exit code.
+    /// Stops the process with SIGTERM, and returns its exit code.
     ///
     /// # Panics
-    /// Panics if it does not run.
+    /// Panics if the process is not running.
     #[track_caller]
     pub fn stop(mut self) -> Option<i32> {
-        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("a child can be signalled");
-        self.child.wait().expect("it ends").code()
+        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("failed to signal the process");
+        self.child.wait().expect("failed to wait for the process").code()
     }
 }
 
 impl Drop for Renewal {
     fn drop(&mut self) {
-        // A process that has ended already needs no signal.
+        // These calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -2,17 +2,17 @@
 
 use std::{path::Path, process::Command};
 
-/// Makes `path` a program that runs these lines of `sh`.
+/// Writes an executable `sh` script with these lines to `path`.
 ///
-/// A shell writes it. A child that another test starts has every open file of this process until its own program runs,
-/// and Linux starts no file that anybody has open for writing: "Text file busy".
+/// A separate shell process writes the file. If this process wrote it, a child of another test could inherit the open
+/// descriptor until it calls `exec`, and running the script would fail with "Text file busy".
 ///
 /// # Panics
-/// Panics if it cannot be written.
+/// Panics if the script cannot be written.
 #[track_caller]
 pub fn write(path: &Path, lines: &str) {
     const WRITE: &str = r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod 755 "$0""#;
-    let written = Command::new("sh").args(["-c", WRITE]).arg(path).arg(lines).output().expect("`sh` can be started");
+    let written = Command::new("sh").args(["-c", WRITE]).arg(path).arg(lines).output().expect("failed to start `sh`");
     assert!(written.status.success(), "{}", String::from_utf8_lossy(&written.stderr));
 }
 
@@ -25,12 +25,12 @@ mod tests {
     #[test]
     fn a_script_starts_while_other_threads_start_programs() {
         let write_and_start = || {
-            let directory = tempfile::tempdir().expect("a temporary directory can be made");
+            let directory = tempfile::tempdir().expect("failed to create a temporary directory");
             for number in 0..40 {
                 let path = directory.path().join(format!("script {number}"));
                 write(&path, "printf '%s\\n' \"$1\"");
-                let ended = Command::new(&path).arg("it runs").output().expect("the script starts");
-                assert_eq!(ended.stdout, b"it runs\n");
+                let result = Command::new(&path).arg("it runs").output().expect("failed to run the script");
+                assert_eq!(result.stdout, b"it runs\n");
             }
         };
         thread::scope(|threads| (0..8).for_each(|_| drop(threads.spawn(write_and_start))));

@@ -1,4 +1,4 @@
-//! One real server: a process with its own data directory, ports and log, which is killed when the test lets go of it.
+//! Runs a real server process with its own data directory, ports and log. The process is killed on drop.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -13,55 +13,55 @@ use serde_json::Value;
 
 use crate::{
     binary,
-    command::{Carrack, Ended},
+    command::{Carrack, CommandResult},
     http::Http,
     ports::free_address,
     wait,
 };
 
-/// A server that was asked to stop has this long.
-const STOP_PATIENCE: Duration = Duration::from_secs(30);
+/// How long to wait for a server process to exit.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much of a log is shown when a test fails.
 const LOG_BYTES_SHOWN: usize = 8 * 1024;
 
 /// How a server is started.
 #[derive(Clone, Copy, Debug)]
 pub enum Start<'a> {
-    /// As the first of its datacenter.
+    /// Bootstraps a new datacenter.
     Bootstrap,
-    /// As the first of a secondary, with a federation token.
+    /// Bootstraps a secondary datacenter with this federation token.
     BootstrapSecondary(&'a str),
-    /// With what its data directory holds, and a federation token of a new primary.
+    /// Restarts from the existing data directory, and attaches to a new primary with this federation token.
     Reattach(&'a str),
-    /// With a join token.
+    /// Joins an existing datacenter with this join token.
     Join(&'a str),
-    /// With what its data directory holds.
+    /// Restarts from the existing data directory.
     Again,
 }
 
 /// A server process, running or not.
 pub struct Server {
-    /// Its node name.
+    /// The node name.
     pub name: String,
-    /// The listener of each kind.
+    /// The address of the Raft listener.
     pub raft: SocketAddr,
-    /// Its gRPC listener.
+    /// The address of the gRPC listener.
     pub grpc: SocketAddr,
-    /// Its WAN listener.
+    /// The address of the WAN listener.
     pub wan: SocketAddr,
-    /// Where servers of other datacenters reach it, if it is not its WAN listener.
+    /// The WAN address advertised to other datacenters, if it differs from the listener's.
     pub advertised_wan: Option<SocketAddr>,
     /// The addresses at which other servers reach its Raft and gRPC listeners, if there is a forwarder in between.
     pub advertised_raft_and_grpc: Option<(SocketAddr, SocketAddr)>,
-    /// Its plain HTTP listener.
+    /// The address of the plain HTTP listener.
     pub http: SocketAddr,
-    /// Its HTTPS listener.
+    /// The address of the HTTPS listener.
     pub https: SocketAddr,
-    /// Further flags for each start.
+    /// Extra flags that are passed on every start.
     pub flags: Vec<String>,
-    /// How many files and connections its process may have open; `None`: as many as the tests.
+    /// The file descriptor limit of the process. `None` inherits the limit of the tests.
     pub open_files_max: Option<usize>,
-    /// The build that its next start runs; `None`: the one under test.
+    /// The binary for the next start. `None` selects the build under test.
     pub program: Option<PathBuf>,
     directory: PathBuf,
     child: Option<Child>,
@@ -69,7 +69,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// A server that is not started yet, with a place of its own in `directory` and free ports.
+    /// Creates a stopped server with free ports and its own subdirectory of `directory`.
     pub fn new(name: &str, directory: &Path) -> Self {
         Self {
             name: name.into(),
@@ -89,41 +89,42 @@ impl Server {
         }
     }
 
-    /// The process's id.
+    /// Returns the process ID.
     ///
     /// # Panics
-    /// Panics if it does not run.
+    /// Panics if the process is not running.
     pub fn process_id(&self) -> u32 {
-        self.child.as_ref().expect("the server runs").id()
+        self.child.as_ref().expect("the server is not running").id()
     }
 
-    /// Its data directory.
+    /// Returns the path of the data directory.
     pub fn data_directory(&self) -> PathBuf {
         self.directory.join("data")
     }
 
-    /// The file that its log lines go to, over all of its starts.
+    /// Returns the path of the log file. Every start appends to it.
     pub fn log_file(&self) -> PathBuf {
         self.directory.join("log")
     }
 
-    /// Starts the process; it is not waited for.
+    /// Starts the process without waiting for it to become ready.
     ///
     /// # Panics
-    /// Panics if it is running or cannot be started.
+    /// Panics if the process is already running or cannot be started.
     #[track_caller]
     pub fn start(&mut self, start: Start<'_>) {
-        assert!(self.child.is_none(), "{} runs already", self.name);
-        fs::create_dir_all(&self.directory).expect("a temporary directory can be made");
-        let log = OpenOptions::new().create(true).append(true).open(self.log_file()).expect("a log file can be made");
-        let errors = log.try_clone().expect("a file can be shared");
+        assert!(self.child.is_none(), "{} is already running", self.name);
+        fs::create_dir_all(&self.directory).expect("failed to create a temporary directory");
+        let log =
+            OpenOptions::new().create(true).append(true).open(self.log_file()).expect("failed to create the log file");
+        let errors = log.try_clone().expect("failed to clone the log file handle");
         let program = self.program.as_deref().unwrap_or_else(|| binary::carrack());
         let command = Carrack::of(program, self.arguments(start)).env("RUST_BACKTRACE", "1");
         let mut command = match self.open_files_max {
             Some(max) => command.with_open_files(max).into_command(),
             None => command.into_command(),
         };
-        self.child = Some(command.stdout(log).stderr(errors).spawn().expect("the carrack binary can be started"));
+        self.child = Some(command.stdout(log).stderr(errors).spawn().expect("failed to start carrack"));
     }
 
     /// Returns the `carrack snapshot recover` command that writes this server's data directory.
@@ -169,37 +170,37 @@ impl Server {
         arguments
     }
 
-    /// Ends the process as a power failure would, except that the disk keeps what was written.
+    /// Kills the process with SIGKILL. Unlike in a power failure, writes that were not synced survive.
     pub fn kill(&mut self) {
         self.is_paused = false;
         if let Some(mut child) = self.child.take() {
-            // A process that has ended already needs no signal.
+            // These calls fail only if the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 
-    /// Asks the process to stop, and gives how it ended.
+    /// Stops the process with SIGTERM, and returns its exit status.
     ///
     /// # Panics
-    /// Panics if it does not run, or does not stop.
+    /// Panics if the process was not started, or does not exit in time.
     #[track_caller]
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
-        self.wait_for_end()
+        self.wait_for_exit()
     }
 
-    /// Waits until the process ends by itself, and gives how.
+    /// Waits for the process to exit, and returns its exit status.
     ///
     /// # Panics
-    /// Panics if it does not run, or does not end.
+    /// Panics if the process was not started, or does not exit in time.
     #[track_caller]
-    pub fn wait_for_end(&mut self) -> ExitStatus {
-        let what = format!("the end of {}", self.name);
-        let child = self.child.as_mut().expect("it was started");
-        let status = wait::until_within(&what, STOP_PATIENCE, || match child.try_wait() {
+    pub fn wait_for_exit(&mut self) -> ExitStatus {
+        let what = format!("{} to exit", self.name);
+        let child = self.child.as_mut().expect("the process is not running");
+        let status = wait::until_within(&what, STOP_TIMEOUT, || match child.try_wait() {
             Ok(Some(status)) => Ok(status),
-            Ok(None) => Err("it runs".into()),
+            Ok(None) => Err("the process is still running".into()),
             Err(error) => Err(error.to_string()),
         });
         self.child = None;
@@ -207,17 +208,17 @@ impl Server {
     }
 
     /// Sends SIGHUP, which reloads the configuration.
-    pub fn hang_up(&self) {
+    pub fn send_sighup(&self) {
         self.signal(Signal::HUP);
     }
 
-    /// Halts the process without ending it: its connections stay open and silent.
+    /// Pauses the process with SIGSTOP. Its connections stay open but unresponsive.
     pub fn pause(&mut self) {
         self.signal(Signal::STOP);
         self.is_paused = true;
     }
 
-    /// Lets a paused process go on.
+    /// Resumes a paused process with SIGCONT.
     pub fn resume(&mut self) {
         self.signal(Signal::CONT);
         self.is_paused = false;
@@ -225,70 +226,70 @@ impl Server {
 
     #[track_caller]
     pub(crate) fn signal(&self, signal: Signal) {
-        let child = self.child.as_ref().expect("it was started");
+        let child = self.child.as_ref().expect("the process is not running");
         let pid = Pid::from_child(child);
-        kill_process(pid, signal).expect("a child that was not waited for can be signalled");
+        kill_process(pid, signal).expect("failed to signal the process");
     }
 
-    /// Whether it was started and not ended by the test.
+    /// Returns whether the test has started the process and not yet stopped it.
     pub fn is_started(&self) -> bool {
         self.child.is_some()
     }
 
-    /// Whether it was started, not ended by the test, and is not paused: it should answer.
+    /// Returns whether the process is started and not paused, and so should respond to requests.
     pub fn is_running(&self) -> bool {
         self.is_started() && !self.is_paused
     }
 
-    /// Why it does not run any more, if it was started and has ended by itself.
-    pub fn ended(&mut self) -> Option<ExitStatus> {
+    /// Returns the exit status if the process has exited on its own.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.as_mut().and_then(|child| child.try_wait().ok().flatten())
     }
 
-    /// A client of its plain HTTP listener.
+    /// Returns a client for the server's plain HTTP listener.
     pub fn client(&self) -> Http {
         Http::new(self.http)
     }
 
-    /// Its status, as its HTTP API shows it.
+    /// Fetches the server's status from the HTTP API.
     pub fn status(&self, token: &str) -> Result<Value, String> {
         self.client().with_token(token).read("/v1/carrack/status")
     }
 
-    /// Runs a `carrack` command against it.
-    pub fn carrack(&self, token: &str, arguments: &[&str]) -> Ended {
+    /// Runs a `carrack` command against this server.
+    pub fn carrack(&self, token: &str, arguments: &[&str]) -> CommandResult {
         self.command(token, arguments).run()
     }
 
-    /// A `carrack` command that speaks to it.
+    /// Builds a `carrack` command that connects to this server.
     pub fn command(&self, token: &str, arguments: &[&str]) -> Carrack {
         let command = Carrack::new(arguments).env("CARRACK_HTTP_ADDR", format!("http://{}", self.http));
         if token.is_empty() { command } else { command.env("CARRACK_TOKEN", token) }
     }
 
-    /// Waits until it says that it is ready.
+    /// Waits until `/readyz` returns 200.
     ///
     /// # Panics
-    /// Panics if it ends, or does not become ready.
+    /// Panics on timeout, or if the process exits.
     #[track_caller]
     pub fn wait_until_ready(&mut self) {
         let client = self.client();
         let what = format!("{} to be ready", self.name);
         wait::until(&what, || {
-            if let Some(status) = self.ended() {
-                panic!("{} ended with {status}\n{}", self.name, self.log_tail());
+            if let Some(status) = self.exit_status() {
+                panic!("{} exited with {status}\n{}", self.name, self.log_tail());
             }
-            let answer = client.send("GET", "/readyz", None)?;
-            wait::holds(answer.status == 200, || format!("{} {}", answer.status, answer.body))
+            let response = client.send("GET", "/readyz", None)?;
+            wait::holds(response.status == 200, || format!("{} {}", response.status, response.body))
         });
     }
 
-    /// Its whole log.
+    /// Returns the contents of the log file.
     pub fn log(&self) -> String {
         fs::read(self.log_file()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
     }
 
-    /// The end of its log, for messages.
+    /// Returns the last part of the log, for failure messages.
     pub fn log_tail(&self) -> String {
         let log = self.log();
         let start = log.len().saturating_sub(LOG_BYTES_SHOWN);
@@ -296,16 +297,16 @@ impl Server {
         format!("--- the log of {} ends with:\n{}", self.name, &log[start..])
     }
 
-    /// Removes its data directory: a disk that was replaced.
+    /// Deletes the data directory, which simulates a replaced disk.
     ///
     /// # Panics
-    /// Panics if it runs or its directory cannot be removed.
+    /// Panics if the server is running or the directory cannot be deleted.
     pub fn wipe(&mut self) {
-        assert!(self.child.is_none(), "{} runs", self.name);
-        fs::remove_dir_all(self.data_directory()).expect("the data directory can be removed");
+        assert!(self.child.is_none(), "{} is still running", self.name);
+        fs::remove_dir_all(self.data_directory()).expect("failed to delete the data directory");
     }
 
-    /// A file of its data directory, opened for damage.
+    /// Opens a file in the data directory for reading and writing, so that a test can corrupt it.
     ///
     /// # Panics
     /// Panics if there is no such file.

@@ -1,4 +1,5 @@
-//! A small file system of a test's own: in memory, and mounted for the processes alone that are started on it.
+//! A small tmpfs for disk-full tests. It is mounted in a private mount namespace, so only processes started in that
+//! namespace see it.
 
 use std::{
     fs::{self, File},
@@ -12,112 +13,115 @@ use rustix::{fs::statvfs, process::geteuid};
 
 use crate::{binary, script};
 
-/// Mounts, says so, and stays until its standard input ends.
-const HOLD: &str = "mount -t tmpfs -o size=\"$1\",mode=700 carrack-test \"$0\" && echo mounted && exec cat";
-/// What is written at once to fill it.
-const PIECE: [u8; 4096] = [0xaa; 4096];
+/// A shell script that mounts the tmpfs, prints `mounted`, and keeps running until its standard input is closed.
+const MOUNT_SCRIPT: &str = "mount -t tmpfs -o size=\"$1\",mode=700 carrack-test \"$0\" && echo mounted && exec cat";
+/// The block that is written repeatedly to fill the file system.
+const FILLER_BLOCK: [u8; 4096] = [0xaa; 4096];
 
-/// The file system, until it is dropped.
+/// A mounted tmpfs, which is unmounted on drop.
 pub struct SmallDisk {
-    /// Keeps the mount namespace.
+    /// The process that keeps the mount namespace alive.
     holder: Child,
-    place: PathBuf,
+    mount_point: PathBuf,
     program: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts one of so many bytes over `place`, which is made.
+    /// Creates the directory `mount_point`, and mounts a tmpfs of `bytes` bytes on it.
     ///
     /// # Panics
-    /// Panics if this machine allows no mount, and says what it needs.
+    /// Panics if mounting fails. It requires root or user namespaces.
     #[track_caller]
-    pub fn mount(place: &Path, bytes: u64) -> Self {
-        fs::create_dir_all(place).expect("a directory can be made");
+    pub fn mount(mount_point: &Path, bytes: u64) -> Self {
+        fs::create_dir_all(mount_point).expect("failed to create the directory");
         let is_root = geteuid().is_root();
         let mut unshare = Command::new("unshare");
         unshare.args(["--mount", "--propagation", "private"]);
         if !is_root {
             unshare.args(["--user", "--map-root-user"]);
         }
-        unshare.args(["sh", "-c", HOLD]).arg(place).arg(bytes.to_string());
+        unshare.args(["sh", "-c", MOUNT_SCRIPT]).arg(mount_point).arg(bytes.to_string());
         let holder = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        let mut holder = holder.expect("`unshare` of util-linux is installed");
-        let mut said = String::new();
-        let output = holder.stdout.as_mut().expect("it is piped");
-        BufReader::new(output).read_line(&mut said).expect("its output can be read");
-        if said != "mounted\n" {
+        let mut holder = holder.expect("failed to start `unshare`; install util-linux");
+        let mut first_line = String::new();
+        let output = holder.stdout.as_mut().expect("the pipe is missing");
+        BufReader::new(output).read_line(&mut first_line).expect("failed to read the output of `unshare`");
+        if first_line != "mounted\n" {
             let mut errors = String::new();
-            holder.stderr.take().expect("it is piped").read_to_string(&mut errors).expect("its errors are text");
-            panic!(
-                "no file system of the test's own can be mounted; run it as root, or allow user namespaces: {errors}"
-            );
+            holder
+                .stderr
+                .take()
+                .expect("the pipe is missing")
+                .read_to_string(&mut errors)
+                .expect("failed to read stderr");
+            panic!("failed to mount a tmpfs; run the test as root, or allow user namespaces: {errors}");
         }
         let user = if is_root { "" } else { "--user --preserve-credentials " };
-        let program = place.with_extension("carrack");
+        let program = mount_point.with_extension("carrack");
         let (target, carrack) = (holder.id(), binary::carrack().display());
         script::write(&program, &format!("exec nsenter --target {target} --mount {user}-- '{carrack}' \"$@\""));
-        Self { holder, place: place.into(), program }
+        Self { holder, mount_point: mount_point.into(), program }
     }
 
-    /// A `carrack` whose process sees the file system.
+    /// Returns the path of a wrapper script that runs `carrack` in the mount namespace.
     pub fn program(&self) -> &Path {
         &self.program
     }
 
-    /// Copies a directory onto it.
+    /// Copies `directory` onto the file system.
     ///
     /// # Panics
-    /// Panics if it cannot.
+    /// Panics if the copy fails.
     pub fn take(&self, directory: &Path) {
-        let copied = Command::new("cp").arg("-a").arg(directory).arg(self.seen()).status();
-        assert!(copied.expect("`cp` is installed").success(), "{} was not copied", directory.display());
+        let copied = Command::new("cp").arg("-a").arg(directory).arg(self.outside_path()).status();
+        assert!(copied.expect("failed to start `cp`").success(), "{} was not copied", directory.display());
     }
 
-    /// Leaves so many free bytes on it, by a file that is no server's.
+    /// Grows a filler file until at most `bytes` bytes are free.
     ///
     /// # Panics
-    /// Panics if it has fewer already.
+    /// Panics if fewer bytes are already free.
     #[track_caller]
-    pub fn leave(&self, bytes: u64) {
+    pub fn fill_until_free(&self, bytes: u64) {
         let mut filler = self.filler();
-        let mut write = || filler.write_all(&PIECE);
-        assert!(self.free() >= bytes, "{} bytes are free, not {bytes}", self.free());
+        let mut write = || filler.write_all(&FILLER_BLOCK);
+        assert!(self.free() >= bytes, "only {} bytes are free, expected at least {bytes}", self.free());
         while self.free() > bytes {
-            // Whoever writes beside us may have taken the last of it.
+            // A concurrent writer may have used the remaining space.
             if write().is_err() {
                 break;
             }
         }
     }
 
-    /// Frees what [`Self::leave`] took.
+    /// Frees the space that [`Self::fill_until_free`] filled.
     ///
     /// # Panics
-    /// Panics if it cannot.
-    pub fn make_room(&self) {
-        self.filler().set_len(0).expect("a file can be emptied");
+    /// Panics if the filler file cannot be truncated.
+    pub fn remove_filler(&self) {
+        self.filler().set_len(0).expect("failed to truncate the filler file");
     }
 
     fn filler(&self) -> File {
-        let file = File::options().append(true).create(true).mode(0o600).open(self.seen().join("filler"));
-        file.expect("a file can be made on it")
+        let file = File::options().append(true).create(true).mode(0o600).open(self.outside_path().join("filler"));
+        file.expect("failed to open the filler file")
     }
 
     fn free(&self) -> u64 {
-        let space = statvfs(self.seen()).expect("it tells its size");
+        let space = statvfs(self.outside_path()).expect("statvfs failed");
         space.f_bavail * space.f_frsize
     }
 
-    /// Where this process sees it.
-    fn seen(&self) -> PathBuf {
+    /// Returns the path at which this process can reach the mount from outside the namespace.
+    fn outside_path(&self) -> PathBuf {
         let root = PathBuf::from(format!("/proc/{}/root", self.holder.id()));
-        root.join(self.place.strip_prefix("/").expect("a temporary directory has an absolute path"))
+        root.join(self.mount_point.strip_prefix("/").expect("the mount point is not an absolute path"))
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Its end is the end of its input, which may have come already.
+        // The holder may have exited already, because it exits when its standard input is closed.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }

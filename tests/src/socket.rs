@@ -1,4 +1,4 @@
-//! Clients of an agent's socket.
+//! Connects gRPC clients to an agent's Unix socket.
 
 use std::path::Path;
 

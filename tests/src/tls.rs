@@ -1,5 +1,5 @@
-//! TLS as clients speak it that look at no name: a stranger, who believes whatever the server shows, and a workload,
-//! which has roots.
+//! TLS peers for tests. The clients never verify host names: an unauthenticated client accepts any server certificate,
+//! and a workload verifies the chain against its roots.
 
 use std::{
     io::{Read, Write},
@@ -21,28 +21,28 @@ use rustls::{
     server::{ParsedCertificate, WebPkiClientVerifier},
 };
 
-/// How HTTP/2 begins (RFC 9113 section 3.4), with empty settings.
-const HTTP_2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// The length of the head of an HTTP/2 frame: a server that serves begins with one.
+/// The HTTP/2 client preface (RFC 9113 section 3.4), followed by an empty `SETTINGS` frame.
+const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+/// The length of an HTTP/2 frame header. A server that accepts the connection sends a frame first.
 const FRAME_HEAD_BYTES: usize = 9;
-/// A server that says nothing for so long says nothing.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long to wait for data from the server.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Certificate chain and key of a stranger.
+/// A certificate chain and its private key.
 pub struct Credential {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 }
 
 impl Credential {
-    /// A credential from its PEM forms.
+    /// Parses a PEM certificate chain and a PEM private key.
     ///
     /// # Panics
-    /// Panics if they are none.
+    /// Panics if either is not valid PEM.
     pub fn from_pem(chain: &str, key: &str) -> Self {
         let chain = CertificateDer::pem_slice_iter(chain.as_bytes());
-        let chain = chain.collect::<Result<_, _>>().expect("the chain is PEM");
-        Self { chain, key: PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("the key is PEM") }
+        let chain = chain.collect::<Result<_, _>>().expect("the chain is not valid PEM");
+        Self { chain, key: PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("the key is not valid PEM") }
     }
 }
 
@@ -93,40 +93,39 @@ impl PeerPair {
     }
 }
 
-/// Speaks TLS and HTTP/2 with a port. An error says how the server broke off; TLS 1.3 tells a client of its
-/// certificate's refusal only after the handshake, so that the first frame is waited for.
+/// Checks that `address` accepts an HTTP/2 connection over TLS, and returns the connection error otherwise. Waits for
+/// the first frame, because a TLS 1.3 client learns only after the handshake that its certificate was rejected.
 pub fn is_served_http_2(address: SocketAddr, credential: Option<&Credential>) -> Result<(), String> {
     let mut stream = connect(address, credential)?;
-    let told = |error: std::io::Error| error.to_string();
-    stream.write_all(HTTP_2).map_err(told)?;
+    let to_text = |error: std::io::Error| error.to_string();
+    stream.write_all(HTTP_2_PREFACE).map_err(to_text)?;
     let mut head = [0; FRAME_HEAD_BYTES];
-    stream.read_exact(&mut head).map_err(told)
+    stream.read_exact(&mut head).map_err(to_text)
 }
 
-/// Says this inside of TLS, and gives what the server answers before it ends the connection.
+/// Sends `bytes` over TLS, and returns everything that the server sends before it closes the connection.
 ///
 /// # Panics
-/// Panics if there is no TLS server.
-pub fn answer_to(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+/// Panics if the TCP connection fails.
+pub fn send_and_read(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = connect(address, None).unwrap_or_else(|error| panic!("{address}: {error}"));
-    let mut answer = Vec::new();
-    // A server that has had enough ends the connection while it is spoken to; what it said before that is what is asked
-    // for.
+    let mut response = Vec::new();
+    // The server may close the connection during the write. The caller needs only the data received until then.
     let _ = stream.write_all(bytes);
-    let _ = stream.read_to_end(&mut answer);
-    answer
+    let _ = stream.read_to_end(&mut response);
+    response
 }
 
 fn connect(
     address: SocketAddr,
     credential: Option<&Credential>,
 ) -> Result<StreamOwned<ClientConnection, TcpStream>, String> {
-    let told = |error: std::io::Error| error.to_string();
+    let to_text = |error: std::io::Error| error.to_string();
     let config = config(credential).map_err(|error| error.to_string())?;
     let name = ServerName::IpAddress(address.ip().into());
     let connection = ClientConnection::new(Arc::new(config), name).map_err(|error| error.to_string())?;
-    let socket = TcpStream::connect(address).map_err(told)?;
-    socket.set_read_timeout(Some(PATIENCE)).map_err(told)?;
+    let socket = TcpStream::connect(address).map_err(to_text)?;
+    socket.set_read_timeout(Some(READ_TIMEOUT)).map_err(to_text)?;
     Ok(StreamOwned::new(connection, socket))
 }
 
@@ -143,23 +142,23 @@ fn config(credential: Option<&Credential>) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
-/// Verifies a server's chain by these roots, and no name: a SPIFFE id has none of DNS. Without roots whatever is shown
-/// is believed.
+/// Returns a verifier that checks the server's chain against `roots`. It ignores the host name, because SPIFFE
+/// certificates have no DNS name. Without roots, it accepts any certificate.
 pub(crate) fn verifier(
     provider: Arc<CryptoProvider>,
     roots: Option<Arc<RootCertStore>>,
 ) -> Arc<dyn ServerCertVerifier> {
-    Arc::new(ByRoots { provider, roots })
+    Arc::new(ChainVerifier { provider, roots })
 }
 
 #[derive(Debug)]
-struct ByRoots {
+struct ChainVerifier {
     provider: Arc<CryptoProvider>,
-    /// None: a stranger wants in, not to be safe.
+    /// `None` accepts any server certificate.
     roots: Option<Arc<RootCertStore>>,
 }
 
-impl ServerCertVerifier for ByRoots {
+impl ServerCertVerifier for ChainVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -199,45 +198,46 @@ impl ServerCertVerifier for ByRoots {
     }
 }
 
-/// A TLS server that nobody has certified.
+/// A TLS server with a self-signed certificate, which clients should reject.
 pub struct Impostor {
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
-    heard: Arc<Mutex<Vec<u8>>>,
+    received_bytes: Arc<Mutex<Vec<u8>>>,
 }
 
 impl Impostor {
-    /// What clients have said to it inside of TLS.
-    pub fn heard(&self) -> Vec<u8> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Returns the application data that clients have sent after a handshake.
+    pub fn received_bytes(&self) -> Vec<u8> {
+        self.received_bytes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-/// Serves on a port of its own with a certificate that it made itself, for these names.
+/// Starts a TLS server on a free port, with a self-signed certificate for `names`.
 ///
 /// # Panics
-/// Panics if it cannot.
-pub fn serve_as(names: &[&str]) -> Impostor {
+/// Panics if the server cannot be started.
+pub fn start_impostor(names: &[&str]) -> Impostor {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-    let made = rcgen::generate_simple_self_signed(names).expect("anybody can make one");
-    let Credential { chain, key } = Credential::from_pem(&made.cert.pem(), &made.signing_key.serialize_pem());
+    let generated = rcgen::generate_simple_self_signed(names).expect("failed to generate a certificate");
+    let Credential { chain, key } = Credential::from_pem(&generated.cert.pem(), &generated.signing_key.serialize_pem());
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.expect("the provider has them").with_no_client_auth().with_single_cert(chain, key);
-    let mut config = config.expect("the key is that of the certificate");
+    let config = config.expect("unsupported TLS versions").with_no_client_auth().with_single_cert(chain, key);
+    let mut config = config.expect("the key does not match the certificate");
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let (address, heard) = (listener.local_addr().expect("it has an address"), Arc::<Mutex<Vec<u8>>>::default());
-    let (config, of_clients) = (Arc::new(config), heard.clone());
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind a loopback port");
+    let (address, received_bytes) =
+        (listener.local_addr().expect("the listener has no address"), Arc::<Mutex<Vec<u8>>>::default());
+    let (config, recorded) = (Arc::new(config), received_bytes.clone());
     thread::spawn(move || {
         for mut socket in listener.incoming().flatten() {
             let Ok(mut connection) = ServerConnection::new(config.clone()) else { return };
-            let (mut said, mut bytes) = (rustls::Stream::new(&mut connection, &mut socket), [0; 4096]);
-            // A client that believes it goes on after the handshake; any other breaks off.
-            while let Ok(count @ 1..) = said.read(&mut bytes) {
-                of_clients.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(&bytes[..count]);
+            let (mut stream, mut bytes) = (rustls::Stream::new(&mut connection, &mut socket), [0; 4096]);
+            // Only a client that trusts the certificate sends data. Other clients abort the handshake.
+            while let Ok(count @ 1..) = stream.read(&mut bytes) {
+                recorded.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(&bytes[..count]);
             }
         }
     });
-    Impostor { address, heard }
+    Impostor { address, received_bytes }
 }

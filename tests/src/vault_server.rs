@@ -1,5 +1,4 @@
-//! A Vault or OpenBao server of a test's own: unsealed, on loopback, and gone with everything when the test lets go of
-//! it.
+//! Runs a Vault or OpenBao server in dev mode on loopback. The server is unsealed, and its data is lost on drop.
 
 use std::{
     path::Path,
@@ -11,22 +10,22 @@ use serde_json::{Value, json};
 
 use crate::{http::Http, ports::free_address, wait};
 
-/// The token that may do everything there.
+/// The root token of the dev server.
 const ROOT_TOKEN: &str = "root";
 
-/// See the module.
+/// A running Vault or OpenBao process, which is killed on drop.
 pub struct VaultServer {
-    /// Its URL.
+    /// The base URL.
     pub address: String,
     client: Http,
     child: Child,
 }
 
 impl VaultServer {
-    /// Starts the server that the program is, and waits until it answers.
+    /// Starts `program` in dev mode, and waits until it responds.
     ///
     /// # Panics
-    /// Panics if it does not.
+    /// Panics if the server does not start in time.
     pub fn start(program: &Path) -> Self {
         let address = free_address();
         let listen = format!("-dev-listen-address={address}");
@@ -36,57 +35,62 @@ impl VaultServer {
         let child = child.unwrap_or_else(|error| panic!("{} cannot be started: {error}", program.display()));
         let client = Http::new(address).with_header("X-Vault-Token", ROOT_TOKEN);
         let server = Self { address: format!("http://{address}"), client, child };
-        wait::until("Vault to answer", || server.ask("GET", "sys/health", None).map(drop));
+        wait::until("Vault to respond", || server.send_request("GET", "sys/health", None).map(drop));
         server
     }
 
-    /// Asks for something as the root token.
-    pub fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, String> {
-        let answer = self.client.send(method, &format!("/v1/{path}"), body)?;
-        let is_good = (200..300).contains(&answer.status);
-        wait::holds(is_good, || format!("{method} {path}: {} {}", answer.status, answer.body))?;
-        Ok(if answer.body.is_empty() { Value::Null } else { answer.json() })
+    /// Sends a request to `/v1/{path}` with the root token.
+    pub fn send_request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, String> {
+        let response = self.client.send(method, &format!("/v1/{path}"), body)?;
+        let is_success = (200..300).contains(&response.status);
+        wait::holds(is_success, || format!("{method} {path}: {} {}", response.status, response.body))?;
+        Ok(if response.body.is_empty() { Value::Null } else { response.json() })
     }
 
-    /// Mounts a PKI engine in which roots may live for ten years.
+    /// Mounts a PKI secrets engine with a maximum TTL of ten years.
     ///
     /// # Panics
-    /// Panics if that fails.
+    /// Panics if the request fails.
     pub fn mount(&self, path: &str) {
         let body = json!({ "type": "pki", "config": { "max_lease_ttl": "87600h" } });
-        self.ask("POST", &format!("sys/mounts/{path}"), Some(&body)).expect("a PKI engine can be mounted");
+        self.send_request("POST", &format!("sys/mounts/{path}"), Some(&body)).expect("failed to mount the PKI engine");
     }
 
     /// Writes a policy.
     ///
     /// # Panics
-    /// Panics if it is refused.
+    /// Panics if the request fails.
     pub fn allow(&self, name: &str, policy: &str) {
-        self.ask("POST", &format!("sys/policies/acl/{name}"), Some(&json!({ "policy": policy }))).expect("a policy");
+        self.send_request("POST", &format!("sys/policies/acl/{name}"), Some(&json!({ "policy": policy })))
+            .expect("failed to write the policy");
     }
 
-    /// A token with a policy.
+    /// Creates a token with the given policy.
     ///
     /// # Panics
-    /// Panics if none is made.
+    /// Panics if the request fails.
     pub fn token(&self, policy: &str) -> String {
-        let made = self.ask("POST", "auth/token/create", Some(&json!({ "policies": [policy], "ttl": "1h" })));
-        made.expect("a token")["auth"]["client_token"].as_str().expect("a token is a text").to_owned()
+        let created =
+            self.send_request("POST", "auth/token/create", Some(&json!({ "policies": [policy], "ttl": "1h" })));
+        created.expect("failed to create a token")["auth"]["client_token"]
+            .as_str()
+            .expect("missing `client_token`")
+            .to_owned()
     }
 
-    /// It answers nobody until it goes on.
+    /// Pauses the server with SIGSTOP, so that requests hang.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// It goes on.
+    /// Resumes the server with SIGCONT.
     pub fn resume(&self) {
         self.signal(Signal::CONT);
     }
 
     fn signal(&self, signal: Signal) {
-        let process = Pid::from_raw(self.child.id().cast_signed()).expect("a process has an id");
-        kill_process(process, signal).expect("a child can be signalled");
+        let process = Pid::from_raw(self.child.id().cast_signed()).expect("invalid process ID");
+        kill_process(process, signal).expect("failed to signal the process");
     }
 }
 

@@ -1,11 +1,10 @@
-//! Waiting for a condition: asked again and again until it holds or its time is over. The pause between two looks is no
-//! measure of anything.
+//! Polls a condition until it holds or a timeout expires. Tests must not depend on the polling interval.
 
 use std::time::{Duration, Instant};
 
-/// How long a condition may take that a healthy cluster meets in about a second, on a machine that does other things
-/// too. It is twice the minute for which a rotation waits for agents that a restarted server does not know.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+/// The default timeout. A healthy cluster meets most conditions in about a second, but the machine may be busy. The
+/// value is twice the 60 s for which a rotation waits for agents that a restarted server does not know.
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The limits of the pause between two attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -16,34 +15,34 @@ fn pause_after(elapsed: Duration) -> Duration {
     (elapsed / 4).clamp(PAUSE_MIN, PAUSE_MAX)
 }
 
-/// Waits until `look` finds something.
+/// Polls `check` until it returns `Ok`, and returns the value. `what` completes the phrase "waiting for".
 ///
 /// # Panics
-/// Panics after [`PATIENCE`], with what was waited for and why the last look found nothing.
+/// Panics after [`DEFAULT_TIMEOUT`]. The message includes `what` and the last error.
 #[track_caller]
-pub fn until<T>(what: &str, look: impl FnMut() -> Result<T, String>) -> T {
-    until_within(what, PATIENCE, look)
+pub fn until<T>(what: &str, check: impl FnMut() -> Result<T, String>) -> T {
+    until_within(what, DEFAULT_TIMEOUT, check)
 }
 
-/// Waits for at most `patience`.
+/// Like [`until`], with a custom timeout.
 ///
 /// # Panics
-/// Panics after it, with what was waited for and why the last look found nothing.
+/// Panics after `timeout`. The message includes `what` and the last error.
 #[track_caller]
-pub fn until_within<T>(what: &str, patience: Duration, mut look: impl FnMut() -> Result<T, String>) -> T {
+pub fn until_within<T>(what: &str, timeout: Duration, mut check: impl FnMut() -> Result<T, String>) -> T {
     let start = now();
     loop {
-        match look() {
+        match check() {
             Ok(found) => return found,
-            Err(reason) if start.elapsed() >= patience => {
-                panic!("waited {patience:?} for {what}; at last: {reason}")
+            Err(reason) if start.elapsed() >= timeout => {
+                panic!("timed out after {timeout:?} waiting for {what}; last error: {reason}")
             }
             Err(_) => std::thread::sleep(pause_after(start.elapsed())),
         }
     }
 }
 
-/// The monotonic time of this machine: tests of real processes have no other clock.
+/// Returns the real monotonic time. Tests of real processes cannot use a simulated clock.
 #[expect(clippy::disallowed_methods, reason = "real processes run in real time")]
 pub fn now() -> Instant {
     Instant::now()
@@ -59,18 +58,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_condition_is_looked_at_until_it_holds() {
-        let mut looks = 0;
-        let found = until("three looks", || {
-            looks += 1;
-            if looks == 3 { Ok(looks) } else { Err(format!("only {looks}")) }
+    fn a_condition_is_polled_until_it_holds() {
+        let mut attempts = 0;
+        let found = until("three attempts", || {
+            attempts += 1;
+            if attempts == 3 { Ok(attempts) } else { Err(format!("only {attempts}")) }
         });
         assert_eq!(found, 3);
     }
 
     #[test]
-    #[should_panic(expected = "for the impossible; at last: never")]
-    fn a_condition_that_never_holds_is_told_with_its_last_reason() {
+    #[should_panic(expected = "for the impossible; last error: never")]
+    fn a_timeout_reports_the_last_error() {
         until_within::<()>("the impossible", Duration::ZERO, || Err("never".into()));
     }
 }

@@ -1,5 +1,5 @@
-//! The WAN between datacenters: a proxy before each server's WAN port, which takes its time, can be cut, and keeps what
-//! it carried.
+//! Simulates the WAN between datacenters with a TCP proxy in front of each server's WAN port. The proxies add latency,
+//! can be partitioned, and record the traffic.
 
 use std::{
     net::SocketAddr,
@@ -16,31 +16,31 @@ use tokio::{
 
 use crate::http::runtime;
 
-/// What is read at once.
+/// Size of the read buffer.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// The most chunks that are under way on a connection in one direction: a line of some hundred Mbit/s between
-/// continents.
+/// Maximum number of chunks in flight per connection and direction. At intercontinental latency, this allows a few
+/// hundred Mbit/s.
 const CHUNKS_MAX: usize = 512;
-/// The most bytes that are kept: a story carries some hundred KiB.
-const CARRIED_BYTES_MAX: usize = 64 << 20;
+/// Maximum amount of traffic to record. A typical test transfers a few hundred KiB.
+const RECORDED_BYTES_MAX: usize = 64 << 20;
 
-/// A WAN.
+/// A handle to a simulated WAN. Clones share the same network.
 #[derive(Clone)]
-pub struct Wan(Arc<Line>);
+pub struct Wan(Arc<WanState>);
 
-struct Line {
+struct WanState {
     delay: watch::Sender<Duration>,
     is_cut: watch::Sender<bool>,
-    carried: Mutex<Vec<u8>>,
+    recorded_traffic: Mutex<Vec<u8>>,
 }
 
 impl Wan {
-    /// A WAN on which every message takes this long.
+    /// Creates a WAN with the given one-way delay.
     pub fn new(delay: Duration) -> Self {
-        Self(Arc::new(Line {
+        Self(Arc::new(WanState {
             delay: watch::Sender::new(delay),
             is_cut: watch::Sender::new(false),
-            carried: Mutex::default(),
+            recorded_traffic: Mutex::default(),
         }))
     }
 
@@ -49,75 +49,75 @@ impl Wan {
         self.0.delay.send_replace(delay);
     }
 
-    /// The address under which a server's port is reached over the WAN.
+    /// Starts a proxy in front of `server`, and returns the proxy's address.
     ///
     /// # Panics
     /// Panics if no port is free.
-    pub fn before(&self, server: SocketAddr) -> SocketAddr {
-        let line = self.0.clone();
+    pub fn proxy_for(&self, server: SocketAddr) -> SocketAddr {
+        let state = self.0.clone();
         runtime().block_on(async move {
-            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-            let address = listener.local_addr().expect("a listener has an address");
-            tokio::spawn(accept(line, listener, server));
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind a loopback port");
+            let address = listener.local_addr().expect("the listener has no address");
+            tokio::spawn(accept(state, listener, server));
             address
         })
     }
 
-    /// Ends every connection, and lets none through from now on.
+    /// Partitions the WAN: closes all connections and rejects new ones.
     pub fn cut(&self) {
         self.0.is_cut.send_replace(true);
     }
 
-    /// Lets connections through again.
+    /// Heals the partition, so that new connections succeed.
     pub fn heal(&self) {
         self.0.is_cut.send_replace(false);
     }
 
-    /// Everything that was carried so far, in both directions.
-    pub fn carried(&self) -> Vec<u8> {
-        self.0.carried.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Returns the traffic recorded so far, in both directions.
+    pub fn recorded_traffic(&self) -> Vec<u8> {
+        self.0.recorded_traffic.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-async fn accept(line: Arc<Line>, listener: TcpListener, server: SocketAddr) {
+async fn accept(state: Arc<WanState>, listener: TcpListener, server: SocketAddr) {
     while let Ok((stream, _)) = listener.accept().await {
-        let line = line.clone();
+        let state = state.clone();
         tokio::spawn(async move {
-            let mut cut = line.is_cut.subscribe();
+            let mut cut = state.is_cut.subscribe();
             tokio::select! {
-                () = connect(&line, stream, server) => {}
+                () = connect(&state, stream, server) => {}
                 _ = cut.wait_for(|is_cut| *is_cut) => {}
             }
         });
     }
 }
 
-async fn connect(line: &Line, stream: TcpStream, server: SocketAddr) {
+async fn connect(state: &WanState, stream: TcpStream, server: SocketAddr) {
     // The TCP handshake takes one round trip.
-    let connected_at = Instant::now() + *line.delay.borrow() * 2;
+    let connected_at = Instant::now() + *state.delay.borrow() * 2;
     sleep_until(connected_at).await;
-    // A server that does not run refuses, as it would without a proxy.
-    let Ok(onward) = TcpStream::connect(server).await else { return };
+    // If the server is down, close the client's connection.
+    let Ok(upstream) = TcpStream::connect(server).await else { return };
     // Nagle's algorithm would add its own delay. The call fails only if the peer has already closed the connection.
-    let _ = (stream.set_nodelay(true), onward.set_nodelay(true));
+    let _ = (stream.set_nodelay(true), upstream.set_nodelay(true));
     let (from_client, to_client) = stream.into_split();
-    let (from_server, to_server) = onward.into_split();
-    tokio::join!(carry(line, from_client, to_server), carry(line, from_server, to_client));
+    let (from_server, to_server) = upstream.into_split();
+    tokio::join!(forward(state, from_client, to_server), forward(state, from_server, to_client));
 }
 
-/// What is on its way in one direction: each chunk arrives a delay after it was sent, however much is sent meanwhile.
-async fn carry(line: &Line, from: impl AsyncRead + Unpin, to: impl AsyncWrite + Unpin) {
-    let (sent, under_way) = mpsc::channel(CHUNKS_MAX);
-    tokio::join!(send(line, from, sent), deliver(line, under_way, to));
+/// Forwards one direction of a connection. Each chunk is delayed independently, so delays do not accumulate.
+async fn forward(state: &WanState, from: impl AsyncRead + Unpin, to: impl AsyncWrite + Unpin) {
+    let (sent, in_flight) = mpsc::channel(CHUNKS_MAX);
+    tokio::join!(send(state, from, sent), deliver(state, in_flight, to));
 }
 
-async fn send(line: &Line, mut from: impl AsyncRead + Unpin, sent: mpsc::Sender<(Instant, Vec<u8>)>) {
+async fn send(state: &WanState, mut from: impl AsyncRead + Unpin, sent: mpsc::Sender<(Instant, Vec<u8>)>) {
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         match from.read(&mut chunk).await {
             Ok(0) | Err(_) => break,
             Ok(count) => {
-                let arrives = Instant::now() + *line.delay.borrow();
+                let arrives = Instant::now() + *state.delay.borrow();
                 if sent.send((arrives, chunk[..count].to_vec())).await.is_err() {
                     break;
                 }
@@ -126,19 +126,19 @@ async fn send(line: &Line, mut from: impl AsyncRead + Unpin, sent: mpsc::Sender<
     }
 }
 
-async fn deliver(line: &Line, mut under_way: mpsc::Receiver<(Instant, Vec<u8>)>, mut to: impl AsyncWrite + Unpin) {
-    while let Some((arrives, chunk)) = under_way.recv().await {
+async fn deliver(state: &WanState, mut in_flight: mpsc::Receiver<(Instant, Vec<u8>)>, mut to: impl AsyncWrite + Unpin) {
+    while let Some((arrives, chunk)) = in_flight.recv().await {
         sleep_until(arrives).await;
         {
-            let mut carried = line.carried.lock().unwrap_or_else(PoisonError::into_inner);
-            if carried.len() + chunk.len() <= CARRIED_BYTES_MAX {
-                carried.extend_from_slice(&chunk);
+            let mut recorded_traffic = state.recorded_traffic.lock().unwrap_or_else(PoisonError::into_inner);
+            if recorded_traffic.len() + chunk.len() <= RECORDED_BYTES_MAX {
+                recorded_traffic.extend_from_slice(&chunk);
             }
         }
         if to.write_all(&chunk).await.is_err() {
             break;
         }
     }
-    // The other end may be gone already.
+    // The peer may have closed the connection already.
     let _ = to.shutdown().await;
 }

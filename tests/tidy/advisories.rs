@@ -1,15 +1,15 @@
-//! The table of advisories in `docs/reference/advisories.md`: each test that it names is there, and says in its comment
-//! which advisory of its row it is about; each advisory has such a test. Each row of the threat model names a test too.
+//! Checks the table in `docs/reference/advisories.md`. Each listed test must exist and cite an advisory of its row in
+//! its doc comment, and each advisory must have such a test. Each row of the threat model must name a test too.
 
-/// The page, from the root of the project.
+/// The path of the page, relative to the repository root.
 pub(crate) const PAGE: &str = "docs/reference/advisories.md";
-/// The head of the table.
-const HEAD: &str = "| advisory |";
+/// The start of the table's header row.
+const HEADER: &str = "| advisory |";
 
-/// What the page says and the sources do not.
+/// Reports listed tests that are missing or cite no advisory of their row, and advisories that no test cites.
 pub(crate) fn violations(page: &str, sources: &[(String, String)]) -> Vec<String> {
     let mut violations = Vec::new();
-    for (subject, tests) in rows(page, HEAD) {
+    for (subject, tests) in rows(page, HEADER) {
         let advisories: Vec<&str> = subject.split(", ").collect();
         let comments: Vec<Option<String>> = tests.iter().map(|test| comment_of(test, sources)).collect();
         for (test, comment) in tests.iter().zip(&comments) {
@@ -18,9 +18,10 @@ pub(crate) fn violations(page: &str, sources: &[(String, String)]) -> Vec<String
                 violations.push(format!("{PAGE}: no test `{test}` has a comment that names {subject}"));
             }
         }
-        let is_shown = |advisory: &&&str| comments.iter().flatten().any(|comment| comment.contains(**advisory));
-        let bare = advisories.iter().filter(|advisory| !is_shown(advisory));
-        violations.extend(bare.map(|advisory| format!("{PAGE}: no test of its row names {advisory}")));
+        let is_cited = |advisory: &&&str| comments.iter().flatten().any(|comment| comment.contains(**advisory));
+        let uncited = advisories.iter().filter(|advisory| !is_cited(advisory));
+        violations
+            .extend(uncited.map(|advisory| format!("{PAGE}: no test listed for {advisory} cites it in its comment")));
     }
     violations
 }
@@ -34,13 +35,13 @@ pub(crate) fn untested_threats(page: &str, sources: &[(String, String)]) -> Vec<
 }
 
 /// Returns the first cell of each row of a table, and the tests in its last cell.
-fn rows<'a>(page: &'a str, head: &str) -> Vec<(&'a str, Vec<&'a str>)> {
-    let lines = page.lines().skip_while(|line| !line.starts_with(head)).skip(2);
+fn rows<'a>(page: &'a str, header: &str) -> Vec<(&'a str, Vec<&'a str>)> {
+    let lines = page.lines().skip_while(|line| !line.starts_with(header)).skip(2);
     let rows = lines.take_while(|line| line.starts_with('|')).map(|row| Vec::from_iter(row.split('|').map(str::trim)));
     rows.map(|cells| (cells[1], cells[cells.len() - 2].split('`').skip(1).step_by(2).collect())).collect()
 }
 
-/// The comment of a test, if there is one of this name.
+/// Returns the doc comment and the attributes of the test named `test`, if it exists.
 fn comment_of(test: &str, sources: &[(String, String)]) -> Option<String> {
     let declared = format!("fn {test}(");
     sources.iter().find_map(|(_, source)| {
@@ -58,7 +59,7 @@ mod tests {
     const PAGE: &str = "| a | b |\n| c | `d` |\n\n| advisory | there | test |\n|---|---|---|\n";
 
     #[test]
-    fn a_missing_test_a_silent_one_and_a_bare_advisory_are_seen() {
+    fn missing_tests_and_missing_citations_are_reported() {
         let source = "/// CVE-1: why.\n#[test]\nfn one() {}\n\n#[test]\nfn silent() {}\n\n/// CVE-1\nfn no_test() {}\n";
         let sources = [("a.rs".to_owned(), source.to_owned())];
         let found = |row: &str| violations(&format!("{PAGE}{row}\n\nafter `it`\n"), &sources).len();

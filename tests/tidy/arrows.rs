@@ -1,6 +1,7 @@
-//! Which crate may know which: `tests -> { simulation, node } -> startup -> ui -> api -> daemon -> integrations -> base -> {
-//! raft, federation } -> proto -> authority`, `integrations -> aws-pca`, `integrations -> pkcs11 ->
-//! authority`, `daemon -> client -> authority`, `simulation -> still-clock`, and nothing else but `workspace-hack`, which has no code.
+//! Checks the direction of dependencies between the workspace's crates. The main chain is `tests -> { simulation, node
+//! } -> startup -> ui -> api -> daemon -> integrations -> base -> { raft, federation } -> proto -> authority`. The side
+//! branches are `integrations -> aws-pca`, `integrations -> pkcs11 -> authority`, `daemon -> client -> authority` and
+//! `simulation -> still-clock`. Any crate may have a dev-dependency on `workspace-hack`, which has no code.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use cargo_metadata::MetadataCommand;
 
 use super::files::root;
 
-/// Our crates from the bottom up. Each may name those of the layers below its own.
+/// The workspace's crates, lowest layer first. A crate may depend only on crates in lower layers.
 const LAYERS: [&[&str]; 12] = [
     &[WORKSPACE_HACK],
     &["carrack-authority", "carrack-aws-pca", STILL_CLOCK],
@@ -24,19 +25,19 @@ const LAYERS: [&[&str]; 12] = [
     &["carrack-tests"],
 ];
 
-/// Clients of what holds a root's key: `carrack-integrations` alone names them.
-const KEY_HOLDERS: [&str; 2] = ["carrack-aws-pca", "carrack-pkcs11"];
+/// Clients of external stores for root keys. Only `carrack-integrations` may depend on them.
+const KEY_STORE_CLIENTS: [&str; 2] = ["carrack-aws-pca", "carrack-pkcs11"];
 
-/// What replaces the C library's clock: the simulator alone links it.
+/// The crate that replaces the C library's clock. Only the simulator may link it.
 const STILL_CLOCK: &str = "carrack-still-clock";
 
 /// Unifies the features of dependencies in test builds. It is a dev-dependency, except behind the binary's
 /// `quick-start` feature.
 const WORKSPACE_HACK: &str = "carrack-workspace-hack";
 
-/// What `authority` may use: nothing with a clock, randomness, IO or an async runtime, and no parser but that of
-/// the regular expressions in intentions, which `apply` never runs.
-/// Its tests parse what it builds, and sign with `aws-lc-rs`.
+/// The allowed dependencies of `authority`. None may provide a clock, randomness, I/O or an async runtime. The only
+/// parser is the one for regular expressions in intentions, which `apply` never runs. The crate's tests also parse the
+/// certificates that it builds, and sign with `aws-lc-rs`.
 const PURE: [&str; 20] = [
     "aws-lc-rs (dev)",
     "base64",
@@ -60,74 +61,73 @@ const PURE: [&str; 20] = [
     "zeroize",
 ];
 
-/// One line of a manifest: a package, the dependency that it declares, and `(dev)` or `(build)` after it where it is
-/// one.
+/// A dependency that a manifest declares. For a dev or build dependency, `to` ends in ` (dev)` or ` (build)`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Arrow {
+pub(crate) struct Edge {
     from: String,
     to: String,
 }
 
 /// Every dependency that a manifest of the workspace declares.
-pub(crate) fn declared() -> BTreeSet<Arrow> {
+pub(crate) fn declared() -> BTreeSet<Edge> {
     let metadata = MetadataCommand::new()
         .manifest_path(root().join("Cargo.toml"))
         .no_deps()
         .exec()
-        .expect("cargo reads the workspace's manifests");
+        .expect("`cargo metadata` failed");
     let packages = metadata.packages.iter();
-    let arrows = packages.flat_map(|package| {
+    let edges = packages.flat_map(|package| {
         package.dependencies.iter().map(|dependency| {
             let kind = match dependency.kind {
                 cargo_metadata::DependencyKind::Development => " (dev)",
                 cargo_metadata::DependencyKind::Build => " (build)",
                 _ => "",
             };
-            Arrow { from: package.name.to_string(), to: format!("{}{kind}", dependency.name) }
+            Edge { from: package.name.to_string(), to: format!("{}{kind}", dependency.name) }
         })
     });
-    arrows.collect()
+    edges.collect()
 }
 
-/// Arrows between crates of ours that are not in the list, dev and build dependencies too.
-pub(crate) fn violations(arrows: &BTreeSet<Arrow>) -> Vec<String> {
-    arrows.iter().filter_map(violation).collect()
+/// Reports forbidden dependencies between workspace crates, including dev and build dependencies.
+pub(crate) fn violations(edges: &BTreeSet<Edge>) -> Vec<String> {
+    edges.iter().filter_map(violation).collect()
 }
 
-fn violation(arrow: &Arrow) -> Option<String> {
+fn violation(edge: &Edge) -> Option<String> {
     let layer_of = |package: &str| LAYERS.iter().position(|layer| layer.contains(&package));
-    let Some(from) = layer_of(&arrow.from) else {
-        return Some(format!("{} is a package that the list of arrows does not know", arrow.from));
+    let Some(from) = layer_of(&edge.from) else {
+        return Some(format!("{} is missing from `LAYERS`; add it to a layer", edge.from));
     };
-    let to = arrow.to.split(' ').next().unwrap_or_default();
+    let to = edge.to.split(' ').next().unwrap_or_default();
     let is_ours = to == "carrack" || to.starts_with("carrack-");
     let is_allowed = match to {
-        STILL_CLOCK => arrow.from == "carrack-simulation",
-        WORKSPACE_HACK => arrow.to.ends_with(" (dev)") || arrow.from == "carrack",
-        "carrack-raft" if arrow.from == "carrack-integrations" => false,
-        _ if KEY_HOLDERS.contains(&to) => arrow.from == "carrack-integrations",
+        STILL_CLOCK => edge.from == "carrack-simulation",
+        WORKSPACE_HACK => edge.to.ends_with(" (dev)") || edge.from == "carrack",
+        "carrack-raft" if edge.from == "carrack-integrations" => false,
+        _ if KEY_STORE_CLIENTS.contains(&to) => edge.from == "carrack-integrations",
         _ => layer_of(to).is_some_and(|to| to < from),
     };
-    (is_ours && !is_allowed).then(|| format!("{} must not depend on {}", arrow.from, arrow.to))
+    (is_ours && !is_allowed).then(|| format!("{} must not depend on {}", edge.from, edge.to))
 }
 
-/// Dependencies of `authority` that are not in its list.
-pub(crate) fn impurities(arrows: &BTreeSet<Arrow>) -> Vec<String> {
-    let of_authority = arrows.iter().filter(|arrow| arrow.from == "carrack-authority");
-    let foreign = of_authority.filter(|arrow| !PURE.contains(&arrow.to.as_str()));
-    foreign.map(|arrow| format!("carrack-authority must stay pure: {} is not in its list", arrow.to)).collect()
+/// Reports dependencies of `authority` that are not in `PURE`.
+pub(crate) fn unlisted_authority_dependencies(edges: &BTreeSet<Edge>) -> Vec<String> {
+    let of_authority = edges.iter().filter(|edge| edge.from == "carrack-authority");
+    let unlisted = of_authority.filter(|edge| !PURE.contains(&edge.to.as_str()));
+    unlisted.map(|edge| format!("carrack-authority must stay pure: {} is not in `PURE`", edge.to)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn arrows(pairs: &[(&str, &str)]) -> BTreeSet<Arrow> {
-        pairs.iter().map(|(from, to)| Arrow { from: (*from).into(), to: (*to).into() }).collect()
+    fn edges(pairs: &[(&str, &str)]) -> BTreeSet<Edge> {
+        pairs.iter().map(|(from, to)| Edge { from: (*from).into(), to: (*to).into() }).collect()
     }
 
     #[test]
-    fn each_forbidden_arrow_is_seen() {
+    fn each_forbidden_dependency_is_reported() {
         let forbidden = [
             ("carrack-authority", "carrack-proto"),
             ("carrack-authority", "carrack-proto (dev)"),
@@ -151,13 +151,13 @@ mod tests {
             (WORKSPACE_HACK, "carrack-authority"),
             ("carrack-raft", WORKSPACE_HACK),
         ];
-        for arrow in forbidden {
-            assert_eq!(violations(&arrows(&[arrow])).len(), 1, "{arrow:?}");
+        for edge in forbidden {
+            assert_eq!(violations(&edges(&[edge])).len(), 1, "{edge:?}");
         }
     }
 
     #[test]
-    fn the_arrows_of_the_design_pass() {
+    fn allowed_dependencies_pass() {
         let allowed = [
             ("carrack-tests", "carrack-simulation"),
             ("carrack-tests", "carrack"),
@@ -173,14 +173,21 @@ mod tests {
             ("carrack-raft", "openraft"),
             ("carrack-raft", "carrack-workspace-hack (dev)"),
         ];
-        assert_eq!(violations(&arrows(&allowed)), Vec::<String>::new());
+        assert_eq!(violations(&edges(&allowed)), Vec::<String>::new());
     }
 
     #[test]
-    fn a_runtime_or_a_random_source_in_authority_is_seen() {
+    fn a_runtime_or_a_random_source_in_authority_is_reported() {
         for dependency in ["tokio", "rand", "aws-lc-rs", "tokio (dev)", "serde (build)"] {
-            assert_eq!(impurities(&arrows(&[("carrack-authority", dependency)])).len(), 1, "{dependency}");
+            assert_eq!(
+                unlisted_authority_dependencies(&edges(&[("carrack-authority", dependency)])).len(),
+                1,
+                "{dependency}"
+            );
         }
-        assert_eq!(impurities(&arrows(&[("carrack-authority", "serde"), ("carrack", "tokio")])), Vec::<String>::new());
+        assert_eq!(
+            unlisted_authority_dependencies(&edges(&[("carrack-authority", "serde"), ("carrack", "tokio")])),
+            Vec::<String>::new()
+        );
     }
 }

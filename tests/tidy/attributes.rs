@@ -2,7 +2,7 @@
 
 use super::scan::{Token, tokens};
 
-/// Unfinished code, debug assertions, `allow` and `expect` without a reason in a source text.
+/// Reports unfinished code, debug assertions, `allow` attributes, and `expect` attributes without a reason.
 pub(crate) fn violations(path: &str, source: &str) -> Vec<String> {
     let tokens = tokens(source);
     let mut violations = Vec::new();
@@ -16,7 +16,7 @@ pub(crate) fn violations(path: &str, source: &str) -> Vec<String> {
 
 fn complaint(tokens: &[Token<'_>]) -> Option<&'static str> {
     match texts(tokens).as_slice() {
-        ["todo" | "unimplemented", "!", ..] => Some("finish it, or leave it out"),
+        ["todo" | "unimplemented", "!", ..] => Some("unfinished code: implement it or remove it"),
         ["debug_assert" | "debug_assert_eq" | "debug_assert_ne", "!", ..] => {
             Some("use `assert!` or a test: the release binary and the simulator have no debug assertions")
         }
@@ -29,10 +29,10 @@ fn attribute_complaint(tokens: &[Token<'_>]) -> Option<&'static str> {
     let attribute = attribute(tokens);
     let opens = |word: &str| attribute.windows(2).any(|pair| pair == [word, "("]);
     if opens("allow") {
-        return Some("use `#[expect(lint, reason = \"...\")]` instead of `allow`: it ends with its cause");
+        return Some("use `#[expect(lint, reason = \"...\")]` instead of `allow`: it warns once it is obsolete");
     }
     if opens("expect") && !attribute.windows(2).any(|pair| pair == ["reason", "="]) {
-        return Some("`expect` needs its reason");
+        return Some("`expect` needs a `reason`");
     }
     None
 }
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_of_violation_is_seen() {
+    fn each_kind_of_violation_is_reported() {
         for source in [
             "fn a() { todo!() }",
             "fn a() { unimplemented!(\"b\") }",

@@ -22,17 +22,18 @@ const TESTED_ALONE: [&str; 13] = [
     "carrack-authority",
 ];
 
-/// Dependencies that the quick start or the tests of one package build with other features than the tests of the workspace.
+/// Reports dependencies whose features in the quick start, or in one package's tests, differ from those in the
+/// workspace's tests.
 pub(crate) fn built_twice() -> Vec<String> {
     let workspace = features(&["--workspace", "--edges", "normal,build,dev"]);
     let alone = TESTED_ALONE.iter().flat_map(|package| {
-        other_sets(package, &features(&["--package", package, "--edges", "normal,build,dev"]), &workspace)
+        feature_mismatches(package, &features(&["--package", package, "--edges", "normal,build,dev"]), &workspace)
     });
     let with_all = features(&["--workspace", "--all-features", "--edges", "normal,build,dev"]);
     let quick_start = features(&["--package", "carrack", "--features", "quick-start", "--edges", "normal,build"]);
     alone
-        .chain(other_sets("the quick start", &quick_start, &workspace))
-        .chain(other_sets("without --all-features, the workspace", &workspace, &with_all))
+        .chain(feature_mismatches("the quick start", &quick_start, &workspace))
+        .chain(feature_mismatches("without --all-features, the workspace", &workspace, &with_all))
         .collect()
 }
 
@@ -55,17 +56,17 @@ fn features(selection: &[&str]) -> BTreeSet<String> {
         .args(selection)
         .current_dir(root())
         .output()
-        .expect("cargo can be started");
+        .expect("failed to start cargo");
     assert!(tree.status.success(), "cargo tree: {}", String::from_utf8_lossy(&tree.stderr));
     let text = String::from_utf8_lossy(&tree.stdout).replace(" (proc-macro)", "").replace(" (*)", "");
     // The features of workspace crates select optional providers and tests.
     text.lines().filter(|line| line.contains('|') && !line.starts_with("carrack")).map(str::to_owned).collect()
 }
 
-fn other_sets(package: &str, alone: &BTreeSet<String>, workspace: &BTreeSet<String>) -> Vec<String> {
+fn feature_mismatches(package: &str, alone: &BTreeSet<String>, workspace: &BTreeSet<String>) -> Vec<String> {
     let other = alone.difference(workspace).map(|line| {
         let (name, features) = line.split_once('|').unwrap_or((line, ""));
-        format!("{package} alone builds {name} with the features `{features}`: add those that the workspace has beside them to tests/workspace-hack/Cargo.toml")
+        format!("{package} alone builds {name} with the features `{features}`: add the workspace's other features to tests/workspace-hack/Cargo.toml")
     });
     other.collect()
 }
@@ -75,11 +76,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dependency_with_two_sets_of_features_is_seen() {
+    fn a_dependency_with_two_feature_sets_is_reported() {
         let set = |lines: &[&str]| lines.iter().map(|line| (*line).to_owned()).collect::<BTreeSet<_>>();
         let workspace = set(&["tokio v1.0.0|net,test-util", "serde v1.0.0|std"]);
-        assert_eq!(other_sets("carrack", &set(&["tokio v1.0.0|net"]), &workspace).len(), 1);
-        assert_eq!(other_sets("carrack", &set(&["serde v1.0.0|std"]), &workspace), Vec::<String>::new());
+        assert_eq!(feature_mismatches("carrack", &set(&["tokio v1.0.0|net"]), &workspace).len(), 1);
+        assert_eq!(feature_mismatches("carrack", &set(&["serde v1.0.0|std"]), &workspace), Vec::<String>::new());
         assert_eq!(with_test_features(&workspace), ["tokio v1.0.0|net,test-util"]);
     }
 }

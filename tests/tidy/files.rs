@@ -1,4 +1,5 @@
-//! The files of the project, and the rules that need no reading of Rust: place, length, first lines, foreign paths.
+//! Lists the repository's files, and runs the checks that need no Rust parsing: top-level entries, file length, header
+//! comments and machine-specific paths.
 
 use std::{
     fs,
@@ -6,12 +7,12 @@ use std::{
     process::Command,
 };
 
-/// Lines of a Rust file after which it must be split.
+/// Maximum number of lines in a Rust file.
 const LINES_MAX: usize = 600;
-/// Lines of `//!` with which a file may begin: longer prose belongs to the README.
-const HEAD_LINES_MAX: usize = 6;
+/// Maximum number of `//!` lines at the start of a file. Longer text belongs in the documentation.
+const HEADER_LINES_MAX: usize = 6;
 
-/// What may stand at the top of the repository.
+/// The allowed top-level entries of the repository.
 const ENTRIES: [&str; 21] = [
     ".cargo",
     ".ci",
@@ -36,16 +37,18 @@ const ENTRIES: [&str; 21] = [
     "tests",
 ];
 
-/// Beginnings of paths that exist on one machine only. In halves, so that this file passes.
-const FOREIGN: [(&str, &str); 5] = [("/ho", "me/"), ("/ro", "ot/"), ("/Us", "ers/"), ("/wo", "rk/"), ("/t", "mp/")];
+/// Prefixes of machine-specific paths. Each is split in two, so that this file passes the check.
+const MACHINE_PREFIXES: [(&str, &str); 5] =
+    [("/ho", "me/"), ("/ro", "ot/"), ("/Us", "ers/"), ("/wo", "rk/"), ("/t", "mp/")];
 
 /// The root of the workspace.
 pub(crate) fn root() -> PathBuf {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
-    tests.parent().expect("the tests package lies in the workspace").into()
+    tests.parent().expect("the package directory has no parent").into()
 }
 
-/// Every file of the project, relative to the root: what git does not ignore, or without git all that is not built.
+/// Returns the relative path of every file that git does not ignore. Without git, returns every file outside `.git` and
+/// `target`.
 pub(crate) fn paths() -> Vec<String> {
     let listed = Command::new("git")
         .arg("-C")
@@ -65,12 +68,12 @@ pub(crate) fn paths() -> Vec<String> {
 }
 
 fn walk(directory: &Path, prefix: &str) -> Vec<String> {
-    let entries = fs::read_dir(directory).expect("a directory of the project is readable");
+    let entries = fs::read_dir(directory).expect("failed to read a directory");
     let mut paths = Vec::new();
     for entry in entries {
-        let entry = entry.expect("a directory of the project is readable");
+        let entry = entry.expect("failed to read a directory");
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
-        let kind = entry.file_type().expect("an entry of the project has a type");
+        let kind = entry.file_type().expect("failed to read the file type");
         match kind.is_dir() {
             true if name == ".git" || name == "target" => {}
             true => paths.extend(walk(&entry.path(), &format!("{name}/"))),
@@ -89,11 +92,11 @@ pub(crate) fn texts() -> Vec<(String, String)> {
 /// Every Rust file of the project, with its contents.
 pub(crate) fn rust_sources() -> Vec<(String, String)> {
     let sources: Vec<_> = texts().into_iter().filter(|(path, _)| path.ends_with(".rs")).collect();
-    assert!(sources.len() > 10, "the project has more Rust files than {}", sources.len());
+    assert!(sources.len() > 10, "expected more than 10 Rust files, found {}", sources.len());
     sources
 }
 
-/// Entries at the top of the repository that the list does not know.
+/// Reports top-level entries that are not in `ENTRIES`.
 pub(crate) fn unknown_entries(paths: &[String]) -> Vec<String> {
     let mut tops: Vec<&str> = paths.iter().filter_map(|path| path.split('/').next()).collect();
     tops.dedup();
@@ -101,16 +104,16 @@ pub(crate) fn unknown_entries(paths: &[String]) -> Vec<String> {
     unknown.map(|top| format!("{top}: not in the list of top-level entries")).collect()
 }
 
-/// A Rust file without its `//!` head, with too long a head, or too long.
-pub(crate) fn head_and_length(path: &str, text: &str) -> Vec<String> {
-    let head = text.lines().take_while(|line| line.starts_with("//!")).count();
+/// Reports a Rust file that is too long, or whose `//!` header is missing or too long.
+pub(crate) fn header_and_length(path: &str, text: &str) -> Vec<String> {
+    let header = text.lines().take_while(|line| line.starts_with("//!")).count();
     let lines = text.lines().count();
     let mut violations = Vec::new();
-    if head == 0 {
+    if header == 0 {
         violations.push(format!("{path}: the first line must be `//!` and say what the file is for"));
     }
-    if head > HEAD_LINES_MAX {
-        violations.push(format!("{path}: {head} lines of `//!`, at most {HEAD_LINES_MAX} are allowed"));
+    if header > HEADER_LINES_MAX {
+        violations.push(format!("{path}: {header} lines of `//!`, at most {HEADER_LINES_MAX} are allowed"));
     }
     if lines > LINES_MAX {
         violations.push(format!("{path}: {lines} lines, at most {LINES_MAX} are allowed: split it"));
@@ -118,20 +121,20 @@ pub(crate) fn head_and_length(path: &str, text: &str) -> Vec<String> {
     violations
 }
 
-/// Whether a path that begins so is in a line. What stands further on in a path, as in Vault's `pki` + `/` + `root`, is
-/// another thing.
+/// Returns whether `line` contains a path that begins with `start`. A match in the middle of a path does not count,
+/// such as the `root` segment after Vault's `pki` mount.
 fn has_path(line: &str, start: &str) -> bool {
-    let goes_on = |before: &str| before.ends_with(|last: char| last.is_alphanumeric() || last == '}');
-    line.match_indices(start).any(|(at, _)| !goes_on(&line[..at]))
+    let is_inside_path = |before: &str| before.ends_with(|last: char| last.is_alphanumeric() || last == '}');
+    line.match_indices(start).any(|(at, _)| !is_inside_path(&line[..at]))
 }
 
-/// Paths of one machine, in any text.
+/// Reports machine-specific paths in a text file.
 pub(crate) fn machine_paths(path: &str, text: &str) -> Vec<String> {
-    let foreign: Vec<String> = FOREIGN.iter().map(|(start, end)| format!("{start}{end}")).collect();
+    let prefixes: Vec<String> = MACHINE_PREFIXES.iter().map(|(start, end)| format!("{start}{end}")).collect();
     let mut violations = Vec::new();
     for (number, line) in text.lines().enumerate() {
-        for found in foreign.iter().filter(|found| has_path(line, found)) {
-            violations.push(format!("{path}:{}: names `{found}`, which belongs to one machine", number + 1));
+        for found in prefixes.iter().filter(|found| has_path(line, found)) {
+            violations.push(format!("{path}:{}: contains the machine-specific path `{found}`", number + 1));
         }
     }
     violations
@@ -142,22 +145,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stray_entry_is_seen() {
+    fn an_unknown_entry_is_reported() {
         let paths = ["README.md".into(), "node/src/main.rs".into(), "notes.txt".into(), "scratch/a.rs".into()];
         assert_eq!(unknown_entries(&paths).len(), 2);
     }
 
     #[test]
-    fn a_missing_head_a_long_head_and_a_long_file_are_seen() {
-        assert_eq!(head_and_length("a.rs", "use std::fmt;\n").len(), 1);
-        assert_eq!(head_and_length("a.rs", &"//! prose\n".repeat(HEAD_LINES_MAX + 1)).len(), 1);
-        assert_eq!(head_and_length("a.rs", &format!("//! What.\n{}", "\n".repeat(LINES_MAX))).len(), 1);
-        assert_eq!(head_and_length("a.rs", "//! What it is for.\n\nuse std::fmt;\n"), Vec::<String>::new());
+    fn bad_headers_and_long_files_are_reported() {
+        assert_eq!(header_and_length("a.rs", "use std::fmt;\n").len(), 1);
+        assert_eq!(header_and_length("a.rs", &"//! prose\n".repeat(HEADER_LINES_MAX + 1)).len(), 1);
+        assert_eq!(header_and_length("a.rs", &format!("//! What.\n{}", "\n".repeat(LINES_MAX))).len(), 1);
+        assert_eq!(header_and_length("a.rs", "//! What it is for.\n\nuse std::fmt;\n"), Vec::<String>::new());
     }
 
     #[test]
-    fn a_path_of_a_machine_is_seen_in_any_text() {
-        for (start, end) in FOREIGN {
+    fn a_machine_specific_path_is_reported() {
+        for (start, end) in MACHINE_PREFIXES {
             assert_eq!(machine_paths("README.md", &format!("first\nsee {start}{end}x\n")).len(), 1, "{start}{end}");
         }
         assert_eq!(machine_paths("README.md", "/var/lib/carrack\n"), Vec::<String>::new());

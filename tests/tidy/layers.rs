@@ -1,4 +1,4 @@
-//! The division of work in the API, as `docs/architecture.md` describes it. `arrows` checks the crates' dependencies.
+//! Checks that API code is in the layer that `docs/architecture.md` assigns it to.
 
 use std::sync::LazyLock;
 
@@ -14,14 +14,14 @@ struct Rule {
     /// Matches the code without comments and whitespace.
     pattern: Regex,
     advice: &'static str,
-    /// The ends of the paths of the exempt files.
+    /// Path suffixes of the exempt files.
     exceptions: &'static [&'static str],
 }
 
 static RULES: LazyLock<[Rule; 8]> = LazyLock::new(|| {
     let rule = |directories, pattern, advice, exceptions| Rule {
         directories,
-        pattern: Regex::new(pattern).expect("the pattern is valid"),
+        pattern: Regex::new(pattern).expect("invalid pattern"),
         advice,
         exceptions,
     };

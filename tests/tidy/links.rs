@@ -1,5 +1,5 @@
-//! The links of the README and of `docs/`: each leads to a file of the project, and to a heading in it. Nobody asks
-//! other hosts.
+//! Checks that each link in the README and in `docs/` points to an existing file and heading. External links are not
+//! checked.
 
 use std::collections::BTreeSet;
 
@@ -14,9 +14,9 @@ pub(crate) fn violations(pages: &[(String, String)], paths: &[String]) -> Vec<St
     for (page, text) in pages {
         for link in links(text) {
             let (file, anchor) = link.split_once('#').map_or((link, None), |(file, anchor)| (file, Some(anchor)));
-            let target = if file.is_empty() { page.clone() } else { beside(page, file) };
+            let target = if file.is_empty() { page.clone() } else { resolve(page, file) };
             if !paths.contains(&target) {
-                violations.push(format!("{page}: `{link}` leads to {target}, which is not there"));
+                violations.push(format!("{page}: `{link}` points to {target}, which does not exist"));
                 continue;
             }
             let linked = pages.iter().find(|(path, _)| *path == target).map_or("", |(_, text)| text);
@@ -28,8 +28,8 @@ pub(crate) fn violations(pages: &[(String, String)], paths: &[String]) -> Vec<St
             }
         }
     }
-    let lost = pages.iter().filter(|(page, _)| !found.contains(page));
-    violations.extend(lost.map(|(page, _)| format!("{page}: {INDEX} does not link it")));
+    let unlinked = pages.iter().filter(|(page, _)| !found.contains(page));
+    violations.extend(unlinked.map(|(page, _)| format!("{page}: {INDEX} does not link it")));
     violations
 }
 
@@ -43,14 +43,14 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Where a page's links lead, but for other hosts.
+/// Returns the targets of a page's links, except for external links.
 fn links(text: &str) -> Vec<&str> {
     let of_line = |line| str::split(line, "](").skip(1).filter_map(|rest| rest.split_once(')'));
     let links = prose(text).flat_map(of_line).map(|(link, _)| link);
     links.filter(|link| !link.starts_with("https://")).collect()
 }
 
-/// The anchors of a page's headings, as GitHub makes them.
+/// Returns the anchors that GitHub generates for a page's headings.
 fn anchors(text: &str) -> BTreeSet<String> {
     let headings = prose(text).filter(|line| line.starts_with('#'));
     let kept = |letter: &char| letter.is_alphanumeric() || " -_".contains(*letter);
@@ -61,8 +61,8 @@ fn anchors(text: &str) -> BTreeSet<String> {
     headings.map(anchor).collect()
 }
 
-/// The path of a file that a page names as seen from itself.
-fn beside(page: &str, file: &str) -> String {
+/// Resolves the link target `file` relative to `page`.
+fn resolve(page: &str, file: &str) -> String {
     let mut parts: Vec<&str> = page.split('/').collect();
     parts.pop();
     for part in file.split('/') {
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_file_a_missing_heading_and_a_lost_page_are_seen() {
+    fn broken_links_and_unlinked_pages_are_reported() {
         let page = |path: &str, text: &str| (path.to_owned(), text.to_owned());
         let start = "# It\n[a](docs/a.md) [b](docs/a.md#two-words) [c](https://example.org/x)\n```sh\n[x](y)\n```\n";
         let pages =

@@ -1,35 +1,35 @@
-//! Names that say nothing: a file or item must say what it is, not that it is shared, assorted or in charge.
+//! Rejects vague names of files and items, such as `utils` or `manager`, and getters with a `get_` prefix.
 
 use super::scan::{Token, tokens};
 
-/// Names that nothing may have.
+/// Names that are banned as a whole.
 const BANNED: [&str; 6] = ["util", "utils", "common", "misc", "helper", "helpers"];
-/// Parts of names that nothing may have. `common` is not among them: X.509 has common names.
+/// Words that are banned in any part of a name. `common` is allowed, because X.509 has common names.
 const BANNED_PARTS: [&str; 5] = ["utils", "misc", "helper", "helpers", "manager"];
-/// Words after which the name of an item stands.
-const DECLARERS: [&str; 9] = ["fn", "mod", "struct", "enum", "trait", "type", "const", "static", "union"];
+/// Keywords that precede the name of an item.
+const ITEM_KEYWORDS: [&str; 9] = ["fn", "mod", "struct", "enum", "trait", "type", "const", "static", "union"];
 
-/// Banned names among the parts of a path.
+/// Reports banned names among the components of a path.
 pub(crate) fn in_path(path: &str) -> Vec<String> {
     let parts = path.split('/').filter_map(|part| part.split('.').next());
     let banned = parts.filter(|part| is_banned(part));
-    banned.map(|part| format!("{path}: `{part}` is a name that says nothing")).collect()
+    banned.map(|part| format!("{path}: `{part}` is too vague; use a specific name")).collect()
 }
 
-/// Banned names among the items that a source text declares.
+/// Reports banned names among the items that `source` declares.
 pub(crate) fn in_source(path: &str, source: &str) -> Vec<String> {
     let tokens = tokens(source);
     let mut implementations = Implementations::default();
     let mut violations = Vec::new();
     for (position, token) in tokens.iter().enumerate() {
-        implementations.see(&tokens, position);
-        let Some(name) = tokens.get(position + 1).filter(|_| DECLARERS.contains(&token.text)) else { continue };
+        implementations.advance(&tokens, position);
+        let Some(name) = tokens.get(position + 1).filter(|_| ITEM_KEYWORDS.contains(&token.text)) else { continue };
         if is_banned(name.text) {
-            violations.push(format!("{path}:{}: `{}` is a name that says nothing", name.line, name.text));
+            violations.push(format!("{path}:{}: `{}` is too vague; use a specific name", name.line, name.text));
         }
-        // A foreign trait's names are not ours to choose.
-        if token.text == "fn" && name.text.starts_with("get_") && !implementations.is_inside_a_trait_s() {
-            violations.push(format!("{path}:{}: `{}`: leave out `get_`", name.line, name.text));
+        // The method names in a trait implementation may be dictated by a third-party trait.
+        if token.text == "fn" && name.text.starts_with("get_") && !implementations.is_in_trait_impl() {
+            violations.push(format!("{path}:{}: `{}`: remove the `get_` prefix", name.line, name.text));
         }
     }
     violations
@@ -44,8 +44,8 @@ fn snake_case(name: &str) -> String {
     let mut snake = String::new();
     for (position, character) in name.char_indices() {
         let is_start = character.is_uppercase() && position > 0 && !snake.ends_with('_');
-        let is_after_small = name[..position].ends_with(|before: char| before.is_lowercase());
-        if is_start && is_after_small {
+        let is_after_lowercase = name[..position].ends_with(|before: char| before.is_lowercase());
+        if is_start && is_after_lowercase {
             snake.push('_');
         }
         snake.extend(character.to_lowercase());
@@ -53,18 +53,18 @@ fn snake_case(name: &str) -> String {
     snake
 }
 
-/// Tells whether a token stands inside an `impl Trait for Type` block.
+/// Tracks whether the current token is inside an `impl Trait for Type` block.
 #[derive(Default)]
 struct Implementations {
     depth: usize,
     /// Set between `impl` and its `{`: whether `for` was seen.
     header: Option<bool>,
-    /// The depths at which blocks of traits opened.
+    /// The brace depths of the open trait implementations.
     open: Vec<usize>,
 }
 
 impl Implementations {
-    fn see(&mut self, tokens: &[Token<'_>], position: usize) {
+    fn advance(&mut self, tokens: &[Token<'_>], position: usize) {
         match (tokens[position].text, &mut self.header) {
             ("impl", header) if is_item_start(tokens, position) => *header = Some(false),
             // `for<'a>` is not the `for` between trait and type.
@@ -83,12 +83,12 @@ impl Implementations {
         }
     }
 
-    fn is_inside_a_trait_s(&self) -> bool {
+    fn is_in_trait_impl(&self) -> bool {
         !self.open.is_empty()
     }
 }
 
-/// An `impl` that opens a block, not `impl Trait` as a type.
+/// Returns whether the `impl` at `position` starts an item, as opposed to an `impl Trait` type.
 fn is_item_start(tokens: &[Token<'_>], position: usize) -> bool {
     let before = position.checked_sub(1).map(|before| tokens[before].text);
     before.is_none_or(|before| ["}", ";", "]", "{", ")", "unsafe"].contains(&before))
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn banned_names_are_seen() {
+    fn banned_names_are_reported() {
         for source in [
             "mod utils;",
             "mod common { }",
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_others_and_mentions_pass() {
+    fn third_party_names_and_comments_pass() {
         for source in [
             "use hyper_util::rt; fn leaf() { tower::util::service_fn(a) }",
             "fn common_name() {}",

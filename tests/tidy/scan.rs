@@ -1,12 +1,12 @@
-//! Rust source as tokens: words and single punctuation marks with their lines, without comments, strings and character
-//! literals. Not a parser: enough to tell a declaration from a mention.
+//! Splits Rust source into words and punctuation marks with line numbers, and skips comments, strings and character
+//! literals. This is not a parser, but it is enough to distinguish code from a mention in a comment or a string.
 
 /// A word (identifier, keyword, number) or one punctuation mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Token<'a> {
-    /// The text.
+    /// The token's source text.
     pub(crate) text: &'a str,
-    /// Its line, from 1.
+    /// The line number, starting at 1.
     pub(crate) line: usize,
 }
 
@@ -25,7 +25,7 @@ struct Scanner<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    /// Reads one token, blank, comment or literal; false at the end.
+    /// Consumes one token, whitespace character, comment or literal. Returns false at the end of the source.
     fn step(&mut self) -> bool {
         let rest = &self.source[self.position..];
         let Some(first) = rest.chars().next() else { return false };
@@ -55,7 +55,7 @@ impl<'a> Scanner<'a> {
     }
 }
 
-/// The length of a block comment, which may hold others.
+/// Returns the length of a block comment, including nested comments.
 fn block_comment(rest: &str) -> usize {
     let (mut depth, mut position) = (0_usize, 0);
     while position < rest.len() {
@@ -77,7 +77,7 @@ fn block_comment(rest: &str) -> usize {
     rest.len()
 }
 
-/// The length of a string's rest, its closing quote included.
+/// Returns the length of the rest of a string literal, including the closing quote.
 fn quoted(rest: &str) -> usize {
     let mut is_escaped = false;
     for (position, byte) in rest.bytes().enumerate() {
@@ -90,7 +90,7 @@ fn quoted(rest: &str) -> usize {
     rest.len()
 }
 
-/// The length of a character literal, or of the mark of a lifetime or label.
+/// Returns the length of a character literal, or 1 for the apostrophe of a lifetime or label.
 fn character(rest: &str) -> usize {
     let mut characters = rest.char_indices().skip(1);
     match characters.next() {
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_and_literals_leave_nothing_behind() {
+    fn comments_and_literals_produce_no_tokens() {
         assert_eq!(words("a // b\nc /* d /* e */ f */ g"), ["a", "c", "g"]);
         assert_eq!(words(r#"let a = "b \" c";"#), ["let", "a", "=", ";"]);
         assert_eq!(words("r##\"a \"# b\"## c br\"d\" e"), ["c", "e"]);

@@ -8,10 +8,10 @@ use super::scan::{Token, tokens};
 
 /// One line for each released type and feature level: `enum` or `struct`, the name, and the variants or field types.
 pub(crate) const RELEASED: &str = include_str!("stored.txt");
-/// The variants of these have their levels in exhaustive matches, which the compiler checks.
+/// Enums whose variants get their feature levels from exhaustive matches, which the compiler checks.
 const MATCHED: [&str; 2] = ["Command", "StateRecord"];
 
-/// Types by `enum` or `struct` and their name, with their variants or the types of their fields.
+/// Maps `enum Name` or `struct Name` to the type's variants or field types.
 pub(crate) type Shapes = BTreeMap<String, Vec<String>>;
 
 /// The tokens of `source`, in which each type and variant with `#[serde(rename)]` has its serde name.
@@ -38,18 +38,18 @@ fn tokens_with_serde_names(source: &str) -> Vec<Token<'_>> {
 
 /// Every type in `source` that derives `Serialize`.
 pub(crate) fn shapes(source: &str) -> Shapes {
-    let (all, mut found, mut is_written) = (tokens_with_serde_names(source), Shapes::new(), false);
-    for (place, token) in all.iter().enumerate() {
+    let (all, mut found, mut is_serialized) = (tokens_with_serde_names(source), Shapes::new(), false);
+    for (index, token) in all.iter().enumerate() {
         match token.text {
-            "derive" => is_written = inside(&all[place + 1..]).iter().any(|token| token.text == "Serialize"),
-            "struct" | "enum" if is_written => {
-                let parts = split(inside(&all[place + 2..]));
+            "derive" => is_serialized = inside(&all[index + 1..]).iter().any(|token| token.text == "Serialize"),
+            "struct" | "enum" if is_serialized => {
+                let parts = split(inside(&all[index + 2..]));
                 let parts =
                     parts.into_iter().map(|part| if token.text == "enum" { variant(part) } else { field(part) });
-                found.insert(format!("{} {}", token.text, all[place + 1].text), parts.collect());
-                is_written = false;
+                found.insert(format!("{} {}", token.text, all[index + 1].text), parts.collect());
+                is_serialized = false;
             }
-            "fn" | "impl" | "mod" => is_written = false,
+            "fn" | "impl" | "mod" => is_serialized = false,
             _ => {}
         }
     }
@@ -64,19 +64,19 @@ const fn depth_after(depth: usize, text: &str) -> usize {
     }
 }
 
-/// What is between the first bracket and the one that closes it.
+/// Returns the tokens between the opening bracket at the start and its closing bracket.
 fn inside<'t, 'a>(tokens: &'t [Token<'a>]) -> &'t [Token<'a>] {
     let mut depth = 0;
-    for (place, token) in tokens.iter().enumerate() {
+    for (index, token) in tokens.iter().enumerate() {
         depth = depth_after(depth, token.text);
         if depth == 0 {
-            return tokens.get(1..place).unwrap_or_default();
+            return tokens.get(1..index).unwrap_or_default();
         }
     }
     &[]
 }
 
-/// The parts between commas, without their attributes.
+/// Splits `tokens` at top-level commas, and removes the attributes from each part.
 fn split<'t, 'a>(tokens: &'t [Token<'a>]) -> Vec<&'t [Token<'a>]> {
     let mut depth = 0;
     let parts = tokens.split(|token| {
@@ -116,30 +116,37 @@ fn variant(tokens: &[Token<'_>]) -> String {
     if fields.is_empty() { tokens[0].text.into() } else { format!("{}({})", tokens[0].text, fields.join(", ")) }
 }
 
-/// One line for each type.
+/// Formats the types as in `stored.txt`, one per line.
 pub(crate) fn lines(shapes: &Shapes) -> String {
     shapes.iter().map(|(name, parts)| format!("{name}: {}\n", parts.join(" | "))).collect()
 }
 
-/// What of today's types is not what was released. `levels`: the source that gives new variants their levels.
-pub(crate) fn violations(released: &str, today: &Shapes, levels: &str) -> Vec<String> {
-    released.lines().filter(|line| !line.starts_with('#')).flat_map(|line| violations_of(line, today, levels)).collect()
+/// Reports incompatible differences between the released and the current types. `levels` is the source text that
+/// assigns feature levels to new variants.
+pub(crate) fn violations(released: &str, current: &Shapes, levels: &str) -> Vec<String> {
+    released
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .flat_map(|line| violations_of(line, current, levels))
+        .collect()
 }
 
-fn violations_of(line: &str, today: &Shapes, levels: &str) -> Vec<String> {
+fn violations_of(line: &str, current: &Shapes, levels: &str) -> Vec<String> {
     let (type_name, parts) = line.split_once(": ").unwrap_or((line, ""));
     let released: Vec<&str> = parts.split(" | ").filter(|part| !part.is_empty()).collect();
-    let Some(found) = today.get(type_name) else { return vec![format!("the stored {type_name} is gone")] };
-    let is_grown = found.len() > released.len();
+    let Some(found) = current.get(type_name) else { return vec![format!("the stored {type_name} was removed")] };
+    let has_grown = found.len() > released.len();
     let differs =
-        released.iter().enumerate().find(|(place, part)| found.get(*place).is_none_or(|found| found != *part));
-    if let Some((place, part)) = differs {
-        let found = found.get(place).map_or("gone", String::as_str);
-        return vec![format!("the stored {type_name} has changed: `{part}` is `{found}`; make a new type or variant")];
+        released.iter().enumerate().find(|(index, part)| found.get(*index).is_none_or(|found| found != *part));
+    if let Some((index, part)) = differs {
+        let found = found.get(index).map_or("missing", String::as_str);
+        return vec![format!(
+            "the stored {type_name} changed: expected `{part}`, found `{found}`; add a new type or variant"
+        )];
     }
     let Some(name) = type_name.strip_prefix("enum ") else {
-        return is_grown
-            .then(|| format!("the stored {type_name} has a new field; make a new type"))
+        return has_grown
+            .then(|| format!("the stored {type_name} has a new field; add a new type instead"))
             .into_iter()
             .collect();
     };
@@ -147,7 +154,7 @@ fn violations_of(line: &str, today: &Shapes, levels: &str) -> Vec<String> {
     let unknown =
         later.filter(|later| !MATCHED.contains(&name) && !levels.contains(&format!("(\"{name}\", \"{later}\"")));
     let unknown = unknown.map(|later| {
-        format!("the stored {type_name} has a new variant {later} without a feature level: name it in authority/src/levels.rs")
+        format!("the stored {type_name} has a new variant {later} without a feature level: add it to authority/src/levels.rs")
     });
     unknown.collect()
 }
@@ -174,7 +181,7 @@ mod tests {
         "enum Kind: One | Two(Box<X<u8,u8>>) | Three(std::time::Duration, [u8;3])\nstruct Pair: u64 | Vec<(A,B)>\n";
 
     #[test]
-    fn a_type_is_its_fields_in_their_order() {
+    fn a_shape_lists_fields_and_variants_in_order() {
         assert_eq!(lines(&shapes(SOURCE)), LINES);
         assert_eq!(violations(LINES, &shapes(SOURCE), ""), Vec::<String>::new());
     }
@@ -186,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_old_bytes_would_not_say_is_a_violation() {
+    fn incompatible_changes_are_reported() {
         let changed =
             |from: &str, to: &str, levels: &str| violations(LINES, &shapes(&SOURCE.replacen(from, to, 1)), levels);
         assert_eq!(changed("a: std", "renamed: std", "").len(), 0);

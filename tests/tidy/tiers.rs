@@ -12,7 +12,7 @@ const MODULE_STAGES: [&str; 5] = ["upgrade", "providers", "packaging", "guest", 
 
 pub(crate) fn packages() -> Vec<Package> {
     let metadata = MetadataCommand::new().manifest_path(root().join("Cargo.toml")).no_deps().exec();
-    metadata.expect("cargo reads the workspace's manifests").packages
+    metadata.expect("`cargo metadata` failed").packages
 }
 
 /// Returns the `cargo` commands of a script, without comments, each as the text after `cargo`.
@@ -65,7 +65,7 @@ pub(crate) fn wrongly_ignored(path: &str, source: &str) -> Vec<String> {
 
 /// Returns the features that the scripts pass to `cargo test`, directly or through an alias in `cargo_config`.
 fn tested_features(scripts: &str, cargo_config: &str) -> BTreeSet<String> {
-    let config: toml::Table = cargo_config.parse().expect("cargo's configuration is TOML");
+    let config: toml::Table = cargo_config.parse().expect("cargo's configuration is not valid TOML");
     let mut features = BTreeSet::new();
     for command in cargo_commands(scripts) {
         let alias = command.split(' ').next().and_then(|name| config["alias"].get(name)?.as_str());

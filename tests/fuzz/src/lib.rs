@@ -12,7 +12,7 @@ pub const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
 
 /// The trust domain of the seed inputs.
 pub fn trust_domain() -> TrustDomain {
-    "example.org".parse().expect("the trust domain is valid")
+    "example.org".parse().expect("invalid trust domain")
 }
 
 /// An in-memory signer that does not need the `node` feature.
@@ -25,15 +25,15 @@ pub struct TestSigner {
 impl TestSigner {
     /// Wraps a key of a kind that carrack accepts.
     pub fn new(pair: KeyPair) -> Self {
-        let public_key = PublicKey::from_spki(&pair.subject_public_key_info()).expect("the key kind is accepted");
+        let public_key = PublicKey::from_spki(&pair.subject_public_key_info()).expect("unsupported key type");
         Self { pair, public_key }
     }
 
     /// The same Ed25519 key in every process, so that a saved input reproduces its failure.
     pub fn fixed() -> Self {
-        let pair = aws_lc_rs::signature::Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("any seed is valid");
-        let pkcs8 = pair.to_pkcs8v1().expect("the key can be exported");
-        Self::new(KeyPair::try_from(pkcs8.as_ref()).expect("the exported key can be imported"))
+        let pair = aws_lc_rs::signature::Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("invalid seed");
+        let pkcs8 = pair.to_pkcs8v1().expect("failed to export the key");
+        Self::new(KeyPair::try_from(pkcs8.as_ref()).expect("failed to import the key"))
     }
 }
 
@@ -48,7 +48,7 @@ impl Signer for TestSigner {
     }
 }
 
-/// Formats the error of a result as a caller would, because error messages slice and escape the input.
+/// Converts `result` to an `Option`. Also formats the error, because error messages slice and escape the input.
 pub fn accepted<T, E: ToString>(result: Result<T, E>) -> Option<T> {
     result.inspect_err(|error| assert!(!error.to_string().is_empty(), "an error has no message")).ok()
 }

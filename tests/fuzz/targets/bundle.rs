@@ -1,5 +1,5 @@
-//! SPIFFE trust bundles. The stored form has the same roots and keys and nothing to ignore, and no accepted key
-//! verifies a forged JWT-SVID.
+//! SPIFFE trust bundles. Serializing and parsing an accepted bundle gives the same roots and keys, with no ignored
+//! entries. No accepted key verifies a forged JWT-SVID.
 
 #![no_main]
 

@@ -12,7 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 fuzz_target!(|input: &[u8]| {
     check(input);
     if let Some((header, payload)) = input.split_at_checked(HEADER_BYTES) {
-        let length = u32::try_from(payload.len()).expect("inputs are smaller than 4 GiB");
+        let length = u32::try_from(payload.len()).expect("the input exceeds 4 GiB");
         let covered = [&header[..6], &length.to_le_bytes()].concat();
         let checksum = crc32c::crc32c_append(crc32c::crc32c(&covered), payload);
         check(&[&covered[..], &checksum.to_le_bytes(), payload].concat());
@@ -53,9 +53,9 @@ fn check(bytes: &[u8]) {
 /// The first encoding may differ from the input, because maps and sets are sorted when they are decoded.
 fn round_trip<T: Serialize + DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Option<T> {
     let value: T = accepted(stored::decode(kind, bytes))?;
-    let encode = |value: &T| stored::encode(kind, Schema::FIRST, value).expect("a decoded value can be encoded");
+    let encode = |value: &T| stored::encode(kind, Schema::FIRST, value).expect("failed to encode a decoded value");
     let encoded = encode(&value);
     assert_eq!(stored::length(&encoded).ok(), Some(encoded.len()));
-    assert_eq!(encode(&stored::decode(kind, &encoded).expect("an encoded value can be decoded")), encoded);
+    assert_eq!(encode(&stored::decode(kind, &encoded).expect("failed to decode an encoded value")), encoded);
     Some(value)
 }

@@ -1,4 +1,4 @@
-//! JSON Web Key Sets. Whitespace does not change the result, and the number of usable keys is plausible.
+//! JSON Web Key Sets. Whitespace does not change the result, and a set has no more usable keys than entries.
 
 #![no_main]
 

@@ -23,7 +23,7 @@ static CONFIG: LazyLock<Value> = LazyLock::new(|| {
         "ListClaimMappings": { "groups": "groups" },
     });
     let token = sign(br#"{"alg":"EdDSA"}"#, carrack_fuzz::LOGIN_CLAIMS.as_bytes());
-    verify_token(config.clone(), &token, NOW).expect("the seed token is accepted, so fuzzing reaches the claims");
+    verify_token(config.clone(), &token, NOW).expect("the seed token must be accepted for fuzzing to reach the claims");
     config
 });
 
@@ -37,8 +37,8 @@ fuzz_target!(|input: &[u8]| {
     };
     let (header, claims) = (&input[..newline], &input[newline + 1..]);
     if accepted(verify_token(CONFIG.clone(), &sign(header, claims), NOW)).is_some() {
-        let header: Value = serde_json::from_slice(header).expect("an accepted header is JSON");
-        let claims: Value = serde_json::from_slice(claims).expect("accepted claims are JSON");
+        let header: Value = serde_json::from_slice(header).expect("a header that is not JSON was accepted");
+        let claims: Value = serde_json::from_slice(claims).expect("claims that are not JSON were accepted");
         assert_eq!(header["alg"], "EdDSA");
         assert_eq!(claims["iss"], CONFIG["BoundIssuer"]);
         let audiences = claims["aud"].as_array().map_or(std::slice::from_ref(&claims["aud"]), Vec::as_slice);
@@ -51,6 +51,6 @@ fuzz_target!(|input: &[u8]| {
 
 fn sign(header: &[u8], claims: &[u8]) -> String {
     let message = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(claims));
-    let signature = SIGNER.sign(message.as_bytes()).expect("the key is in memory");
+    let signature = SIGNER.sign(message.as_bytes()).expect("failed to sign the token");
     format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature))
 }

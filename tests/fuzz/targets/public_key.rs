@@ -16,7 +16,7 @@ use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
 fuzz_target!(|input: &[u8]| {
     if let Some(key) = accepted(PublicKey::from_spki(input)) {
-        let (_, reference) = SubjectPublicKeyInfo::from_der(input).expect("x509-parser accepts the key too");
+        let (_, reference) = SubjectPublicKeyInfo::from_der(input).expect("x509-parser rejects an accepted key");
         assert_eq!(key.subject_public_key(), &*reference.subject_public_key.data);
         if let KeyNumbers::Ec { x, y } = key.numbers() {
             assert_eq!(x.len(), y.len());
@@ -33,7 +33,7 @@ fuzz_target!(|input: &[u8]| {
         let text = pem::encode(label, &Der::from(input));
         assert!(public::expect_public(&text).is_err());
         if let Some(key) = accepted(AwsLcKeyFactory.import(&text)) {
-            let again = AwsLcKeyFactory.import(&key.to_pem()).expect("an exported key can be imported");
+            let again = AwsLcKeyFactory.import(&key.to_pem()).expect("failed to import an exported key");
             assert_eq!(again.expose_pkcs8(), key.expose_pkcs8());
             accepted(AwsLcKeyFactory.signer(&key));
         }

@@ -1,4 +1,4 @@
-//! Selectors and filters. Any expression that can be written can be read back from storage and evaluated.
+//! Selectors and filters. Any expression that is accepted on write also parses from storage, with the same result.
 
 #![no_main]
 
