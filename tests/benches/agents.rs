@@ -1,5 +1,5 @@
-//! Many agents' streams on one server of a real datacenter: what each costs in memory and in rest, and how soon a
-//! change has come in all.
+//! Opens many agent streams on one server. Measures their memory and idle CPU cost, and how long a change takes to
+//! reach all of them.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,53 +23,52 @@ use tokio::{
 use uuid::Uuid;
 
 use crate::{
-    follower::{self, IsIt, Seen},
+    follower::{self, StreamTracker, UpdateMatcher},
     latencies::Latencies,
     process::{memory, usage},
 };
 
-/// How long the streams may take to open, and a change to come in all of them, before the bench gives up.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// How long the streams are left alone to see what they cost at rest.
-const REST: Duration = Duration::from_secs(10);
-/// How many times each change is made.
+/// The timeout for opening the streams, and for a change to reach all of them.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the idle CPU use is measured.
+const IDLE_PERIOD: Duration = Duration::from_secs(10);
+/// The number of samples for each kind of change.
 const CHANGES: usize = 10;
-/// The destination that every stream follows.
-const ALL: &str = "db";
-/// The server that carries the streams.
+/// The destination whose intentions every stream watches.
+const SHARED_DESTINATION: &str = "db";
+/// The server that all streams connect to.
 const SERVER: &str = "b";
 
-/// How agents' streams are measured.
+/// Options of the `agents` benchmark.
 #[derive(Args)]
 pub(crate) struct AgentsArguments {
-    /// How many streams
+    /// Number of streams
     #[arg(long, default_value_t = 10_000)]
     streams: usize,
-    /// Over how many connections, each of an agent that has joined; a server takes 100 of one address, with 256 streams
-    /// each
+    /// Number of connections, one per agent; a server accepts 100 per client address, with 256 streams each
     #[arg(long, default_value_t = 64)]
     connections: usize,
-    /// How many other destinations there are: each stream follows one of them beside the one that all follow
+    /// Number of additional destinations; each stream watches one of them and the shared destination
     #[arg(long, default_value_t = 1_000)]
     destinations: usize,
-    /// JSON instead of a table
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-/// What the streams cost the server.
+/// The server resources that the streams use.
 struct Cost {
-    told_seconds: f64,
+    sync_seconds: f64,
     connection_kib: f64,
-    /// Of a stream that is open.
+    /// Memory per open stream, before it subscribes.
     stream_bytes: f64,
-    /// What it takes more for all that it follows.
-    followed_bytes: f64,
-    /// CPU seconds in a second in which nothing changes.
-    cpu_at_rest: f64,
+    /// Additional memory per stream for its subscriptions.
+    subscription_bytes: f64,
+    /// CPU seconds per second while nothing changes.
+    idle_cpu: f64,
 }
 
-/// How soon a change has come.
+/// The propagation latencies of one kind of change.
 struct Change {
     what: &'static str,
     latencies: Latencies,
@@ -83,7 +82,7 @@ pub(crate) fn run(arguments: &AgentsArguments) -> anyhow::Result<()> {
     let roots = ServerRoots::from_pem(&std::fs::read_to_string(server.data_directory().join("server-ca.pem"))?)?;
     let bench = Bench {
         client: cluster.any().client().with_token(&cluster.token),
-        seen: Arc::default(),
+        tracker: Arc::default(),
         streams: arguments.streams,
     };
     runtime().block_on(async {
@@ -97,30 +96,31 @@ pub(crate) fn run(arguments: &AgentsArguments) -> anyhow::Result<()> {
         let mut running = JoinSet::new();
         for number in 0..arguments.streams {
             let (channel, token) = (channels[number % channels.len()].clone(), tokens[number % tokens.len()]);
-            let destinations = vec![ALL.to_owned(), format!("service-{}", number % arguments.destinations)];
-            running.spawn(follower::follow(channel, token, destinations, bench.seen.clone()));
+            let destinations =
+                vec![SHARED_DESTINATION.to_owned(), format!("service-{}", number % arguments.destinations)];
+            running.spawn(follower::follow(channel, token, destinations, bench.tracker.clone()));
         }
-        within("the streams to open", bench.seen.open(bench.streams)).await?;
+        within("the streams to open", bench.tracker.open(bench.streams)).await?;
         sleep(Duration::from_secs(2)).await;
         let open = memory(process)?.resident_mib;
-        let began = Instant::now();
-        within("the streams to be told everything", bench.seen.complete(bench.streams)).await?;
-        let told_seconds = began.elapsed().as_secs_f64();
+        let started = Instant::now();
+        within("the streams to receive their initial state", bench.tracker.complete(bench.streams)).await?;
+        let sync_seconds = started.elapsed().as_secs_f64();
         let used = usage(process)?.cpu_seconds;
-        sleep(REST).await;
+        sleep(IDLE_PERIOD).await;
         let cost = Cost {
-            told_seconds,
+            sync_seconds,
             connection_kib: (connected - before) * 1024.0 / count(channels.len()),
             stream_bytes: (open - connected) * f64::from(1 << 20) / count(bench.streams),
-            followed_bytes: (memory(process)?.resident_mib - open) * f64::from(1 << 20) / count(bench.streams),
-            cpu_at_rest: (usage(process)?.cpu_seconds - used) / REST.as_secs_f64(),
+            subscription_bytes: (memory(process)?.resident_mib - open) * f64::from(1 << 20) / count(bench.streams),
+            idle_cpu: (usage(process)?.cpu_seconds - used) / IDLE_PERIOD.as_secs_f64(),
         };
         let changes = bench.changes(&cluster).await?;
         print(arguments, &cost, &changes)
     })
 }
 
-/// Has so many agents join, by another server than the one that is measured.
+/// Joins `agents` agents through a server other than the measured one, and returns their credentials.
 fn join(
     cluster: &mut Cluster,
     agents: usize,
@@ -128,30 +128,31 @@ fn join(
     let client = cluster.any().client().with_token(&cluster.token);
     let grpc = cluster.any().grpc.to_string();
     let join = |number: usize| {
-        let made =
+        let response =
             client.send("PUT", "/v1/carrack/agent-token", Some(&json!({ "NodeName": format!("host-{number}") })));
-        let made = made.map_err(anyhow::Error::msg)?.json();
-        let token: AgentTokenText = made["Token"].as_str().context("an agent token has its text")?.parse()?;
+        let response = response.map_err(anyhow::Error::msg)?.json();
+        let token: AgentTokenText =
+            response["Token"].as_str().context("the agent token response has no Token")?.parse()?;
         runtime().block_on(join_agent(&grpc, &token))
     };
     (0..agents).map(join).collect()
 }
 
-/// Tokens as services have them.
+/// Creates 100 tokens, each with one service identity.
 fn tokens(cluster: &Cluster) -> anyhow::Result<Vec<Uuid>> {
     let client = cluster.any().client().with_token(&cluster.token);
     let make = |number: usize| {
         let body = json!({ "ServiceIdentities": [{ "ServiceName": format!("service-{number}") }] });
-        let made = client.send("PUT", "/v1/acl/token", Some(&body)).map_err(anyhow::Error::msg)?.json();
-        Ok(made["SecretID"].as_str().context("a token has a secret")?.parse()?)
+        let response = client.send("PUT", "/v1/acl/token", Some(&body)).map_err(anyhow::Error::msg)?.json();
+        Ok(response["SecretID"].as_str().context("the new token has no SecretID")?.parse()?)
     };
     (0..100).map(make).collect()
 }
 
-/// Streams that are open, and the changes that come in them.
+/// Makes changes, and measures when they reach the open streams.
 struct Bench {
     client: Http,
-    seen: Arc<Seen>,
+    tracker: Arc<StreamTracker>,
     streams: usize,
 }
 
@@ -162,69 +163,69 @@ impl Bench {
         Ok(changes)
     }
 
-    /// An intention turns from allow to deny, and back.
+    /// Switches an intention between deny and allow.
     async fn denies(&self) -> anyhow::Result<Change> {
         let mut all = Vec::new();
         for number in 0..CHANGES {
-            // Agents are not told descriptions: a permission tells one change from another.
+            // Agents do not receive descriptions, so a unique path in a permission identifies each change.
             let mark = format!("/the/change/{number}/");
             let action = if number % 2 == 0 { "deny" } else { "allow" };
             let body = json!({ "Permissions": [{ "Action": action, "HTTP": { "PathExact": mark } }] });
-            let is_it: IsIt = Arc::new(move |told| match told {
-                Told::Intentions(told) => told.intentions.iter().any(|row| contains(row, mark.as_bytes())),
+            let matcher: UpdateMatcher = Arc::new(move |update| match update {
+                Told::Intentions(update) => update.intentions.iter().any(|row| contains(row, mark.as_bytes())),
                 _ => false,
             });
-            let path = format!("/v1/connect/intentions/exact?source=web&destination={ALL}");
-            all.extend(self.change("PUT", &path, Some(&body), is_it).await?);
+            let path = format!("/v1/connect/intentions/exact?source=web&destination={SHARED_DESTINATION}");
+            all.extend(self.change("PUT", &path, Some(&body), matcher).await?);
         }
         Ok(Change { what: "an intention", latencies: Latencies::new(all) })
     }
 
-    /// A leaf is revoked.
+    /// Issues and revokes leaves.
     async fn revocations(&self) -> anyhow::Result<Change> {
         let mut all = Vec::new();
         for number in 0..CHANGES {
             let leaf = self.client.send_async("GET", &format!("/v1/agent/connect/ca/leaf/lost-{number}"), None).await;
             let leaf = leaf.map_err(anyhow::Error::msg)?.json();
-            let serial = leaf["SerialNumber"].as_str().context("a leaf has a serial")?.to_owned();
+            let serial = leaf["SerialNumber"].as_str().context("the leaf has no SerialNumber")?.to_owned();
             let bytes = serial.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect::<Result<Vec<u8>, _>>()?;
-            let is_it: IsIt = Arc::new(move |told| match told {
-                Told::Revoked(told) => told.serials.iter().any(|serial| contains(serial, &bytes)),
+            let matcher: UpdateMatcher = Arc::new(move |update| match update {
+                Told::Revoked(update) => update.serials.iter().any(|serial| contains(serial, &bytes)),
                 _ => false,
             });
             let body = json!({ "SerialNumber": serial, "Reason": "lost" });
-            all.extend(self.change("PUT", "/v1/carrack/revocation", Some(&body), is_it).await?);
+            all.extend(self.change("PUT", "/v1/carrack/revocation", Some(&body), matcher).await?);
         }
         Ok(Change { what: "a revoked leaf", latencies: Latencies::new(all) })
     }
 
-    /// A server is removed, which changes the bundle: once, after the servers have agreed that it votes no more.
+    /// Removes a server, which changes the bundle once, after the server has stopped being a voter.
     async fn bundle(&self, cluster: &Cluster) -> anyhow::Result<Change> {
-        let removed: &Server = cluster.servers.last().context("there are servers")?;
+        let removed: &Server = cluster.servers.last().context("the cluster has no servers")?;
         let gone = removed.grpc.to_string();
-        let is_it: IsIt = Arc::new(move |told| match told {
-            Told::Bundle(told) => !told.servers.contains(&gone),
+        let matcher: UpdateMatcher = Arc::new(move |update| match update {
+            Told::Bundle(update) => !update.servers.contains(&gone),
             _ => false,
         });
         let path = format!("/v1/carrack/members/{}", removed.name);
-        let all = self.change("DELETE", &path, None, is_it).await?;
+        let all = self.change("DELETE", &path, None, matcher).await?;
         Ok(Change { what: "a new bundle", latencies: Latencies::new(all) })
     }
 
-    /// From the request for a change until it has come in each stream.
+    /// Requests a change, and returns the time that it took to reach each stream.
     async fn change(
         &self,
         method: &str,
         path: &str,
         body: Option<&Value>,
-        is_it: IsIt,
+        matcher: UpdateMatcher,
     ) -> anyhow::Result<Vec<Duration>> {
-        self.seen.expect(is_it);
-        let began = Instant::now();
-        let made = self.client.send_async(method, path, body).await.map_err(anyhow::Error::msg)?;
-        ensure!(made.status == 200, "{method} {path} is refused: {} {}", made.status, made.body);
-        let arrivals = within("a change to come in every stream", self.seen.arrivals(self.streams)).await?;
-        Ok(arrivals.into_iter().map(|at| at.duration_since(began)).collect())
+        self.tracker.expect(matcher);
+        let started = Instant::now();
+        let response = self.client.send_async(method, path, body).await.map_err(anyhow::Error::msg)?;
+        ensure!(response.status == 200, "{method} {path} failed: {} {}", response.status, response.body);
+        let arrivals = within("a change to reach every stream", self.tracker.arrivals(self.streams)).await?;
+        Ok(arrivals.into_iter().map(|at| at.duration_since(started)).collect())
     }
 }
 
@@ -233,10 +234,10 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
 }
 
 async fn within<T>(what: &str, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    timeout(PATIENCE, work).await.with_context(|| format!("waited {} s for {what}", PATIENCE.as_secs()))?
+    timeout(TIMEOUT, work).await.with_context(|| format!("waited {} s for {what}", TIMEOUT.as_secs()))?
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a count for people")]
+#[expect(clippy::cast_precision_loss, reason = "an approximate count is enough")]
 fn count(count: usize) -> f64 {
     count.max(1) as f64
 }
@@ -252,24 +253,24 @@ fn print(arguments: &AgentsArguments, cost: &Cost, changes: &[Change]) -> anyhow
         let figures = json!({
             "streams": streams,
             "connections": connections,
-            "told_seconds": cost.told_seconds,
+            "told_seconds": cost.sync_seconds,
             "kib_per_connection": cost.connection_kib,
             "bytes_per_stream": cost.stream_bytes,
-            "bytes_more_for_what_it_follows": cost.followed_bytes,
-            "cpu_at_rest": cost.cpu_at_rest,
+            "bytes_more_for_what_it_follows": cost.subscription_bytes,
+            "cpu_at_rest": cost.idle_cpu,
             "changes": changes.collect::<BTreeMap<_, _>>(),
         });
         println!("{}", serde_json::to_string_pretty(&figures)?);
         return Ok(());
     }
-    println!("{streams} streams over {connections} connections, told everything after {:.1} s", cost.told_seconds);
+    println!("{streams} streams over {connections} connections, initial sync took {:.1} s", cost.sync_seconds);
     println!(
-        "memory of the server: {:.0} KiB for a connection, {:.0} bytes more for a stream, {:.0} bytes more for what it follows",
-        cost.connection_kib, cost.stream_bytes, cost.followed_bytes
+        "server memory: {:.0} KiB per connection, {:.0} bytes per stream, {:.0} bytes for its subscriptions",
+        cost.connection_kib, cost.stream_bytes, cost.subscription_bytes
     );
-    println!("at rest they take {:.1} % of a core of the server\n", cost.cpu_at_rest * 100.0);
+    println!("idle server CPU: {:.1} % of a core\n", cost.idle_cpu * 100.0);
     let mut table = Table::new();
-    table.set_header(["from the request until in every stream", "the first ms", "p50 ms", "p99 ms", "the last ms"]);
+    table.set_header(["propagation to the streams", "min ms", "p50 ms", "p99 ms", "max ms"]);
     for change in changes {
         let at = |percent| format!("{:.0}", change.latencies.percentile_ms(percent));
         table.add_row([change.what.to_owned(), at(0), at(50), at(99), at(100)]);

@@ -1,5 +1,5 @@
-//! `POST /v1/agent/connect/authorize`: the decision alone, and over loopback HTTP on a real agent and on a real server,
-//! beside `/livez` of the same process, which is the limit of the HTTP stack.
+//! Measures `POST /v1/agent/connect/authorize`: the decision in process, and over loopback HTTP on an agent and on a
+//! server. `/livez` on the same process is the baseline for the HTTP stack.
 
 use std::{collections::BTreeMap, hint::black_box, net::SocketAddr, time::Duration};
 
@@ -23,18 +23,18 @@ use tokio::time::Instant;
 use crate::{
     http_load::{self, Round, request},
     latencies::Latencies,
-    namespaces::{self, Compared, NamespacesArguments},
+    namespaces::{self, Comparison, NamespacesArguments},
     process::usage,
 };
 
-/// How many decisions are timed at once: a look at the clock costs about a tenth of one.
-const DECISIONS_AT_ONCE: u32 = 20;
-/// How many times so many are timed.
+/// Decisions are timed in batches, because reading the clock costs about a tenth of a decision.
+const BATCH_SIZE: u32 = 20;
+/// The number of timed batches.
 const SAMPLES: usize = 20_000;
 const AUTHORIZE: &str = "/v1/agent/connect/authorize";
 const LIVE: &str = "/livez";
 
-/// How authorize is measured.
+/// Options of the `authorize` benchmark.
 #[derive(Args)]
 pub(crate) struct AuthorizeArguments {
     /// Numbers of clients, one round each
@@ -43,27 +43,27 @@ pub(crate) struct AuthorizeArguments {
     /// Length of each round in seconds
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// How many times each round is run
+    /// Number of repetitions of each round
     #[arg(long, default_value_t = 3)]
     repeat: usize,
     #[command(flatten)]
     full: NamespacesArguments,
-    /// JSON instead of a table
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-/// One round over HTTP.
-struct Line {
-    who: &'static str,
+/// The result of one round over HTTP.
+struct RoundResult {
+    role: &'static str,
     path: &'static str,
     round: Round,
-    /// Of the process that answers.
+    /// CPU time of the process that serves the requests.
     cpu_seconds: f64,
 }
 
-/// Decisions on a destination with so many sources.
-struct Decided {
+/// The latencies of in-process decisions for a destination with `sources` sources.
+struct DecisionLatencies {
     sources: usize,
     nanoseconds: Latencies,
 }
@@ -78,53 +78,53 @@ pub(crate) fn run(arguments: &AuthorizeArguments) -> anyhow::Result<()> {
     let targets = [("agent", agent.http, agent.process_id()), ("server", server.http, server.process_id())];
     let runtime = http_load::runtime()?;
     let mut lines = Vec::new();
-    for (who, address, process) in targets {
-        setup.expect_allowed(who, address)?;
+    for (role, address, process) in targets {
+        setup.expect_allowed(role, address)?;
         for clients in arguments.clients.iter().flat_map(|clients| std::iter::repeat_n(*clients, arguments.repeat)) {
             for path in [LIVE, AUTHORIZE] {
                 let before = usage(process)?.cpu_seconds;
                 let round = runtime.block_on(setup.round(address, path, clients, arguments.seconds))?;
                 let cpu_seconds = usage(process)?.cpu_seconds - before;
-                lines.push(Line { who, path, round, cpu_seconds });
+                lines.push(RoundResult { role, path, round, cpu_seconds });
             }
         }
     }
-    let asked = (AUTHORIZE, server.client().with_token(&setup.token), serde_json::from_str(&setup.body)?);
-    let compared = namespaces::compare(&cluster, &arguments.full, &asked)?;
+    let decision = (AUTHORIZE, server.client().with_token(&setup.token), serde_json::from_str(&setup.body)?);
+    let compared = namespaces::compare(&cluster, &arguments.full, &decision)?;
     print(arguments.json, &decided, &lines, &compared)
 }
 
-/// An agent that has joined and serves.
+/// Starts an agent, and waits until it has joined and is ready.
 pub(crate) fn started_agent(cluster: &Cluster, directory: &std::path::Path) -> anyhow::Result<Agent> {
-    let made = cluster.any().carrack(&cluster.token, &["token", "agent", "--node", "bench", "--format", "json"]);
-    let token = made.expect_json()["Token"].as_str().context("a token")?.to_owned();
+    let created = cluster.any().carrack(&cluster.token, &["token", "agent", "--node", "bench", "--format", "json"]);
+    let token = created.expect_json()["Token"].as_str().context("the output has no Token")?.to_owned();
     let mut agent = Agent::new("bench", directory);
     agent.start(Some(&token));
     agent.wait_until_ready();
     Ok(agent)
 }
 
-/// What is asked, and by whom.
+/// The body and the token of the authorize request.
 struct Setup {
     body: String,
     token: String,
 }
 
 impl Setup {
-    /// `web` may reach `db`; `db` asks.
+    /// Creates intentions that allow only `web` to connect to `db`, and a token for `db`.
     fn new(cluster: &Cluster) -> anyhow::Result<Self> {
         let client = cluster.any().client().with_token(&cluster.token);
         for (source, action) in [("web", "allow"), ("api", "deny"), ("*", "deny")] {
             let path = format!("/v1/connect/intentions/exact?source={source}&destination=db");
             let put = client.send("PUT", &path, Some(&json!({ "Action": action }))).map_err(anyhow::Error::msg)?;
-            ensure!(put.status == 200, "an intention is refused: {} {}", put.status, put.body);
+            ensure!(put.status == 200, "cannot write an intention: {} {}", put.status, put.body);
         }
-        let made = json!({ "ServiceIdentities": [{ "ServiceName": "db" }] });
-        let made = client.send("PUT", "/v1/acl/token", Some(&made)).map_err(anyhow::Error::msg)?.json();
-        let token = made["SecretID"].as_str().context("a token has a secret")?.to_owned();
+        let identity = json!({ "ServiceIdentities": [{ "ServiceName": "db" }] });
+        let created = client.send("PUT", "/v1/acl/token", Some(&identity)).map_err(anyhow::Error::msg)?.json();
+        let token = created["SecretID"].as_str().context("the new token has no SecretID")?.to_owned();
         cluster.wait_until_known(&token);
         let status = cluster.any().status(&cluster.token).map_err(anyhow::Error::msg)?;
-        let domain = status["TrustDomain"].as_str().context("status names the trust domain")?;
+        let domain = status["TrustDomain"].as_str().context("the status has no TrustDomain")?;
         let body = json!({
             "Target": "db",
             "ClientCertURI": format!("spiffe://{domain}/ns/default/dc/dc1/svc/web"),
@@ -133,15 +133,15 @@ impl Setup {
         Ok(Self { body: body.to_string(), token })
     }
 
-    fn expect_allowed(&self, who: &str, address: SocketAddr) -> anyhow::Result<()> {
+    fn expect_allowed(&self, role: &str, address: SocketAddr) -> anyhow::Result<()> {
         let client = carrack_tests::http::Http::new(address).with_token(&self.token);
         let body = serde_json::from_str(&self.body)?;
-        let allowed = wait::until(&format!("the {who} to allow"), || {
-            let answer = client.send("POST", AUTHORIZE, Some(&body))?;
-            wait::holds(answer.status == 200, || format!("{} {}", answer.status, answer.body))?;
-            Ok(answer.json())
+        let allowed = wait::until(&format!("the {role} to respond to an authorize request"), || {
+            let response = client.send("POST", AUTHORIZE, Some(&body))?;
+            wait::holds(response.status == 200, || format!("{} {}", response.status, response.body))?;
+            Ok(response.json())
         });
-        ensure!(allowed["Authorized"] == true, "the {who} denies: {allowed}");
+        ensure!(allowed["Authorized"] == true, "the {role} denied an allowed connection: {allowed}");
         Ok(())
     }
 
@@ -160,8 +160,8 @@ impl Setup {
     }
 }
 
-/// Times the decision on what an agent holds.
-fn decide(sources: usize) -> anyhow::Result<Decided> {
+/// Times the decision in process, on the data structure that an agent caches.
+fn decide(sources: usize) -> anyhow::Result<DecisionLatencies> {
     let target = Name::parse("target", "db")?;
     let names = (0..sources).map(|number| Party::parse("source", &format!("web-{number}")));
     let rows = names.map(|name| Ok(allow(name?, Party::Service(target.clone()))));
@@ -170,7 +170,7 @@ fn decide(sources: usize) -> anyhow::Result<Decided> {
     let source = Name::parse("source", &format!("web-{}", sources / 2))?;
     let client =
         ClientId::Local(SpiffeId::service(trust_domain.clone(), Name::parse("datacenter", "dc1")?, source.clone()));
-    let asked = Connection {
+    let connection = Connection {
         target: &target,
         client: &client,
         serial: Some(Serial([7; 20])),
@@ -178,7 +178,7 @@ fn decide(sources: usize) -> anyhow::Result<Decided> {
         request: None,
     };
     let default = DefaultPolicy::Acl(Action::Deny);
-    let known = AuthorizationContext {
+    let context = AuthorizationContext {
         trust_domain: &trust_domain,
         default,
         revocation: None,
@@ -189,17 +189,21 @@ fn decide(sources: usize) -> anyhow::Result<Decided> {
         now: Timestamp(1_800_000_000_000),
     };
     let decide = || {
-        authorize(black_box(&rows).matching(black_box(&Source::from(&source))), black_box(&asked), black_box(&known))
+        authorize(
+            black_box(&rows).matching(black_box(&Source::from(&source))),
+            black_box(&connection),
+            black_box(&context),
+        )
     };
-    ensure!(decide().is_allowed, "the decision is an allow");
+    ensure!(decide().is_allowed, "expected the decision to allow the connection, but it denied it");
     let sample = |_| {
-        let began = Instant::now();
-        for _ in 0..DECISIONS_AT_ONCE {
+        let started = Instant::now();
+        for _ in 0..BATCH_SIZE {
             black_box(decide());
         }
-        began.elapsed() / DECISIONS_AT_ONCE
+        started.elapsed() / BATCH_SIZE
     };
-    Ok(Decided { sources, nanoseconds: Latencies::new((0..SAMPLES).map(sample).collect()) })
+    Ok(DecisionLatencies { sources, nanoseconds: Latencies::new((0..SAMPLES).map(sample).collect()) })
 }
 
 fn allow(source: Party, destination: Party) -> Intention {
@@ -218,21 +222,21 @@ fn allow(source: Party, destination: Party) -> Intention {
     }
 }
 
-impl Decided {
+impl DecisionLatencies {
     fn nanoseconds(&self, percent: usize) -> f64 {
         self.nanoseconds.percentile_ms(percent) * 1e6
     }
 }
 
-impl Line {
-    #[expect(clippy::cast_precision_loss, reason = "a figure for people")]
+impl RoundResult {
+    #[expect(clippy::cast_precision_loss, reason = "an approximate figure is enough")]
     fn cpu_us(&self) -> f64 {
         self.cpu_seconds * 1e6 / self.round.latencies.count().max(1) as f64
     }
 
     fn to_json(&self) -> serde_json::Value {
         json!({
-            "who": self.who,
+            "who": self.role,
             "path": self.path,
             "clients": self.round.clients,
             "per_second": self.round.rate(),
@@ -246,7 +250,7 @@ impl Line {
 
     fn to_row(&self, limit: &Self) -> Vec<String> {
         vec![
-            self.who.into(),
+            self.role.into(),
             self.path.into(),
             self.round.clients.to_string(),
             format!("{:.0}", self.round.rate()),
@@ -260,25 +264,30 @@ impl Line {
 }
 
 #[expect(clippy::print_stdout, reason = "the result of a command")]
-fn print(as_json: bool, decided: &[Decided], lines: &[Line], compared: &[Compared]) -> anyhow::Result<()> {
+fn print(
+    as_json: bool,
+    decided: &[DecisionLatencies],
+    lines: &[RoundResult],
+    compared: &[Comparison],
+) -> anyhow::Result<()> {
     if as_json {
         let decided = decided
             .iter()
             .map(|one| json!({ "sources": one.sources, "p50_ns": one.nanoseconds(50), "p99_ns": one.nanoseconds(99) }));
         let figures = json!({
             "decisions": decided.collect::<Vec<_>>(),
-            "rounds": lines.iter().map(Line::to_json).collect::<Vec<_>>(),
-            "namespaces": compared.iter().map(Compared::to_json).collect::<Vec<_>>(),
+            "rounds": lines.iter().map(RoundResult::to_json).collect::<Vec<_>>(),
+            "namespaces": compared.iter().map(Comparison::to_json).collect::<Vec<_>>(),
         });
         println!("{}", serde_json::to_string_pretty(&figures)?);
         return Ok(());
     }
-    println!("the decision in process, on a destination with");
+    println!("in-process decision, by number of sources of the destination:");
     for one in decided {
         println!("  {:>6} sources  p50 {:.0} ns, p99 {:.0} ns", one.sources, one.nanoseconds(50), one.nanoseconds(99));
     }
     let mut table = Table::new();
-    table.set_header(["asked", "path", "clients", "/s", "/ limit", "p50 ms", "p99 ms", "CPU us", "refused"]);
+    table.set_header(["target", "path", "clients", "/s", "/ limit", "p50 ms", "p99 ms", "CPU us", "refused"]);
     for pair in lines.chunks(2) {
         for line in pair {
             table.add_row(line.to_row(&pair[0]));

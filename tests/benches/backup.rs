@@ -27,7 +27,7 @@ use futures::future::try_join_all;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::{client, latencies::Latencies, leaves::csrs, tokens::make_tokens};
+use crate::{client, latencies::Latencies, leaves::csrs, tokens::create_service_tokens};
 
 pub(crate) const TRUST_DOMAIN: &str = "bench.example";
 /// The number of clients that fill the datacenter.
@@ -66,8 +66,8 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
         let client = cluster.any().client().with_token(&cluster.token);
         (0..INTENTIONS).try_for_each(|number| {
             let path = format!("/v1/connect/intentions/exact?source=web&destination=db-{number}");
-            let answer = client.send(method, &path, body).map_err(anyhow::Error::msg)?;
-            ensure!(answer.status == 200, "{}", answer.body);
+            let response = client.send(method, &path, body).map_err(anyhow::Error::msg)?;
+            ensure!(response.status == 200, "{}", response.body);
             Ok(())
         })
     };
@@ -113,7 +113,7 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
 /// Creates the tokens and certificates, and returns the number of certificates.
 fn fill(cluster: &Cluster, arguments: &BackupArguments) -> anyhow::Result<usize> {
     let (client, next) = (cluster.leading().client().with_token(&cluster.token), Arc::new(AtomicUsize::new(0)));
-    let clients = (0..FILLING_CLIENTS).map(|_| make_tokens(client.clone(), next.clone(), arguments.tokens));
+    let clients = (0..FILLING_CLIENTS).map(|_| create_service_tokens(client.clone(), next.clone(), arguments.tokens));
     runtime().block_on(try_join_all(clients))?;
     issue_at_least(cluster, arguments.certificates)
 }
@@ -133,13 +133,13 @@ pub(crate) fn issue_at_least(cluster: &Cluster, wanted: usize) -> anyhow::Result
 fn issue(cluster: &Cluster, clients: usize, duration: Duration) -> anyhow::Result<Latencies> {
     let token =
         cluster.carrack(&["acl", "token", "create", "--service-identity", "bench", "--format", "json"]).expect_json();
-    let token = token["SecretID"].as_str().context("a new token has a secret")?;
+    let token = token["SecretID"].as_str().context("the new token has no SecretID")?;
     cluster.wait_until_known(token);
     let roots = ServerRoots::from_pem(&fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"))?)?;
     let id = SpiffeId::service(TRUST_DOMAIN.parse()?, Name::parse("dc", "dc1")?, Name::parse("service", "bench")?);
     // The clients share their CSRs, because generating keys for each would take longer than issuing.
     let csrs = csrs(&id)?;
-    let seen = runtime().block_on(async {
+    let results = runtime().block_on(async {
         let mut ready = Vec::new();
         for server in cluster.servers.iter().cycle().take(clients) {
             ready.push((grpc::connect(&server.grpc.to_string(), roots.clone()).await?, csrs.clone()));
@@ -149,8 +149,12 @@ fn issue(cluster: &Cluster, clients: usize, duration: Duration) -> anyhow::Resul
             ready.into_iter().map(|(client, csrs)| tokio::spawn(client::run(client, token.into(), csrs, end)));
         anyhow::Ok(try_join_all(running).await?)
     })?;
-    let latencies = Latencies::new(seen.iter().flat_map(|client| client.latencies.clone()).collect());
-    ensure!(latencies.count() > 0, "no certificate was issued: {:?}", seen.iter().find_map(|it| it.refusals.first()));
+    let latencies = Latencies::new(results.iter().flat_map(|client| client.latencies.clone()).collect());
+    ensure!(
+        latencies.count() > 0,
+        "no certificate was issued: {:?}",
+        results.iter().find_map(|it| it.refusals.first())
+    );
     Ok(latencies)
 }
 

@@ -1,4 +1,4 @@
-//! A closed-loop client: one TLS connection, one request at a time, each with a CSR that was made before.
+//! A closed-loop gRPC client. It sends one request at a time over one TLS connection, with pregenerated CSRs.
 
 use std::time::Duration;
 
@@ -7,23 +7,23 @@ use carrack_proto::server::{SignRequest, certificates_client::CertificatesClient
 use tokio::time::Instant;
 use tonic::{Request, transport::Channel};
 
-/// What one client saw.
+/// The results of one client.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct ClientResults {
     /// The latency of each issued leaf.
     pub(crate) latencies: Vec<Duration>,
-    /// The refusals, each with its text.
+    /// The error message of each failed request.
     pub(crate) refusals: Vec<String>,
 }
 
-/// Asks for leaves until `end`.
+/// Requests leaves until `end`.
 pub(crate) async fn run(
     mut client: CertificatesClient<Channel>,
     token: String,
     csrs: Vec<Bytes>,
     end: Instant,
-) -> Seen {
-    let mut seen = Seen::default();
+) -> ClientResults {
+    let mut results = ClientResults::default();
     for csr in csrs.iter().cycle() {
         let began = Instant::now();
         if began >= end {
@@ -32,12 +32,12 @@ pub(crate) async fn run(
         let mut request = Request::new(SignRequest { csr: csr.clone(), slot: String::new() });
         match token.parse() {
             Ok(value) => drop(request.metadata_mut().insert("x-consul-token", value)),
-            Err(error) => seen.refusals.push(format!("the token is no metadata value: {error}")),
+            Err(error) => results.refusals.push(format!("the token is not a valid gRPC metadata value: {error}")),
         }
         match client.sign(request).await {
-            Ok(_) => seen.latencies.push(began.elapsed()),
-            Err(status) => seen.refusals.push(status.to_string()),
+            Ok(_) => results.latencies.push(began.elapsed()),
+            Err(status) => results.refusals.push(status.to_string()),
         }
     }
-    seen
+    results
 }

@@ -1,6 +1,5 @@
-//! Agents as their servers see them: they join with a token of their own, show their key, and follow what their
-//! workloads need. One connection carries many such streams, of one agent; each counts when what is waited for has
-//! come.
+//! Emulates the stream of an agent, which subscribes to the state that its workloads need. One agent connection carries
+//! many streams. Each stream records when an expected update arrives.
 
 use std::{
     collections::BTreeSet,
@@ -23,48 +22,48 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Streaming, transport::Channel};
 use uuid::Uuid;
 
-/// The longest message that an agent takes.
+/// The largest message that an agent accepts.
 const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Requests of one stream on their way.
-const ASKS_MAX: usize = 8;
-/// The number of the bundle on each stream; what else is followed has the next ones.
+/// The capacity of each stream's request queue.
+const REQUEST_QUEUE_CAPACITY: usize = 8;
+/// The subscription number of the trust bundle. The other subscriptions have the following numbers.
 const BUNDLE: u32 = 1;
 
-/// What the streams have seen together.
+/// Tracks the progress of all streams.
 #[derive(Default)]
-pub(crate) struct Seen {
-    awaited: Mutex<Awaited>,
-    /// How many streams were told anything: that the server is there.
+pub(crate) struct StreamTracker {
+    awaited: Mutex<ExpectedUpdate>,
+    /// The number of streams that have received the server's first message.
     open: AtomicUsize,
-    /// How many were told everything that they follow.
+    /// The number of streams that have received the initial state of all their subscriptions.
     complete: AtomicUsize,
-    /// Whether they may ask for it.
-    may_ask: watch::Sender<bool>,
-    /// How many have ended, which none should.
+    /// Whether the streams may subscribe yet.
+    may_subscribe: watch::Sender<bool>,
+    /// The reason for each closed stream. Any closed stream fails the benchmark.
     ended: Mutex<Vec<String>>,
     changed: Notify,
 }
 
-/// What is waited for.
+/// The update that the benchmark is waiting for, and its arrival times.
 #[derive(Default)]
-struct Awaited {
+struct ExpectedUpdate {
     number: u64,
-    is_it: Option<IsIt>,
+    matcher: Option<UpdateMatcher>,
     arrived: Vec<Instant>,
 }
 
-/// Whether a message is the one that is waited for.
-pub(crate) type IsIt = Arc<dyn Fn(&Told) -> bool + Send + Sync>;
+/// Returns whether a message is the expected update.
+pub(crate) type UpdateMatcher = Arc<dyn Fn(&Told) -> bool + Send + Sync>;
 
-impl Seen {
-    /// From now on this is waited for.
-    pub(crate) fn expect(&self, is_it: IsIt) {
+impl StreamTracker {
+    /// Starts waiting for a new update, and discards the arrival times of the previous one.
+    pub(crate) fn expect(&self, matcher: UpdateMatcher) {
         let mut awaited = self.awaited();
         awaited.number += 1;
-        (awaited.is_it, awaited.arrived) = (Some(is_it), Vec::new());
+        (awaited.matcher, awaited.arrived) = (Some(matcher), Vec::new());
     }
 
-    /// When it came in each stream; ends when it has come in so many.
+    /// Waits until the expected update has reached `streams` streams, and returns the arrival times.
     pub(crate) async fn arrivals(&self, streams: usize) -> anyhow::Result<Vec<Instant>> {
         loop {
             let changed = self.changed.notified();
@@ -77,14 +76,14 @@ impl Seen {
         }
     }
 
-    /// Ends when so many streams are open. None has asked for anything then.
+    /// Waits until `streams` streams are open. They do not subscribe until [`Self::complete`] is called.
     pub(crate) async fn open(&self, streams: usize) -> anyhow::Result<()> {
         self.reached(&self.open, streams).await
     }
 
-    /// Lets the streams ask, and ends when so many were told everything that they follow.
+    /// Lets the streams subscribe, and waits until `streams` of them have received their initial state.
     pub(crate) async fn complete(&self, streams: usize) -> anyhow::Result<()> {
-        self.may_ask.send_replace(true);
+        self.may_subscribe.send_replace(true);
         self.reached(&self.complete, streams).await
     }
 
@@ -108,18 +107,19 @@ impl Seen {
         let ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
         ended
             .first()
-            .map_or(Ok(()), |reason| Err(anyhow::anyhow!("{} streams ended, the first: {reason}", ended.len())))
+            .map_or(Ok(()), |reason| Err(anyhow::anyhow!("{} streams closed; first reason: {reason}", ended.len())))
     }
 
-    fn awaited(&self) -> MutexGuard<'_, Awaited> {
+    fn awaited(&self) -> MutexGuard<'_, ExpectedUpdate> {
         self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A stream was told something. `last`: the number of what it saw last.
-    fn see(&self, told: &Told, last: &mut u64) {
+    /// Records the arrival of the expected update, once per stream. `last` is the number of the last expected update
+    /// that this stream received.
+    fn record(&self, update: &Told, last: &mut u64) {
         let mut awaited = self.awaited();
-        let is_it = *last != awaited.number && awaited.is_it.as_ref().is_some_and(|is_it| is_it(told));
-        if is_it {
+        let is_expected = *last != awaited.number && awaited.matcher.as_ref().is_some_and(|matcher| matcher(update));
+        if is_expected {
             *last = awaited.number;
             awaited.arrived.push(Instant::now());
             drop(awaited);
@@ -128,50 +128,51 @@ impl Seen {
     }
 }
 
-/// Follows the bundle, a token, destinations and revoked leaves, and confirms each bundle, until the stream ends.
-pub(crate) async fn follow(channel: Channel, token: Uuid, destinations: Vec<String>, seen: Arc<Seen>) {
-    let ended = match run(channel, token, destinations, &seen).await {
-        Ok(()) => "the server has ended it".to_owned(),
+/// Subscribes to the bundle, a token, destinations and revoked leaves. Acknowledges each bundle until the stream
+/// closes.
+pub(crate) async fn follow(channel: Channel, token: Uuid, destinations: Vec<String>, tracker: Arc<StreamTracker>) {
+    let ended = match run(channel, token, destinations, &tracker).await {
+        Ok(()) => "the server closed the stream".to_owned(),
         Err(error) => format!("{error:#}"),
     };
-    seen.ended.lock().unwrap_or_else(PoisonError::into_inner).push(ended);
-    seen.changed.notify_one();
+    tracker.ended.lock().unwrap_or_else(PoisonError::into_inner).push(ended);
+    tracker.changed.notify_one();
 }
 
-async fn run(channel: Channel, token: Uuid, destinations: Vec<String>, seen: &Seen) -> anyhow::Result<()> {
-    let (asks, asked) = mpsc::channel(ASKS_MAX);
+async fn run(channel: Channel, token: Uuid, destinations: Vec<String>, tracker: &StreamTracker) -> anyhow::Result<()> {
+    let (requests, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
     let mut client = AgentsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let mut told = client.follow(ReceiverStream::new(asked)).await?.into_inner();
-    next(&mut told).await?.context("the stream ended before anything was told")?;
-    seen.count(&seen.open);
-    seen.may_ask.subscribe().wait_for(|may_ask| *may_ask).await?;
-    let mut followed = vec![What::Bundle(Nothing {}), What::Token(token.as_bytes().to_vec().into())];
-    followed.extend(destinations.into_iter().map(What::Destination));
-    followed.push(What::Revoked(Nothing {}));
+    let mut responses = client.follow(ReceiverStream::new(receiver)).await?.into_inner();
+    next(&mut responses).await?.context("the stream closed before its first message")?;
+    tracker.count(&tracker.open);
+    tracker.may_subscribe.subscribe().wait_for(|may_subscribe| *may_subscribe).await?;
+    let mut subscriptions = vec![What::Bundle(Nothing {}), What::Token(token.as_bytes().to_vec().into())];
+    subscriptions.extend(destinations.into_iter().map(What::Destination));
+    subscriptions.push(What::Revoked(Nothing {}));
     let (mut missing, mut last) = (BTreeSet::new(), 0);
-    for (number, what) in (BUNDLE..).zip(followed) {
+    for (number, what) in (BUNDLE..).zip(subscriptions) {
         missing.insert(number);
-        ask(&asks, Ask::Subscribe(Subscribe { number, what: Some(what), by: 0 })).await?;
+        ask(&requests, Ask::Subscribe(Subscribe { number, what: Some(what), by: 0 })).await?;
     }
-    while let Some(FollowResponse { number, revision, told: what }) = next(&mut told).await? {
+    while let Some(FollowResponse { number, revision, told: what }) = next(&mut responses).await? {
         let Some(what) = what else { continue };
         match &what {
-            Told::Refused(reason) => anyhow::bail!("something is refused: {reason}"),
-            Told::Bundle(_) => ask(&asks, Ask::HasBundle(revision)).await?,
+            Told::Refused(reason) => anyhow::bail!("the server rejected a subscription: {reason}"),
+            Told::Bundle(_) => ask(&requests, Ask::HasBundle(revision)).await?,
             _ => {}
         }
-        seen.see(&what, &mut last);
+        tracker.record(&what, &mut last);
         if missing.remove(&number) && missing.is_empty() {
-            seen.count(&seen.complete);
+            tracker.count(&tracker.complete);
         }
     }
     Ok(())
 }
 
-async fn next(told: &mut Streaming<FollowResponse>) -> anyhow::Result<Option<FollowResponse>> {
-    Ok(told.message().await?)
+async fn next(responses: &mut Streaming<FollowResponse>) -> anyhow::Result<Option<FollowResponse>> {
+    Ok(responses.message().await?)
 }
 
-async fn ask(asks: &mpsc::Sender<FollowRequest>, ask: Ask) -> anyhow::Result<()> {
-    asks.send(FollowRequest { ask: Some(ask) }).await.context("the stream takes no more requests")
+async fn ask(requests: &mpsc::Sender<FollowRequest>, ask: Ask) -> anyhow::Result<()> {
+    requests.send(FollowRequest { ask: Some(ask) }).await.context("cannot send a request: the stream is closed")
 }

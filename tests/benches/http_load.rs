@@ -1,5 +1,5 @@
-//! A closed-loop HTTP/1.1 client that costs little beside what it measures: requests are bytes that were made
-//! beforehand, connections stay open, and of an answer only status and length are read. All clients share one thread.
+//! A closed-loop HTTP/1.1 client with low overhead. Requests are pre-encoded, connections stay open, and only the
+//! status and the length of a response are parsed. All clients share one thread.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -13,35 +13,35 @@ use tokio::{
 
 use crate::latencies::Latencies;
 
-/// What ends the head of an answer.
+/// The blank line that terminates the response headers.
 const HEAD_END: &[u8] = b"\r\n\r\n";
 /// The last chunk of a chunked body. JSON cannot contain these bytes.
 const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
-/// How much is read at once.
+/// The size of the read buffer.
 const READ_BYTES: usize = 16 * 1024;
 
-/// One connection.
+/// A keep-alive connection with its read buffer.
 pub(crate) struct Connection {
     stream: TcpStream,
     read: Vec<u8>,
 }
 
-/// A round's figures.
+/// The results of one round of load.
 pub(crate) struct Round {
-    /// How many clients there were.
+    /// The number of concurrent clients.
     pub(crate) clients: usize,
-    /// How long it took.
+    /// The duration of the round.
     pub(crate) seconds: f64,
-    /// The latency of each answer with status 200.
+    /// The latency of each response with status 200.
     pub(crate) latencies: Latencies,
     /// The start time and latency of each of those responses.
     pub(crate) samples: Vec<(Instant, Duration)>,
-    /// The other answers: how many, and the first one.
+    /// The number of responses with another status, and the first of them.
     pub(crate) refused: (usize, Option<String>),
 }
 
 impl Round {
-    /// Answers in a second.
+    /// Returns the successful responses per second.
     pub(crate) fn rate(&self) -> f64 {
         self.latencies.rate(self.seconds)
     }
@@ -55,7 +55,7 @@ impl Round {
     }
 }
 
-/// The bytes of a request.
+/// Encodes a request that carries its token in `X-Consul-Token`.
 pub(crate) fn request(method: &str, path: &str, token: &str, body: &str) -> Vec<u8> {
     request_with_header(method, path, ("X-Consul-Token", token), body)
 }
@@ -68,26 +68,26 @@ pub(crate) fn request_with_header(method: &str, path: &str, (header, token): (&s
 }
 
 impl Connection {
-    /// Connects.
+    /// Opens a TCP connection with `TCP_NODELAY`.
     pub(crate) async fn open(address: SocketAddr) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(address).await.with_context(|| address.to_string())?;
         stream.set_nodelay(true)?;
         Ok(Self { stream, read: Vec::with_capacity(READ_BYTES) })
     }
 
-    /// Sends a request, and gives the status and the body of the answer.
+    /// Sends a request, and returns the status and the body of the response.
     pub(crate) async fn send(&mut self, request: &[u8]) -> anyhow::Result<(u16, &[u8])> {
         self.write(request).await?;
-        self.answer().await
+        self.read_response().await
     }
 
-    /// Sends a request; its answer is read later.
+    /// Sends a request without reading the response.
     pub(crate) async fn write(&mut self, request: &[u8]) -> anyhow::Result<()> {
         self.stream.write_all(request).await.context("a request could not be sent")
     }
 
     /// Reads the next response. A chunked body is returned with its framing.
-    pub(crate) async fn answer(&mut self) -> anyhow::Result<(u16, &[u8])> {
+    pub(crate) async fn read_response(&mut self) -> anyhow::Result<(u16, &[u8])> {
         self.read.clear();
         let head = loop {
             self.read_more().await?;
@@ -105,7 +105,7 @@ impl Connection {
 
     async fn read_more(&mut self) -> anyhow::Result<()> {
         self.read.reserve(READ_BYTES);
-        match self.stream.read_buf(&mut self.read).await.context("an answer broke off")? {
+        match self.stream.read_buf(&mut self.read).await.context("cannot read a response")? {
             0 => bail!("the server closed a connection"),
             _ => Ok(()),
         }
@@ -114,9 +114,10 @@ impl Connection {
 
 /// Returns the status and the body length of a response. A chunked body has no length.
 fn read_head(head: &[u8]) -> anyhow::Result<(u16, Option<usize>)> {
-    let head = std::str::from_utf8(head).context("the head of an answer is no text")?;
+    let head = std::str::from_utf8(head).context("the response headers are not valid UTF-8")?;
     let mut lines = head.split("\r\n");
-    let status = lines.next().and_then(|line| line.split(' ').nth(1)).context("an answer has no status")?.parse()?;
+    let status =
+        lines.next().and_then(|line| line.split(' ').nth(1)).context("the response has no status code")?.parse()?;
     let length = lines.find_map(|line| {
         let (name, value) = line.split_once(':')?;
         name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse().ok()).flatten()
@@ -125,13 +126,13 @@ fn read_head(head: &[u8]) -> anyhow::Result<(u16, Option<usize>)> {
     Ok((status, length))
 }
 
-/// Runs clients, each with one connection to the next of the addresses and one request at a time, until the time is
-/// over. `make`: the request of this number of this client.
+/// Runs `clients` clients for `length`, spread over `addresses`. Each has one connection and sends one request at a
+/// time. `encode` builds a request from the client's index and the request's sequence number.
 pub(crate) async fn round(
     addresses: &[SocketAddr],
     clients: usize,
     length: Duration,
-    make: impl Fn(usize, usize) -> Vec<u8> + Clone + Send + 'static,
+    encode: impl Fn(usize, usize) -> Vec<u8> + Clone + Send + 'static,
 ) -> anyhow::Result<Round> {
     let mut connections = Vec::new();
     for address in addresses.iter().cycle().take(clients) {
@@ -141,8 +142,8 @@ pub(crate) async fn round(
     let end = began + length;
     let mut running = JoinSet::new();
     for (client, connection) in connections.into_iter().enumerate() {
-        let make = make.clone();
-        running.spawn(run(connection, end, move |number| make(client, number)));
+        let encode = encode.clone();
+        running.spawn(run(connection, end, move |number| encode(client, number)));
     }
     let (mut samples, mut refused) = (Vec::new(), (0, None));
     while let Some(client) = running.join_next().await {
@@ -155,12 +156,16 @@ pub(crate) async fn round(
     Ok(Round { clients, seconds, latencies, samples, refused })
 }
 
-type Seen = (Vec<(Instant, Duration)>, (usize, Option<String>));
+type ClientResults = (Vec<(Instant, Duration)>, (usize, Option<String>));
 
-async fn run(mut connection: Connection, end: Instant, make: impl Fn(usize) -> Vec<u8>) -> anyhow::Result<Seen> {
+async fn run(
+    mut connection: Connection,
+    end: Instant,
+    encode: impl Fn(usize) -> Vec<u8>,
+) -> anyhow::Result<ClientResults> {
     let (mut latencies, mut refused) = (Vec::new(), (0, None));
     for number in 0.. {
-        let request = make(number);
+        let request = encode(number);
         let began = Instant::now();
         if began >= end {
             break;
@@ -176,7 +181,7 @@ async fn run(mut connection: Connection, end: Instant, make: impl Fn(usize) -> V
     Ok((latencies, refused))
 }
 
-/// A runtime of one thread, so that the load takes one core at most.
+/// Creates a single-threaded runtime, so that the load generator uses at most one core.
 pub(crate) fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
 }

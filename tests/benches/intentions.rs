@@ -1,5 +1,5 @@
-//! Writes of intentions on three real servers: distinct destinations, one destination, few and many sources; and whom
-//! they wake.
+//! Measures intention writes on three servers: to distinct destinations, to one destination, and with few or many
+//! sources. Also counts the blocking queries that the writes wake.
 
 use std::{
     net::SocketAddr,
@@ -23,14 +23,14 @@ use crate::{
     process::usage,
 };
 
-/// How many rows each client writes in turn: with them the state stays as large as it is.
+/// The number of intentions that each client updates in turn, which keeps the state size constant.
 const ROWS_PER_CLIENT: usize = 50;
-/// The clients of the rounds that compare few and many sources, and of those with watchers.
+/// The number of clients in the rounds that compare few and many sources, and in the round with blocking queries.
 const CLIENTS: usize = 16;
-/// How long blocking queries wait: longer than the rounds.
+/// The wait time of the blocking queries. It must be longer than a round.
 const WAIT_SECONDS: u64 = 300;
 
-/// How intentions are measured.
+/// Options of the `intentions` benchmark.
 #[derive(Args)]
 pub(crate) struct IntentionsArguments {
     /// Numbers of clients, one round each
@@ -39,33 +39,33 @@ pub(crate) struct IntentionsArguments {
     /// Length of each round in seconds
     #[arg(long, default_value_t = 8)]
     seconds: u64,
-    /// How many sources the destination with many has
+    /// Number of sources of the largest destination
     #[arg(long, default_value_t = 10_000)]
     sources: usize,
-    /// How many blocking queries wait for other destinations
+    /// Number of blocking queries that watch unrelated destinations
     #[arg(long, default_value_t = 500)]
     watchers: usize,
-    /// JSON instead of a table
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-/// One round.
-struct Line {
+/// The result of one round.
+struct RoundResult {
     what: String,
     round: Round,
-    /// Of all servers.
+    /// Total CPU time of all servers.
     cpu_seconds: f64,
 }
 
-/// Who waited, and who was woken.
-struct Woken {
+/// The number of blocking queries, and how many were woken by writes to other destinations and to their own.
+struct WakeCounts {
     waiting: usize,
     by_others: usize,
     by_own: usize,
 }
 
-/// The servers, and how they are written to.
+/// The servers under test, with the token and the length of each round.
 struct Target {
     addresses: Vec<SocketAddr>,
     processes: Vec<u32>,
@@ -87,7 +87,7 @@ pub(crate) fn run(arguments: &IntentionsArguments) -> anyhow::Result<()> {
     print(arguments.json, syncs, &lines, &woken)
 }
 
-async fn measure(target: &Target, arguments: &IntentionsArguments) -> anyhow::Result<(Vec<Line>, Woken)> {
+async fn measure(target: &Target, arguments: &IntentionsArguments) -> anyhow::Result<(Vec<RoundResult>, WakeCounts)> {
     let mut lines = Vec::new();
     for clients in &arguments.clients {
         let distinct = |client, row| (format!("web-{client}"), format!("db-{client}-{row}"));
@@ -103,29 +103,30 @@ async fn measure(target: &Target, arguments: &IntentionsArguments) -> anyhow::Re
     let watched = target.watch(arguments.watchers).await?;
     let what = format!("{} blocking queries on others", arguments.watchers);
     lines.push(target.write(&what, CLIENTS, few).await?);
-    let woken = watched.end(target).await?;
+    let woken = watched.finish(target).await?;
     Ok((lines, woken))
 }
 
 impl Target {
-    /// A round of writes, each of which changes its row. `row`: source and destination of a row of a client.
+    /// Runs a round in which every write changes an intention. `row` maps a client index and a row number to a source
+    /// and a destination.
     async fn write(
         &self,
         what: &str,
         clients: usize,
         row: impl Fn(usize, usize) -> (String, String) + Clone + Send + 'static,
-    ) -> anyhow::Result<Line> {
+    ) -> anyhow::Result<RoundResult> {
         let token = self.token.clone();
-        let make = move |client, number| {
+        let encode = move |client, number| {
             let (source, destination) = row(client, number % ROWS_PER_CLIENT);
             put(&source, &destination, &token, &format!("change {number}"))
         };
         let before = self.cpu_seconds()?;
-        let round = http_load::round(&self.addresses, clients, self.length, make).await?;
-        Ok(Line { what: what.into(), round, cpu_seconds: self.cpu_seconds()? - before })
+        let round = http_load::round(&self.addresses, clients, self.length, encode).await?;
+        Ok(RoundResult { what: what.into(), round, cpu_seconds: self.cpu_seconds()? - before })
     }
 
-    /// Gives a destination so many sources.
+    /// Creates intentions from `sources` sources to one destination.
     async fn fill(&self, destination: &'static str, sources: usize) -> anyhow::Result<()> {
         let next = Arc::new(AtomicUsize::new(0));
         let mut running = JoinSet::new();
@@ -140,7 +141,7 @@ impl Target {
                     }
                     let request = put(&format!("source-{number}"), destination, &token, "");
                     let (status, body) = connection.send(&request).await?;
-                    ensure!(status == 200, "an intention is refused: {status} {}", String::from_utf8_lossy(body));
+                    ensure!(status == 200, "cannot write an intention: {status} {}", String::from_utf8_lossy(body));
                 }
             });
         }
@@ -150,31 +151,31 @@ impl Target {
         Ok(())
     }
 
-    /// Blocking queries on as many destinations, which wait when this returns.
-    async fn watch(&self, watchers: usize) -> anyhow::Result<Watched> {
+    /// Starts one blocking query on each of `watchers` destinations, and returns when they are all pending.
+    async fn watch(&self, watchers: usize) -> anyhow::Result<PendingQueries> {
         let woken = Arc::new(AtomicUsize::new(0));
         let mut tasks = JoinSet::new();
         for number in 0..watchers {
             let mut connection = Connection::open(self.addresses[number % self.addresses.len()]).await?;
             let destination = watched_destination(number);
-            let made = connection.send(&put("web", &destination, &self.token, "watched")).await?.0;
-            ensure!(made == 200, "an intention is refused with {made}");
+            let write_status = connection.send(&put("web", &destination, &self.token, "watched")).await?.0;
+            ensure!(write_status == 200, "cannot write an intention: status {write_status}");
             let path = format!("/v1/connect/intentions/match?by=destination&name={destination}");
             let (_, body) = connection.send(&request("GET", &path, &self.token, "")).await?;
-            let index = last_index(body).context("a match has its row's index")?;
+            let index = last_index(body).context("the match response has no ModifyIndex")?;
             let blocking = format!("{path}&index={index}&wait={WAIT_SECONDS}s");
             connection.write(&request("GET", &blocking, &self.token, "")).await?;
             let woken = woken.clone();
             tasks.spawn(async move {
-                let answered = connection.answer().await.map(|(status, _)| status);
+                let result = connection.read_response().await.map(|(status, _)| status);
                 woken.fetch_add(1, Ordering::Relaxed);
-                answered
+                result
             });
         }
-        // They are sent; a second later they wait.
+        // Give the servers a second to register the queries.
         sleep(Duration::from_secs(1)).await;
-        ensure!(woken.load(Ordering::Relaxed) == 0, "blocking queries were answered before anything was written");
-        Ok(Watched { woken, _tasks: tasks, waiting: watchers })
+        ensure!(woken.load(Ordering::Relaxed) == 0, "blocking queries returned before any write");
+        Ok(PendingQueries { woken, _tasks: tasks, waiting: watchers })
     }
 
     fn cpu_seconds(&self) -> anyhow::Result<f64> {
@@ -186,30 +187,31 @@ fn watched_destination(number: usize) -> String {
     format!("watched-{number}")
 }
 
-/// A write of a row.
+/// Encodes a request that writes an intention.
 fn put(source: &str, destination: &str, token: &str, description: &str) -> Vec<u8> {
     let path = format!("/v1/connect/intentions/exact?source={source}&destination={destination}");
     let body = json!({ "Action": "allow", "Description": description });
     request("PUT", &path, token, &body.to_string())
 }
 
-/// The highest index of the rows of a match.
+/// Returns the highest `ModifyIndex` in the response to a match query.
 fn last_index(body: &[u8]) -> Option<u64> {
     let matches: serde_json::Value = serde_json::from_slice(body).ok()?;
     let rows = matches.as_object()?.values().filter_map(|rows| rows.as_array()).flatten();
     rows.filter_map(|row| row["ModifyIndex"].as_u64()).max()
 }
 
-/// Blocking queries that wait.
-struct Watched {
+/// Pending blocking queries.
+struct PendingQueries {
     woken: Arc<AtomicUsize>,
     _tasks: JoinSet<anyhow::Result<u16>>,
     waiting: usize,
 }
 
-impl Watched {
-    /// How many were woken so far; and whether those wait still whose own destination is written now.
-    async fn end(self, target: &Target) -> anyhow::Result<Woken> {
+impl PendingQueries {
+    /// Counts the queries that unrelated writes have woken. Then checks that a write to a watched destination wakes its
+    /// query.
+    async fn finish(self, target: &Target) -> anyhow::Result<WakeCounts> {
         let by_others = self.woken.load(Ordering::Relaxed);
         let mut connection = Connection::open(target.addresses[0]).await?;
         let own = self.waiting.min(10);
@@ -218,13 +220,13 @@ impl Watched {
         }
         sleep(Duration::from_secs(1)).await;
         let by_own = self.woken.load(Ordering::Relaxed) - by_others;
-        ensure!(by_own == own, "{own} watched destinations were written, and {by_own} of their queries were answered");
-        Ok(Woken { waiting: self.waiting, by_others, by_own })
+        ensure!(by_own == own, "{own} watched destinations were written, and {by_own} of their queries returned");
+        Ok(WakeCounts { waiting: self.waiting, by_others, by_own })
     }
 }
 
-impl Line {
-    #[expect(clippy::cast_precision_loss, reason = "a figure for people")]
+impl RoundResult {
+    #[expect(clippy::cast_precision_loss, reason = "an approximate figure is enough")]
     fn cpu_us(&self) -> f64 {
         self.cpu_seconds * 1e6 / self.round.latencies.count().max(1) as f64
     }
@@ -257,11 +259,11 @@ impl Line {
 }
 
 #[expect(clippy::print_stdout, reason = "the result of a command")]
-fn print(as_json: bool, syncs: f64, lines: &[Line], woken: &Woken) -> anyhow::Result<()> {
+fn print(as_json: bool, syncs: f64, lines: &[RoundResult], woken: &WakeCounts) -> anyhow::Result<()> {
     if as_json {
         let figures = json!({
             "durable_appends_per_second": syncs,
-            "rounds": lines.iter().map(Line::to_json).collect::<Vec<_>>(),
+            "rounds": lines.iter().map(RoundResult::to_json).collect::<Vec<_>>(),
             "waiting": woken.waiting,
             "woken_by_others": woken.by_others,
             "woken_by_own": woken.by_own,
@@ -271,14 +273,14 @@ fn print(as_json: bool, syncs: f64, lines: &[Line], woken: &Woken) -> anyhow::Re
     }
     println!("limit: {syncs:.0} durable appends/s\n");
     let mut table = Table::new();
-    table.set_header(["written", "clients", "writes/s", "/ appends", "p50 ms", "p99 ms", "CPU us/write", "refused"]);
+    table.set_header(["workload", "clients", "writes/s", "/ appends", "p50 ms", "p99 ms", "CPU us/write", "refused"]);
     for line in lines {
         table.add_row(line.to_row(syncs));
     }
     println!("{table}");
-    let Woken { waiting, by_others, by_own } = woken;
+    let WakeCounts { waiting, by_others, by_own } = woken;
     println!(
-        "\nblocking queries on other destinations: {by_others} of {waiting} woken; by writes of their own: {by_own}"
+        "\nof {waiting} blocking queries, writes to other destinations woke {by_others}, and to their own {by_own}"
     );
     Ok(())
 }

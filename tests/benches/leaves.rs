@@ -1,4 +1,5 @@
-//! Committed leaves per second on three server processes, at several numbers of clients, and what each leaf costs.
+//! Measures committed leaves per second on three servers for several numbers of clients, and the CPU time and disk
+//! writes per leaf.
 
 use std::time::Duration;
 
@@ -20,15 +21,15 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::{
-    client::{self, Seen},
+    client::{self, ClientResults},
     limits::{self, Limits},
     process::{Usage, usage},
 };
 
-/// How many CSRs each client takes in turn: their keys are made beforehand.
+/// The number of pregenerated CSRs that each client cycles through.
 const CSRS_PER_CLIENT: usize = 32;
 
-/// How leaves are measured.
+/// Options of the `leaves` benchmark.
 #[derive(Args)]
 pub(crate) struct LeavesArguments {
     /// Numbers of clients, one round each
@@ -37,18 +38,18 @@ pub(crate) struct LeavesArguments {
     /// Length of each round in seconds
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Only the leader is asked; default: the clients are spread over the servers
+    /// Send requests only to the leader; default: spread the clients over all servers
     #[arg(long)]
     leader_only: bool,
     /// An extra flag for every server, such as --server-flag=--audit-disabled; may be repeated
     #[arg(long, value_name = "FLAG")]
     server_flag: Vec<String>,
-    /// JSON instead of a table
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-/// One round's figures.
+/// The results of one round.
 struct Round {
     clients: usize,
     seconds: f64,
@@ -72,8 +73,8 @@ pub(crate) fn run(arguments: &LeavesArguments) -> anyhow::Result<()> {
     print(arguments.json, &limits, &rounds)
 }
 
-/// What a round needs of the cluster; the harness asks the servers in its own way, so it is asked before the round
-/// runs.
+/// The cluster details that a round needs. They are collected beforehand, because the test harness makes blocking calls
+/// that cannot run in the round's runtime.
 struct Target {
     addresses: Vec<String>,
     processes: Vec<u32>,
@@ -84,12 +85,12 @@ struct Target {
 
 fn target(cluster: &mut Cluster, arguments: &LeavesArguments) -> anyhow::Result<Target> {
     let all = ["a", "b", "c"].map(String::from);
-    let asked: Vec<String> = if arguments.leader_only { vec![cluster.leader()] } else { all.to_vec() };
+    let names: Vec<String> = if arguments.leader_only { vec![cluster.leader()] } else { all.to_vec() };
     let status = cluster.any().status(&cluster.token).map_err(anyhow::Error::msg)?;
-    let trust_domain = status["TrustDomain"].as_str().context("status names the trust domain")?.parse()?;
+    let trust_domain = status["TrustDomain"].as_str().context("the status has no TrustDomain")?.parse()?;
     let roots = std::fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"))?;
     Ok(Target {
-        addresses: asked.iter().map(|name| cluster.server(name).grpc.to_string()).collect(),
+        addresses: names.iter().map(|name| cluster.server(name).grpc.to_string()).collect(),
         processes: all.iter().map(|name| cluster.server(name).process_id()).collect(),
         id: SpiffeId::service(trust_domain, Name::parse("dc", "dc1")?, Name::parse("service", "bench")?),
         roots: ServerRoots::from_pem(&roots)?,
@@ -110,33 +111,33 @@ async fn round(target: Target, clients: usize, arguments: &LeavesArguments) -> a
     let token = target.token;
     let running = ready.into_iter().map(|(client, csrs)| tokio::spawn(client::run(client, token.clone(), csrs, end)));
     let running: Vec<_> = running.collect();
-    let mut seen = Seen::default();
+    let mut results = ClientResults::default();
     for client in running {
         let one = client.await?;
-        seen.latencies.extend(one.latencies);
-        seen.refusals.extend(one.refusals);
+        results.latencies.extend(one.latencies);
+        results.refusals.extend(one.refusals);
     }
     let seconds = began.elapsed().as_secs_f64();
     let after = processes.iter().map(|process| usage(*process)).collect::<anyhow::Result<Vec<Usage>>>()?;
-    Ok(figures(clients, seconds, seen, &before, &after))
+    Ok(figures(clients, seconds, results, &before, &after))
 }
 
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
-fn figures(clients: usize, seconds: f64, mut seen: Seen, before: &[Usage], after: &[Usage]) -> Round {
-    seen.latencies.sort_unstable();
-    let count = seen.latencies.len().max(1);
-    let at = |share: usize| seen.latencies.get(count * share / 100).copied().unwrap_or_default();
+#[expect(clippy::cast_precision_loss, reason = "approximate figures are enough")]
+fn figures(clients: usize, seconds: f64, mut results: ClientResults, before: &[Usage], after: &[Usage]) -> Round {
+    results.latencies.sort_unstable();
+    let count = results.latencies.len().max(1);
+    let at = |share: usize| results.latencies.get(count * share / 100).copied().unwrap_or_default();
     let both = || before.iter().zip(after);
     Round {
         clients,
         seconds,
-        rate: seen.latencies.len() as f64 / seconds,
+        rate: results.latencies.len() as f64 / seconds,
         p50: at(50),
         p99: at(99),
         cpu: both().map(|(before, after)| after.cpu_seconds - before.cpu_seconds).collect(),
         bytes_per_leaf: both().map(|(before, after)| after.bytes_written - before.bytes_written).sum::<f64>()
             / count as f64,
-        refusals: seen.refusals,
+        refusals: results.refusals,
     }
 }
 
@@ -150,7 +151,7 @@ pub(crate) fn csrs(id: &SpiffeId) -> anyhow::Result<Vec<Bytes>> {
 }
 
 impl Round {
-    /// CPU microseconds of all servers together for each leaf.
+    /// Returns the total CPU time of all servers per leaf, in microseconds.
     fn cpu_per_leaf(&self) -> f64 {
         self.cpu.iter().sum::<f64>() * 1e6 / (self.rate * self.seconds).max(1.0)
     }

@@ -1,4 +1,4 @@
-//! What this machine can do at most: one core's cryptography, and the disk's durable appends.
+//! Measures the hardware limits of this machine: cryptography on one core, and durable appends to the disk.
 
 use std::{fs::File, io::Write, path::Path, sync::Arc, time::Duration};
 
@@ -23,10 +23,10 @@ use tokio::time::Instant;
 
 /// How long each limit is measured.
 const MEASURED_FOR: Duration = Duration::from_secs(2);
-/// The size of an appended record: about that of a stored issuance.
+/// The size of an appended record, which is about the size of an issuance log record.
 const RECORD_BYTES: usize = 450;
 
-/// The limits.
+/// The throughput limits of this machine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     /// CSRs verified and leaves signed in one second on one core.
@@ -35,7 +35,7 @@ pub(crate) struct Limits {
     pub(crate) syncs: f64,
 }
 
-/// Measures them, the disk's in `directory`.
+/// Measures both limits. The disk test writes to `directory`.
 pub(crate) fn measure(directory: &Path) -> anyhow::Result<Limits> {
     Ok(Limits { leaves_per_core: leaves()?, syncs: syncs(directory)? })
 }
@@ -85,15 +85,15 @@ pub(crate) fn cryptography_micros() -> anyhow::Result<(f64, f64)> {
 fn leaf_issuer(trust_domain: &TrustDomain, datacenter: &Name, now: Timestamp) -> anyhow::Result<LeafIssuer> {
     let ttl = Duration::from_secs(365 * 86_400);
     let (root_signer, issuer_signer) = (signer()?, signer()?);
-    let made =
+    let root =
         create_root(&*root_signer, &RootProfile { trust_domain, serial: Serial::from_random([1; 20]), now, ttl })?;
     let csr = build_csr(&*issuer_signer, &RequestedName::Issuer(trust_domain))?;
     let csr = VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default())?;
-    let authority = CertificateAuthority::new(made.der.clone(), root_signer)?;
+    let authority = CertificateAuthority::new(root.der.clone(), root_signer)?;
     let (server, serial) = (Name::parse("node", "a")?, Serial::from_random([2; 20]));
     let profile = IssuerProfile { csr: &csr, trust_domain, datacenter, server: &server, serial, now, ttl: ttl / 2 };
     let certificate: Der = sign_issuer(&authority, &profile)?.der;
-    Ok(LeafIssuer::new(certificate, &made.facts, issuer_signer, trust_domain.clone(), datacenter.clone())?)
+    Ok(LeafIssuer::new(certificate, &root.facts, issuer_signer, trust_domain.clone(), datacenter.clone())?)
 }
 
 fn signer() -> anyhow::Result<Arc<dyn Signer>> {
@@ -116,7 +116,7 @@ pub(crate) fn syncs(directory: &Path) -> anyhow::Result<f64> {
 }
 
 fn rate(count: u64, began: Instant) -> f64 {
-    #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+    #[expect(clippy::cast_precision_loss, reason = "an approximate rate is enough")]
     let count = count as f64;
     count / began.elapsed().as_secs_f64()
 }

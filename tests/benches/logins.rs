@@ -1,6 +1,6 @@
-//! `POST /v1/acl/login` on one server: by a `jwt` auth method with the platform's public key, and by a `kubernetes`
-//! one, for which an API server in this process is asked twice for each login. Each login is a token in the log, which
-//! is durable before the answer.
+//! Measures `POST /v1/acl/login` on one server, with a `jwt` and a `kubernetes` auth method. Each `kubernetes` login
+//! makes two requests to a mock API server in this process. Every login commits a token to the Raft log before the
+//! server responds.
 
 use std::time::Duration;
 
@@ -17,28 +17,28 @@ use crate::{
 
 const LOGIN: &str = "/v1/acl/login";
 
-/// How logins are measured.
+/// Options of the `logins` benchmark.
 #[derive(Args)]
 pub(crate) struct LoginsArguments {
-    /// Clients, each with one connection and a workload's token of its own
+    /// Number of clients, each with one connection and its own workload JWT
     #[arg(long, default_value_t = 64)]
     clients: usize,
     /// Length of each round in seconds
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// How many rounds there are for each kind of auth method
+    /// Number of rounds for each type of auth method
     #[arg(long, default_value_t = 3)]
     repeat: usize,
-    /// JSON instead of a table
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-/// One round.
-struct Line {
+/// The result of one round.
+struct RoundResult {
     kind: &'static str,
     round: Round,
-    /// Of the server.
+    /// CPU time of the server.
     cpu_seconds: f64,
 }
 
@@ -49,11 +49,11 @@ pub(crate) fn run(arguments: &LoginsArguments) -> anyhow::Result<()> {
     let (server, mut lines) = (cluster.any(), Vec::new());
     for number in 0..arguments.repeat {
         for (kind, platform) in &platforms {
-            // A method of its own: the tokens of one method's logins are bounded.
+            // Each round uses a new auth method, because the number of login tokens per method is limited.
             let name = format!("{kind}-{number}");
-            platform.admit(&cluster, &name)?;
-            let requests = platform.shown.iter().map(|shown| {
-                request("POST", LOGIN, "", &json!({ "AuthMethod": name, "BearerToken": shown }).to_string())
+            platform.configure(&cluster, &name)?;
+            let requests = platform.jwts.iter().map(|bearer| {
+                request("POST", LOGIN, "", &json!({ "AuthMethod": name, "BearerToken": bearer }).to_string())
             });
             let requests: Vec<Vec<u8>> = requests.collect();
             let before = usage(server.process_id())?.cpu_seconds;
@@ -62,46 +62,47 @@ pub(crate) fn run(arguments: &LoginsArguments) -> anyhow::Result<()> {
             let round = http_load::round(&addresses, clients, length, move |client, _| requests[client].clone());
             let round = runtime.block_on(round)?;
             let cpu_seconds = usage(server.process_id())?.cpu_seconds - before;
-            lines.push(Line { kind, round, cpu_seconds });
+            lines.push(RoundResult { kind, round, cpu_seconds });
         }
     }
     print(arguments.json, &lines)
 }
 
-/// Whose word is taken, and what it has signed for each client.
-struct Signed {
+/// An identity provider's auth method, and the JWT that the provider has signed for each client.
+struct IdentityProvider {
     /// An auth method without its name.
     method: Value,
     bind_name: &'static str,
-    shown: Vec<String>,
-    /// It answers as long as it is here.
+    jwts: Vec<String>,
+    /// Keeps the mock API server running.
     _kubernetes: Option<Kubernetes>,
 }
 
-fn jwt(clients: usize) -> Signed {
+fn jwt(clients: usize) -> IdentityProvider {
     let platform = Platform::new();
-    let shown = (0..clients).map(|client| platform.token(json!({ "name": format!("web-{client}") }))).collect();
+    let jwts = (0..clients).map(|client| platform.token(json!({ "name": format!("web-{client}") }))).collect();
     let method = platform.method("", &["name"]);
-    Signed { method, bind_name: "${value.name}", shown, _kubernetes: None }
+    IdentityProvider { method, bind_name: "${value.name}", jwts, _kubernetes: None }
 }
 
-fn kubernetes(clients: usize) -> Signed {
+fn kubernetes(clients: usize) -> IdentityProvider {
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
-    let shown = (0..clients).map(|client| {
+    let jwts = (0..clients).map(|client| {
         let name = format!("web-{client}");
         kubernetes.make_account("shop", &name);
         kubernetes.token("shop", &name, &[])
     });
-    let shown = shown.collect();
+    let jwts = jwts.collect();
     let config =
         json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
     let method = json!({ "Type": "kubernetes", "Config": config });
-    Signed { method, bind_name: "${serviceaccount.name}", shown, _kubernetes: Some(kubernetes) }
+    IdentityProvider { method, bind_name: "${serviceaccount.name}", jwts, _kubernetes: Some(kubernetes) }
 }
 
-impl Signed {
-    /// Makes an auth method of this name, and a rule by which each workload is the service that it is called.
-    fn admit(&self, cluster: &Cluster, name: &str) -> anyhow::Result<()> {
+impl IdentityProvider {
+    /// Creates an auth method with this name, and a binding rule that maps each workload to the service of the same
+    /// name.
+    fn configure(&self, cluster: &Cluster, name: &str) -> anyhow::Result<()> {
         let mut method = self.method.clone();
         method["Name"] = json!(name);
         let rule = json!({ "AuthMethod": name, "BindType": "service", "BindName": self.bind_name });
@@ -114,16 +115,16 @@ impl Signed {
     }
 }
 
-/// Logins a second in all rounds of a kind.
-fn rate(lines: &[Line], kind: &str) -> f64 {
+/// Returns the logins per second over all rounds of one auth method type.
+fn rate(lines: &[RoundResult], kind: &str) -> f64 {
     let of_kind = || lines.iter().filter(|line| line.kind == kind);
-    #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+    #[expect(clippy::cast_precision_loss, reason = "an approximate rate is enough")]
     let logins = of_kind().map(|line| line.round.latencies.count()).sum::<usize>() as f64;
     logins / of_kind().map(|line| line.round.seconds).sum::<f64>()
 }
 
-impl Line {
-    #[expect(clippy::cast_precision_loss, reason = "a figure for people")]
+impl RoundResult {
+    #[expect(clippy::cast_precision_loss, reason = "an approximate figure is enough")]
     fn cpu_us(&self) -> f64 {
         self.cpu_seconds * 1e6 / self.round.latencies.count().max(1) as f64
     }
@@ -155,10 +156,10 @@ impl Line {
 }
 
 #[expect(clippy::print_stdout, reason = "the result of a command")]
-fn print(as_json: bool, lines: &[Line]) -> anyhow::Result<()> {
+fn print(as_json: bool, lines: &[RoundResult]) -> anyhow::Result<()> {
     let ratio = rate(lines, "kubernetes") / rate(lines, "jwt");
     if as_json {
-        let rounds: Vec<Value> = lines.iter().map(Line::to_json).collect();
+        let rounds: Vec<Value> = lines.iter().map(RoundResult::to_json).collect();
         println!("{}", serde_json::to_string_pretty(&json!({ "rounds": rounds, "kubernetes_to_jwt": ratio }))?);
         return Ok(());
     }

@@ -1,5 +1,6 @@
-//! `cargo run --release -p carrack-tests --bin bench -- <what>`: real server processes under a closed-loop client,
-//! beside the raw limits of the same machine in the same run. It prints figures and judges none.
+//! Benchmarks that drive real server processes with closed-loop clients, and measure the machine's hardware limits in
+//! the same run. They print results and enforce no thresholds. Run one with `cargo run --release -p carrack-tests --bin
+//! bench -- <benchmark>`.
 
 mod agents;
 mod authorize;
@@ -33,12 +34,12 @@ use clap::{Parser, Subcommand};
 #[command(name = "bench")]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    benchmark: Benchmark,
 }
 
-/// What is measured.
+/// The available benchmarks.
 #[derive(Subcommand)]
-enum What {
+enum Benchmark {
     /// Issuing rate, latency, CPU and memory of carrack and of the Vault, OpenBao and Consul programs on PATH
     Peers(peers::PeersArguments),
     /// Issuing rate, handshake time and chain size with ML-DSA-65, next to P-256
@@ -49,21 +50,21 @@ enum What {
     Scale(scale::ScaleArguments),
     /// Committed leaves per second on three servers, and the CPU each costs
     Leaves(leaves::LeavesArguments),
-    /// How fast secondaries take over the primary's tokens, and how soon a deleted one ends there
+    /// Token replication rate to secondaries, and the time until a secondary rejects a deleted token
     Tokens(tokens::TokensArguments),
-    /// Decisions on connections: alone, and over HTTP on an agent and on a server
+    /// Authorization decisions in process, and over HTTP on an agent and on a server
     Authorize(authorize::AuthorizeArguments),
-    /// Logins by what a platform has signed: `jwt` and `kubernetes`
+    /// Login rate with the `jwt` and `kubernetes` auth methods
     Logins(logins::LoginsArguments),
-    /// Writes of intentions on three servers, and whom they wake
+    /// Intention writes on three servers, and the blocking queries that they wake
     Intentions(intentions::IntentionsArguments),
-    /// Many agents' streams on one server: what they cost, and how soon a change has come in all
+    /// Cost of many agent streams on one server, and the time for a change to reach all of them
     Agents(agents::AgentsArguments),
-    /// Rotations of the root under the leaves of an agent: until it is active, and until all are under it
+    /// Time until a new root is active, and until an agent's leaves are reissued under it
     Rotation(rotation::RotationArguments),
-    /// Bytes through the proxy of a service, beside HAProxy and nginx, and decisions at the agent's socket
+    /// Throughput of `carrack proxy`, HAProxy and nginx, and the authorization rate at the agent's socket
     Proxy(proxy::ProxyArguments),
-    /// What an agent keeps for a cached service, and a server for a blocked query
+    /// Agent memory per cached service, and server memory per blocking query
     Memory(memory::MemoryArguments),
     /// Time to save, restore and recover a large datacenter, and the latency of issuing during a save
     Backup(backup::BackupArguments),
@@ -72,21 +73,21 @@ enum What {
 }
 
 fn main() -> anyhow::Result<()> {
-    match Arguments::parse().what {
-        What::Peers(arguments) => peers::run(&arguments),
-        What::PostQuantum(arguments) => post_quantum::run(&arguments),
-        What::Restart(arguments) => restart::run(&arguments),
-        What::Scale(arguments) => scale::run(&arguments),
-        What::Leaves(arguments) => leaves::run(&arguments),
-        What::Tokens(arguments) => tokens::run(&arguments),
-        What::Authorize(arguments) => authorize::run(&arguments),
-        What::Logins(arguments) => logins::run(&arguments),
-        What::Intentions(arguments) => intentions::run(&arguments),
-        What::Agents(arguments) => agents::run(&arguments),
-        What::Rotation(arguments) => rotation::run(&arguments),
-        What::Proxy(arguments) => proxy::run(&arguments),
-        What::Backup(arguments) => backup::run(&arguments),
-        What::Ui(arguments) => ui::run(&arguments),
-        What::Memory(arguments) => memory::run(&arguments),
+    match Arguments::parse().benchmark {
+        Benchmark::Peers(arguments) => peers::run(&arguments),
+        Benchmark::PostQuantum(arguments) => post_quantum::run(&arguments),
+        Benchmark::Restart(arguments) => restart::run(&arguments),
+        Benchmark::Scale(arguments) => scale::run(&arguments),
+        Benchmark::Leaves(arguments) => leaves::run(&arguments),
+        Benchmark::Tokens(arguments) => tokens::run(&arguments),
+        Benchmark::Authorize(arguments) => authorize::run(&arguments),
+        Benchmark::Logins(arguments) => logins::run(&arguments),
+        Benchmark::Intentions(arguments) => intentions::run(&arguments),
+        Benchmark::Agents(arguments) => agents::run(&arguments),
+        Benchmark::Rotation(arguments) => rotation::run(&arguments),
+        Benchmark::Proxy(arguments) => proxy::run(&arguments),
+        Benchmark::Backup(arguments) => backup::run(&arguments),
+        Benchmark::Ui(arguments) => ui::run(&arguments),
+        Benchmark::Memory(arguments) => memory::run(&arguments),
     }
 }

@@ -33,36 +33,37 @@ use crate::{
     process::memory,
 };
 
-/// Clients that fill the agent's cache.
+/// The number of clients that fill the agent's cache.
 const CLIENTS: usize = 16;
-/// Requests of one HTTP/2 connection at once: as many as a server takes.
+/// Concurrent requests per HTTP/2 connection. This is the server's limit.
 const STREAMS: usize = 100;
-/// How long a process is left alone before its memory is read.
-const REST: Duration = Duration::from_secs(3);
-/// The connections of a measurement with one query each, which is how HTTP/1.1 has it; this process must be allowed so
-/// many open files.
+/// How long a process stays idle before its memory is read.
+const SETTLE: Duration = Duration::from_secs(3);
+/// The number of connections in the HTTP/1.1 measurement, each with one query. The open file limit of this process must
+/// be higher.
 const CONNECTIONS: usize = 2_000;
-/// What is waited for, over HTTP/2: one thing; and three, of which one is the caller's token.
+/// The blocking queries over HTTP/2. The first watches one item. The second watches three, including the caller's
+/// token.
 const WATCHED: [(&str, &str); 2] = [
     ("a blocked query of the roots, HTTP/2", "/v1/connect/ca/roots"),
     ("a blocked query of a destination, HTTP/2", "/v1/connect/intentions/match?by=destination&name=db"),
 ];
 
-/// How memory is measured.
+/// Options of the `memory` benchmark.
 #[derive(Args)]
 pub(crate) struct MemoryArguments {
-    /// How many services the agent keeps
+    /// Number of services that the agent caches
     #[arg(long, default_value_t = 10_000)]
     services: usize,
-    /// How many queries block on one server, a hundred for each connection
+    /// Number of blocking queries on one server, 100 per connection
     #[arg(long, default_value_t = 8_000)]
     queries: usize,
-    /// JSON instead of text
+    /// Print JSON instead of text
     #[arg(long)]
     json: bool,
 }
 
-/// What one thing more takes.
+/// The memory per item, and the time taken to create `count` items.
 struct Cost {
     what: &'static str,
     count: usize,
@@ -76,36 +77,36 @@ pub(crate) fn run(arguments: &MemoryArguments) -> anyhow::Result<()> {
     let agent = started_agent(&cluster, directory.path())?;
     let (server, token) = (cluster.any(), cluster.token.clone());
     let status = server.status(&token).map_err(anyhow::Error::msg)?;
-    let domain = status["TrustDomain"].as_str().context("status names the trust domain")?.to_owned();
-    let fill = Fill { token: token.clone(), domain };
+    let domain = status["TrustDomain"].as_str().context("the status has no TrustDomain")?.to_owned();
+    let fill = CacheFiller { token: token.clone(), domain };
     let costs = http_load::runtime()?.block_on(async {
         let mut costs = Vec::new();
-        // Each on a server that has freed nothing yet: what is freed is taken first.
-        for ((what, path), asked) in WATCHED.into_iter().zip(cluster.servers.iter().rev()) {
-            costs.push(blocked(what, path, &token, asked.http, asked.process_id(), arguments.queries).await?);
+        // Use a fresh server for each measurement, because the allocator would reuse freed memory and hide the growth.
+        for ((what, path), target) in WATCHED.into_iter().zip(cluster.servers.iter().rev()) {
+            costs.push(blocked(what, path, &token, target.http, target.process_id(), arguments.queries).await?);
         }
         costs.push(blocked_on_http_1(WATCHED[1].1, &token, server.http, server.process_id()).await?);
         costs.extend(fill.agent(server.http, agent.http, agent.process_id(), arguments.services).await?);
         anyhow::Ok(costs)
     })?;
     let listed = agent.client().with_token(&token).read("/v1/carrack/agent/cache").map_err(anyhow::Error::msg)?;
-    let kept = listed["Leaves"].as_array().map_or(0, Vec::len);
-    ensure!(kept >= arguments.services, "the agent keeps {kept} leaves, and was asked for {}", arguments.services);
+    let cached = listed["Leaves"].as_array().map_or(0, Vec::len);
+    ensure!(cached >= arguments.services, "the agent caches {cached} leaves, expected at least {}", arguments.services);
     print(arguments.json, &costs)
 }
 
-/// What fills an agent.
-struct Fill {
+/// Builds the requests that fill an agent's cache.
+struct CacheFiller {
     token: String,
     domain: String,
 }
 
-impl Fill {
+impl CacheFiller {
     fn leaf(&self, number: usize) -> Vec<u8> {
         request("GET", &format!("/v1/agent/connect/ca/leaf/service-{number}"), &self.token, "")
     }
 
-    fn question(&self, number: usize) -> Vec<u8> {
+    fn authorize(&self, number: usize) -> Vec<u8> {
         let client = format!("spiffe://{}/ns/default/dc/dc1/svc/web", self.domain);
         let body = json!({ "Target": format!("service-{number}"), "ClientCertURI": client });
         request("POST", "/v1/agent/connect/authorize", &self.token, &body.to_string())
@@ -123,42 +124,43 @@ impl Fill {
         process: u32,
         count: usize,
     ) -> anyhow::Result<Vec<Cost>> {
-        each(server, count, |number| self.intention(number)).await?;
-        // The first one brings the caller's token and the revoked leaves.
-        each(agent, 1, |number| self.leaf(number)).await?;
-        each(agent, 1, |number| self.question(number)).await?;
+        send_all(server, count, |number| self.intention(number)).await?;
+        // The first requests also cache the caller's token and the revoked leaves, so they are not measured.
+        send_all(agent, 1, |number| self.leaf(number)).await?;
+        send_all(agent, 1, |number| self.authorize(number)).await?;
         let leaf = |number| self.leaf(number);
-        let leaves = cost("a leaf that the agent keeps", process, count, each(agent, count, leaf)).await?;
-        let question = |number| self.question(number);
-        let followed = cost("a destination that the agent follows", process, count, each(agent, count, question));
+        let leaves = cost("a leaf that the agent keeps", process, count, send_all(agent, count, leaf)).await?;
+        let authorize = |number| self.authorize(number);
+        let followed = cost("a destination that the agent follows", process, count, send_all(agent, count, authorize));
         let followed = followed.await?;
-        let again = cost("the same destination, asked again", process, count, each(agent, count, question)).await?;
+        let again =
+            cost("the same destination, asked again", process, count, send_all(agent, count, authorize)).await?;
         Ok(vec![leaves, followed, again])
     }
 }
 
-/// What the process has more when `work` is done, for each of so many things.
+/// Runs `work`, and returns the growth of the process's resident memory divided by `count`.
 async fn cost(
     what: &'static str,
     process: u32,
     count: usize,
     work: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<Cost> {
-    sleep(REST).await;
+    sleep(SETTLE).await;
     let (before, began) = (memory(process)?.resident_mib, Instant::now());
     work.await?;
     let seconds = began.elapsed().as_secs_f64();
-    sleep(REST).await;
+    sleep(SETTLE).await;
     let more = memory(process)?.resident_mib - before;
-    #[expect(clippy::cast_precision_loss, reason = "a figure for people")]
+    #[expect(clippy::cast_precision_loss, reason = "an approximate figure is enough")]
     let bytes = more * f64::from(1 << 20) / count as f64;
     Ok(Cost { what, count, bytes, seconds })
 }
 
-/// Sends the requests 0 to `count`, a few at a time, and each must succeed.
-async fn each(address: SocketAddr, count: usize, make: impl Fn(usize) -> Vec<u8>) -> anyhow::Result<()> {
+/// Sends requests number 0 to `count - 1` over up to [`CLIENTS`] connections. Every request must succeed.
+async fn send_all(address: SocketAddr, count: usize, encode: impl Fn(usize) -> Vec<u8>) -> anyhow::Result<()> {
     let next = Arc::new(AtomicUsize::new(0));
-    let requests: Arc<Vec<Vec<u8>>> = Arc::new((0..count).map(make).collect());
+    let requests: Arc<Vec<Vec<u8>>> = Arc::new((0..count).map(encode).collect());
     let mut running = JoinSet::new();
     for _ in 0..CLIENTS.min(count) {
         let (mut connection, next, requests) = (Connection::open(address).await?, next.clone(), requests.clone());
@@ -176,7 +178,7 @@ async fn each(address: SocketAddr, count: usize, make: impl Fn(usize) -> Vec<u8>
     Ok(())
 }
 
-/// What a server keeps for each of so many blocking queries, beside their connections.
+/// Measures the server's memory per blocking query over HTTP/2, excluding the connections.
 async fn blocked(
     what: &'static str,
     path: &'static str,
@@ -192,38 +194,38 @@ async fn blocked(
     let separator = if path.contains('?') { '&' } else { '?' };
     let mut index = 0;
     for connection in &mut connections {
-        index = index.max(answered(connection, path, token).await?);
+        index = index.max(current_index(connection, path, token).await?);
     }
     let blocking = format!("{path}{separator}index={index}&wait=600s");
-    let (answers, mut waiting) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
+    let (returned, mut waiting) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
     let wait = async {
         for number in 0..queries {
             let connection = &mut connections[number / STREAMS];
             connection.ready().await?;
-            let (asked, answers) = (connection.send_request(http_2_request(&blocking, token)?), answers.clone());
+            let (pending, returned) = (connection.send_request(http_2_request(&blocking, token)?), returned.clone());
             waiting.spawn(async move {
-                drop(asked.await);
-                answers.fetch_add(1, Ordering::Relaxed);
+                drop(pending.await);
+                returned.fetch_add(1, Ordering::Relaxed);
             });
         }
         anyhow::Ok(())
     };
     let cost = cost(what, process, queries, wait).await?;
-    let answers = answers.load(Ordering::Relaxed);
-    ensure!(answers == 0, "{answers} of {queries} blocking queries were answered");
+    let returned = returned.load(Ordering::Relaxed);
+    ensure!(returned == 0, "{returned} of {queries} blocking queries returned early");
     Ok(cost)
 }
 
-/// The same with one query on each connection, which has had another one before.
+/// Measures the server's memory per blocking query over HTTP/1.1. Each connection has already served one request.
 async fn blocked_on_http_1(path: &str, token: &str, address: SocketAddr, process: u32) -> anyhow::Result<Cost> {
     let separator = if path.contains('?') { '&' } else { '?' };
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {
         let mut connection = Connection::open(address).await?;
-        ensure!(connection.send(&request("GET", path, token, "")).await?.0 == 200, "{path} is refused");
+        ensure!(connection.send(&request("GET", path, token, "")).await?.0 == 200, "GET {path} failed");
         connections.push(connection);
     }
-    // Far ahead of any index: it waits for a change that does not come.
+    // This index is far above the current one, so the query stays blocked.
     let blocking = request("GET", &format!("{path}{separator}index={}&wait=600s", u64::from(u32::MAX)), token, "");
     let wait = async {
         for connection in &mut connections {
@@ -237,7 +239,7 @@ async fn blocked_on_http_1(path: &str, token: &str, address: SocketAddr, process
 async fn http_2(address: SocketAddr) -> anyhow::Result<SendRequest<Empty<Bytes>>> {
     let stream = TcpStream::connect(address).await?;
     let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-    // It ends with its sender.
+    // The task exits when the sender is dropped.
     drop(tokio::spawn(connection));
     Ok(sender)
 }
@@ -247,12 +249,13 @@ fn http_2_request(path: &str, token: &str) -> anyhow::Result<Request<Empty<Bytes
     Ok(request.body(Empty::new())?)
 }
 
-/// The index of an answer that comes at once.
-async fn answered(connection: &mut SendRequest<Empty<Bytes>>, path: &str, token: &str) -> anyhow::Result<u64> {
-    let answer = connection.send_request(http_2_request(path, token)?).await?;
-    ensure!(answer.status() == 200, "{path} is refused with {}", answer.status());
-    let index = answer.headers().get("x-consul-index").context("an answer has an index")?.to_str()?.parse()?;
-    answer.into_body().collect().await?;
+/// Sends a non-blocking query and returns its `X-Consul-Index`.
+async fn current_index(connection: &mut SendRequest<Empty<Bytes>>, path: &str, token: &str) -> anyhow::Result<u64> {
+    let response = connection.send_request(http_2_request(path, token)?).await?;
+    ensure!(response.status() == 200, "GET {path} failed with status {}", response.status());
+    let index =
+        response.headers().get("x-consul-index").context("the response has no X-Consul-Index")?.to_str()?.parse()?;
+    response.into_body().collect().await?;
     Ok(index)
 }
 

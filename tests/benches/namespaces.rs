@@ -1,5 +1,5 @@
-//! What decisions and lists of one namespace cost beside those of many others: the same requests in an empty
-//! datacenter, and in a full one.
+//! Measures whether other namespaces slow down the authorization decisions and lists of one namespace. The same
+//! requests run before and after the datacenter is filled.
 
 use std::sync::{
     Arc,
@@ -18,41 +18,42 @@ use tokio::time::Instant;
 
 use crate::latencies::Latencies;
 
-/// How many clients write at once.
+/// The number of concurrent writers.
 const WRITERS: usize = 64;
-/// How often each request is timed.
+/// The number of samples per request.
 const SAMPLES: usize = 300;
-/// The namespace whose lists are timed: it is there first.
+/// The index of the namespace whose lists are timed. It is created first.
 const MEASURED: usize = 0;
 
-/// How full the datacenter becomes.
+/// The size of the filled datacenter.
 #[derive(Args)]
 pub(crate) struct NamespacesArguments {
-    /// How many namespaces a full datacenter has; 0: none is filled
+    /// Number of namespaces; 0 skips this measurement
     #[arg(long, default_value_t = 1_000)]
     namespaces: usize,
-    /// How many tokens they have together
+    /// Total number of tokens in all namespaces
     #[arg(long, default_value_t = 100_000)]
     tokens: usize,
-    /// How many roles they have together
+    /// Total number of roles in all namespaces
     #[arg(long, default_value_t = 10_000)]
     roles: usize,
 }
 
-/// One request, before and after the others were there.
-pub(crate) struct Compared {
+/// The latencies of one request before and after the other namespaces were created.
+pub(crate) struct Comparison {
     what: &'static str,
     rows: usize,
     alone: Latencies,
     among_all: Latencies,
 }
 
-/// Asks in a datacenter with one namespace, fills it, and asks again. `decision`: a request for one, with its token.
+/// Times the requests with one namespace, creates the others, and times them again. `decision` is the path, the client
+/// and the body of an authorize request.
 pub(crate) fn compare(
     cluster: &Cluster,
     arguments: &NamespacesArguments,
     decision: &(&str, Http, Value),
-) -> anyhow::Result<Vec<Compared>> {
+) -> anyhow::Result<Vec<Comparison>> {
     if arguments.namespaces == 0 {
         return Ok(Vec::new());
     }
@@ -61,22 +62,22 @@ pub(crate) fn compare(
     let paths = [("its tokens", "tokens"), ("its roles", "roles"), ("its policies", "policies")];
     let lists = paths.map(|(what, list)| (what, format!("/v1/acl/{list}?ns={name}&stale")));
     fill(cluster, arguments, MEASURED..MEASURED + 1)?;
-    let ask = || -> anyhow::Result<Vec<(usize, Latencies)>> {
-        let mut asked = vec![(1, time(|| decision.1.send("POST", decision.0, Some(&decision.2)))?.1)];
+    let measure = || -> anyhow::Result<Vec<(usize, Latencies)>> {
+        let mut results = vec![(1, time(|| decision.1.send("POST", decision.0, Some(&decision.2)))?.1)];
         for (_, path) in &lists {
-            let (answer, latencies) = time(|| server.send("GET", path, None))?;
-            asked.push((answer.as_array().map_or(0, Vec::len), latencies));
+            let (response, latencies) = time(|| server.send("GET", path, None))?;
+            results.push((response.as_array().map_or(0, Vec::len), latencies));
         }
-        Ok(asked)
+        Ok(results)
     };
-    let alone = ask()?;
+    let alone = measure()?;
     fill(cluster, arguments, MEASURED + 1..arguments.namespaces)?;
-    let among_all = ask()?;
-    let whats = std::iter::once("a decision").chain(paths.map(|(what, _)| what));
-    let both = whats.zip(alone).zip(among_all);
-    both.map(|((what, (rows, alone)), (still, among_all))| {
-        ensure!(rows == still, "{what} were {rows} and are {still}");
-        Ok(Compared { what, rows, alone, among_all })
+    let among_all = measure()?;
+    let labels = std::iter::once("a decision").chain(paths.map(|(what, _)| what));
+    let both = labels.zip(alone).zip(among_all);
+    both.map(|((what, (rows, alone)), (rows_after, among_all))| {
+        ensure!(rows == rows_after, "the row count of `{what}` changed from {rows} to {rows_after}");
+        Ok(Comparison { what, rows, alone, among_all })
     })
     .collect()
 }
@@ -85,20 +86,20 @@ fn name(number: usize) -> String {
     format!("team-{number:04}")
 }
 
-fn time(ask: impl Fn() -> Result<carrack_tests::http::Answer, String>) -> anyhow::Result<(Value, Latencies)> {
+fn time(measure: impl Fn() -> Result<carrack_tests::http::Answer, String>) -> anyhow::Result<(Value, Latencies)> {
     let mut latencies = Vec::with_capacity(SAMPLES);
     let mut last = Value::Null;
     for _ in 0..SAMPLES {
         let began = Instant::now();
-        let answer = ask().map_err(anyhow::Error::msg)?;
+        let response = measure().map_err(anyhow::Error::msg)?;
         latencies.push(began.elapsed());
-        ensure!(answer.status == 200, "{} {}", answer.status, answer.body);
-        last = answer.json();
+        ensure!(response.status == 200, "{} {}", response.status, response.body);
+        last = response.json();
     }
     Ok((last, Latencies::new(latencies)))
 }
 
-/// Makes these namespaces, and what each has.
+/// Creates the namespaces in `numbers`, with their roles and tokens.
 fn fill(cluster: &Cluster, arguments: &NamespacesArguments, numbers: std::ops::Range<usize>) -> anyhow::Result<()> {
     let each = (arguments.tokens / arguments.namespaces, arguments.roles / arguments.namespaces);
     let (next, end) = (Arc::new(AtomicUsize::new(numbers.start)), numbers.end);
@@ -133,12 +134,12 @@ async fn write(client: Http, next: Arc<AtomicUsize>, end: usize, each: (usize, u
 }
 
 async fn put(client: &Http, path: &str, body: &Value) -> anyhow::Result<()> {
-    let made = client.send_async("PUT", path, Some(body)).await.map_err(anyhow::Error::msg)?;
-    ensure!(made.status == 200, "PUT {path} is refused: {} {}", made.status, made.body);
+    let response = client.send_async("PUT", path, Some(body)).await.map_err(anyhow::Error::msg)?;
+    ensure!(response.status == 200, "PUT {path} failed: {} {}", response.status, response.body);
     Ok(())
 }
 
-impl Compared {
+impl Comparison {
     pub(crate) fn to_json(&self) -> Value {
         json!({
             "what": self.what,
@@ -154,10 +155,10 @@ impl Compared {
     }
 }
 
-/// The figures as people read them.
-pub(crate) fn table(compared: &[Compared]) -> Table {
+/// Formats the results as a table.
+pub(crate) fn table(compared: &[Comparison]) -> Table {
     let mut table = Table::new();
-    table.set_header(["of one namespace", "rows", "alone p50 ms", "among all p50 ms", "ratio"]);
+    table.set_header(["request in one namespace", "rows", "alone p50 ms", "among all p50 ms", "ratio"]);
     for one in compared {
         table.add_row([
             one.what.to_owned(),

@@ -1,5 +1,6 @@
-//! Bytes through the proxy of a service, beside HAProxy and nginx with the same leaf, and how many decisions a second
-//! the agent's socket gives. The client's side is `carrack proxy` each time, so that only the other one differs.
+//! Measures the throughput of `carrack proxy`, HAProxy and nginx as the server-side proxy, and the rate of
+//! authorization decisions at the agent's socket. The client side is always `carrack proxy`, so only the server side
+//! differs.
 
 use std::{
     fs,
@@ -25,44 +26,44 @@ use serde_json::json;
 
 use crate::{http_load, process::usage};
 
-/// What is written at once.
+/// The size of each write.
 const BLOCK_BYTES: usize = 64 * 1024;
-/// Where Debian keeps nginx' module for what is not HTTP.
+/// The path of nginx's TCP stream module on Debian.
 const NGINX_STREAM: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
 
-/// How the proxy is measured.
+/// Options of the `proxy` benchmark.
 #[derive(Args)]
 pub(crate) struct ProxyArguments {
-    /// Connections at once
+    /// Number of concurrent connections
     #[arg(long, default_value_t = 4)]
     connections: usize,
-    /// Streams that ask for decisions at once
+    /// Number of concurrent streams that request authorization decisions
     #[arg(long, default_value_t = 16)]
     streams: usize,
     /// Length of each round in seconds
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// How many times each round is run
+    /// Number of repetitions of each round
     #[arg(long, default_value_t = 3)]
     repeat: usize,
-    /// JSON instead of a table
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-struct Line {
-    who: &'static str,
+struct RoundResult {
+    proxy_name: &'static str,
     megabytes: f64,
-    /// Of the measured process, for each gigabyte.
+    /// CPU time of the measured proxy per gigabyte.
     cpu_seconds: f64,
 }
 
-/// Ends a process with the bench.
+/// Kills the child process when it is dropped.
 struct Killed(Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {
-        // A process that has ended already needs no signal.
+        // Errors mean that the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -78,10 +79,10 @@ pub(crate) fn run(arguments: &ProxyArguments) -> anyhow::Result<()> {
     let own = Proxy::start("web", &socket, &["--listen", &inbound.to_string(), "--to", &sink.address.to_string()]);
     measured.push(("carrack", inbound, own.process_id()));
     let others = others(&cluster, directory.path(), sink.address)?;
-    measured.extend(others.iter().map(|(who, address, process)| (*who, *address, process.0.id())));
+    measured.extend(others.iter().map(|(proxy_name, address, process)| (*proxy_name, *address, process.0.id())));
     let outbound: Vec<SocketAddr> = measured.iter().map(|_| free_address()).collect();
     let upstreams: Vec<String> =
-        measured.iter().zip(&outbound).map(|((_, address, _), here)| format!("web={here}@{address}")).collect();
+        measured.iter().zip(&outbound).map(|((_, address, _), local)| format!("web={local}@{address}")).collect();
     let flags: Vec<&str> = upstreams.iter().flat_map(|upstream| ["--upstream", upstream]).collect();
     let client = Proxy::start("api", &socket, &flags);
     for proxy in [&own, &client] {
@@ -89,11 +90,11 @@ pub(crate) fn run(arguments: &ProxyArguments) -> anyhow::Result<()> {
     }
     let mut lines = Vec::new();
     for _ in 0..arguments.repeat {
-        for ((who, _, process), here) in measured.iter().zip(&outbound) {
+        for ((proxy_name, _, process), local) in measured.iter().zip(&outbound) {
             let before = usage(*process)?.cpu_seconds;
-            let megabytes = sink.fill(*here, arguments)?;
+            let megabytes = sink.fill(*local, arguments)?;
             let cpu_seconds = (usage(*process)?.cpu_seconds - before) * 1000.0 / megabytes;
-            lines.push(Line { who, megabytes: megabytes / seconds(arguments), cpu_seconds });
+            lines.push(RoundResult { proxy_name, megabytes: megabytes / seconds(arguments), cpu_seconds });
         }
     }
     let client_id = id_of(&cluster, "api")?;
@@ -124,11 +125,11 @@ fn started_agent(cluster: &Cluster, directory: &Path, socket: &Path) -> Agent {
 
 fn id_of(cluster: &Cluster, service: &str) -> anyhow::Result<String> {
     let roots = cluster.any().client().read("/v1/connect/ca/roots").map_err(anyhow::Error::msg)?;
-    let trust_domain = roots["TrustDomain"].as_str().context("there is a trust domain")?;
+    let trust_domain = roots["TrustDomain"].as_str().context("the roots response has no TrustDomain")?;
     Ok(format!("spiffe://{trust_domain}/ns/default/dc/dc1/svc/{service}"))
 }
 
-/// HAProxy and nginx, as far as they are installed.
+/// Starts HAProxy and nginx, if they are installed.
 fn others(
     cluster: &Cluster,
     directory: &Path,
@@ -153,23 +154,26 @@ fn others(
     fs::write(path("haproxy.cfg"), haproxy_text)?;
     fs::write(path("nginx.conf"), nginx_text)?;
     let mut started = Vec::new();
-    for (who, address, flag, file) in [("HAProxy", haproxy, "-f", "haproxy.cfg"), ("nginx", nginx, "-c", "nginx.conf")]
+    for (proxy_name, address, flag, file) in
+        [("HAProxy", haproxy, "-f", "haproxy.cfg"), ("nginx", nginx, "-c", "nginx.conf")]
     {
-        if who == "nginx" && !PathBuf::from(NGINX_STREAM).exists() {
+        if proxy_name == "nginx" && !PathBuf::from(NGINX_STREAM).exists() {
             continue;
         }
         let log = fs::File::create(path(&format!("{file}.log")))?;
-        let mut command = Command::new(who.to_lowercase());
+        let mut command = Command::new(proxy_name.to_lowercase());
         let process = command.args([flag, &path(file)]).stdout(Stdio::null()).stderr(log).spawn();
-        // What is not installed is not measured.
+        // Skip a proxy that is not installed.
         let Ok(process) = process else { continue };
-        started.push((who, address, Killed(process)));
-        wait::until(&format!("{who} to listen"), || TcpStream::connect(address).map_err(|error| error.to_string()));
+        started.push((proxy_name, address, Killed(process)));
+        wait::until(&format!("{proxy_name} to listen"), || {
+            TcpStream::connect(address).map_err(|error| error.to_string())
+        });
     }
     Ok(started)
 }
 
-/// A program that reads whatever comes.
+/// A TCP server that counts and discards the bytes that it receives.
 struct Sink {
     address: SocketAddr,
     bytes: Arc<AtomicU64>,
@@ -196,7 +200,7 @@ impl Sink {
         Ok(Self { address, bytes })
     }
 
-    /// Sends as much as goes through; the megabytes that have come.
+    /// Sends at full speed for one round, and returns the megabytes that the sink received.
     fn fill(&self, address: SocketAddr, arguments: &ProxyArguments) -> anyhow::Result<f64> {
         let end = wait::now() + Duration::from_secs(arguments.seconds);
         let before = self.bytes.load(Ordering::Relaxed);
@@ -213,16 +217,16 @@ impl Sink {
         for writer in writers {
             writer.join().map_err(|_| anyhow::anyhow!("a writer has panicked"))?.context("writing through a proxy")?;
         }
-        let came = self.bytes.load(Ordering::Relaxed) - before;
-        ensure!(came > 0, "nothing has come through {address}");
-        Ok(f64::from(u32::try_from(came / 1_000_000)?))
+        let received = self.bytes.load(Ordering::Relaxed) - before;
+        ensure!(received > 0, "the sink received no data through {address}");
+        Ok(f64::from(u32::try_from(received / 1_000_000)?))
     }
 }
 
-/// Decisions a second for so many streams.
+/// Returns the authorization decisions per second over all streams.
 async fn decide(socket: &Path, client: &str, arguments: &ProxyArguments) -> anyhow::Result<f64> {
     let channel = connect(socket).await?;
-    let question = CheckRequest {
+    let request = CheckRequest {
         attributes: Some(AttributeContext {
             source: Some(Peer { principal: client.into(), certificate: String::new() }),
             context_extensions: [("carrack.service".to_owned(), "web".to_owned())].into(),
@@ -231,12 +235,15 @@ async fn decide(socket: &Path, client: &str, arguments: &ProxyArguments) -> anyh
     };
     let end = tokio::time::Instant::now() + Duration::from_secs(arguments.seconds);
     let streams = (0..arguments.streams).map(|_| {
-        let (mut client, question) = (AuthorizationClient::new(channel.clone()), question.clone());
+        let (mut client, request) = (AuthorizationClient::new(channel.clone()), request.clone());
         tokio::spawn(async move {
             let mut decided = 0_u32;
             while tokio::time::Instant::now() < end {
-                let answer = client.check(question.clone()).await?.into_inner();
-                ensure!(answer.status.is_some_and(|status| status.code == 0), "the client is not allowed");
+                let response = client.check(request.clone()).await?.into_inner();
+                ensure!(
+                    response.status.is_some_and(|status| status.code == 0),
+                    "the agent denied a client that an intention allows"
+                );
                 decided += 1;
             }
             Ok(decided)
@@ -249,22 +256,30 @@ async fn decide(socket: &Path, client: &str, arguments: &ProxyArguments) -> anyh
     Ok(all / seconds(arguments))
 }
 
-fn print(lines: &[Line], decisions: f64, arguments: &ProxyArguments) -> anyhow::Result<()> {
+fn print(lines: &[RoundResult], decisions: f64, arguments: &ProxyArguments) -> anyhow::Result<()> {
     if arguments.json {
         let rounds = lines.iter().map(|line| {
-            json!({ "proxy": line.who, "megabytes_per_second": line.megabytes, "cpu_seconds_per_gigabyte": line.cpu_seconds })
+            json!({
+                "proxy": line.proxy_name,
+                "megabytes_per_second": line.megabytes,
+                "cpu_seconds_per_gigabyte": line.cpu_seconds,
+            })
         });
         let all = json!({ "rounds": rounds.collect::<Vec<_>>(), "decisions_per_second": decisions });
         return Ok(writeln!(std::io::stdout(), "{all:#}")?);
     }
     let mut table = Table::new();
-    table.set_header(["proxy", "MB/s", "its CPU seconds for each GB"]);
+    table.set_header(["proxy", "MB/s", "CPU s/GB"]);
     for line in lines {
-        table.add_row([line.who.to_owned(), format!("{:.0}", line.megabytes), format!("{:.2}", line.cpu_seconds)]);
+        table.add_row([
+            line.proxy_name.to_owned(),
+            format!("{:.0}", line.megabytes),
+            format!("{:.2}", line.cpu_seconds),
+        ]);
     }
     writeln!(
         std::io::stdout(),
-        "{table}\n{} streams ask at the socket: {decisions:.0} decisions a second",
+        "{table}\n{} streams at the agent's socket: {decisions:.0} decisions/s",
         arguments.streams
     )?;
     Ok(())

@@ -1,5 +1,5 @@
-//! A rotation of the root under leaves of one agent, on three real servers: how long until leaves are issued under the
-//! new root, and until none that is in use is under the former one.
+//! Measures root rotations on three servers with one agent: the time until the new root is active, and until no leaf in
+//! use chains to the old root.
 
 use std::time::Duration;
 
@@ -9,53 +9,53 @@ use clap::Args;
 use comfy_table::Table;
 use serde_json::{Value, json};
 
-/// How long a rotation may take before the bench gives up.
-const PATIENCE: Duration = Duration::from_secs(300);
-/// An agent renews its own certificate no sooner than this after it has.
-const REST: Duration = Duration::from_secs(6);
-/// How often it is looked how far it is.
-const LOOK: Duration = Duration::from_millis(20);
+/// The timeout for one rotation.
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// The pause between rotations. It covers the minimum interval between renewals of an agent's own certificate.
+const PAUSE: Duration = Duration::from_secs(6);
+/// The interval between status requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How rotations are measured.
+/// Options of the `rotation` benchmark.
 #[derive(Args)]
 pub(crate) struct RotationArguments {
-    /// How many leaves the agent keeps
+    /// Number of leaves that the agent caches
     #[arg(long, default_value_t = 500)]
     leaves: usize,
-    /// How many rotations, one after the other
+    /// Number of consecutive rotations
     #[arg(long, default_value_t = 3)]
     rotations: usize,
-    /// The key of the new roots
+    /// Key type of the new roots
     #[arg(long, default_value = "ec-p256")]
     key_type: String,
-    /// Have the roots in a Vault server that the bench starts
+    /// Keep the roots in a Vault server that the benchmark starts
     #[arg(long)]
     vault: bool,
-    /// JSON instead of a table
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-/// Seconds since the rotation was asked for.
-struct Took {
+/// The seconds from the rotation request to each milestone.
+struct Timings {
     activated: f64,
-    over: f64,
+    finished: f64,
     reissued: f64,
 }
 
 pub(crate) fn run(arguments: &RotationArguments) -> anyhow::Result<()> {
     let cluster = Cluster::form(3);
     let directory = tempfile::tempdir()?;
-    let made = ["token", "agent", "--node", "host", "--format", "json"];
-    let made = cluster.any().command(&cluster.token, &made).run().expect_json();
+    let create = ["token", "agent", "--node", "host", "--format", "json"];
+    let created = cluster.any().command(&cluster.token, &create).run().expect_json();
     let mut agent = Agent::new("host", directory.path());
-    agent.start(made["Token"].as_str());
+    agent.start(created["Token"].as_str());
     agent.wait_until_ready();
     let client = agent.client().with_token(&cluster.token);
     for number in 0..arguments.leaves {
         let path = format!("/v1/agent/connect/ca/leaf/service-{number}");
-        let answer = client.send("GET", &path, None).map_err(anyhow::Error::msg)?;
-        ensure!(answer.status == 200, "{path}: {} {}", answer.status, answer.body);
+        let response = client.send("GET", &path, None).map_err(anyhow::Error::msg)?;
+        ensure!(response.status == 200, "{path}: {} {}", response.status, response.body);
     }
     let server = cluster.any().client().with_token(&cluster.token);
     let vault = if arguments.vault { Some(move_to_vault(&server)?) } else { None };
@@ -70,56 +70,56 @@ fn move_to_vault(server: &Http) -> anyhow::Result<VaultServer> {
     vault.allow("carrack", "path \"*\" { capabilities = [\"read\", \"list\", \"update\"] }");
     let config = json!({ "Address": vault.address, "RootPKIPath": "connect-root", "Token": vault.token("carrack") });
     let body = json!({ "Provider": "vault", "Config": config });
-    let answer = server.send("PUT", "/v1/connect/ca/configuration", Some(&body)).map_err(anyhow::Error::msg)?;
-    ensure!(answer.status == 200, "{} {}", answer.status, answer.body);
-    wait::until_within("the root to be in Vault", PATIENCE, || {
+    let response = server.send("PUT", "/v1/connect/ca/configuration", Some(&body)).map_err(anyhow::Error::msg)?;
+    ensure!(response.status == 200, "{} {}", response.status, response.body);
+    wait::until_within("the root to be in Vault", TIMEOUT, || {
         let status = server.read("/v1/carrack/ca?stale")?;
         wait::holds(status["Rotation"].is_null() && status["LastRotation"].is_object(), || status.to_string())
     });
     Ok(vault)
 }
 
-fn rotate(server: &Http, arguments: &RotationArguments) -> anyhow::Result<Took> {
+fn rotate(server: &Http, arguments: &RotationArguments) -> anyhow::Result<Timings> {
     let body = json!({ "KeyType": arguments.key_type });
     let began = wait::now();
-    let answer = server.send("PUT", "/v1/carrack/ca/rotation", Some(&body)).map_err(anyhow::Error::msg)?;
-    ensure!(answer.status == 200, "{} {}", answer.status, answer.body);
-    let id = answer.json()["ID"].clone();
-    let (mut activated, mut over) = (None, None);
+    let response = server.send("PUT", "/v1/carrack/ca/rotation", Some(&body)).map_err(anyhow::Error::msg)?;
+    ensure!(response.status == 200, "{} {}", response.status, response.body);
+    let id = response.json()["ID"].clone();
+    let (mut activated, mut finished) = (None, None);
     loop {
         let seconds = began.elapsed().as_secs_f64();
-        ensure!(seconds < PATIENCE.as_secs_f64(), "the rotation is not over after {seconds:.0} s");
+        ensure!(seconds < TIMEOUT.as_secs_f64(), "the rotation has not finished after {seconds:.0} s");
         let status = server.read("/v1/carrack/ca?stale").map_err(anyhow::Error::msg)?;
-        let is_over = status["LastRotation"]["ID"] == id;
-        if is_over || status["Rotation"]["ActivatedAt"].is_string() {
+        let is_finished = status["LastRotation"]["ID"] == id;
+        if is_finished || status["Rotation"]["ActivatedAt"].is_string() {
             activated.get_or_insert(seconds);
         }
-        if is_over {
-            over.get_or_insert(seconds);
+        if is_finished {
+            finished.get_or_insert(seconds);
         }
-        if let (Some(activated), Some(over)) = (activated, over)
+        if let (Some(activated), Some(finished)) = (activated, finished)
             && in_use_under_retired(&status)? == 0
         {
-            std::thread::sleep(REST);
-            return Ok(Took { activated, over, reissued: seconds });
+            std::thread::sleep(PAUSE);
+            return Ok(Timings { activated, finished, reissued: seconds });
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 fn in_use_under_retired(status: &Value) -> anyhow::Result<u64> {
-    let roots = status["Roots"].as_array().context("a status has roots")?;
+    let roots = status["Roots"].as_array().context("the CA status has no Roots")?;
     let retired = roots.iter().filter(|root| root["Phase"] == "retired");
     let left = retired.flat_map(|root| root["Leaves"].as_array().into_iter().flatten());
     Ok(left.filter_map(|left| left["Current"].as_u64()).sum())
 }
 
 #[expect(clippy::print_stdout, reason = "the result of a command")]
-fn print(arguments: &RotationArguments, all: &[Took]) -> anyhow::Result<()> {
+fn print(arguments: &RotationArguments, all: &[Timings]) -> anyhow::Result<()> {
     if arguments.json {
         let rotations: Vec<Value> = all
             .iter()
-            .map(|took| json!({ "Activated": took.activated, "Over": took.over, "Reissued": took.reissued }))
+            .map(|times| json!({ "Activated": times.activated, "Over": times.finished, "Reissued": times.reissued }))
             .collect();
         println!("{}", json!({ "Leaves": arguments.leaves, "KeyType": arguments.key_type, "Rotations": rotations }));
         return Ok(());
@@ -130,10 +130,10 @@ fn print(arguments: &RotationArguments, all: &[Took]) -> anyhow::Result<()> {
         arguments.leaves, arguments.key_type
     );
     let mut table = Table::new();
-    table.set_header(["rotation", "new root active", "rotation over", "every leaf in use is under it"]);
-    for (number, took) in (1..).zip(all) {
+    table.set_header(["rotation", "new root active", "rotation finished", "all leaves reissued"]);
+    for (number, times) in (1..).zip(all) {
         let seconds = |of: f64| format!("{of:.2}");
-        table.add_row([number.to_string(), seconds(took.activated), seconds(took.over), seconds(took.reissued)]);
+        table.add_row([number.to_string(), seconds(times.activated), seconds(times.finished), seconds(times.reissued)]);
     }
     println!("{table}");
     Ok(())

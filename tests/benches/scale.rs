@@ -25,7 +25,7 @@ use crate::{
     issuing::{CLIENTS, put},
     process::{disk_mib, mean_cpu_percent, mean_memory_mib},
     restart::{fill, restart},
-    tokens::make_tokens,
+    tokens::create_service_tokens,
     ui::create_intentions,
 };
 
@@ -79,7 +79,7 @@ fn measure(factor: usize, idle: Duration, add: &mut dyn FnMut(&str, f64)) -> any
     let operator = primary.leading().client().with_token(&primary.token);
     progress(&format!("{factor} x: creating tokens and intentions"));
     let next = Arc::new(AtomicUsize::new(0));
-    let clients = (0..CLIENTS).map(|_| make_tokens(operator.clone(), next.clone(), TOKENS * factor));
+    let clients = (0..CLIENTS).map(|_| create_service_tokens(operator.clone(), next.clone(), TOKENS * factor));
     runtime().block_on(try_join_all(clients))?;
     create_intentions(&operator, INTENTIONS * factor)?;
 

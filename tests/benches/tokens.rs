@@ -1,5 +1,5 @@
-//! How fast secondaries take over the primary's tokens, what that costs their leader, and how soon a deleted token ends
-//! there.
+//! Measures how fast secondaries replicate the primary's tokens, what that costs their leader, and how soon a secondary
+//! rejects a deleted token.
 
 use std::{
     sync::{
@@ -27,42 +27,42 @@ use crate::{
     process::{Memory, Usage, memory, usage},
 };
 
-/// How long a secondary may take before the bench gives up.
-const PATIENCE: Duration = Duration::from_secs(300);
-/// How many times a token is deleted to see when a secondary refuses it.
+/// The timeout for each wait on a secondary.
+const TIMEOUT: Duration = Duration::from_secs(300);
+/// The number of token deletions that are timed.
 const DELETIONS: usize = 50;
 
-/// How tokens are measured.
+/// Options of the `tokens` benchmark.
 #[derive(Args)]
 pub(crate) struct TokensArguments {
-    /// How many tokens the primary has
+    /// Number of tokens in the primary
     #[arg(long, default_value_t = 100_000)]
     tokens: usize,
-    /// How many clients make them
+    /// Number of clients that create the tokens
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// What a message takes on the way between the datacenters, in milliseconds
+    /// One-way latency between the datacenters, in milliseconds
     #[arg(long, default_value_t = 0)]
     delay: u64,
-    /// JSON instead of a table
+    /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-/// What one secondary needed for all tokens.
-struct Taken {
+/// The time and resources that one secondary needed to replicate all tokens.
+struct Resync {
     secondary: &'static str,
     tokens: usize,
     seconds: f64,
-    /// Of its leader, as is all that follows.
+    /// This field and the following ones describe the secondary's leader.
     before: Memory,
     after: Memory,
     cpu_seconds: f64,
     bytes_written: f64,
 }
 
-/// When a deleted token is refused in the secondary, sorted; and when the deletion is answered in the primary.
-struct Deleted {
+/// Sorted latencies of token deletions: until the secondary rejects the token, and until the primary responds.
+struct DeletionLatencies {
     refused: Vec<Duration>,
     answered: Vec<Duration>,
 }
@@ -73,32 +73,36 @@ pub(crate) fn run(arguments: &TokensArguments) -> anyhow::Result<()> {
         delay => Cluster::form_primary(3, &Wan::new(Duration::from_millis(delay))),
     };
     let syncs = limits::syncs(&primary.any().data_directory())?;
-    let mut away = Cluster::form_secondary(3, "dc2", &primary);
-    away.kill_all();
+    let mut restarted = Cluster::form_secondary(3, "dc2", &primary);
+    restarted.kill_all();
     let (revision, filled) = fill(&primary, arguments)?;
-    let mut taken = Vec::new();
+    let mut resyncs = Vec::new();
     let token = primary.federation_token("dc3");
     let directory = tempfile::tempdir()?;
     let mut fresh = Server::new("x", directory.path());
     fresh.flags = ["--datacenter", "dc3", "--without-recovery"].map(str::to_owned).into();
     fresh.start(Start::BootstrapSecondary(&token));
-    taken.push(take("fresh, 1 server", &[&fresh], &primary.token, revision)?);
+    resyncs.push(measure_resync("fresh, 1 server", &[&fresh], &primary.token, revision)?);
     let deleted = runtime().block_on(deletions(&primary, &fresh))?;
     fresh.kill();
-    away.servers.iter_mut().for_each(|server| server.start(Start::Again));
-    let servers: Vec<&Server> = away.servers.iter().collect();
-    taken.push(take("was away, 3 servers", &servers, &primary.token, revision)?);
-    print(arguments.json, syncs, filled, &taken, &deleted)
+    restarted.servers.iter_mut().for_each(|server| server.start(Start::Again));
+    let servers: Vec<&Server> = restarted.servers.iter().collect();
+    resyncs.push(measure_resync("was away, 3 servers", &servers, &primary.token, revision)?);
+    print(arguments.json, syncs, filled, &resyncs, &deleted)
 }
 
-/// Makes the tokens in the primary over its HTTP API; the revision of the last one, and how many a second.
-#[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+/// Creates the tokens in the primary over HTTP. Returns the revision of the last token, and the tokens per second.
+#[expect(clippy::cast_precision_loss, reason = "an approximate rate is enough")]
 fn fill(primary: &Cluster, arguments: &TokensArguments) -> anyhow::Result<(u64, f64)> {
     let began = wait::now();
     let next = Arc::new(AtomicUsize::new(0));
     let clients = (0..arguments.clients).map(|number| {
         let server = &primary.servers[number % primary.servers.len()];
-        runtime().spawn(make_tokens(server.client().with_token(&primary.token), next.clone(), arguments.tokens))
+        runtime().spawn(create_service_tokens(
+            server.client().with_token(&primary.token),
+            next.clone(),
+            arguments.tokens,
+        ))
     });
     let clients: Vec<_> = clients.collect();
     let mut last = 0;
@@ -108,7 +112,7 @@ fn fill(primary: &Cluster, arguments: &TokensArguments) -> anyhow::Result<(u64, 
     Ok((last, arguments.tokens as f64 / began.elapsed().as_secs_f64()))
 }
 
-pub(crate) async fn make_tokens(client: Http, next: Arc<AtomicUsize>, count: usize) -> anyhow::Result<u64> {
+pub(crate) async fn create_service_tokens(client: Http, next: Arc<AtomicUsize>, count: usize) -> anyhow::Result<u64> {
     let mut last = 0;
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
@@ -119,76 +123,79 @@ pub(crate) async fn make_tokens(client: Http, next: Arc<AtomicUsize>, count: usi
             "Description": format!("of service {number}"),
             "ServiceIdentities": [{ "ServiceName": format!("service-{number}") }],
         });
-        last = last.max(make_token(&client, &body).await?["ModifyIndex"].as_u64().context("a token has an index")?);
+        last = last.max(
+            create_token(&client, &body).await?["ModifyIndex"].as_u64().context("the new token has no ModifyIndex")?,
+        );
     }
 }
 
-async fn make_token(client: &Http, body: &Value) -> anyhow::Result<Value> {
-    let made = client.send_async("PUT", "/v1/acl/token", Some(body)).await.map_err(anyhow::Error::msg)?;
-    ensure!(made.status == 200, "a token is refused: {} {}", made.status, made.body);
-    Ok(made.json())
+async fn create_token(client: &Http, body: &Value) -> anyhow::Result<Value> {
+    let created = client.send_async("PUT", "/v1/acl/token", Some(body)).await.map_err(anyhow::Error::msg)?;
+    ensure!(created.status == 200, "cannot create a token: {} {}", created.status, created.body);
+    Ok(created.json())
 }
 
-/// How often a server began to read the tokens as a whole.
-fn readings(server: &Server) -> usize {
+/// Returns the number of full resyncs of the tokens that the server has started.
+fn resync_count(server: &Server) -> usize {
     let log = server.log();
     log.lines().filter(|line| line.contains("starting a full resync") && line.contains("tokens")).count()
 }
 
-/// Measures from the moment at which one of the servers begins to read the tokens until its state has all of them.
-fn take(name: &'static str, servers: &[&Server], token: &str, revision: u64) -> anyhow::Result<Taken> {
-    let counts: Vec<usize> = servers.iter().map(|server| readings(server)).collect();
+/// Measures from the start of a full resync on one of the servers until that server has all tokens.
+fn measure_resync(name: &'static str, servers: &[&Server], token: &str, revision: u64) -> anyhow::Result<Resync> {
+    let counts: Vec<usize> = servers.iter().map(|server| resync_count(server)).collect();
     let mut before: Vec<(Memory, Usage)> = vec![Default::default(); servers.len()];
-    let leader = wait::until_within("the reading of the tokens to begin", PATIENCE, || {
-        let begun = servers.iter().zip(&counts).position(|(server, count)| readings(server) > *count);
+    let leader = wait::until_within("a full resync of the tokens to start", TIMEOUT, || {
+        let begun = servers.iter().zip(&counts).position(|(server, count)| resync_count(server) > *count);
         if begun.is_none() {
             for (server, before) in servers.iter().zip(&mut before) {
                 let process = server.process_id();
                 *before = measure(process).map_err(|error| error.to_string())?;
             }
         }
-        begun.ok_or_else(|| "it has not".into())
+        begun.ok_or_else(|| "no server has logged a new resync".into())
     });
     let (began, server) = (wait::now(), servers[leader]);
     let client = server.client().with_token(token);
-    wait::until_within("all tokens to be here", PATIENCE, || {
+    wait::until_within("all tokens to be replicated", TIMEOUT, || {
         let federation = client.read("/v1/carrack/federation?stale")?;
-        let streams = federation["Secondary"]["Streams"].as_array().ok_or("no streams are shown")?;
-        let tokens = streams.iter().find(|stream| stream["Table"] == "tokens").ok_or("no stream of tokens")?;
+        let streams = federation["Secondary"]["Streams"].as_array().ok_or("no streams are listed")?;
+        let tokens =
+            streams.iter().find(|stream| stream["Table"] == "tokens").ok_or("the tokens stream is not listed")?;
         let is_all = tokens["Reading"] == false && tokens["Revision"].as_u64() >= Some(revision);
         wait::holds(is_all, || tokens.to_string())
     });
     let seconds = began.elapsed().as_secs_f64();
     let (after, used) = measure(server.process_id())?;
     let tokens = client.read("/v1/acl/tokens?stale").map_err(anyhow::Error::msg)?;
-    let tokens = tokens.as_array().context("tokens are a list")?.len();
+    let tokens = tokens.as_array().context("the token list is not a JSON array")?.len();
     let (before, used_before) = before[leader];
     let cpu_seconds = used.cpu_seconds - used_before.cpu_seconds;
     let bytes_written = used.bytes_written - used_before.bytes_written;
-    Ok(Taken { secondary: name, tokens, seconds, before, after, cpu_seconds, bytes_written })
+    Ok(Resync { secondary: name, tokens, seconds, before, after, cpu_seconds, bytes_written })
 }
 
 fn measure(process: u32) -> anyhow::Result<(Memory, Usage)> {
     Ok((memory(process)?, usage(process)?))
 }
 
-/// Deletes tokens in the primary, one after the other, and asks the secondary until it refuses each.
-async fn deletions(primary: &Cluster, secondary: &Server) -> anyhow::Result<Deleted> {
-    let here = primary.servers[0].client().with_token(&primary.token);
-    let mut deleted = Deleted { refused: Vec::new(), answered: Vec::new() };
+/// Deletes tokens in the primary one at a time, and polls the secondary until it rejects each.
+async fn deletions(primary: &Cluster, secondary: &Server) -> anyhow::Result<DeletionLatencies> {
+    let primary_client = primary.servers[0].client().with_token(&primary.token);
+    let mut deleted = DeletionLatencies { refused: Vec::new(), answered: Vec::new() };
     for _ in 0..DELETIONS {
-        let made = make_token(&here, &json!({ "Description": "doomed" })).await?;
-        let text = |field: &str| made[field].as_str().map(str::to_owned).context("a token has ids");
-        let (accessor, there) = (text("AccessorID")?, secondary.client().with_token(&text("SecretID")?));
-        answers(&there, 200).await?;
+        let created = create_token(&primary_client, &json!({ "Description": "doomed" })).await?;
+        let text = |field: &str| created[field].as_str().map(str::to_owned).context("the new token lacks an ID field");
+        let (accessor, secondary_client) = (text("AccessorID")?, secondary.client().with_token(&text("SecretID")?));
+        wait_for_status(&secondary_client, 200).await?;
         let began = Instant::now();
         let delete = async {
-            let answer = here.send_async("DELETE", &format!("/v1/acl/token/{accessor}"), None).await;
-            let status = answer.map_err(anyhow::Error::msg)?.status;
-            ensure!(status == 200, "a deletion is refused with {status}");
+            let response = primary_client.send_async("DELETE", &format!("/v1/acl/token/{accessor}"), None).await;
+            let status = response.map_err(anyhow::Error::msg)?.status;
+            ensure!(status == 200, "cannot delete a token: status {status}");
             Ok(began.elapsed())
         };
-        let refuse = async { answers(&there, 403).await.map(|()| began.elapsed()) };
+        let refuse = async { wait_for_status(&secondary_client, 403).await.map(|()| began.elapsed()) };
         let (answered, refused) = tokio::try_join!(delete, refuse)?;
         deleted.answered.push(answered);
         deleted.refused.push(refused);
@@ -198,20 +205,20 @@ async fn deletions(primary: &Cluster, secondary: &Server) -> anyhow::Result<Dele
     Ok(deleted)
 }
 
-/// Asks for the client's own token until the answer has this status.
-async fn answers(client: &Http, status: u16) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+/// Polls `/v1/acl/token/self` until the response has this status.
+async fn wait_for_status(client: &Http, status: u16) -> anyhow::Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
-        let answer = client.send_async("GET", "/v1/acl/token/self?stale", None).await.map_err(anyhow::Error::msg)?;
-        if answer.status == status {
+        let response = client.send_async("GET", "/v1/acl/token/self?stale", None).await.map_err(anyhow::Error::msg)?;
+        if response.status == status {
             return Ok(());
         }
     }
-    anyhow::bail!("a token's own record was not answered with {status} within {} s", PATIENCE.as_secs())
+    anyhow::bail!("/v1/acl/token/self did not return {status} within {} s", TIMEOUT.as_secs())
 }
 
-impl Taken {
-    #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+impl Resync {
+    #[expect(clippy::cast_precision_loss, reason = "an approximate rate is enough")]
     fn rate(&self) -> f64 {
         self.tokens as f64 / self.seconds
     }
@@ -250,28 +257,34 @@ impl Taken {
     }
 }
 
-/// The latency that this share of all is not above.
+/// Returns a percentile of the sorted latencies, in milliseconds.
 fn percentile(sorted: &[Duration], percent: usize) -> f64 {
     let position = sorted.len() * percent / 100;
     sorted.get(position).or(sorted.last()).map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
 }
 
 #[expect(clippy::print_stdout, reason = "the result of a command")]
-fn print(as_json: bool, syncs: f64, filled: f64, taken: &[Taken], deleted: &Deleted) -> anyhow::Result<()> {
+fn print(
+    as_json: bool,
+    syncs: f64,
+    filled: f64,
+    resyncs: &[Resync],
+    deleted: &DeletionLatencies,
+) -> anyhow::Result<()> {
     let at = |percent: usize| (percentile(&deleted.answered, percent), percentile(&deleted.refused, percent));
     let ((answered_50, refused_50), (answered_99, refused_99)) = (at(50), at(99));
     if as_json {
         let figures = json!({
             "durable_appends_per_second": syncs,
             "tokens_made_per_second": filled,
-            "taken": taken.iter().map(Taken::to_json).collect::<Vec<_>>(),
+            "taken": resyncs.iter().map(Resync::to_json).collect::<Vec<_>>(),
             "deletion_answered_ms": { "p50": answered_50, "p99": answered_99 },
             "deletion_refused_in_secondary_ms": { "p50": refused_50, "p99": refused_99 },
         });
         println!("{}", serde_json::to_string_pretty(&figures)?);
         return Ok(());
     }
-    println!("limits: {syncs:.0} durable appends/s; the primary made {filled:.0} tokens/s\n");
+    println!("limits: {syncs:.0} durable appends/s; the primary created {filled:.0} tokens/s\n");
     let mut table = Table::new();
     table.set_header([
         "secondary",
@@ -285,12 +298,12 @@ fn print(as_json: bool, syncs: f64, filled: f64, taken: &[Taken], deleted: &Dele
         "MiB after",
         "peak above before",
     ]);
-    for one in taken {
+    for one in resyncs {
         table.add_row(one.to_row(syncs));
     }
     println!("{table}");
-    println!("\na token that is deleted in the primary, {DELETIONS} times, from the request on:");
-    println!("  answered there            p50 {answered_50:.2} ms, p99 {answered_99:.2} ms");
+    println!("\nlatency of {DELETIONS} token deletions in the primary:");
+    println!("  response from the primary p50 {answered_50:.2} ms, p99 {answered_99:.2} ms");
     println!("  refused in the secondary  p50 {refused_50:.2} ms, p99 {refused_99:.2} ms");
     Ok(())
 }

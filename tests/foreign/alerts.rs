@@ -34,7 +34,7 @@ fn promtool_accepts_the_rules_and_each_problem_fires_exactly_one_alert() {
     let file = directory.path().join("all.json");
     let tests =
         json!({ "rule_files": [packaged("alerts.yaml")], "tests": Vec::from_iter(ProblemCode::ALL.iter().map(case)) });
-    fs::write(&file, tests.to_string()).expect("it is written");
+    fs::write(&file, tests.to_string()).expect("the file can be written");
     test_rules(&file);
 }
 
@@ -56,7 +56,7 @@ impl Prometheus {
             "rule_files": [packaged("alerts.yaml")],
             "scrape_configs": [{ "job_name": "carrack", "static_configs": [{ "targets": targets }] }],
         });
-        fs::write(directory.join("prometheus.yml"), config.to_string()).expect("it is written");
+        fs::write(directory.join("prometheus.yml"), config.to_string()).expect("the file can be written");
         let (address, mut command) = (free_address(), Command::new("prometheus"));
         command.args([
             "--config.file=prometheus.yml",
@@ -90,7 +90,8 @@ impl Prometheus {
 /// Returns the PromQL expressions of the dashboard's panels, for all jobs.
 fn dashboard_queries() -> Vec<String> {
     let dashboard: Value =
-        serde_json::from_str(&fs::read_to_string(packaged("dashboard.json")).expect("it exists")).expect("it is JSON");
+        serde_json::from_str(&fs::read_to_string(packaged("dashboard.json")).expect("the file can be read"))
+            .expect("the dashboard is valid JSON");
     let targets =
         dashboard["panels"].as_array().into_iter().flatten().filter_map(|panel| panel["targets"].as_array()).flatten();
     targets
@@ -101,7 +102,7 @@ fn dashboard_queries() -> Vec<String> {
 #[test]
 fn every_metric_in_the_dashboard_and_the_rules_is_in_the_generated_reference() {
     let reference = include_str!("../../docs/reference/metrics.md");
-    let rules = fs::read_to_string(packaged("alerts.yaml")).expect("it exists");
+    let rules = fs::read_to_string(packaged("alerts.yaml")).expect("the file can be read");
     let text = dashboard_queries().join(" ") + &rules;
     let words = text.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
     let metrics: BTreeSet<&str> = words.filter(|word| word.starts_with("carrack_")).collect();
@@ -149,7 +150,7 @@ fn prometheus_fires_the_right_alert_for_each_failure() {
     // The remaining failures overlap, because each alert takes minutes. The rotation stalls without the secondary.
     wan.cut();
     wait::until("the next rotation", || primary.carrack(&["ca", "rotate"]).output_or_reason());
-    fs::rename(&backups, backups.with_extension("moved")).expect("it is moved");
+    fs::rename(&backups, backups.with_extension("moved")).expect("the backup directory can be renamed");
     fs::write(&backups, "").expect("a file blocks the directory");
     primary.server("c").kill();
     prometheus.expect_alerts(&[

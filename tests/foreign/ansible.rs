@@ -1,23 +1,22 @@
-//! Ansible's modules for Consul (the collection `community.general`), unmodified: what they write a second time changes
-//! nothing.
+//! Ansible's unmodified Consul modules (the `community.general` collection) are idempotent against carrack.
 
 use carrack_tests::{cluster::Cluster, foreign::Python, openssl::expect_openssl};
 
 #[test]
 #[ignore = "run by .ci/full slow"]
-fn ansible_writes_policies_roles_tokens_and_logins_twice_and_the_second_time_changes_nothing() {
+fn ansible_writes_policies_roles_tokens_and_auth_methods_idempotently() {
     let python = Python::with_clients().expect("the clients can be installed");
     let cluster = Cluster::form(1);
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let path = |name: &str| directory.path().join(name).display().to_string();
     expect_openssl(&["genpkey", "-algorithm", "ed25519", "-out", &path("platform.key")]);
     expect_openssl(&["pkey", "-in", &path("platform.key"), "-pubout", "-out", &path("platform.pub")]);
-    let key = std::fs::read_to_string(path("platform.pub")).expect("it is read");
-    std::fs::write(path("playbook.yml"), include_str!("ansible.yml")).expect("it is written");
+    let key = std::fs::read_to_string(path("platform.pub")).expect("the file can be read");
+    std::fs::write(path("playbook.yml"), include_str!("ansible.yml")).expect("the file can be written");
     let variables = serde_json::json!({ "port": cluster.any().http.port(), "token": cluster.token, "key": key });
     let mut command = python.command();
     command.args(["-m", "ansible", "playbook", "--inventory", "localhost,", "--extra-vars", &variables.to_string()]);
-    let played = command
+    let output = command
         .arg(path("playbook.yml"))
         .current_dir(directory.path())
         .env("ANSIBLE_HOME", path("home"))
@@ -25,6 +24,6 @@ fn ansible_writes_policies_roles_tokens_and_logins_twice_and_the_second_time_cha
         .env("LC_ALL", "C.UTF-8")
         .output()
         .expect("python runs");
-    let text = [played.stdout, played.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
-    assert!(played.status.success(), "{text}");
+    let text = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
+    assert!(output.status.success(), "{text}");
 }

@@ -1,5 +1,5 @@
-//! Servers whose clocks are wrong for a while after they start, as after a power failure without a network: Debian's
-//! `faketime`.
+//! Servers whose clocks are temporarily wrong after they start, for example after a power failure with no network. The
+//! tests use libfaketime.
 
 use std::{
     fs,
@@ -9,22 +9,25 @@ use std::{
 use carrack_tests::{binary, cluster::Cluster, openssl::expect_openssl, script, server::Start, wait};
 use tempfile::TempDir;
 
-/// Where Debian has it, and a variable for others.
+/// The path of libfaketime on Debian. On other systems, set the environment variable [`LIBRARY_VARIABLE`].
 const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 const LIBRARY_VARIABLE: &str = "FAKETIME_LIB";
 
 /// The clock of the servers and agents that are started with [`Clock::program`].
 pub(crate) struct Clock {
-    place: TempDir,
+    directory: TempDir,
 }
 
 impl Clock {
-    /// A clock that is ahead or behind by this, as `faketime` writes it.
+    /// Creates a clock with this offset from the real time, in `faketime` syntax such as `+2h`.
     pub(crate) fn wrong_by(offset: &str) -> Self {
-        let clock = Self { place: tempfile::tempdir().expect("a temporary directory can be made") };
+        let clock = Self { directory: tempfile::tempdir().expect("a temporary directory can be created") };
         clock.set(offset);
         let library = std::env::var(LIBRARY_VARIABLE).unwrap_or_else(|_| LIBRARY.into());
-        assert!(Path::new(&library).exists(), "no {library}: `apt install faketime`, or name it in {LIBRARY_VARIABLE}");
+        assert!(
+            Path::new(&library).exists(),
+            "{library} is missing: `apt install faketime`, or set {LIBRARY_VARIABLE}"
+        );
         let lines = format!(
             "export FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_NO_CACHE=1 FAKETIME_TIMESTAMP_FILE='{}'\nLD_PRELOAD='{library}' exec '{}' \"$@\"",
             clock.file().display(),
@@ -35,8 +38,8 @@ impl Clock {
     }
 
     pub(crate) fn set(&self, offset: &str) {
-        // Renamed into its place: a server that reads half of it would take another time.
-        let new = self.place.path().join("new");
+        // Replace the file atomically, because a server that read a partial offset would use the wrong time.
+        let new = self.directory.path().join("new");
         fs::write(&new, offset).expect("a file can be written");
         fs::rename(new, self.file()).expect("a file can be renamed");
     }
@@ -46,36 +49,36 @@ impl Clock {
     }
 
     fn file(&self) -> PathBuf {
-        self.place.path().join("offset")
+        self.directory.path().join("offset")
     }
 
-    /// `carrack` with this clock.
+    /// Returns the path of a script that runs `carrack` with this clock.
     pub(crate) fn program(&self) -> PathBuf {
-        self.place.path().join("carrack")
+        self.directory.path().join("carrack")
     }
 }
 
-/// Makes a leaf, and has OpenSSL verify it by the clock of this machine.
+/// Issues a leaf and verifies it with OpenSSL, which uses the real clock.
 #[track_caller]
-fn expect_valid_at_once(cluster: &Cluster) {
-    let place = tempfile::tempdir().expect("a temporary directory can be made");
-    let out = place.path().join("leaf");
-    let shown = out.display().to_string();
-    cluster.carrack(&["leaf", "get", "web", "--out", &shown]).expect_output();
+fn expect_new_leaf_is_valid(cluster: &Cluster) {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let out = directory.path().join("leaf");
+    let out_path = out.display().to_string();
+    cluster.carrack(&["leaf", "get", "web", "--out", &out_path]).expect_output();
     let path = |name: &str| out.join(name).display().to_string();
     let (roots, chain, leaf) = (path("roots.pem"), path("chain.pem"), path("web.pem"));
     expect_openssl(&["verify", "-CAfile", &roots, "-untrusted", &chain, &leaf]);
 }
 
-/// The year of the log's time.
+/// Returns the year of the cluster time.
 fn year(cluster: &Cluster) -> u32 {
     let clock = cluster.carrack(&["clock", "status", "--format", "json"]).expect_json();
-    clock["LogTime"].as_str().and_then(|time| time.get(..4)?.parse().ok()).expect("a time begins with its year")
+    clock["LogTime"].as_str().and_then(|time| time.get(..4)?.parse().ok()).expect("LogTime starts with a year")
 }
 
 #[track_caller]
 fn wait_until_ahead(cluster: &Cluster, seconds: std::ops::Range<u64>) {
-    wait::until("the log's time to be found ahead of the clocks", || {
+    wait::until("the cluster time to be reported as ahead of the clocks", || {
         let client = cluster.any().client().with_token(&cluster.token);
         let ahead = client.read("/v1/carrack/clock")?["AheadSeconds"].clone();
         wait::holds(ahead.as_u64().is_some_and(|ahead| seconds.contains(&ahead)), || format!("{ahead} s"))
@@ -83,25 +86,25 @@ fn wait_until_ahead(cluster: &Cluster, seconds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn leaves_are_valid_at_once_after_every_clock_was_two_hours_ahead() {
+fn leaves_are_valid_immediately_after_every_clock_was_two_hours_ahead() {
     let wrong = Clock::wrong_by("+2h");
     let cluster = Cluster::form_of(&wrong.program(), 3);
     wrong.set_right();
     wait_until_ahead(&cluster, 7000..7300);
-    expect_valid_at_once(&cluster);
+    expect_new_leaf_is_valid(&cluster);
     let status = cluster.carrack(&["status"]).expect_output();
     assert!(status.contains("ahead of the servers' clocks, which were wrong for a while"), "{status}");
-    assert_eq!(cluster.any().client().send("GET", "/readyz", None).expect("an answer").status, 200);
+    assert_eq!(cluster.any().client().send("GET", "/readyz", None).expect("an HTTP response").status, 200);
 }
 
 #[test]
-fn after_years_nothing_is_issued_or_deleted_until_an_operator_sets_the_time_back() {
+fn a_clock_jump_of_years_blocks_issuance_and_expiry_until_set_back() {
     let wrong = Clock::wrong_by("+0");
     let mut cluster = Cluster::form_of(&wrong.program(), 3);
-    expect_valid_at_once(&cluster);
-    let made = ["acl", "token", "create", "--description", "for a day", "--ttl", "24h", "--format", "json"];
-    let token = cluster.carrack(&made).expect_json();
-    let began = year(&cluster);
+    expect_new_leaf_is_valid(&cluster);
+    let create = ["acl", "token", "create", "--description", "for a day", "--ttl", "24h", "--format", "json"];
+    let token = cluster.carrack(&create).expect_json();
+    let initial_year = year(&cluster);
     for server in &mut cluster.servers {
         server.stop();
     }
@@ -110,12 +113,12 @@ fn after_years_nothing_is_issued_or_deleted_until_an_operator_sets_the_time_back
         server.start(Start::Again);
     }
     cluster.leader();
-    let is_years_later = || year(&cluster) >= began + 2;
-    wait::until("the log's time to jump", || wait::holds(is_years_later(), || "it is as it was".into()));
+    let is_years_later = || year(&cluster) >= initial_year + 2;
+    wait::until("the cluster time to jump", || wait::holds(is_years_later(), || "the year has not advanced".into()));
     wrong.set_right();
     wait_until_ahead(&cluster, 799 * 86_400..801 * 86_400);
 
-    let ready = cluster.any().client().send("GET", "/readyz", None).expect("an answer");
+    let ready = cluster.any().client().send("GET", "/readyz", None).expect("an HTTP response");
     assert!(ready.status == 503 && ready.body.contains("`carrack clock set-back`"), "{ready:?}");
     let refused = cluster.carrack(&["leaf", "get", "web", "--out", "/nowhere"]);
     assert!(refused.code == Some(1) && refused.errors.contains("`carrack clock set-back`"), "{refused:?}");
@@ -127,10 +130,10 @@ fn after_years_nothing_is_issued_or_deleted_until_an_operator_sets_the_time_back
     }
     wait::until("a server to issue again", || {
         let client = cluster.any().client().with_token(&cluster.token);
-        let answer = client.send("GET", "/v1/agent/connect/ca/leaf/web", None)?;
-        wait::holds(answer.status == 200, || answer.body.clone())
+        let response = client.send("GET", "/v1/agent/connect/ca/leaf/web", None)?;
+        wait::holds(response.status == 200, || response.body.clone())
     });
-    expect_valid_at_once(&cluster);
-    let accessor = token["AccessorID"].as_str().expect("an id");
+    expect_new_leaf_is_valid(&cluster);
+    let accessor = token["AccessorID"].as_str().expect("the token has an AccessorID");
     cluster.carrack(&["acl", "token", "read", accessor]).expect_output();
 }

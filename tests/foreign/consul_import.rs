@@ -136,7 +136,7 @@ fn assert_same_decisions(consul: &Consul, cluster: &Cluster, secrets: &[String])
 }
 
 #[test]
-fn both_systems_decide_alike_after_every_import() {
+fn consul_and_carrack_make_the_same_decisions_after_every_import() {
     let consul = Consul::start(json!({}));
     let policy = |name: &str, rules: &str, datacenters: &[&str]| {
         consul.put("acl/policy", json!({ "Name": name, "Rules": rules, "Datacenters": datacenters }))
@@ -229,7 +229,7 @@ fn an_uppercase_access_level_stops_the_import_because_consul_grants_less_for_it(
 }
 
 #[test]
-fn a_root_in_vault_is_taken_over_without_a_snapshot() {
+fn a_root_in_vault_is_imported_without_a_snapshot() {
     let vault = VaultServer::start(&program::find("vault", "vault=1.21.4").unwrap());
     vault.allow("ca", r#"path "*" { capabilities = ["create", "read", "update", "list", "sudo"] }"#);
     // Consul 1.7 cannot initialize empty mounts in this version of Vault.

@@ -1,5 +1,5 @@
-//! `openssl verify` looks at leaves of either datacenter with the roots that the other one serves: before, during and
-//! after an outage.
+//! `openssl verify` checks the leaves of each datacenter against the roots that the other datacenter serves, before,
+//! during and after a WAN outage.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -12,23 +12,23 @@ use carrack_tests::{
     wan::Wan,
 };
 
-/// What a message takes on the way.
+/// The one-way latency between the datacenters.
 const DELAY: Duration = Duration::from_millis(15);
 
-/// Writes the roots that a datacenter serves now, as whoever verifies there fetches them.
+/// Fetches the datacenter's current roots over HTTP, writes them to a file and returns its path.
 fn roots(cluster: &Cluster, directory: &Path, name: &str) -> String {
-    let answer = wait::until("the roots", || {
-        let answer = cluster.any().client().send("GET", "/v1/connect/ca/roots?pem=true", None)?;
-        wait::holds(answer.status == 200, || answer.body.clone()).map(|()| answer.body)
+    let response = wait::until("the roots", || {
+        let response = cluster.any().client().send("GET", "/v1/connect/ca/roots?pem=true", None)?;
+        wait::holds(response.status == 200, || response.body.clone()).map(|()| response.body)
     });
     let file = directory.join(name);
-    fs::write(&file, answer).expect("the roots can be written");
-    file.to_str().expect("the directory is text").to_owned()
+    fs::write(&file, response).expect("the roots can be written");
+    file.to_str().expect("the path is valid UTF-8").to_owned()
 }
 
 #[test]
 fn leaves_of_either_datacenter_verify_at_the_other_before_during_and_after_an_outage() {
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let directory = directory.path();
     let wan = Wan::new(DELAY);
     let mut primary = Cluster::form_primary(3, &wan);
@@ -39,7 +39,7 @@ fn leaves_of_either_datacenter_verify_at_the_other_before_during_and_after_an_ou
     assert_verified(&web, &roots(&secondary, directory, "dc2-before.pem"));
     assert_verified(&api, &before);
 
-    // Nothing of the primary answers, and the secondary begins anew with what it has.
+    // The primary is unreachable, so the secondary restarts from its local state only.
     wan.cut();
     primary.servers.iter_mut().for_each(Server::pause);
     let server = &mut secondary.servers[0];

@@ -34,7 +34,7 @@ struct Mesh {
 }
 
 impl Mesh {
-    /// The trust domain `ours.test`, in which this user's programs are `web` and `api`.
+    /// Forms the trust domain `ours.test`, in which processes of the current user have the identities `web` and `api`.
     fn form() -> Self {
         Self::form_as("ours.test", &[])
     }
@@ -128,7 +128,7 @@ impl Envoy {
     fn wait_for_count(&self, suffix: &str, minimum: u64) {
         wait::until(&format!("{suffix} to reach {minimum}"), || {
             let count = self.count(suffix)?;
-            wait::holds(count >= minimum, || format!("it is {count}\n{}", self.log()))
+            wait::holds(count >= minimum, || format!("the count is {count}\n{}", self.log()))
         });
     }
 }

@@ -1,5 +1,5 @@
-//! The years of one host: its agent is started by one command line, and workloads beside it open connections to each
-//! other all the time.
+//! The lifecycle of one host. Its agent always starts with the same command line, and its workloads continuously open
+//! mTLS connections to each other.
 
 use std::{process::Command, time::Duration};
 
@@ -8,36 +8,38 @@ use tempfile::TempDir;
 
 use crate::clocks::Clock;
 
-/// How many handshakes prove that the workloads still talk to each other.
+/// The number of handshakes that must succeed after each event.
 const HANDSHAKES: u64 = 50;
 
 struct Host {
     cluster: Cluster,
     agent: Agent,
-    /// The token in the agent's command line, which its unit gives at each start.
+    /// The join token in the agent's command line. A systemd unit would pass it at every start.
     token: String,
     workloads: Mesh,
     events: u32,
 }
 
 impl Host {
-    /// What a workload that has just come is told: `Ok` if it gets a leaf.
-    fn ask_for_leaf(&self, service: &str) -> Result<(), String> {
+    /// Requests a leaf from the agent, as a new workload would.
+    fn request_leaf(&self, service: &str) -> Result<(), String> {
         let client = self.agent.client().with_token(&self.cluster.token);
-        let answer = client.send("GET", &format!("/v1/agent/connect/ca/leaf/{service}"), None)?;
-        wait::holds(answer.status == 200, || format!("{} {}", answer.status, answer.body))
+        let response = client.send("GET", &format!("/v1/agent/connect/ca/leaf/{service}"), None)?;
+        wait::holds(response.status == 200, || format!("{} {}", response.status, response.body))
     }
 
-    /// The workloads that there were never failed, and one that has just come gets its leaf.
+    /// Checks that a new workload gets a leaf, and that no handshake of the existing workloads has failed.
     #[track_caller]
-    fn expect_well_after(&mut self, event: &str) {
+    fn expect_healthy_after(&mut self, event: &str) {
         self.events += 1;
         let service = format!("new-{}", self.events);
-        wait::until(&format!("a leaf for a new workload after {event}"), || self.ask_for_leaf(&service));
+        wait::until(&format!("a leaf for a new workload after {event}"), || self.request_leaf(&service));
         let before = self.workloads.shaken();
-        wait::until(&format!("the workloads to talk after {event}"), || {
-            let shaken = self.workloads.shaken() - before;
-            wait::holds(shaken >= HANDSHAKES, || format!("{shaken} handshakes, {:?}", self.workloads.failures()))
+        wait::until(&format!("{HANDSHAKES} handshakes after {event}"), || {
+            let handshakes = self.workloads.shaken() - before;
+            wait::holds(handshakes >= HANDSHAKES, || {
+                format!("{handshakes} handshakes, {:?}", self.workloads.failures())
+            })
         });
         assert_eq!(self.workloads.failures(), Vec::<String>::new(), "after {event}");
     }
@@ -65,12 +67,12 @@ impl Host {
         self.start_agent();
     }
 
-    /// A new image for the same host: nothing of its disk is left, and it is called otherwise.
+    /// Reimages the host, which gives it an empty disk and a new node name.
     fn rename(&mut self, node: &str, directory: &TempDir) {
         self.token = self.cluster.agent_token(node);
         self.reboot();
-        let said = format!("the join token in the command line is for `{node}`");
-        assert!(self.agent.log().contains(&said), "{}", self.agent.log());
+        let expected = format!("the join token in the command line is for `{node}`");
+        assert!(self.agent.log().contains(&expected), "{}", self.agent.log());
         self.agent.kill();
         let mut renamed = Agent::new(node, directory.path());
         (renamed.http, renamed.program) = (self.agent.http, self.agent.program.take());
@@ -79,51 +81,57 @@ impl Host {
         self.cluster.carrack(&["agent", "remove", "web-1"]).expect_output();
     }
 
-    /// Another host is started from a copy of this one's disk, and made one of its own.
+    /// Starts a second host from a copy of this host's disk, and then gives the clone its own identity.
     fn clone_disk(&mut self, directory: &TempDir) {
         self.agent.kill();
         let mut clone = Agent::new("clone", directory.path());
         let (from, to) = (self.agent.data_directory(), clone.data_directory());
-        std::fs::create_dir_all(to.parent().expect("it is in a directory")).expect("a directory can be made");
+        std::fs::create_dir_all(to.parent().expect("the data directory has a parent"))
+            .expect("a directory can be created");
         assert!(Command::new("cp").arg("-a").arg(from).arg(&to).status().expect("cp runs").success());
         self.start_agent();
         clone.start(Some(&self.token));
         clone.wait_until_ready();
-        self.wait_for_status("the status to name both", |status| status.contains("two processes run with"));
-        assert!(clone.stop(), "the copy ends well");
+        self.wait_for_status("the status to report the cloned agent", |status| {
+            status.contains("two processes run with")
+        });
+        assert!(clone.stop(), "the cloned agent did not exit cleanly");
         std::fs::remove_dir_all(&to).expect("a directory can be removed");
         clone.start(Some(&self.cluster.agent_token("web-3")));
         clone.wait_until_ready();
-        // The servers remember for a minute who has left them, and of which agents two processes ran for another one.
-        wait::until_within("the status to name none", Duration::from_secs(180), || {
+        // Servers remember a disconnected agent for one minute, and report a cloned agent for one more minute.
+        wait::until_within("the status to stop reporting the cloned agent", Duration::from_secs(180), || {
             let status = self.status()?;
             wait::holds(!status.contains("two processes run with"), || status.clone())
         });
     }
 
-    fn fall_behind(&mut self, clock: &Clock) {
+    fn set_clock_behind(&mut self, clock: &Clock) {
         clock.set("-90");
-        wait::until("the agent to name its host's clock", || {
-            let refused = self.ask_for_leaf("late").err().unwrap_or_default();
+        wait::until("the agent to report the clock skew", || {
+            let refused = self.request_leaf("late").err().unwrap_or_default();
             wait::holds(refused.contains("this host's clock is about"), || refused.clone())
         });
-        let ready = self.agent.client().send("GET", "/readyz", None).expect("an answer");
+        let ready = self.agent.client().send("GET", "/readyz", None).expect("an HTTP response");
         assert!(ready.status == 503 && ready.body.contains("this host's clock is about"), "{ready:?}");
         clock.set_right();
         self.agent.wait_until_ready();
     }
 
-    /// Every server is replaced by a new one, one after the other.
+    /// Replaces every server with a new one, one at a time.
     fn replace_servers(&mut self) {
         let token = self.cluster.token.clone();
-        for (former, new) in [("a", "d"), ("b", "e"), ("c", "f")] {
+        for (old, new) in [("a", "d"), ("b", "e"), ("c", "f")] {
             self.cluster.add(new);
-            let last = self.cluster.servers.last().expect("it was just added");
-            // By its id, it can be asked for again after an election, and while the removal is under way.
-            let id = wait::until("its id", || self.cluster.servers[0].status(&token))["NodeId"].to_string();
-            wait::until("its removal", || last.carrack(&token, &["members", "remove", &id]).output_or_reason());
-            self.cluster.server(former).kill();
-            self.cluster.servers.retain(|server| server.name != former);
+            let last = self.cluster.servers.last().expect("the cluster has the new server");
+            // Removal by node ID can be retried after an election, and while the removal is in progress.
+            let id = wait::until("the old server's node ID", || self.cluster.servers[0].status(&token))["NodeId"]
+                .to_string();
+            wait::until("the old server's removal", || {
+                last.carrack(&token, &["members", "remove", &id]).output_or_reason()
+            });
+            self.cluster.server(old).kill();
+            self.cluster.servers.retain(|server| server.name != old);
         }
         self.cluster.wait_until_all_issue();
     }
@@ -131,7 +139,7 @@ impl Host {
 
 #[test]
 #[ignore = "run by .ci/full slow"]
-fn the_workloads_of_a_host_notice_nothing_of_what_befalls_its_agent_and_its_servers() {
+fn workloads_are_unaffected_by_reboots_clones_clock_skew_and_server_replacement() {
     let cluster = Cluster::form(3);
     let directory = TempDir::new().expect("a temporary directory");
     let clock = Clock::wrong_by("+0");
@@ -142,18 +150,18 @@ fn the_workloads_of_a_host_notice_nothing_of_what_befalls_its_agent_and_its_serv
     agent.wait_until_ready();
     let workloads = Mesh::start(&[agent.client().with_token(&cluster.token)], 2);
     let mut host = Host { cluster, agent, token, workloads, events: 0 };
-    host.expect_well_after("it has joined");
+    host.expect_healthy_after("the agent joined");
 
     host.reboot();
-    host.expect_well_after("a reboot");
+    host.expect_healthy_after("a reboot");
     host.rename("web-2", &directory);
-    host.expect_well_after("it got another name");
+    host.expect_healthy_after("the host was renamed");
     host.clone_disk(&directory);
-    host.expect_well_after("its disk was copied");
-    host.fall_behind(&clock);
-    host.expect_well_after("its clock was behind");
+    host.expect_healthy_after("the host's disk was cloned");
+    host.set_clock_behind(&clock);
+    host.expect_healthy_after("the host's clock was behind");
     host.replace_servers();
-    host.expect_well_after("its servers were replaced");
+    host.expect_healthy_after("the servers were replaced");
     host.reboot();
-    host.expect_well_after("a reboot among new servers");
+    host.expect_healthy_after("a reboot with the new servers");
 }

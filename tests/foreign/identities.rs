@@ -1,5 +1,5 @@
-//! Programs that get their identity at the agent's socket: SPIFFE's clients for Python and Rust, unmodified, through a
-//! rotation of the root.
+//! The unmodified SPIFFE clients for Python and Rust get their identity from the agent's Workload API socket during a
+//! root rotation.
 
 use std::{
     fs::{self, File},
@@ -22,22 +22,23 @@ use rustls::{
 use spiffe::{WorkloadApiClient, X509BundleSet, X509Source, X509SourceError, X509Svid};
 use tempfile::TempDir;
 
-use crate::programs::{moved, pasted};
+use crate::programs::{code_blocks, substitute};
 
-const PAGE: &str = include_str!("../../docs/guides/proxies.md");
+const GUIDE: &str = include_str!("../../docs/guides/proxies.md");
 
-/// Ends a process with the test.
+/// Kills the child process when it is dropped.
 pub(crate) struct Killed(pub(crate) Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {
-        // A process that has ended already needs no signal.
+        // Errors mean that the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A datacenter with an agent that has a socket, and rules that make the programs of this user these services.
+/// Forms a datacenter with one agent that listens on a socket. Binding rules give processes of the current user the
+/// identities of `services`.
 fn form(services: &[&str]) -> (Cluster, Agent, TempDir, PathBuf) {
     form_with(&[], services)
 }
@@ -62,7 +63,7 @@ pub(crate) fn form_with(flags: &[&str], services: &[&str]) -> (Cluster, Agent, T
 
 pub(crate) fn rotate(cluster: &Cluster) {
     let rotated = cluster.carrack(&["ca", "rotate", "--format", "json"]).expect_json();
-    wait::until("the rotation to be over", || {
+    wait::until("the rotation to finish", || {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
         wait::holds(status["LastRotation"]["ID"] == rotated["ID"], || status["Rotation"].to_string())
     });
@@ -72,84 +73,88 @@ pub(crate) fn rotate(cluster: &Cluster) {
 fn spiffes_python_client_follows_a_rotation() {
     let python = Python::with_clients().expect("the clients can be installed");
     let (cluster, agent, directory, socket) = form(&["web"]);
-    // The agent knows the socket by another path.
+    // The client connects through a symlink, so its socket path differs from the agent's.
     let link = directory.path().join("link");
-    std::os::unix::fs::symlink(directory.path(), &link).expect("a link can be made");
-    let named = link.join(socket.file_name().expect("it has a name"));
-    let (address, asked) = (format!("unix://{}", named.display()), directory.path().join("rotate"));
-    let followed = std::thread::scope(|scope| {
+    std::os::unix::fs::symlink(directory.path(), &link).expect("a symlink can be created");
+    let linked_socket = link.join(socket.file_name().expect("the socket path has a file name"));
+    let (address, ready_file) = (format!("unix://{}", linked_socket.display()), directory.path().join("rotate"));
+    let result = std::thread::scope(|scope| {
         let patience = wait::PATIENCE.as_secs().to_string();
-        let file = asked.display().to_string();
-        let following =
-            scope.spawn(move || python.run(include_str!("spiffe_follows.py"), &[&address, &file, &patience]));
+        let file = ready_file.display().to_string();
+        let script = scope.spawn(move || python.run(include_str!("spiffe_follows.py"), &[&address, &file, &patience]));
         wait::until("the client to have its first leaf", || {
-            // Else its own error is what counts.
-            wait::holds(asked.exists() || following.is_finished(), || agent.log())
+            // If the script has exited early, stop waiting so that its own error is reported.
+            wait::holds(ready_file.exists() || script.is_finished(), || agent.log())
         });
         rotate(&cluster);
-        following.join().expect("it does not panic")
+        script.join().expect("the script's thread does not panic")
     });
-    assert!(followed.expect("the script ends well").ends_with("/ns/default/dc/dc1/svc/web"));
+    assert!(result.expect("the script succeeds").ends_with("/ns/default/dc/dc1/svc/web"));
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
 }
 
-/// What the page shows.
+/// The Rust example from the guide. A test checks that the guide's lines appear in this file.
 async fn identity(socket: &str) -> Result<(X509Source, Arc<X509Svid>, Arc<X509BundleSet>), X509SourceError> {
     let source = X509Source::builder().endpoint(socket).build().await?;
     let (svid, roots) = (source.svid()?, source.bundle_set()?);
     Ok((source, svid, roots))
 }
 
-/// How many roots the program has. They vouch for its leaf, and its key is the leaf's.
+/// Verifies the SVID's chain against its bundle, and that its private key matches. Returns the number of roots.
 #[track_caller]
-fn roots_of_verified(svid: &X509Svid, bundles: &X509BundleSet) -> usize {
-    let bundle = bundles.get(svid.spiffe_id().trust_domain()).expect("the bundle of its own trust domain is there");
+fn verify_and_count_roots(svid: &X509Svid, bundles: &X509BundleSet) -> usize {
+    let bundle =
+        bundles.get(svid.spiffe_id().trust_domain()).expect("the set has the bundle of the SVID's trust domain");
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(bundle.authorities().iter().map(|root| CertificateDer::from(root.as_bytes())));
     let (count, provider) = (roots.len(), Arc::new(default_provider()));
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build();
     let chain: Vec<_> = svid.cert_chain().iter().map(|one| CertificateDer::from(one.as_bytes().to_vec())).collect();
-    let verified = verifier.expect("there are roots").verify_client_cert(&chain[0], &chain[1..], UnixTime::now());
-    verified.expect("the roots vouch for the leaf");
+    let verified = verifier.expect("the bundle has roots").verify_client_cert(&chain[0], &chain[1..], UnixTime::now());
+    verified.expect("the leaf verifies against the bundle");
     let key = PrivateKeyDer::try_from(svid.private_key().as_bytes().to_vec()).expect("a private key");
-    CertifiedKey::from_der(chain, key, &provider).expect("the key is the leaf's");
+    CertifiedKey::from_der(chain, key, &provider).expect("the private key matches the leaf");
     count
 }
 
 #[test]
 fn spiffes_rust_client_follows_a_rotation() {
-    let shown = &pasted(PAGE, "SPIFFE clients")[1];
-    for line in shown.lines().skip(1) {
-        assert!(include_str!("identities.rs").contains(line), "the page shows what nobody tests: {line}");
+    let example = &code_blocks(GUIDE, "SPIFFE clients")[1];
+    for line in example.lines().skip(1) {
+        assert!(include_str!("identities.rs").contains(line), "this line of the guide is not tested: {line}");
     }
     let (cluster, agent, _directory, socket) = form(&["web"]);
     let socket = format!("unix://{}", socket.display());
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime can be made");
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime can be created");
     let (source, first, roots) = runtime.block_on(identity(&socket)).expect("the program has an identity");
     assert!(first.spiffe_id().path().ends_with("/dc/dc1/svc/web"), "{}", first.spiffe_id());
-    assert_eq!((first.hint(), roots_of_verified(&first, &roots)), (Some("web"), 1));
+    assert_eq!((first.hint(), verify_and_count_roots(&first, &roots)), (Some("web"), 1));
 
     rotate(&cluster);
-    wait::until("the client to have another leaf and both roots", || {
-        let (svid, roots) = (source.svid().expect("it keeps one"), source.bundle_set().expect("it keeps them"));
-        let count = roots_of_verified(&svid, &roots);
+    wait::until("the client to have a new leaf and both roots", || {
+        let (svid, roots) =
+            (source.svid().expect("the source has an SVID"), source.bundle_set().expect("the source has bundles"));
+        let count = verify_and_count_roots(&svid, &roots);
         wait::holds(svid.leaf() != first.leaf() && count == 2, || format!("{count} roots\n{}", agent.log()))
     });
 
     runtime.block_on(async {
-        let client = WorkloadApiClient::connect_to(&socket).await.expect("the socket is there");
-        let signed = client.fetch_jwt_svid(["db"], None).await.expect("a server signs it");
-        let valid = client.validate_jwt_token("db", signed.token()).await.expect("its reader accepts it");
+        let client = WorkloadApiClient::connect_to(&socket).await.expect("the client connects to the socket");
+        let signed = client.fetch_jwt_svid(["db"], None).await.expect("a JWT-SVID is issued");
+        let valid = client.validate_jwt_token("db", signed.token()).await.expect("the JWT-SVID is valid for db");
         assert_eq!(valid.spiffe_id(), first.spiffe_id());
-        client.validate_jwt_token("cache", signed.token()).await.expect_err("it is for another reader");
-        let keys = client.fetch_jwt_bundles().await.expect("the keys are there");
-        let keys = keys.get(first.spiffe_id().trust_domain()).expect("those of its own trust domain too");
+        client
+            .validate_jwt_token("cache", signed.token())
+            .await
+            .expect_err("the JWT-SVID is invalid for another audience");
+        let keys = client.fetch_jwt_bundles().await.expect("the JWT bundles can be fetched");
+        let keys = keys.get(first.spiffe_id().trust_domain()).expect("the local trust domain has a JWT bundle");
         assert!(keys.find_jwt_authority(signed.key_id()).is_some(), "{} is not among {keys:?}", signed.key_id());
     });
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
 }
 
-/// A service that is a Python program of the page.
+/// A running Python example from the guide.
 struct Service {
     program: Killed,
     log: PathBuf,
@@ -158,8 +163,8 @@ struct Service {
 impl Service {
     fn start(python: &Python, name: &str, socket: &Path, program: &str) -> Self {
         let log = socket.with_file_name(format!("{name}.log"));
-        let output = File::create(&log).expect("a log file can be made");
-        let errors = output.try_clone().expect("a file can be shared");
+        let output = File::create(&log).expect("a log file can be created");
+        let errors = output.try_clone().expect("the file handle can be cloned");
         let mut command = python.command();
         command
             .args(["-u", "-c", &[include_str!("spiffe_tls.py"), program].concat()])
@@ -169,56 +174,58 @@ impl Service {
         Self { program: Killed(started.expect("Python can be started")), log }
     }
 
-    /// Types a line.
-    fn hear(&mut self, line: &str) {
-        let input = self.program.0.stdin.as_mut().expect("it has one");
-        writeln!(input, "{line}").expect("the program reads");
+    /// Writes a line to the program's standard input.
+    fn send_line(&mut self, line: &str) {
+        let input = self.program.0.stdin.as_mut().expect("stdin is piped");
+        writeln!(input, "{line}").expect("the program's stdin is open");
     }
 
     #[track_caller]
-    fn wait_until_it_says(&self, text: &str) {
+    fn wait_for_output(&self, text: &str) {
         wait::until(&format!("`{text}`"), || {
-            let said = fs::read_to_string(&self.log).map_err(|error| error.to_string())?;
-            wait::holds(said.contains(text), || said)
+            let logged = fs::read_to_string(&self.log).map_err(|error| error.to_string())?;
+            wait::holds(logged.contains(text), || logged)
         });
     }
 }
 
-/// The leaf that a server shows.
-fn served(address: SocketAddr) -> Result<String, String> {
-    let (_, shown) = openssl(&["s_client", "-connect", &address.to_string()]);
-    let (_, leaf) = shown.split_once("-----BEGIN CERTIFICATE-----").ok_or_else(|| shown.clone())?;
+/// Returns the base64 body of the leaf that the server presents.
+fn served_leaf(address: SocketAddr) -> Result<String, String> {
+    let (_, output) = openssl(&["s_client", "-connect", &address.to_string()]);
+    let (_, leaf) = output.split_once("-----BEGIN CERTIFICATE-----").ok_or_else(|| output.clone())?;
     Ok(leaf.split("-----END").next().unwrap_or_default().to_owned())
 }
 
 #[test]
-fn python_services_speak_mutual_tls_through_a_rotation_and_refuse_another_service() {
+fn python_services_use_mtls_during_a_rotation_and_reject_another_service() {
     let python = Python::with_clients().expect("the clients can be installed");
     let (cluster, agent, directory, socket) = form(&["web", "api", "db"]);
     let address = free_address();
-    let programs = pasted(PAGE, "Mutual TLS in Python");
-    let [shared, serving, connecting] = programs.as_slice() else { panic!("the page has three files: {programs:?}") };
+    let programs = code_blocks(GUIDE, "Mutual TLS in Python");
+    let [shared, serving, connecting] = programs.as_slice() else {
+        panic!("expected three code blocks in the guide, found {programs:?}")
+    };
     fs::write(directory.path().join("identity.py"), shared).expect("a file can be written");
     let port = ("8643", &*address.port().to_string());
-    let [serving, connecting] = [serving, connecting].map(|program| moved(program, &[port]));
+    let [serving, connecting] = [serving, connecting].map(|program| substitute(program, &[port]));
 
     let web = Service::start(&python, "web", &socket, &serving);
-    let leaf = wait::until("web to serve", || served(address));
-    let client = |name| Service::start(&python, name, &socket, &moved(&connecting, &[("api", name)]));
+    let leaf = wait::until("web to serve", || served_leaf(address));
+    let client = |name| Service::start(&python, name, &socket, &substitute(&connecting, &[("api", name)]));
     let [mut api, mut db] = ["api", "db"].map(client);
-    api.hear("before");
-    api.wait_until_it_says("hello before");
-    db.hear("let me in");
-    // Either the server's alert has come by then, or only the end of the connection.
-    db.wait_until_it_says("OpenSSL.SSL.");
-    web.wait_until_it_says("certificate verify failed");
+    api.send_line("before");
+    api.wait_for_output("hello before");
+    db.send_line("let me in");
+    // The client sees either the server's TLS alert or a closed connection, so accept any OpenSSL error.
+    db.wait_for_output("OpenSSL.SSL.");
+    web.wait_for_output("certificate verify failed");
 
     rotate(&cluster);
     for service in [&web, &api] {
-        service.wait_until_it_says("another leaf");
+        service.wait_for_output("another leaf");
     }
-    assert_ne!(served(address).expect("it still serves"), leaf);
-    api.hear("after");
-    api.wait_until_it_says("hello after");
+    assert_ne!(served_leaf(address).expect("web still serves TLS"), leaf);
+    api.send_line("after");
+    api.wait_for_output("hello after");
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
 }

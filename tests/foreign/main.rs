@@ -1,4 +1,4 @@
-//! Stories told by clients that nobody here wrote, against real servers: `cargo foreign`.
+//! Interoperability tests that run third-party clients against real servers. Run them with `cargo foreign`.
 
 mod alerts;
 mod ansible;
@@ -31,11 +31,11 @@ mod web_ui;
 use carrack_tests::foreign::Python;
 
 #[test]
-fn the_clients_are_installed_at_the_versions_of_the_list() {
+fn the_python_clients_are_installed_at_their_pinned_versions() {
     let python = Python::with_clients().expect("the clients can be installed");
-    let wanted = include_str!("requirements.txt").lines().map(str::trim).filter(|line| !line.is_empty());
+    let requirements = include_str!("requirements.txt").lines().map(str::trim).filter(|line| !line.is_empty());
     let script = "import sys; from importlib.metadata import version; print(version(sys.argv[1]), end='')";
-    for requirement in wanted {
+    for requirement in requirements {
         let (name, version) = requirement.split_once("==").expect("each client is pinned");
         assert_eq!(python.run(script, &[name]).expect("python runs"), version, "{name}");
     }

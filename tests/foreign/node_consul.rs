@@ -1,5 +1,4 @@
-//! The npm package `consul`, unmodified: of what carrack serves it knows the first token, the datacenters, the servers
-//! and the agent.
+//! The unmodified npm package `consul`. It covers ACL bootstrap and the datacenter, server and agent endpoints.
 
 use carrack_tests::{
     foreign::Node,
@@ -9,14 +8,14 @@ use carrack_tests::{
 #[test]
 fn the_npm_package_bootstraps_and_finds_datacenters_and_servers() {
     let node = Node::with_clients().expect("the clients can be installed");
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let mut server = Server::new("a", directory.path());
     server.flags.push("--without-recovery".into());
     server.start(Start::Bootstrap);
     server.wait_until_ready();
     let arguments = [server.http.port().to_string(), server.raft.to_string()];
     let secret = node.run(include_str!("node_consul.js"), &arguments.each_ref().map(String::as_str)).unwrap();
-    let status = server.status(&secret).expect("the token that it made is good");
+    let status = server.status(&secret).expect("the bootstrap token is valid");
     assert_eq!(status["Leader"]["NodeName"], "a", "{status}");
     assert!(!server.log().contains("panicked"), "{}", server.log());
 }

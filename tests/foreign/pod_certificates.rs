@@ -95,7 +95,7 @@ impl Kubelet {
     }
 
     fn wait_for(&self, condition: &str, request: &Request) -> Value {
-        let status = wait::until("an answer", || self.status(request));
+        let status = wait::until("the request to be issued or denied", || self.status(request));
         assert_eq!(status["conditions"][0]["type"], condition, "{status}");
         status
     }

@@ -158,8 +158,8 @@ fn a_return_to_a_classical_root_warns_if_chains_keep_an_ml_dsa_signature() {
 fn leaf_get_warns_when_it_replaces_an_ml_dsa_key_with_a_classical_one() {
     let (directory, cluster) = (tempfile::tempdir().unwrap(), Cluster::form(1));
     let warnings = [" --key ml-dsa-65", " --key ml-dsa-65", "", ""].map(|flag| {
-        let ended = carrack(&cluster, &format!("leaf get web --out {}{flag}", directory.path().display()));
-        ended.errors.contains("`--key ml-dsa-65`")
+        let result = carrack(&cluster, &format!("leaf get web --out {}{flag}", directory.path().display()));
+        result.errors.contains("`--key ml-dsa-65`")
     });
     assert_eq!(warnings, [false, false, true, false]);
 }

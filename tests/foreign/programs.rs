@@ -1,5 +1,5 @@
-//! Programs that take their certificate from a file serve TLS through a rotation of the root, by the configurations of
-//! `docs/guides/programs.md`: connections are opened to them all the time, and none fails.
+//! Programs that load their certificate from files serve TLS during a root rotation, with the configurations from
+//! `docs/guides/programs.md`. Clients connect continuously, and no connection may fail.
 
 use std::{
     fs,
@@ -20,42 +20,42 @@ use carrack_tests::{
 use rustix::process::{Pid, Signal, getuid, kill_process};
 use tempfile::TempDir;
 
-const PAGE: &str = include_str!("../../docs/guides/programs.md");
-/// How many connections prove that a program still serves.
+const GUIDE: &str = include_str!("../../docs/guides/programs.md");
+/// The number of connections that must succeed before and after the rotation.
 const CONNECTIONS: u64 = 50;
 
-/// The blocks of a section of a page, as a reader pastes them.
-pub(crate) fn pasted(page: &str, section: &str) -> Vec<String> {
+/// Returns the indented code blocks in a section of a Markdown page.
+pub(crate) fn code_blocks(page: &str, section: &str) -> Vec<String> {
     let (_, section) = page.split_once(&format!("\n## {section}\n")).expect("the page has the section");
-    let section = section.split("\n## ").next().expect("there is always a first part");
+    let section = section.split("\n## ").next().expect("split yields at least one part");
     let mut blocks = vec![String::new()];
     for line in section.lines() {
         match line.strip_prefix("    ") {
-            Some(line) => *blocks.last_mut().expect("there is always one") += &format!("{line}\n"),
-            None if line.is_empty() => blocks.last_mut().expect("there is always one").push('\n'),
+            Some(line) => *blocks.last_mut().expect("the list of blocks is never empty") += &format!("{line}\n"),
+            None if line.is_empty() => blocks.last_mut().expect("the list of blocks is never empty").push('\n'),
             None => blocks.push(String::new()),
         }
     }
     blocks.into_iter().map(|block| block.trim().to_owned() + "\n").filter(|block| block != "\n").collect()
 }
 
-/// The same with the places of this test.
+/// Applies each `(from, to)` replacement to `text`. Panics if a `from` does not occur.
 #[track_caller]
-pub(crate) fn moved(text: &str, places: &[(&str, &str)]) -> String {
-    places.iter().fold(text.to_owned(), |text, (from, to)| {
+pub(crate) fn substitute(text: &str, replacements: &[(&str, &str)]) -> String {
+    replacements.iter().fold(text.to_owned(), |text, (from, to)| {
         assert!(text.contains(from), "{from} is not in {text}");
         text.replace(from, to)
     })
 }
 
-/// A program in the foreground, which is asked to stop when the test lets go of it.
+/// A foreground process that is signaled to stop when this value is dropped.
 struct Program(Child);
 
 impl Program {
     #[track_caller]
     fn start(command: &mut Command, log: &Path, package: &str) -> Self {
-        let log = fs::File::options().create(true).append(true).open(log).expect("a log file can be made");
-        let errors = log.try_clone().expect("a file can be shared");
+        let log = fs::File::options().create(true).append(true).open(log).expect("a log file can be created");
+        let errors = log.try_clone().expect("the file handle can be cloned");
         let started = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
         Self(started.unwrap_or_else(|error| panic!("{command:?}: {error} (Debian: apt install {package})")))
     }
@@ -63,8 +63,8 @@ impl Program {
 
 impl Drop for Program {
     fn drop(&mut self) {
-        // One that has ended already needs no signal. PostgreSQL waits for its clients until the second, which Java may
-        // ignore.
+        // Errors mean that the process has already exited. On SIGTERM, PostgreSQL waits for its clients, so it needs
+        // SIGINT. Java may ignore SIGINT, so it needs SIGTERM.
         for signal in [Signal::TERM, Signal::INT] {
             let _ = kill_process(Pid::from_child(&self.0), signal);
         }
@@ -72,33 +72,34 @@ impl Drop for Program {
     }
 }
 
-/// A datacenter, a client with its leaf, and a place for a program.
-struct Stage {
+/// A datacenter, a client certificate, and a directory and an address for the program under test.
+struct Fixture {
     cluster: Cluster,
-    place: TempDir,
+    directory: TempDir,
     client: LeafFiles,
     address: SocketAddr,
 }
 
-impl Stage {
+impl Fixture {
     fn new() -> Self {
-        let (cluster, place) = (Cluster::form(1), tempfile::tempdir().expect("a directory"));
-        // Programs read their files as users of their own.
-        fs::set_permissions(place.path(), fs::Permissions::from_mode(0o755)).expect("the directory is ours");
-        let client = LeafFiles::make(&cluster, "client", place.path());
-        Self { cluster, place, client, address: free_address() }
+        let (cluster, directory) = (Cluster::form(1), tempfile::tempdir().expect("a directory"));
+        // Some programs read their files as a different user.
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))
+            .expect("the directory's mode can be set");
+        let client = LeafFiles::make(&cluster, "client", directory.path());
+        Self { cluster, directory, client, address: free_address() }
     }
 
     fn path(&self, name: &str) -> String {
-        self.place.path().join(name).display().to_string()
+        self.directory.path().join(name).display().to_string()
     }
 
     fn log(&self) -> PathBuf {
-        self.place.path().join("program.log")
+        self.directory.path().join("program.log")
     }
 
-    /// The certificate that the program shows, as PEM.
-    fn shown(&self, protocol: &[&str]) -> Result<String, String> {
+    /// Returns the certificate that the program presents, as PEM.
+    fn presented_leaf(&self, protocol: &[&str]) -> Result<String, String> {
         let mut command = Command::new("openssl");
         command.args(["s_client", "-connect", &self.address.to_string()]).args(protocol);
         let output = command.stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
@@ -107,31 +108,31 @@ impl Stage {
             .ok_or_else(|| format!("{text}\n{}", fs::read_to_string(self.log()).unwrap_or_default()))
     }
 
-    /// Rotates the root under a load of connections, until the program shows the leaf of the new one.
+    /// Rotates the root under load, and waits until the program presents a leaf under the new root.
     #[track_caller]
-    fn rotate_under(&self, load: SteadyLoad, renewal: &Renewal, protocol: &[&str]) {
+    fn rotate_under_load(&self, load: SteadyLoad, renewal: &Renewal, protocol: &[&str]) {
         load.wait_for(CONNECTIONS);
-        let former = fs::read_to_string(renewal.leaf()).expect("the leaf is there");
+        let old_leaf = fs::read_to_string(renewal.leaf()).expect("the leaf file can be read");
         self.cluster.carrack(&["ca", "rotate"]).expect_output();
-        renewal.wait_for_other(&former);
-        wait::until("the program to show the new leaf", || {
-            let shown = self.shown(protocol)?;
+        renewal.wait_for_other(&old_leaf);
+        wait::until("the program to present the new leaf", || {
+            let presented = self.presented_leaf(protocol)?;
             let leaf = fs::read_to_string(renewal.leaf()).map_err(|error| error.to_string())?;
-            wait::holds(leaf.starts_with(&shown) && !former.starts_with(&shown), || renewal.log())
+            wait::holds(leaf.starts_with(&presented) && !old_leaf.starts_with(&presented), || renewal.log())
         });
         load.wait_for(CONNECTIONS);
         load.expect_no_failure();
     }
 
-    fn ask_https(&self, renewal: &Renewal) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
+    fn https_probe(&self, renewal: &Renewal) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
         let (address, roots, client) = (self.address, renewal.file("roots.pem"), self.client.clone());
         move || ask_https(address, &roots, &client)
     }
 
     #[track_caller]
-    fn wait_until_served(&self, ask: impl Fn() -> Result<(), String>) {
+    fn wait_until_served(&self, query: impl Fn() -> Result<(), String>) {
         wait::until("the program to serve", || {
-            ask().map_err(|why| format!("{why}\n{}", fs::read_to_string(self.log()).unwrap_or_default()))
+            query().map_err(|error| format!("{error}\n{}", fs::read_to_string(self.log()).unwrap_or_default()))
         });
     }
 }
@@ -144,40 +145,46 @@ fn first_certificate(text: &str) -> Option<String> {
 
 #[test]
 fn nginx_serves_through_a_rotation() {
-    let stage = Stage::new();
-    let (configuration, directory, address) = (stage.path("nginx.conf"), stage.path("web"), stage.address.to_string());
-    let places = [("/var/lib/carrack-certs/web", directory.as_str()), ("8443", &address)];
-    let page = moved(&pasted(PAGE, "nginx")[0], &places);
+    let fixture = Fixture::new();
+    let (configuration, directory, address) =
+        (fixture.path("nginx.conf"), fixture.path("web"), fixture.address.to_string());
+    let replacements = [("/var/lib/carrack-certs/web", directory.as_str()), ("8443", &address)];
+    let page = substitute(&code_blocks(GUIDE, "nginx")[0], &replacements);
     let whole = format!(
         "daemon off;\npid {};\nerror_log stderr;\nevents {{}}\nhttp {{\naccess_log off;\n{page}}}\n",
-        stage.path("nginx.pid")
+        fixture.path("nginx.pid")
     );
-    fs::write(&configuration, whole).expect("it is written");
-    // It is not there yet when the files are: it hears of them a minute later, or with the next ones.
+    fs::write(&configuration, whole).expect("the file can be written");
+    // nginx is not running when the first files are written, so that reload fails. The hook runs again after a minute,
+    // or when the files next change.
     let reload = format!("nginx -c {configuration} -s reload");
-    let renewal = Renewal::start(&stage.cluster, "web", Path::new(&directory), &["--exec", &reload]);
+    let renewal = Renewal::start(&fixture.cluster, "web", Path::new(&directory), &["--exec", &reload]);
     renewal.wait_for_other("");
-    let _nginx = Program::start(Command::new("nginx").args(["-c", &configuration]), &stage.log(), "nginx");
-    stage.wait_until_served(stage.ask_https(&renewal));
-    stage.rotate_under(SteadyLoad::start(stage.ask_https(&renewal)), &renewal, &[]);
+    let _nginx = Program::start(Command::new("nginx").args(["-c", &configuration]), &fixture.log(), "nginx");
+    fixture.wait_until_served(fixture.https_probe(&renewal));
+    fixture.rotate_under_load(SteadyLoad::start(fixture.https_probe(&renewal)), &renewal, &[]);
 }
 
 #[test]
 fn haproxy_serves_through_a_rotation() {
-    let stage = Stage::new();
-    let (configuration, directory, address) = (stage.path("haproxy.cfg"), stage.path("web"), stage.address.to_string());
-    let page = moved(&pasted(PAGE, "HAProxy")[0], &[("/var/lib/carrack-certs/web", &directory), (":8443", &address)]);
-    fs::write(&configuration, page).expect("it is written");
-    let pid = stage.path("haproxy.pid");
-    let renewal = Renewal::start(&stage.cluster, "web", Path::new(&directory), &["--signal", &format!("USR2:{pid}")]);
+    let fixture = Fixture::new();
+    let (configuration, directory, address) =
+        (fixture.path("haproxy.cfg"), fixture.path("web"), fixture.address.to_string());
+    let page = substitute(
+        &code_blocks(GUIDE, "HAProxy")[0],
+        &[("/var/lib/carrack-certs/web", &directory), (":8443", &address)],
+    );
+    fs::write(&configuration, page).expect("the file can be written");
+    let pid = fixture.path("haproxy.pid");
+    let renewal = Renewal::start(&fixture.cluster, "web", Path::new(&directory), &["--signal", &format!("USR2:{pid}")]);
     renewal.wait_for_other("");
     let mut haproxy = Command::new("haproxy");
-    let _haproxy = Program::start(haproxy.args(["-W", "-p", &pid, "-f", &configuration]), &stage.log(), "haproxy");
-    stage.wait_until_served(stage.ask_https(&renewal));
-    stage.rotate_under(SteadyLoad::start(stage.ask_https(&renewal)), &renewal, &[]);
+    let _haproxy = Program::start(haproxy.args(["-W", "-p", &pid, "-f", &configuration]), &fixture.log(), "haproxy");
+    fixture.wait_until_served(fixture.https_probe(&renewal));
+    fixture.rotate_under_load(SteadyLoad::start(fixture.https_probe(&renewal)), &renewal, &[]);
 }
 
-/// PostgreSQL's programs. It refuses to run as root, and has a user of its own.
+/// The PostgreSQL binaries. PostgreSQL refuses to run as root, so `user` is the UID and GID of `postgres` in that case.
 struct Postgres {
     programs: PathBuf,
     user: Option<(u32, u32)>,
@@ -191,7 +198,7 @@ impl Postgres {
             versions.map(|version| version.path().join("bin")).find(|programs| programs.join("initdb").exists());
         let number = |flag: &str| {
             let output = Command::new("id").args([flag, "postgres"]).output().expect("id runs");
-            String::from_utf8_lossy(&output.stdout).trim().parse().expect("there is a user postgres")
+            String::from_utf8_lossy(&output.stdout).trim().parse().expect("the user postgres exists")
         };
         let programs = programs.expect("PostgreSQL is installed (Debian: apt install postgresql)");
         Self { programs, user: getuid().is_root().then(|| (number("-u"), number("-g"))) }
@@ -209,80 +216,83 @@ impl Postgres {
 
 #[test]
 fn postgresql_serves_through_a_rotation() {
-    let stage = Stage::new();
+    let fixture = Fixture::new();
     let postgres = Postgres::find();
-    let (data, password) = (stage.path("database/data"), stage.path("password"));
-    fs::create_dir(stage.path("database")).expect("a directory can be made");
+    let (data, password) = (fixture.path("database/data"), fixture.path("password"));
+    fs::create_dir(fixture.path("database")).expect("a directory can be created");
     if let Some((user, group)) = postgres.user {
-        std::os::unix::fs::chown(stage.path("database"), Some(user), Some(group)).expect("it is handed over");
+        std::os::unix::fs::chown(fixture.path("database"), Some(user), Some(group))
+            .expect("the directory's owner can be changed");
     }
-    fs::write(&password, "secret\n").expect("it is written");
+    fs::write(&password, "secret\n").expect("the file can be written");
     let file = format!("--pwfile={password}");
-    let made =
-        postgres.command("initdb").args(["-D", &data, "-U", "app", &file, "--no-sync"]).output().expect("it runs");
-    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let initialized =
+        postgres.command("initdb").args(["-D", &data, "-U", "app", &file, "--no-sync"]).output().expect("initdb runs");
+    assert!(initialized.status.success(), "{}", String::from_utf8_lossy(&initialized.stderr));
 
-    let names = pasted(PAGE, "Host names").concat();
+    let names = code_blocks(GUIDE, "Host names").concat();
     let names: Vec<&str> = names.split_whitespace().skip(1).collect();
-    stage.cluster.carrack(&names).expect_output();
-    let page = pasted(PAGE, "PostgreSQL");
+    fixture.cluster.carrack(&names).expect_output();
+    let page = code_blocks(GUIDE, "PostgreSQL");
     let [settings, clients, get, _agent, _capabilities, psql] = page.as_slice() else {
-        panic!("other blocks: {page:#?}")
+        panic!("expected six code blocks, found {page:#?}")
     };
-    let directory = stage.path("db");
-    let settings = moved(settings, &[("/var/lib/carrack-certs/db", &directory)]);
-    let (host, port) = (stage.address.ip(), stage.address.port());
+    let directory = fixture.path("db");
+    let settings = substitute(settings, &[("/var/lib/carrack-certs/db", &directory)]);
+    let (host, port) = (fixture.address.ip(), fixture.address.port());
     let settings =
         format!("{settings}listen_addresses = '{host}'\nport = {port}\nunix_socket_directories = ''\nfsync = off\n");
-    fs::write(format!("{data}/postgresql.conf"), settings).expect("it is written");
+    fs::write(format!("{data}/postgresql.conf"), settings).expect("the file can be written");
     let by_name = "hostssl template1 all all cert\n";
-    fs::write(format!("{data}/pg_hba.conf"), format!("{by_name}{clients}")).expect("it is written");
+    fs::write(format!("{data}/pg_hba.conf"), format!("{by_name}{clients}")).expect("the file can be written");
 
-    let signal = moved(get.trim(), &[("/var/lib/postgresql/15/main", &data)]);
-    let signal = signal.rsplit(' ').next().expect("it is the last argument").to_owned();
+    let signal = substitute(get.trim(), &[("/var/lib/postgresql/15/main", &data)]);
+    let signal = signal.rsplit(' ').next().expect("the signal is the last argument").to_owned();
     let owner = if postgres.user.is_some() { &["--owner", "postgres"][..] } else { &[] };
     let flags = [owner, &["--signal", &signal]].concat();
-    let renewal = Renewal::start(&stage.cluster, "db", Path::new(&directory), &flags);
+    let renewal = Renewal::start(&fixture.cluster, "db", Path::new(&directory), &flags);
     renewal.wait_for_other("");
-    let _postgres = Program::start(postgres.command("postgres").args(["-D", &data]), &stage.log(), "postgresql");
+    let _postgres = Program::start(postgres.command("postgres").args(["-D", &data]), &fixture.log(), "postgresql");
 
-    let connection = moved(
+    let connection = substitute(
         psql.trim().trim_start_matches("psql ").trim_matches('"'),
         &[
             ("port=5432", &format!("port={port}")),
             ("/var/lib/carrack-certs/web/roots.pem", &renewal.file("roots.pem")),
-            ("/var/lib/carrack-certs/web/web.pem", &stage.client.leaf),
-            ("/var/lib/carrack-certs/web/web.key", &stage.client.key),
+            ("/var/lib/carrack-certs/web/web.pem", &fixture.client.leaf),
+            ("/var/lib/carrack-certs/web/web.key", &fixture.client.key),
         ],
     );
     let psql = postgres.programs.join("psql");
-    let ask = move |connection: &str| {
+    let query = move |connection: &str| {
         let mut command = Command::new(&psql);
         let output = command.env("PGPASSWORD", "secret").args([connection, "-tAc", "select 1"]).output();
         let output = output.map_err(|error| error.to_string())?;
         wait::holds(output.stdout == b"1\n", || String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    stage.wait_until_served(|| ask(&connection));
-    let refused = ask(&connection.replace("dbname=postgres", "dbname=template1")).expect_err("there is no name in it");
+    fixture.wait_until_served(|| query(&connection));
+    let refused = query(&connection.replace("dbname=postgres", "dbname=template1"))
+        .expect_err("the client certificate does not name the database user");
     assert!(refused.contains("certificate authentication failed"), "{refused}");
-    let refused = ask(&connection.replace("db.internal", "web.internal")).expect_err("it is another host");
+    let refused = query(&connection.replace("db.internal", "web.internal"))
+        .expect_err("the server certificate is for another host name");
     assert!(refused.contains("does not match host name"), "{refused}");
-    let anonymous = connection.split(" sslcert=").next().expect("there is always a first part");
-    let refused = ask(&format!("{anonymous} sslcert=none")).expect_err("a certificate is wanted");
+    let anonymous = connection.split(" sslcert=").next().expect("split yields at least one part");
+    let refused = query(&format!("{anonymous} sslcert=none")).expect_err("a client certificate is required");
     assert!(refused.contains("client certificate"), "{refused}");
-    stage.rotate_under(SteadyLoad::start(move || ask(&connection)), &renewal, &["-starttls", "postgres"]);
+    fixture.rotate_under_load(SteadyLoad::start(move || query(&connection)), &renewal, &["-starttls", "postgres"]);
 }
 
 #[test]
-fn java_takes_the_key_store_as_it_is() {
-    let stage = Stage::new();
-    let (directory, password) = (stage.path("web"), stage.path("web.password"));
-    fs::write(&password, "pass word 1\n").expect("it is written");
+fn java_loads_the_pkcs12_key_store_unchanged() {
+    let fixture = Fixture::new();
+    let (directory, password) = (fixture.path("web"), fixture.path("web.password"));
+    fs::write(&password, "pass word 1\n").expect("the file can be written");
     let flags = ["--pkcs12-password-file", &password];
-    let renewal = Renewal::start(&stage.cluster, "web", Path::new(&directory), &flags);
+    let renewal = Renewal::start(&fixture.cluster, "web", Path::new(&directory), &flags);
     renewal.wait_for_other("");
-    let page = moved(
-        &pasted(PAGE, "Java")[0],
+    let page = substitute(
+        &code_blocks(GUIDE, "Java")[0],
         &[("/etc/web/keystore.password", &password), ("/var/lib/carrack-certs/web/", &format!("{directory}/"))],
     );
     let (list, serve) = page.split_once('\n').expect("two commands");
@@ -300,8 +310,8 @@ fn java_takes_the_key_store_as_it_is() {
     assert!(listed.contains("root-1, ") && listed.contains("trustedCertEntry"), "{listed}");
 
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/foreign/Server.java");
-    let port = format!("exec java -Dport={} ", stage.address.port());
-    let serve = moved(serve.trim(), &[("java ", &port), ("Server.java", source)]);
-    let _java = Program::start(&mut shell(&serve), &stage.log(), "default-jdk-headless");
-    stage.wait_until_served(stage.ask_https(&renewal));
+    let port = format!("exec java -Dport={} ", fixture.address.port());
+    let serve = substitute(serve.trim(), &[("java ", &port), ("Server.java", source)]);
+    let _java = Program::start(&mut shell(&serve), &fixture.log(), "default-jdk-headless");
+    fixture.wait_until_served(fixture.https_probe(&renewal));
 }

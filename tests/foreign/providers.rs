@@ -1,5 +1,5 @@
-//! The root moves from the servers to OpenBao, to Vault, into an HSM and back, while 200 workloads shake hands without
-//! a pause. And a company's CA signs a root whose key never was in a file.
+//! The root moves from the servers to OpenBao, to Vault, to an HSM and back, while 200 workloads continuously perform
+//! mTLS handshakes. A second test has a company's CA sign a root whose key never leaves the servers.
 
 mod vault_rotations;
 
@@ -23,7 +23,7 @@ const PIN: &str = "471100";
 #[test]
 #[ignore = "run by .ci/full providers"]
 fn the_root_moves_between_all_providers_and_no_handshake_fails() {
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let (hsm, module) = (Hsm::new(directory.path()), softhsm());
     let cluster = Cluster::form_of(&hsm.program, 3);
     let mut agent = Agent::new("host", directory.path());
@@ -31,13 +31,13 @@ fn the_root_moves_between_all_providers_and_no_handshake_fails() {
     agent.wait_until_ready();
     let workloads = agent.client().with_token(&cluster.token);
     let mesh = Mesh::start(std::slice::from_ref(&workloads), WORKLOADS);
-    let story = Story { cluster, mesh, workloads, directory: directory.path().to_owned() };
+    let fixture = Fixture { cluster, mesh, workloads, directory: directory.path().to_owned() };
 
     let (openbao, vault) = (VaultServer::start(&openbao()), VaultServer::start(&vault()));
-    let at_openbao = story.move_to_openbao(&openbao);
-    let at_vault = story.move_to_vault(&vault);
-    story.issues_without(&vault);
-    let in_hsm = story.move_to(
+    let at_openbao = fixture.move_to_openbao(&openbao);
+    let at_vault = fixture.move_to_vault(&vault);
+    fixture.expect_issuance_without(&vault);
+    let in_hsm = fixture.move_to(
         "an HSM",
         &[
             "Provider=pkcs11",
@@ -46,13 +46,13 @@ fn the_root_moves_between_all_providers_and_no_handshake_fails() {
             &format!("PinFile={}", hsm.pin.display()),
         ],
     );
-    let on_servers = story.move_to("the servers", &["Provider=consul"]);
+    let on_servers = fixture.move_to("the servers", &["Provider=consul"]);
     let roots = [at_openbao, at_vault, in_hsm, on_servers];
     assert!(roots.iter().all(|root| roots.iter().filter(|other| *other == root).count() == 1), "{roots:?}");
-    assert!(story.mesh.shaken() > 500, "{} handshakes", story.mesh.shaken());
+    assert!(fixture.mesh.shaken() > 500, "{} handshakes", fixture.mesh.shaken());
 }
 
-struct Story {
+struct Fixture {
     cluster: Cluster,
     mesh: Mesh,
     /// The agent's API.
@@ -60,7 +60,7 @@ struct Story {
     directory: PathBuf,
 }
 
-impl Story {
+impl Fixture {
     fn carrack(&self, arguments: &[&str]) -> carrack_tests::command::Ended {
         self.cluster.carrack(arguments)
     }
@@ -75,7 +75,8 @@ impl Story {
         path.display().to_string()
     }
 
-    /// The token lacks every right at first: the refusal names the policy that grants them.
+    /// Moves the root to OpenBao. The token starts without permissions, and the error message gives the required
+    /// policy.
     fn move_to_openbao(&self, openbao: &VaultServer) -> String {
         openbao.mount("connect-root");
         openbao.allow("carrack", "path \"sys/capabilities-self\" { capabilities = [\"update\"] }");
@@ -90,7 +91,7 @@ impl Story {
         self.move_to("OpenBao", &settings)
     }
 
-    /// The servers log in by a role. The mount has a root already, which is taken.
+    /// Moves the root to Vault. The servers log in with `AppRole`, and adopt the root that the mount already has.
     fn move_to_vault(&self, vault: &VaultServer) -> String {
         vault.mount("company/mesh");
         let root = json!({ "common_name": "Example Mesh Root", "key_type": "ec", "key_bits": 384, "ttl": "87600h" });
@@ -101,9 +102,10 @@ impl Story {
         vault.ask("POST", "sys/auth/approle", Some(&json!({ "type": "approle" }))).expect("an auth method");
         let role = json!({ "token_policies": ["mesh"], "token_ttl": "20s", "token_max_ttl": "40s" });
         vault.ask("POST", "auth/approle/role/carrack", Some(&role)).expect("a role");
-        let id = vault.ask("GET", "auth/approle/role/carrack/role-id", None).expect("an id")["data"]["role_id"].clone();
+        let id =
+            vault.ask("GET", "auth/approle/role/carrack/role-id", None).expect("a role ID")["data"]["role_id"].clone();
         let secret = vault.ask("POST", "auth/approle/role/carrack/secret-id", Some(&json!({}))).expect("a secret");
-        let secret = self.write("secret-id", secret["data"]["secret_id"].as_str().expect("a text"));
+        let secret = self.write("secret-id", secret["data"]["secret_id"].as_str().expect("the secret ID is a string"));
         let method = json!({ "Type": "approle", "Params": { "role_id": id, "secret_id_file_path": secret } });
         let (address, method) = (format!("Address={}", vault.address), format!("AuthMethod={method}"));
         let settings = ["Provider=vault", &address, "RootPKIPath=company/mesh", &method];
@@ -112,30 +114,30 @@ impl Story {
         self.move_to("Vault", &settings)
     }
 
-    /// While nobody answers there, leaves are issued, and the status says until when.
-    fn issues_without(&self, vault: &VaultServer) {
-        // The leader alone watches the provider.
+    /// Checks that issuance continues while Vault is unreachable, and that the status says for how long.
+    fn expect_issuance_without(&self, vault: &VaultServer) {
+        // Only the leader monitors the provider.
         let status = || self.cluster.leading().carrack(&self.cluster.token, &["status"]).output_or_reason();
         vault.pause();
-        let told = wait::until_within("the status to name the silent provider", PATIENCE, || {
+        let report = wait::until_within("the status to report the unreachable provider", PATIENCE, || {
             let status = status()?;
             wait::holds(status.contains("leaves are issued without it until"), || status.clone())?;
             Ok(status)
         });
-        assert!(told.contains("company/mesh"), "{told}");
+        assert!(report.contains("company/mesh"), "{report}");
         let leaf = wait::until("a leaf", || self.workloads.read("/v1/agent/connect/ca/leaf/late"));
         assert!(leaf["CertPEM"].is_string(), "{leaf}");
         vault.resume();
-        wait::until_within("the status to be good again", PATIENCE, || {
+        wait::until_within("the status to stop reporting the provider", PATIENCE, || {
             let status = status()?;
             wait::holds(!status.contains("leaves are issued without it"), || status.clone())
         });
     }
 
-    /// Moves the root, and waits until no leaf in use is under the former one; the new root.
-    fn move_to(&self, place: &str, settings: &[&str]) -> String {
+    /// Moves the root, and waits until no leaf in use chains to the old root. Returns the ID of the new root.
+    fn move_to(&self, provider: &str, settings: &[&str]) -> String {
         self.carrack(&[&["ca", "config"], settings].concat()).expect_output();
-        let active = wait::until_within(&format!("the root to be in {place}"), PATIENCE, || {
+        let active = wait::until_within(&format!("the root to be in {provider}"), PATIENCE, || {
             let status = self.status()?;
             wait::holds(status["Rotation"].is_null(), || status["Rotation"].to_string())?;
             let roots = status["Roots"].as_array().cloned().unwrap_or_default();
@@ -146,13 +148,16 @@ impl Story {
             let active = roots.iter().find(|root| root["Phase"] == "active").ok_or("no root is active")?;
             Ok(active["ID"].as_str().unwrap_or_default().to_owned())
         });
-        let (shaken, failures) = (self.mesh.shaken(), self.mesh.failures());
-        assert!(failures.is_empty(), "to {place}, after {shaken} handshakes: {failures:#?}");
+        let (handshakes, failures) = (self.mesh.shaken(), self.mesh.failures());
+        assert!(
+            failures.is_empty(),
+            "handshakes failed in the move to {provider}, after {handshakes} handshakes: {failures:#?}"
+        );
         active
     }
 }
 
-/// An HSM in software, with one token. Servers find it by their environment.
+/// A `SoftHSM` instance with one token. `program` runs carrack with the environment variable that points to it.
 struct Hsm {
     program: PathBuf,
     pin: PathBuf,
@@ -161,14 +166,14 @@ struct Hsm {
 impl Hsm {
     fn new(directory: &Path) -> Self {
         let (tokens, configuration) = (directory.join("tokens"), directory.join("softhsm2.conf"));
-        fs::create_dir(&tokens).expect("a directory can be made");
+        fs::create_dir(&tokens).expect("a directory can be created");
         let text = format!("directories.tokendir = {}\nobjectstore.backend = file\n", tokens.display());
         fs::write(&configuration, text).expect("a file can be written");
-        let mut made = Command::new("softhsm2-util");
-        made.args(["--init-token", "--free", "--label", "roots", "--so-pin", "12345678", "--pin", PIN]);
-        let made =
-            made.env("SOFTHSM2_CONF", &configuration).output().expect("softhsm2-util (Debian: apt install softhsm2)");
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        let mut init = Command::new("softhsm2-util");
+        init.args(["--init-token", "--free", "--label", "roots", "--so-pin", "12345678", "--pin", PIN]);
+        let init =
+            init.env("SOFTHSM2_CONF", &configuration).output().expect("softhsm2-util (Debian: apt install softhsm2)");
+        assert!(init.status.success(), "{}", String::from_utf8_lossy(&init.stderr));
         let (pin, program) = (directory.join("pin"), directory.join("carrack-with-hsm"));
         fs::write(&pin, format!("{PIN}\n")).expect("a file can be written");
         let (configuration, carrack) = (configuration.display(), binary::carrack().display());
@@ -177,7 +182,7 @@ impl Hsm {
     }
 }
 
-/// Its library, which Debian keeps in one of two places.
+/// Returns the path of the `SoftHSM` library, which Debian installs in one of two directories.
 fn softhsm() -> &'static str {
     let known = ["/usr/lib/softhsm/libsofthsm2.so", "/usr/lib/x86_64-linux-gnu/softhsm/libsofthsm2.so"];
     known
@@ -197,27 +202,27 @@ fn openbao() -> PathBuf {
     python.run(script, &[]).expect("OpenBao is installed").into()
 }
 
-/// A ceremony: the request leaves the servers, the company's CA signs it, the certificate comes back.
+/// The servers generate a CSR, the company's CA signs it, and the operator imports the certificate.
 #[test]
 #[ignore = "run by .ci/full providers"]
-fn a_company_signs_a_root_whose_key_is_in_no_file() {
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
+fn a_company_ca_signs_a_root_whose_key_never_leaves_the_servers() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let path = |name: &str| directory.path().join(name).display().to_string();
     let cluster = Cluster::form(3);
     let carrack = |arguments: &[&str]| cluster.carrack(arguments);
     let request = path("root.csr");
-    let told = carrack(&["ca", "csr", "--out", &request]).expect_output();
-    assert!(told.contains("path length 2 or more"), "{told}");
-    let first = fs::read(&request).expect("the request is written");
+    let report = carrack(&["ca", "csr", "--out", &request]).expect_output();
+    assert!(report.contains("path length 2 or more"), "{report}");
+    let first = fs::read(&request).expect("the CSR file can be read");
     cluster.servers.iter().for_each(|server| assert!(server.is_running()));
     carrack(&["ca", "csr", "--out", &request]).expect_output();
-    assert_eq!(fs::read(&request).expect("it is written again"), first, "the same request waits");
+    assert_eq!(fs::read(&request).expect("the CSR file can be read"), first, "expected the same pending CSR");
 
     let (root, key, signed) = (path("company.pem"), path("company.key"), path("mesh.pem"));
     let own = ["-subj", "/O=Example/CN=Example Root", "-addext", "basicConstraints=critical,CA:TRUE"];
-    let made = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-384", "-nodes", "-days", "7300"];
+    let generate = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-384", "-nodes", "-days", "7300"];
     expect_openssl(
-        &[&made[..], &own, &["-addext", "keyUsage=critical,keyCertSign,cRLSign", "-keyout", &key, "-out", &root]]
+        &[&generate[..], &own, &["-addext", "keyUsage=critical,keyCertSign,cRLSign", "-keyout", &key, "-out", &root]]
             .concat(),
     );
     fs::write(path("index.txt"), "").expect("a file can be written");

@@ -1,4 +1,4 @@
-//! py-consul 1.8.0, unmodified, from the first token on, and beside an agent.
+//! The unmodified py-consul 1.8.0 against a server, starting with the ACL bootstrap, and against an agent.
 
 use carrack_tests::{
     agent::Agent,
@@ -10,9 +10,9 @@ use carrack_tests::{
 use serde_json::json;
 
 #[test]
-fn py_consul_bootstraps_makes_tokens_policies_and_intentions_gets_leaves_and_waits_for_changes() {
+fn py_consul_manages_acls_and_intentions_gets_leaves_and_uses_blocking_queries() {
     let python = Python::with_clients().expect("the clients can be installed");
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let mut server = Server::new("a", directory.path());
     server.flags.push("--without-recovery".into());
     server.start(Start::Bootstrap);
@@ -21,13 +21,13 @@ fn py_consul_bootstraps_makes_tokens_policies_and_intentions_gets_leaves_and_wai
     let secret = python
         .run(concat!(include_str!("py_consul_common.py"), include_str!("py_consul.py")), &["127.0.0.1", &port, &raft])
         .unwrap();
-    let status = server.status(&secret).expect("the token that py-consul made is good");
+    let status = server.status(&secret).expect("the bootstrap token is valid");
     assert_eq!(status["Leader"]["NodeName"], "a", "{status}");
     assert!(!server.log().contains("panicked"), "{}", server.log());
 }
 
 #[test]
-fn py_consul_writes_auth_methods_and_binding_rules_and_logs_in_by_them() {
+fn py_consul_creates_auth_methods_and_binding_rules_and_logs_in() {
     let python = Python::with_clients().expect("the clients can be installed");
     let (cluster, platform) = (Cluster::form(1), Platform::new());
     let port = cluster.any().http.port().to_string();
@@ -42,7 +42,7 @@ fn py_consul_writes_auth_methods_and_binding_rules_and_logs_in_by_them() {
 fn py_consul_gets_roots_leaves_and_verdicts_from_an_agent() {
     let python = Python::with_clients().expect("the clients can be installed");
     let cluster = Cluster::form(1);
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let mut agent = Agent::new("n1", directory.path());
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();

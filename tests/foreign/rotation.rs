@@ -1,5 +1,5 @@
-//! What is served while one root follows another, for verifiers that know only one of the two: each pair of kinds of
-//! keys, and roots that a company's own CA has signed.
+//! Chains served during a root rotation must verify for clients that trust only the old or only the new root. The tests
+//! cover each pair of key types, and roots that a company's CA has signed.
 
 use std::path::Path;
 
@@ -13,27 +13,27 @@ use carrack_tests::{
     wait,
 };
 
-/// OpenSSL verifies a leaf by these roots alone, for either side of a handshake.
-fn expect_by_openssl(served: &ServedFiles, roots: &str, options: &[&str]) {
+/// Verifies a leaf with OpenSSL against only `roots`, as a TLS server and as a TLS client.
+fn expect_openssl_verifies(served: &ServedFiles, roots: &str, options: &[&str]) {
     for purpose in ["sslserver", "sslclient"] {
-        let how = ["verify", "-x509_strict", "-purpose", purpose, "-no-CApath", "-CAfile", roots];
-        let what = ["-untrusted", &*served.chain, &*served.leaf];
-        let verified = expect_openssl(&[&how[..], options, &what].concat());
+        let verify = ["verify", "-x509_strict", "-purpose", purpose, "-no-CApath", "-CAfile", roots];
+        let chain_arguments = ["-untrusted", &*served.chain, &*served.leaf];
+        let verified = expect_openssl(&[&verify[..], options, &chain_arguments].concat());
         assert_eq!(verified, format!("{}: OK\n", served.leaf));
     }
 }
 
-/// OpenSSL and GnuTLS do.
+/// Verifies a leaf with both OpenSSL and GnuTLS.
 fn expect_verified(served: &ServedFiles, roots: &str, options: &[&str]) {
-    expect_by_openssl(served, roots, options);
+    expect_openssl_verifies(served, roots, options);
     assert_trusted(&served.full, roots);
 }
 
 #[test]
-fn openssl_gnutls_and_python_follow_the_bridge_between_each_pair_of_kinds_of_keys() {
+fn openssl_gnutls_and_python_verify_cross_signing_for_each_pair_of_key_types() {
     let python = Python::with_clients().expect("the clients can be installed");
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
-    let (ca, mut for_python) = (MeshCa::default(), Vec::new());
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let (ca, mut python_arguments) = (MeshCa::default(), Vec::new());
     let old = KeyKind::CLASSICAL.map(|kind| (kind, ca.mesh(kind)));
     let new = KeyKind::CLASSICAL.map(|kind| (kind, ca.mesh(kind)));
     for (old_kind, old) in &old {
@@ -43,24 +43,23 @@ fn openssl_gnutls_and_python_follow_the_bridge_between_each_pair_of_kinds_of_key
             let without = ca.write_served(None, new, &directory.join("without"));
             let old_root = write_roots(&[&old.root], &directory, "old.pem");
             let new_root = write_roots(&[&new.root], &directory, "new.pem");
-            // Python's cryptography accepts no Ed25519 key in a chain, as it follows the rules of the web's CAs.
+            // Python's `cryptography` follows the Web PKI rules, so it rejects Ed25519 keys in a chain.
             let is_for_python = ![old_kind, new_kind].contains(&&KeyKind::Ed25519);
             for (served, root) in [(&served, &old_root), (&served, &new_root), (&without, &new_root)] {
                 expect_verified(served, root, &[]);
                 let files = [root, &served.chain, &served.leaf, &served.identity].map(Clone::clone);
-                for_python.extend(files.into_iter().filter(|_| is_for_python));
+                python_arguments.extend(files.into_iter().filter(|_| is_for_python));
             }
             let refused =
                 openssl(&["verify", "-no-CApath", "-CAfile", &old_root, "-untrusted", &without.chain, &without.leaf]);
             assert_ne!(refused.0, Some(0), "{}", refused.1);
         }
     }
-    let files: Vec<&str> = for_python.iter().map(String::as_str).collect();
+    let files: Vec<&str> = python_arguments.iter().map(String::as_str).collect();
     python.run(include_str!("chains_verify.py"), &files).unwrap();
 }
 
-/// A company's root, and a CA for the mesh that it has signed: made by `openssl`, with names as Active Directory gives
-/// them.
+/// A company's root, and a mesh CA that it has signed. `openssl` generates both, with Active Directory style names.
 struct Company {
     root: String,
     mesh_key: String,
@@ -71,11 +70,11 @@ const EXTENSIONS: &str = "basicConstraints = critical,CA:TRUE,pathlen:2\nkeyUsag
                           subjectKeyIdentifier = hash\nauthorityKeyIdentifier = keyid:always\nnameConstraints = critical,permitted;DNS:example.org\n";
 
 impl Company {
-    fn make(directory: &Path, mesh_key: &[&str]) -> Self {
+    fn generate(directory: &Path, mesh_key: &[&str]) -> Self {
         let path = |name: &str| directory.join(name).display().to_string();
         let (root_key, root, csr) = (path("root.key"), path("root.pem"), path("mesh.csr"));
         let (key, mesh, extensions) = (path("mesh.key"), path("mesh.pem"), path("extensions"));
-        std::fs::create_dir_all(directory).expect("a directory can be made");
+        std::fs::create_dir_all(directory).expect("a directory can be created");
         std::fs::write(&extensions, EXTENSIONS).expect("a file can be written");
         let new = [
             "req",
@@ -103,16 +102,16 @@ impl Company {
         ]);
         let sign = ["x509", "-req", "-in", &csr, "-CA", &root, "-CAkey", &root_key, "-CAcreateserial", "-days", "3000"];
         expect_openssl(&[&sign[..], &["-extfile", &extensions, "-out", &mesh]].concat());
-        let read = |path: &str| std::fs::read_to_string(path).expect("openssl has written it");
+        let read = |path: &str| std::fs::read_to_string(path).expect("openssl has written the file");
         Self { mesh_key: read(&key), mesh: read(&mesh), root }
     }
 }
 
 #[test]
-fn a_companys_ca_made_by_openssl_becomes_a_root_and_is_crossed_both_ways() {
+fn a_company_ca_from_openssl_becomes_a_root_and_cross_signs_in_both_directions() {
     let python = Python::with_clients().expect("the clients can be installed");
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
-    let (ca, mut for_python) = (MeshCa::default(), Vec::new());
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let (ca, mut python_arguments) = (MeshCa::default(), Vec::new());
     let own = ca.mesh(KeyKind::EcP256);
     let own_root = write_roots(&[&own.root], directory.path(), "own.pem");
     let kinds: [(&str, &[&str]); 3] = [
@@ -122,8 +121,8 @@ fn a_companys_ca_made_by_openssl_becomes_a_root_and_is_crossed_both_ways() {
     ];
     for (kind, mesh_key) in kinds {
         let directory = directory.path().join(kind);
-        let company = Company::make(&directory, mesh_key);
-        let top = std::fs::read_to_string(&company.root).expect("openssl has written it");
+        let company = Company::generate(&directory, mesh_key);
+        let top = std::fs::read_to_string(&company.root).expect("openssl has written the file");
         let supplied = ca.import(&company.mesh_key, &format!("{}{top}", company.mesh));
         let anchor = write_roots(&[&supplied.root], &directory, "anchor.pem");
         let bundle = write_roots(&[&own.root, &supplied.root], &directory, "bundle.pem");
@@ -132,7 +131,7 @@ fn a_companys_ca_made_by_openssl_becomes_a_root_and_is_crossed_both_ways() {
         let to_supplied = ca.write_served(own_in_bundle, &supplied, &directory.join("to"));
         let from_supplied = ca.write_served(supplied_in_bundle, &own, &directory.join("from"));
         let pruned = ca.write_served(Some((&supplied, IsInBundle(false))), &own, &directory.join("pruned"));
-        // OpenSSL ends a chain at an anchor that is not self-signed only with this flag.
+        // OpenSSL accepts a trust anchor that is not self-signed only with this flag.
         let partial = ["-partial_chain"];
         for (served, root, options) in [
             (&alone, &company.root, &[][..]),
@@ -148,53 +147,60 @@ fn a_companys_ca_made_by_openssl_becomes_a_root_and_is_crossed_both_ways() {
         ] {
             expect_verified(served, root, options);
             let files = [root, &served.chain, &served.leaf, &served.identity].map(Clone::clone);
-            for_python.extend(files.into_iter().filter(|_| kind != "ed25519"));
+            python_arguments.extend(files.into_iter().filter(|_| kind != "ed25519"));
         }
-        // GnuTLS would have to leave out what follows the bridge, and does so only with the whole bundle.
-        expect_by_openssl(&from_supplied, &own_root, &[]);
+        // GnuTLS would have to ignore the certificates after the cross-signed one. It does that only with the full
+        // bundle.
+        expect_openssl_verifies(&from_supplied, &own_root, &[]);
     }
-    let files: Vec<&str> = for_python.iter().map(String::as_str).collect();
+    let files: Vec<&str> = python_arguments.iter().map(String::as_str).collect();
     python.run(include_str!("chains_verify.py"), &files).unwrap();
 }
 
-/// What an operator does who has a company's root: two keys of the configuration, from files.
+/// An operator imports a company's CA by setting `PrivateKey` and `RootCert` from files.
 #[test]
-fn an_operator_brings_a_companys_ca_and_openssl_verifies_a_leaf_under_it() {
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
-    let company =
-        Company::make(&directory.path().join("company"), &["-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-384"]);
+fn an_operator_imports_a_company_ca_and_openssl_verifies_a_leaf_under_it() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let company = Company::generate(
+        &directory.path().join("company"),
+        &["-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-384"],
+    );
     let path = |name: &str| directory.path().join(name).display().to_string();
     let (key, certificates) = (path("mesh.key"), path("mesh.pem"));
-    let top = std::fs::read_to_string(&company.root).expect("openssl has written it");
+    let top = std::fs::read_to_string(&company.root).expect("openssl has written the file");
     std::fs::write(&key, &company.mesh_key).expect("a file can be written");
     std::fs::write(&certificates, format!("{}{top}", company.mesh)).expect("a file can be written");
     let cluster = Cluster::form(1);
     let client = cluster.any().client().with_token(&cluster.token);
-    let get = |path: &str| client.send("GET", path, None).expect("an answer").body;
+    let get = |path: &str| client.send("GET", path, None).expect("an HTTP response").body;
     std::fs::write(path("own.pem"), get("/v1/connect/ca/roots?pem=true")).expect("a file can be written");
 
     let (key, certificates) = (format!("PrivateKey=@{key}"), format!("RootCert=@{certificates}"));
-    let cut = cluster.any().command(&cluster.token, &["ca", "config", &certificates]).run();
-    assert_eq!(cut.code, Some(1), "{}", cut.output);
-    assert!(cut.errors.contains("must provide a private key when providing a root cert"), "{}", cut.errors);
-    let shown = cluster.any().command(&cluster.token, &["ca", "config", &key, &certificates]).run();
-    assert_eq!(shown.code, Some(0), "{}", shown.errors);
-    assert!(!shown.output.contains("PRIVATE"), "{}", shown.output);
+    let without_key = cluster.any().command(&cluster.token, &["ca", "config", &certificates]).run();
+    assert_eq!(without_key.code, Some(1), "{}", without_key.output);
+    assert!(
+        without_key.errors.contains("must provide a private key when providing a root cert"),
+        "{}",
+        without_key.errors
+    );
+    let configured = cluster.any().command(&cluster.token, &["ca", "config", &key, &certificates]).run();
+    assert_eq!(configured.code, Some(0), "{}", configured.errors);
+    assert!(!configured.output.contains("PRIVATE"), "{}", configured.output);
 
-    let served = wait::until("a leaf under it", || {
+    let served = wait::until("a leaf under the company's CA", || {
         let leaf = client.read("/v1/agent/connect/ca/leaf/web")?;
         let chain = leaf["CertPEM"].as_str().unwrap_or_default().to_owned();
-        // The leaf, its issuer, the bridge, the company's certificate for the mesh.
+        // The leaf, its issuer, the cross-signed certificate and the company's mesh CA.
         wait::holds(chain.matches("BEGIN CERTIFICATE").count() == 4, || chain.clone())?;
         Ok(chain)
     });
     std::fs::write(path("served.pem"), served).expect("a file can be written");
     std::fs::write(path("bundle.pem"), get("/v1/connect/ca/roots?pem=true")).expect("a file can be written");
     let served = path("served.pem");
-    // Whoever has only the root of before, and whoever has the bundle, as OpenSSL is by default.
+    // With default OpenSSL options, the chain verifies against the old root alone and against the full bundle.
     for roots in ["own.pem", "bundle.pem"] {
-        let how = ["verify", "-x509_strict", "-purpose", "sslserver", "-no-CApath", "-CAfile", &path(roots)];
-        expect_openssl(&[&how[..], &["-untrusted", &served, &served]].concat());
+        let verify = ["verify", "-x509_strict", "-purpose", "sslserver", "-no-CApath", "-CAfile", &path(roots)];
+        expect_openssl(&[&verify[..], &["-untrusted", &served, &served]].concat());
     }
     let log = cluster.any().log();
     assert!(!log.contains("PRIVATE KEY"), "{log}");

@@ -1,6 +1,6 @@
-//! Five rotations across two datacenters of three servers each, while 500 workloads shake hands without a pause and the
-//! leader is killed once in each phase: no handshake fails, and OpenSSL, GnuTLS and Python follow every chain by the
-//! roots of before and of after.
+//! Five rotations across two datacenters of three servers each, while 500 workloads continuously perform mTLS
+//! handshakes. Each rotation kills the leader in a different phase. No handshake may fail, and OpenSSL, GnuTLS and
+//! Python must verify the chains against both the old and the new roots.
 
 use std::{
     path::Path,
@@ -28,23 +28,23 @@ use carrack_tests::{
 };
 use serde_json::{Value, json};
 
-/// The workloads beside each of the two agents.
+/// The number of workloads for each of the two agents.
 const WORKLOADS: usize = 250;
-/// A server that has started again waits for a minute for agents that spoke to the process before it.
+/// A restarted server waits one minute for the agents that were connected to its previous process.
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// What the leader is killed in.
+/// The rotation phase in which the leader is killed.
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    /// The new root is made and published.
+    /// The new root is generated and published.
     Publish,
-    /// Agents and servers get ready; the rotation is paused.
+    /// Agents and servers acknowledge the new root while the rotation is paused.
     Acknowledge,
-    /// It becomes active in the primary.
+    /// The new root becomes active in the primary.
     Activate,
-    /// The secondary follows: its own leader is killed.
+    /// The secondary switches to the new root. In this phase, the secondary's leader is killed.
     Follow,
-    /// Leaves are issued anew.
+    /// Leaves are reissued under the new root.
     Drain,
 }
 
@@ -56,38 +56,41 @@ const ROTATIONS: [(&str, Phase); 5] = [
     ("ec-p256", Phase::Drain),
 ];
 
-struct Story {
+struct Fixture {
     primary: Cluster,
     secondary: Cluster,
     mesh: Mesh,
-    /// Certificates, chains, leaves and identities for Python, which takes long to start.
-    for_python: Vec<String>,
+    /// Roots, chains, leaves and identities that Python verifies in one run at the end, because it starts slowly.
+    python_arguments: Vec<String>,
     directory: tempfile::TempDir,
 }
 
 #[test]
 #[ignore = "run by .ci/full slow"]
-fn five_rotations_under_500_workloads_with_the_leader_killed_in_each_phase_fail_no_handshake() {
+fn no_handshake_fails_when_the_leader_is_killed_in_each_rotation_phase() {
     let python = Python::with_clients().expect("the clients can be installed");
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let wan = Wan::new(Duration::from_millis(5));
     let primary = Cluster::form_primary(3, &wan);
     let secondary = Cluster::form_secondary(3, "dc2", &primary);
     let agents = [start_agent(&primary, directory.path()), start_agent(&secondary, &directory.path().join("dc2"))];
     let clients: Vec<Http> = agents.iter().map(|agent| agent.client().with_token(&primary.token)).collect();
     let mesh = Mesh::start(&clients, WORKLOADS);
-    let by_openssl = ByOpenssl::start(&mesh, directory.path());
-    let mut story = Story { primary, secondary, mesh, for_python: Vec::new(), directory };
+    let by_openssl = OpensslClient::start(&mesh, directory.path());
+    let mut fixture = Fixture { primary, secondary, mesh, python_arguments: Vec::new(), directory };
     for (number, (key, phase)) in ROTATIONS.into_iter().enumerate() {
-        story.rotate(number, key, phase);
-        let (shaken, failures) = (story.mesh.shaken(), story.mesh.failures());
-        assert!(failures.is_empty(), "rotation {number} to {key}, {phase:?}, after {shaken} handshakes: {failures:#?}");
+        fixture.rotate(number, key, phase);
+        let (handshakes, failures) = (fixture.mesh.shaken(), fixture.mesh.failures());
+        assert!(
+            failures.is_empty(),
+            "rotation {number} to {key}, {phase:?}, after {handshakes} handshakes: {failures:#?}"
+        );
     }
-    let (shaken, by_openssl) = (story.mesh.shaken(), by_openssl.end());
-    assert!(shaken > 1_000 && by_openssl > 10, "{shaken} handshakes of rustls, {by_openssl} of OpenSSL");
-    let arguments: Vec<&str> = story.for_python.iter().map(String::as_str).collect();
+    let (handshakes, by_openssl) = (fixture.mesh.shaken(), by_openssl.stop());
+    assert!(handshakes > 1_000 && by_openssl > 10, "{handshakes} handshakes of rustls, {by_openssl} of OpenSSL");
+    let arguments: Vec<&str> = fixture.python_arguments.iter().map(String::as_str).collect();
     python.run(include_str!("chains_verify.py"), &arguments).unwrap();
-    for cluster in [&story.primary, &story.secondary] {
+    for cluster in [&fixture.primary, &fixture.secondary] {
         for server in &cluster.servers {
             assert!(!server.log().contains("panicked"), "{}", server.log());
         }
@@ -101,19 +104,19 @@ fn start_agent(cluster: &Cluster, directory: &Path) -> Agent {
     agent
 }
 
-impl Story {
+impl Fixture {
     fn rotate(&mut self, number: usize, key: &str, phase: Phase) {
-        let former = self.roots_of_before();
+        let previous = self.current_roots();
         let mut body = json!({ "KeyType": key });
         if matches!(phase, Phase::Acknowledge | Phase::Activate) {
             body["PauseBefore"] = json!("activate");
         }
-        let id = self.begin(&body);
+        let id = self.start_rotation(&body);
         match phase {
             Phase::Publish => kill_leader(&mut self.primary),
             Phase::Acknowledge => {
                 self.wait_until_paused();
-                self.check_chains(number, "paused", &former);
+                self.check_chains(number, "paused", &previous);
                 kill_leader(&mut self.primary);
                 self.resume(id);
             }
@@ -127,36 +130,36 @@ impl Story {
                 kill_leader(&mut self.secondary);
             }
             Phase::Drain => {
-                self.wait_until_over(id);
+                self.wait_until_finished(id);
                 kill_leader(&mut self.primary);
             }
         }
-        self.wait_until_over(id);
+        self.wait_until_finished(id);
         self.wait_until_drained();
-        self.check_chains(number, "drained", &former);
+        self.check_chains(number, "drained", &previous);
     }
 
-    /// Begins one rotation; its id.
-    fn begin(&self, body: &Value) -> u64 {
+    /// Starts a rotation and returns its ID.
+    fn start_rotation(&self, body: &Value) -> u64 {
         let client = self.primary.any().client().with_token(&self.primary.token);
         let newest = || {
             let status = client.read("/v1/carrack/ca")?;
             Ok(status["Rotation"]["ID"].as_u64().or(status["LastRotation"]["ID"].as_u64()))
         };
-        let former = wait::until("the rotation before", newest);
-        wait::until("the rotation to begin", || {
-            // A request whose answer was lost in an election may have begun it.
-            if let Some(id) = newest()?.filter(|id| Some(*id) != former) {
+        let previous = wait::until("the ID of the previous rotation", newest);
+        wait::until("the rotation to start", || {
+            // An earlier request may have started the rotation, even though its response was lost in an election.
+            if let Some(id) = newest()?.filter(|id| Some(*id) != previous) {
                 return Ok(id);
             }
-            let answer = client.send("PUT", "/v1/carrack/ca/rotation", Some(body))?;
-            wait::holds(answer.status == 200, || answer.body.clone())?;
-            Ok(answer.json()["ID"].as_u64().expect("a rotation has an id"))
+            let response = client.send("PUT", "/v1/carrack/ca/rotation", Some(body))?;
+            wait::holds(response.status == 200, || response.body.clone())?;
+            Ok(response.json()["ID"].as_u64().expect("a rotation has an id"))
         })
     }
 
-    /// The certificates that a verifier without an agent has which has heard of nothing since.
-    fn roots_of_before(&self) -> Vec<Vec<u8>> {
+    /// Returns the current trust bundle. It stands for a verifier that has no agent and receives no later updates.
+    fn current_roots(&self) -> Vec<Vec<u8>> {
         self.mesh.hosts()[0].bundle().iter().map(|der| der.to_vec()).collect()
     }
 
@@ -165,7 +168,7 @@ impl Story {
     }
 
     fn wait_until_paused(&self) {
-        wait::until_within("the rotation to wait for nothing but an operator", PATIENCE, || {
+        wait::until_within("the rotation to be blocked only by its pause", PATIENCE, || {
             let status = self.status()?;
             let waits = status["Rotation"]["Waits"].as_array().cloned().unwrap_or_default();
             let is_paused = waits.len() == 1 && waits[0].as_str().is_some_and(|it| it.contains("paused before"));
@@ -174,9 +177,9 @@ impl Story {
     }
 
     fn resume(&self, id: u64) {
-        wait::until("the rotation to go on", || {
+        wait::until("the rotation to resume", || {
             let Err(reason) = self.primary.carrack(&["ca", "resume"]).output_or_reason() else { return Ok(()) };
-            // It is over if a request whose answer was lost has let it go on.
+            // The rotation may have finished, if an earlier request resumed it and the response was lost.
             wait::holds(self.status()?["LastRotation"]["ID"] == id, || reason)
         });
     }
@@ -191,8 +194,8 @@ impl Story {
         });
     }
 
-    fn wait_until_over(&self, id: u64) {
-        wait::until_within("the rotation to be over", PATIENCE, || {
+    fn wait_until_finished(&self, id: u64) {
+        wait::until_within("the rotation to finish", PATIENCE, || {
             let status = self.status()?;
             let last = &status["LastRotation"];
             wait::holds(status["Rotation"].is_null() && last["ID"] == id, || status["Rotation"].to_string())?;
@@ -200,26 +203,26 @@ impl Story {
         });
     }
 
-    /// Every workload shows a leaf under the active root.
+    /// Waits until every workload has a leaf under the active root.
     fn wait_until_drained(&self) {
         let active = wait::until("an active root", || {
             let status = self.status()?;
             let roots = status["Roots"].as_array().cloned().unwrap_or_default();
-            let active = roots.into_iter().find(|root| root["Phase"] == "active").ok_or("none")?;
+            let active = roots.into_iter().find(|root| root["Phase"] == "active").ok_or("no root is active")?;
             Ok(active["ID"].as_str().unwrap_or_default().to_owned())
         });
-        wait::until("every leaf to be under it", || {
+        wait::until("every leaf to be under the active root", || {
             let left = self.mesh.workloads().filter(|workload| root_of(&workload.leaf()) != active).count();
             wait::holds(left == 0, || format!("{left} leaves are under another root"))
         });
     }
 
-    /// The newest leaf of one workload of each datacenter, by OpenSSL and GnuTLS, and by Python at the end: by the
-    /// roots of before, and of now.
-    fn check_chains(&mut self, number: usize, phase: &str, former: &[Vec<u8>]) {
-        for (place, host) in self.mesh.hosts().to_vec().iter().enumerate() {
-            let directory = self.directory.path().join(format!("{number}-{phase}-{place}"));
-            std::fs::create_dir_all(&directory).expect("a directory can be made");
+    /// Verifies the newest leaf of one workload in each datacenter against the old and the current roots. OpenSSL and
+    /// GnuTLS verify it now, and Python at the end of the test.
+    fn check_chains(&mut self, number: usize, phase: &str, previous: &[Vec<u8>]) {
+        for (index, host) in self.mesh.hosts().to_vec().iter().enumerate() {
+            let directory = self.directory.path().join(format!("{number}-{phase}-{index}"));
+            std::fs::create_dir_all(&directory).expect("a directory can be created");
             let write = |name: &str, text: String| {
                 let path = directory.join(name).display().to_string();
                 std::fs::write(&path, text).expect("a file can be written");
@@ -235,14 +238,14 @@ impl Story {
             let full = write("full.pem", leaf.chain_pem.clone());
             let now = host.bundle();
             let now: Vec<&[u8]> = now.iter().map(|der| der.as_ref()).collect();
-            let before: Vec<&[u8]> = former.iter().map(Vec::as_slice).collect();
+            let before: Vec<&[u8]> = previous.iter().map(Vec::as_slice).collect();
             for roots in [write("before.pem", encode(&before)), write("now.pem", encode(&now))] {
                 for purpose in ["sslserver", "sslclient"] {
-                    let how = ["verify", "-x509_strict", "-purpose", purpose, "-no-CApath", "-CAfile", &roots];
-                    expect_openssl(&[&how[..], &["-untrusted", &chain, &leaf_file]].concat());
+                    let verify = ["verify", "-x509_strict", "-purpose", purpose, "-no-CApath", "-CAfile", &roots];
+                    expect_openssl(&[&verify[..], &["-untrusted", &chain, &leaf_file]].concat());
                 }
                 assert_trusted(&full, &roots);
-                self.for_python.extend([roots, chain.clone(), leaf_file.clone(), leaf.uri.clone()]);
+                self.python_arguments.extend([roots, chain.clone(), leaf_file.clone(), leaf.uri.clone()]);
             }
         }
     }
@@ -252,14 +255,14 @@ fn leaf_of(host: &Host, number: usize) -> Arc<Leaf> {
     host.workloads()[number].leaf()
 }
 
-/// The key id of the root above a leaf, as the API writes it.
+/// Returns the key ID of the leaf's root, in the API's format.
 fn root_of(leaf: &Leaf) -> String {
     let certificates = pem::decode_certificates(&leaf.chain_pem).expect("a chain is PEM");
     let issuer = CertificateFacts::read(certificates[1].as_bytes()).expect("an issuer can be read");
-    issuer.authority_key_id.expect("an issuer names its root").to_string()
+    issuer.authority_key_id.expect("the issuer has an authority key ID").to_string()
 }
 
-/// Kills the leader, and starts it again when another one leads.
+/// Kills the leader, and restarts it after another server is elected.
 fn kill_leader(cluster: &mut Cluster) {
     let leader = cluster.leader();
     cluster.server(&leader).kill();
@@ -271,36 +274,36 @@ fn kill_leader(cluster: &mut Cluster) {
     cluster.server(&leader).start(Start::Again);
 }
 
-/// OpenSSL as one more client: it opens connections to workloads, one after the other.
-struct ByOpenssl {
+/// An additional client that connects to one workload after another with `openssl s_client`.
+struct OpensslClient {
     is_over: Arc<AtomicBool>,
-    shaken: Arc<AtomicU64>,
+    handshakes: Arc<AtomicU64>,
     thread: thread::JoinHandle<Result<(), String>>,
 }
 
-impl ByOpenssl {
+impl OpensslClient {
     fn start(mesh: &Mesh, directory: &Path) -> Self {
-        let (is_over, shaken) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let (is_over, handshakes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (hosts, path) = (mesh.hosts().to_vec(), directory.join("openssl"));
-        std::fs::create_dir_all(&path).expect("a directory can be made");
-        let (ends, counts) = (is_over.clone(), shaken.clone());
+        std::fs::create_dir_all(&path).expect("a directory can be created");
+        let (should_stop, counter) = (is_over.clone(), handshakes.clone());
         let thread = thread::spawn(move || {
             for number in (0..WORKLOADS).cycle() {
-                if ends.load(Ordering::Relaxed) {
+                if should_stop.load(Ordering::Relaxed) {
                     break;
                 }
                 connect(&hosts[number % 2], &hosts[number / 2 % 2], number, &path)?;
-                counts.fetch_add(1, Ordering::Relaxed);
+                counter.fetch_add(1, Ordering::Relaxed);
             }
             Ok(())
         });
-        Self { is_over, shaken, thread }
+        Self { is_over, handshakes, thread }
     }
 
-    fn end(self) -> u64 {
+    fn stop(self) -> u64 {
         self.is_over.store(true, Ordering::Relaxed);
-        self.thread.join().expect("the thread ends").unwrap_or_else(|error| panic!("{error}"));
-        self.shaken.load(Ordering::Relaxed)
+        self.thread.join().expect("the OpenSSL client thread does not panic").unwrap_or_else(|error| panic!("{error}"));
+        self.handshakes.load(Ordering::Relaxed)
     }
 }
 
@@ -320,11 +323,11 @@ fn connect(from: &Host, to: &Host, number: usize, directory: &Path) -> Result<()
     command.args(["-cert", &chain, "-cert_chain", &chain, "-key", &key]);
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = child.map_err(|error| error.to_string())?;
-    let mut question = child.stdin.take().ok_or("there is no way in")?;
-    // The end of what it sends comes after the answer: the workload has taken the client's certificate by then.
-    std::io::Write::write_all(&mut question, b"?").map_err(|error| error.to_string())?;
+    let mut stdin = child.stdin.take().ok_or("the stdin of openssl is not piped")?;
+    // Keep stdin open until the response arrives. The response shows that the workload accepted the client certificate.
+    std::io::Write::write_all(&mut stdin, b"?").map_err(|error| error.to_string())?;
     let output = child.wait_with_output().map_err(|error| error.to_string())?;
-    drop(question);
+    drop(stdin);
     if output.stdout.contains(&b'!') {
         return Ok(());
     }

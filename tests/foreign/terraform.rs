@@ -41,9 +41,9 @@ impl Workspace {
         tofu.env_clear().current_dir(&self.directory).env("HOME", self.directory.path()).args(line.split(' '));
         tofu.envs([("TF_CLI_CONFIG_FILE", "tofurc"), ("TF_CLI_ARGS", "-no-color"), ("CHECKPOINT_DISABLE", "1")]);
         tofu.env("CONSUL_HTTP_ADDR", self.address.to_string()).env("CONSUL_HTTP_TOKEN", &self.token);
-        let ended = tofu.output().expect("OpenTofu runs");
-        let [output, errors] = [&ended.stdout, &ended.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-        assert!(ended.status.success(), "tofu {line}:\n{output}\n{errors}");
+        let result = tofu.output().expect("OpenTofu runs");
+        let [output, errors] = [&result.stdout, &result.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+        assert!(result.status.success(), "tofu {line}:\n{output}\n{errors}");
         output.into()
     }
 }

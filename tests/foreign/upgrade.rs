@@ -14,10 +14,10 @@ use carrack_tests::{
 use serde_json::{Value, json};
 
 const CLIENTS: usize = 4;
-/// Certificates that are issued between two steps, while servers of both builds run.
-const RECEIVED_BETWEEN: usize = 200;
-/// What every server must answer alike.
-const ANSWERS: [&str; 6] = [
+/// The number of certificates to issue between two steps of the upgrade.
+const CERTIFICATES_PER_STEP: usize = 200;
+/// Reads for which every server must return the same response.
+const COMPARED_PATHS: [&str; 6] = [
     "/v1/acl/tokens?stale",
     "/v1/acl/policies?stale",
     "/v1/connect/ca/roots?stale",
@@ -72,47 +72,47 @@ fn leadership_and_snapshots_pass_between_releases_in_both_directions() {
 fn upgrade_under_load(release: Release) {
     let released = &*release.carrack();
     let mut cluster = Cluster::form_of(released, 5);
-    let directory = tempfile::tempdir().expect("a temporary directory can be made");
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let mut agent = Agent::new("host", directory.path());
     agent.start(Some(&cluster.agent_token("host")));
     agent.wait_until_ready();
-    let mut story = Story { load: Load::start(&cluster, CLIENTS), written: 0, received: 0 };
-    story.go_on(&cluster, &agent);
+    let mut traffic = Traffic { load: Load::start(&cluster, CLIENTS), written: 0, received: 0 };
+    traffic.write_and_verify(&cluster, &agent);
 
-    // Followers first, as `carrack upgrade status` advises; the leader falls in the middle all the same.
+    // Upgrade the followers first, as `carrack upgrade status` advises. The leader is still killed partway through.
     let leader = cluster.leader();
     let mut names: Vec<String> = cluster.servers.iter().map(|server| server.name.clone()).collect();
     names.sort_by_key(|name| *name == leader);
-    let (there_and_back, last) = (names[1].clone(), names[4].clone());
+    let (downgraded, last) = (names[1].clone(), names[4].clone());
     for name in &names[..4] {
         install(cluster.server(name), None);
-        story.go_on(&cluster, &agent);
+        traffic.write_and_verify(&cluster, &agent);
         expect_refused(&finish(&cluster), &last, release);
     }
     for program in [Some(released), None] {
-        install(cluster.server(&there_and_back), program);
-        story.go_on(&cluster, &agent);
+        install(cluster.server(&downgraded), program);
+        traffic.write_and_verify(&cluster, &agent);
     }
-    // The leader is one of the new build now; one of the old build follows it, and led before.
+    // Only the leader still runs the old build. After it is killed, it rejoins a leader that runs the new build.
     kill_leader(&mut cluster);
-    story.go_on(&cluster, &agent);
+    traffic.write_and_verify(&cluster, &agent);
     install(cluster.server(&last), None);
-    story.go_on(&cluster, &agent);
+    traffic.write_and_verify(&cluster, &agent);
 
     let status = cluster.carrack(&["upgrade", "status"]).expect_output();
     assert!(status.contains("`carrack upgrade finish` raises the datacenter"), "{status}");
     cluster.carrack(&["upgrade", "finish"]).expect_output();
-    let shown = upgrade(&cluster);
-    assert_eq!(shown["FeatureLevel"], shown["NewestFeatureLevel"], "{shown}");
-    story.go_on(&cluster, &agent);
+    let levels = upgrade(&cluster);
+    assert_eq!(levels["FeatureLevel"], levels["NewestFeatureLevel"], "{levels}");
+    traffic.write_and_verify(&cluster, &agent);
     kill_leader(&mut cluster);
-    story.go_on(&cluster, &agent);
+    traffic.write_and_verify(&cluster, &agent);
 
-    expect_audited(&cluster, story.written, release);
+    expect_audited(&cluster, traffic.written, release);
 
-    let received = story.load.stop();
+    let received = traffic.load.stop();
     for server in &cluster.servers {
-        // It checks the hash chain through every record.
+        // The export verifies the hash chain of every record.
         server.carrack(&cluster.token, &["issuance", "export"]).expect_output();
     }
     for log in cluster.issuance_logs() {
@@ -124,21 +124,22 @@ fn upgrade_under_load(release: Release) {
     }
 }
 
-/// What happens all the time beside the upgrade.
-struct Story {
+/// The background load and the writes that run during the upgrade.
+struct Traffic {
     load: Load,
     written: usize,
     received: usize,
 }
 
-impl Story {
-    /// Writes one of each kind, waits for more leaves, and compares what all servers and the agent answer.
-    fn go_on(&mut self, cluster: &Cluster, agent: &Agent) {
-        self.received += RECEIVED_BETWEEN;
+impl Traffic {
+    /// Waits for more leaves, writes a policy, a token and an intention, and checks that the servers and the agent
+    /// agree.
+    fn write_and_verify(&mut self, cluster: &Cluster, agent: &Agent) {
+        self.received += CERTIFICATES_PER_STEP;
         self.load.wait_for_count(self.received);
         self.written += 1;
         let number = self.written;
-        // A write whose outcome is unknown is made again: the name of a policy is taken then.
+        // Each retry uses a new name, because an attempt with an unknown outcome may have created the policy.
         let mut tries = 0;
         let policy = write(cluster, "/v1/acl/policy", || {
             tries += 1;
@@ -151,7 +152,7 @@ impl Story {
         let intention = format!("/v1/connect/intentions/exact?source=s{number}&destination=web");
         write(cluster, &intention, || json!({ "Action": "allow" }));
         expect_equal(cluster);
-        // A token that was just made has its leaf from the agent.
+        // The agent issues a leaf for the token that was just created.
         let leaf = format!("/v1/agent/connect/ca/leaf/s{number}");
         let leaf = wait::until("a leaf from the agent", || agent.client().with_token(&secret).read(&leaf));
         assert!(leaf["ServiceURI"].as_str().is_some_and(|uri| uri.ends_with(&format!("/svc/s{number}"))), "{leaf}");
@@ -174,46 +175,46 @@ fn expect_audited(cluster: &Cluster, last: usize, release: Release) {
     cluster.carrack(&["audit", "verify"]).expect_output();
 }
 
-/// Writes by any server, again while no server leads.
+/// Sends a PUT request to any server and retries until it succeeds, for example after an election.
 #[track_caller]
 fn write(cluster: &Cluster, path: &str, mut body: impl FnMut() -> Value) -> Value {
     let client = cluster.any().client().with_token(&cluster.token);
     wait::until(path, || {
-        let answer = client.send("PUT", path, Some(&body()))?;
-        wait::holds(answer.status == 200, || format!("{} {}", answer.status, answer.body))?;
-        serde_json::from_str(&answer.body).map_err(|error| error.to_string())
+        let response = client.send("PUT", path, Some(&body()))?;
+        wait::holds(response.status == 200, || format!("{} {}", response.status, response.body))?;
+        serde_json::from_str(&response.body).map_err(|error| error.to_string())
     })
 }
 
-/// Every server answers the same, once all have applied the same.
+/// Waits until all servers have caught up and return the same responses.
 #[track_caller]
 fn expect_equal(cluster: &Cluster) {
     cluster.wait_until_caught_up();
-    for path in ANSWERS {
-        wait::until(&format!("every server to give the same answer to {path}"), || {
-            let answers = cluster.servers.iter().map(|server| {
+    for path in COMPARED_PATHS {
+        wait::until(&format!("every server to return the same response for {path}"), || {
+            let responses = cluster.servers.iter().map(|server| {
                 let client = server.client().with_token(&cluster.token);
-                client.read(path).map(|answer| (server.name.clone(), replicated(answer)))
+                client.read(path).map(|response| (server.name.clone(), replicated(response)))
             });
-            let answers: Vec<(String, Value)> = answers.collect::<Result<_, _>>()?;
-            let other = answers.iter().find(|(_, answer)| *answer != answers[0].1);
-            wait::holds(other.is_none(), || format!("{:?} and {other:?}", answers[0]))
+            let responses: Vec<(String, Value)> = responses.collect::<Result<_, _>>()?;
+            let other = responses.iter().find(|(_, response)| *response != responses[0].1);
+            wait::holds(other.is_none(), || format!("{:?} and {other:?}", responses[0]))
         });
     }
 }
 
 /// Removes the fields that each server computes for itself, such as reachability and replication lag.
-fn replicated(mut answer: Value) -> Value {
-    for object in answer.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
+fn replicated(mut response: Value) -> Value {
+    for object in response.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
         object.retain(|name, _| !["Reachable", "ReplicationLag", "Role", "AdmittedBy"].contains(&name.as_str()));
     }
-    answer
+    response
 }
 
-/// Stops a server and starts it again with another build; `None`: the one under test.
+/// Restarts a server with another build. `None` selects the build under test.
 #[track_caller]
 fn install(server: &mut Server, program: Option<&Path>) {
-    assert!(server.stop().success(), "{} did not stop well\n{}", server.name, server.log_tail());
+    assert!(server.stop().success(), "{} did not exit cleanly\n{}", server.name, server.log_tail());
     server.program = program.map(Path::to_owned);
     server.start(Start::Again);
     server.wait_until_ready();
@@ -232,9 +233,9 @@ fn upgrade(cluster: &Cluster) -> Value {
     cluster.carrack(&["upgrade", "status", "--format", "json"]).expect_json()
 }
 
-/// Asks the first server of the build under test.
+/// Runs `carrack upgrade finish` against the first server that runs the build under test.
 fn finish(cluster: &Cluster) -> Ended {
-    let new = cluster.servers.iter().find(|server| server.program.is_none()).expect("one was upgraded");
+    let new = cluster.servers.iter().find(|server| server.program.is_none()).expect("at least one server was upgraded");
     new.carrack(&cluster.token, &["upgrade", "finish"])
 }
 

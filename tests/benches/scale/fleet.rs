@@ -25,7 +25,7 @@ use serde_json::json;
 use tokio::{net::TcpSocket, task::JoinSet, time::timeout};
 
 use crate::{
-    follower::{Seen, follow},
+    follower::{StreamTracker, follow},
     issuing::{CLIENTS, text},
 };
 
@@ -34,7 +34,7 @@ const DESTINATIONS: usize = 100;
 
 /// Agents that are connected to the servers of one datacenter.
 pub(super) struct Fleet {
-    seen: Arc<Seen>,
+    tracker: Arc<StreamTracker>,
     streams: JoinSet<()>,
 }
 
@@ -54,22 +54,22 @@ impl Fleet {
             connect_agent_over(Arc::new(LoopbackHost(source)), &server, roots.clone(), &credential).await
         };
         runtime().block_on(async {
-            let (seen, mut streams) = (Arc::<Seen>::default(), JoinSet::new());
+            let (tracker, mut streams) = (Arc::<StreamTracker>::default(), JoinSet::new());
             let mut channels = stream::iter(0..agents).map(join).buffer_unordered(CLIENTS);
             while let Some(channel) = channels.try_next().await? {
                 let destination = format!("service-{}", streams.len() % DESTINATIONS);
-                streams.spawn(follow(channel, secret, vec![destination], seen.clone()));
+                streams.spawn(follow(channel, secret, vec![destination], tracker.clone()));
             }
-            timeout(wait::PATIENCE, seen.complete(agents))
+            timeout(wait::PATIENCE, tracker.complete(agents))
                 .await
                 .context("the agents did not receive their state")??;
-            Ok(Self { seen, streams })
+            Ok(Self { tracker, streams })
         })
     }
 
     /// Closes the streams. Fails if a server has closed any of them before.
     pub(super) fn disconnect(self) -> anyhow::Result<()> {
-        runtime().block_on(self.seen.open(self.streams.len()))
+        runtime().block_on(self.tracker.open(self.streams.len()))
     }
 }
 

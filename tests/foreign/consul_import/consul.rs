@@ -47,7 +47,8 @@ impl Consul {
         Self::start_with(&json!({ "connect": connect }))
     }
 
-    /// Starts an agent whose `settings` replace those of a server with ACLs and a service mesh, or add to its `ports`.
+    /// Starts a Consul agent, by default a server with ACLs and a service mesh. Each key of `settings` replaces a
+    /// top-level setting, and a key `ports.NAME` sets one port.
     pub(super) fn start_with(settings: &Value) -> Self {
         let mut process = ServerProcesses::new().expect("a directory can be created");
         let [address, gossip, raft] = [(); 3].map(|()| free_address());

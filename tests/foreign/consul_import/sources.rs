@@ -105,7 +105,9 @@ fn finishing_waits_for_the_longer_leaf_ttl_of_a_secondary() {
     assert_eq!(first["UnreachedDatacenters"][0]["Datacenter"], "dc2");
     secondary.servers[0].start(carrack_tests::server::Start::Again);
     let second = wait::until("the secondary to respond", || {
-        Some(finish()).filter(|it| it["UnreachedDatacenters"] == json!([])).ok_or("it is unreached".to_owned())
+        Some(finish())
+            .filter(|it| it["UnreachedDatacenters"] == json!([]))
+            .ok_or("dc2 is still reported as unreached".to_owned())
     });
     let [first, second] =
         [first, second].map(|it| OffsetDateTime::parse(&text(&it, "CertificatesExpireAt"), &Rfc3339).unwrap());

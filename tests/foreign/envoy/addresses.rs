@@ -37,6 +37,8 @@ fn localhost_reaches_a_program_on_either_loopback_address() {
     // Some containers have no IPv6.
     if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
         programs.push((Ipv6Addr::LOCALHOST, free_address().port()).into());
+    } else {
+        eprintln!("skipped: the IPv6 case, because this host cannot bind ::1");
     }
     for program in programs {
         let to = format!("localhost:{}", http_program(program, "hello").port());
@@ -57,7 +59,7 @@ fn a_list_of_addresses_is_balanced_and_dead_ones_are_skipped() {
         ["one", "two"].map(|body| mesh.web(&http_program(free_address(), body).to_string(), &[]));
     // This address accepts connections and never starts a handshake.
     let hung = TcpListener::bind(free_address()).expect("the port is free");
-    let dead = [free_address(), free_address(), hung.local_addr().expect("it has an address")];
+    let dead = [free_address(), free_address(), hung.local_addr().expect("the socket has a local address")];
     let list = format!("{},{one},{},{},{two}", dead[0], dead[1], dead[2]);
     let (_api, [direct, outbound]) = mesh.api([("web", &one), ("web", &list)]);
     wait_for_status(direct, 200);
@@ -75,7 +77,7 @@ fn dns_server() -> SocketAddr {
     const HEADER_BYTES: usize = 12;
     const TYPE_A: u8 = 1;
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
-    let address = socket.local_addr().expect("it has an address");
+    let address = socket.local_addr().expect("the socket has a local address");
     thread::spawn(move || {
         let mut query = [0; 512];
         while let Ok((_, client)) = socket.recv_from(&mut query) {
@@ -87,7 +89,7 @@ fn dns_server() -> SocketAddr {
                 TYPE_A => (1..=3).map(|last| vec![127, 0, 0, last]).collect(),
                 _ => vec![Ipv6Addr::LOCALHOST.octets().into()],
             };
-            let byte = |length: usize| u8::try_from(length).expect("it is small");
+            let byte = |length: usize| u8::try_from(length).expect("the length fits in a byte");
             let mut response = vec![query[0], query[1], 0x81, 0x80, 0, 1, 0, byte(records.len()), 0, 0, 0, 0];
             response.extend(question);
             for record in records {

@@ -12,7 +12,7 @@ use super::{Mesh, get, http_program, serve, wait_for_status};
 use crate::identities::{Killed, rotate};
 
 #[test]
-fn two_envoys_talk_through_a_rotation_and_intentions_decide_on_each_request() {
+fn requests_succeed_during_a_rotation_and_intentions_apply_to_each_request() {
     let mesh = Mesh::form();
     let (web, inbound) = mesh.web(&http_program(free_address(), "hello").to_string(), &[]);
     let (api, [outbound]) = mesh.api([("web", &inbound)]);
@@ -113,8 +113,8 @@ fn websocket_program() -> SocketAddr {
 fn websocket(address: SocketAddr) -> std::io::Result<(String, String)> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(wait::PATIENCE))?;
-    let asked = "GET /chat HTTP/1.1\r\nhost: web\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
-    stream.write_all(asked.as_bytes())?;
+    let request = "GET /chat HTTP/1.1\r\nhost: web\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
+    stream.write_all(request.as_bytes())?;
     let mut lines = BufReader::new(stream.try_clone()?).lines();
     let status = lines.next().transpose()?.unwrap_or_default();
     let status = status.split(' ').nth(1).unwrap_or_default().to_owned();
@@ -139,10 +139,11 @@ fn grpc_and_websockets_pass_two_envoys_where_an_intention_allows_it() {
     let (_api, [for_grpc, for_websockets]) = mesh.api([("web", &webs[0].1), ("web", &webs[1].1)]);
     let expect_both = |grpc: &str, websockets: (&str, &str)| {
         wait::until(&format!("{grpc} and {websockets:?}"), || {
-            let said = python.run(SCRIPT, &["ask", &for_grpc.to_string()]).map_err(|error| format!("{error:#}"))?;
-            let (status, repeated) = websocket(for_websockets).map_err(|error| error.to_string())?;
-            let is_so = said == grpc && (status.as_str(), repeated.as_str()) == websockets;
-            wait::holds(is_so, || format!("{said}, {status} {repeated}\n{}", mesh.agent.log()))
+            let grpc_reply =
+                python.run(SCRIPT, &["ask", &for_grpc.to_string()]).map_err(|error| format!("{error:#}"))?;
+            let (status, echoed) = websocket(for_websockets).map_err(|error| error.to_string())?;
+            let is_expected = grpc_reply == grpc && (status.as_str(), echoed.as_str()) == websockets;
+            wait::holds(is_expected, || format!("{grpc_reply}, {status} {echoed}\n{}", mesh.agent.log()))
         });
     };
     expect_both("PERMISSION_DENIED", ("403", ""));
