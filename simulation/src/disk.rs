@@ -36,9 +36,9 @@ pub use self::{
 };
 use crate::random::Seed;
 
-/// The part of a disk that is the log with the records beside it.
+/// The name of the disk part that holds the Raft log and its metadata slots.
 const LOG: &str = "log";
-/// The part of a disk that is the key store.
+/// The name of the disk part that holds the key store.
 const KEYS: &str = "keys";
 
 /// A simulated disk. Clones refer to the same disk.
@@ -52,53 +52,53 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// An empty, healthy disk with its own stream of randomness.
+    /// Creates an empty, healthy disk with its own random stream.
     pub fn new(name: &str, seed: Seed) -> Self {
         let random = seed.stream(&format!("disk of {name}"));
         Self { state: Arc::new(Mutex::new(DiskState::new(name, random))) }
     }
 
-    /// Opens the log, for the process that starts now. One process has it open at a time.
+    /// Returns a function that opens the Raft log for the current process. Only one handle can be open at a time.
     pub fn engine(&self) -> OpenEngine {
         DiskEngine::opener(self.clone())
     }
 
-    /// The files of a directory, for the process that starts now. `snapshots` is where the high-water file is.
+    /// Returns the current process's handle to a directory. The high-water file is in `snapshots`.
     pub fn files(&self, area: &str) -> Arc<dyn Files> {
         Arc::new(DiskFiles::new(self.clone(), area))
     }
 
-    /// Returns the audit log's directory, for the process that starts now.
+    /// Returns the current process's handle to the audit log's directory.
     pub fn audit_files(&self) -> Arc<dyn AuditFiles> {
         Arc::new(DiskFiles::new(self.clone(), AUDIT))
     }
 
-    /// The key store, for the process that starts now.
+    /// Returns the current process's handle to the key store.
     pub fn keys(&self) -> Arc<dyn KeyStore> {
         Arc::new(DiskKeys::new(self.clone()))
     }
 
-    /// Ends the process and leaves the machine up: what is not synced may have reached the operating system, where the
-    /// next process finds it, and is still not durable.
+    /// Simulates a process kill without power loss. Unsynced writes may remain in the page cache, where the next
+    /// process sees them although they are not durable.
     pub fn kill(&self) {
         self.lock().kill();
     }
 
-    /// Takes the power away: of what is not synced, a prefix is durable, its last change perhaps torn.
+    /// Simulates a power loss. A prefix of the unsynced writes becomes durable, and the last of them may be torn.
     pub fn crash(&self) {
         self.lock().crash();
     }
 
-    /// Puts an empty disk in the place of this one. Its faults stay.
+    /// Erases the whole disk. The fault settings are kept.
     pub fn wipe(&self) {
         let mut state = self.lock();
         state.begin_process();
-        state.owed_cut = 0;
+        state.deferred_cut = 0;
         (state.log, state.files, state.keys) = Default::default();
         state.journal.note(DiskEvent::Wiped { part: None });
     }
 
-    /// Empties one part: `log`, `keys` or a directory of files.
+    /// Erases one part of the disk: `log`, `keys` or a directory.
     pub fn wipe_part(&self, part: &str) {
         let mut state = self.lock();
         state.begin_process();
@@ -110,44 +110,45 @@ impl Disk {
         state.journal.note(DiskEvent::Wiped { part: Some(part.to_owned()) });
     }
 
-    /// Changes how the disk behaves from now on.
+    /// Sets the disk's error rates, latencies and capacity.
     pub fn set_faults(&self, faults: DiskFaults) {
         self.lock().faults = faults;
     }
 
-    /// Orders one fault. Answers whether it was or will be done: damage needs something to damage.
+    /// Injects a one-off fault. Returns `false` if the fault corrupts data and there is no such data.
     pub fn once(&self, fault: DiskFault) -> bool {
         self.lock().order(fault)
     }
 
-    /// Takes what happened since the last call.
+    /// Removes and returns the events since the last call.
     pub fn journal(&self) -> Vec<DiskEvent> {
         self.lock().journal.take()
     }
 
-    /// Puts back an image; everything in it is durable.
+    /// Replaces the disk's contents with an image, all of which is durable.
     pub fn restore(&self, image: &DiskImage) {
         let mut state = self.lock();
         state.begin_process();
-        state.owed_cut = 0;
+        state.deferred_cut = 0;
         state.log = Log::from_contents(image.log.clone());
         state.files = image.files.clone();
         state.keys = image.keys.clone();
         state.journal.note(DiskEvent::Restored);
     }
 
-    /// Copies everything that a reader of the disk sees now, synced or not.
+    /// Returns an image of the disk's current contents, including unsynced writes.
     pub fn copy(&self) -> DiskImage {
         let state = self.lock();
         DiskImage { log: state.log.written.clone(), files: state.files.as_durable(), keys: state.keys.clone() }
     }
 
-    /// What is written and what is durable. Copies the whole index of the disk: for every step, follow the journal.
+    /// Returns the written and the durable contents. This copies the disk's whole index, so checks that run on every
+    /// step should use the journal.
     pub fn view(&self) -> DiskView {
         DiskView::from_state(&self.lock())
     }
 
-    /// Whether a part holds anything: `log`, `keys` or a directory of files.
+    /// Whether a part of the disk contains any data. `part` is `log`, `keys` or a directory.
     pub fn is_filled(&self, part: &str) -> bool {
         let state = self.lock();
         match part {
@@ -161,7 +162,7 @@ impl Disk {
         self.state.lock().expect("no code panics while it holds this lock")
     }
 
-    /// The disk as a process may use it, as long as that process lives.
+    /// Locks the disk on behalf of a process. Fails if that process has exited.
     fn lock_for_process(&self, process: u64) -> Result<MutexGuard<'_, DiskState>, Error> {
         let state = self.lock();
         if state.process == process {

@@ -27,98 +27,98 @@ pub use self::{
 /// A fault with its number, start time, duration and datacenter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PlannedFault {
-    /// Its number in the plan of its seed.
+    /// The fault's index in the plan.
     pub number: usize,
-    /// When it begins, after the datacenter has formed.
+    /// The start time, relative to the end of cluster formation.
     pub at: Duration,
-    /// How long it lasts.
+    /// The fault's duration.
     pub lasts: Duration,
-    /// The number of the datacenter that it happens in; one that befalls all of them has the first's.
+    /// The index of the affected datacenter. A fault that affects all datacenters ignores it.
     #[serde(default)]
     pub datacenter: usize,
-    /// What it is.
+    /// The fault to inject.
     pub fault: Fault,
 }
 
 /// A selector for the server that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FaultTarget {
-    /// The server that leads; of two, the one of the older term.
+    /// The leader. If two servers claim leadership, the one with the older term.
     Leader,
-    /// A server that follows, counted among those.
+    /// The follower with this index, modulo the number of followers.
     Follower(usize),
-    /// A server, counted among those that belong to the datacenter.
+    /// The datacenter member with this index, modulo the number of members.
     Any(usize),
 }
 
 /// The direction in which a datacenter's WAN traffic is blocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlockedDirection {
-    /// To the datacenter.
+    /// Inbound traffic is blocked.
     In,
-    /// From the datacenter.
+    /// Outbound traffic is blocked.
     Out,
-    /// Both ways.
+    /// Traffic is blocked in both directions.
     Both,
 }
 
 /// A fault that the simulator can inject.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
-    /// A group of servers and the others do not reach each other.
+    /// Partitions a group of servers from the rest of their datacenter.
     Partition(Vec<FaultTarget>),
-    /// A server and the others reach each other for a moment and do not for the next, so many times.
+    /// Disconnects and reconnects a server this many times.
     Flap(FaultTarget, u32),
-    /// Nothing that one server sends reaches another.
+    /// Drops all traffic from the first server to the second.
     OneWay(FaultTarget, FaultTarget),
-    /// Nothing that the first of a pair sends reaches the second.
+    /// Drops all traffic from the first server of each pair to the second.
     Links(Vec<(FaultTarget, FaultTarget)>),
-    /// The leader reaches one follower alone.
+    /// Partitions the leader and one follower from the other servers.
     LeaderInMinority(FaultTarget),
-    /// Each server reaches its two neighbours alone.
+    /// Arranges the servers in a ring, in which each can reach only its two neighbors.
     Ring,
-    /// A datacenter and the others do not reach each other, this way.
+    /// Blocks traffic between one datacenter and the others in the given direction.
     Wan(BlockedDirection),
-    /// Every message may be lost, this many in ten thousand.
+    /// Drops messages at this rate per 10,000.
     Loss(u32),
-    /// Messages take up to this many times as long.
+    /// Multiplies the maximum message latency by this factor.
     Delay(u32),
-    /// Everything that a server sends and is sent is held back, and delivered at the end: a machine that stalls.
+    /// Holds all traffic to and from a server until the fault ends, as if the machine had frozen.
     Stall(FaultTarget),
-    /// A server's process is killed, and started again at the end.
+    /// Kills a server, and restarts it when the fault ends.
     Kill(FaultTarget),
-    /// A server's process is killed as soon as it is up, until the end.
+    /// Kills a server every time it comes up, until the fault ends.
     CrashLoop(FaultTarget),
-    /// The leader's process is killed as soon as it has applied an entry of this kind.
+    /// Kills the leader as soon as it has applied an entry of this kind.
     Trap(LeaderStep),
-    /// The process of every server of the datacenter is killed.
+    /// Kills every server of the datacenter.
     KillAll,
-    /// A server is stopped cleanly, and started again at the end.
+    /// Stops a server gracefully, and restarts it when the fault ends.
     Stop(FaultTarget),
-    /// Every server everywhere is stopped for so long that this much time passes.
+    /// Kills the servers of all datacenters and advances every clock by this duration, to simulate a long outage.
     Sleep(Duration),
-    /// A write of a server's disk fails.
+    /// Makes an I/O operation on a server's disk fail.
     DiskError(FaultTarget, DiskErrorKind),
-    /// A server's process is killed, and this is what it finds of its disk.
+    /// Kills a server and damages its disk.
     DiskDamage(FaultTarget, DiskDamageKind),
-    /// A server is started again; at the end its disk is put back as it was before.
+    /// Copies a server's disk and restarts the server. Restores the stale copy when the fault ends.
     OldCopy(FaultTarget),
-    /// Syncs of a server take many times as long.
+    /// Makes a server's disk syncs much slower.
     SlowDisk(FaultTarget),
-    /// A server's clock is moved by so many milliseconds, and back at the end.
+    /// Steps a server's clock by this many milliseconds, and steps it back when the fault ends.
     ClockStep(FaultTarget, i64),
-    /// A server starts with a clock that is wrong by so many milliseconds; it is right at the end.
+    /// Restarts a server with its clock off by this many milliseconds. Corrects the clock when the fault ends.
     WrongStart(FaultTarget, i64),
-    /// Every server of the datacenter does so. Once the clocks are right, the operator does what `status` says of the
-    /// log's time.
+    /// Restarts every server of the datacenter with its clock off by this many milliseconds. After the clocks are
+    /// corrected, the operator resets cluster time if `status` advises it.
     AllStartWrong(i64),
-    /// A server's clock runs too fast by so many parts in a million.
+    /// Makes a server's clock drift by this many parts per million.
     ClockDrift(FaultTarget, i64),
-    /// The keys of a server sign nothing.
+    /// Makes every signing operation on a server fail.
     SignerFails(FaultTarget),
-    /// The operator does something.
+    /// Makes the operator perform an action.
     Operator(OperatorAction),
-    /// Something befalls the agent with this number.
+    /// Injects a fault into the agent with this index.
     Agent(usize, AgentFault),
 }
 
@@ -127,17 +127,17 @@ pub enum Fault {
 pub enum LeaderStep {
     /// A server was admitted.
     Admitted,
-    /// A server asked for an issuer.
+    /// A server requested an issuer.
     IssuerRequested,
     /// An issuer was recorded.
     IssuerRecorded,
-    /// A sealed key got other slots.
+    /// The root key was resealed for a different set of recipients.
     Resealed,
-    /// A server asked for a server certificate.
+    /// A server requested a server certificate.
     CertificateRequested,
     /// A server certificate was recorded.
     CertificateRecorded,
-    /// A removal was asked for.
+    /// The removal of a server was requested.
     RemovalRequested,
     /// A server was removed.
     Removed,
@@ -145,28 +145,28 @@ pub enum LeaderStep {
     LeafRecorded,
     /// The primary has recorded an issuer of another datacenter.
     RemoteIssuerRecorded,
-    /// A secondary has taken over something of the primary.
+    /// A secondary replicated data from the primary.
     Followed,
-    /// A rotation has begun.
+    /// A root rotation started.
     RotationBegun,
-    /// Its root is in the bundle.
+    /// The new root was published in the trust bundle.
     RootPublished,
-    /// Its root has a bridge.
+    /// The new root was cross-signed.
     RootBridged,
-    /// Its root is active.
+    /// The new root was activated.
     RootActivated,
-    /// A secondary has followed that.
+    /// A secondary replicated the activation of the new root.
     ActivationFollowed,
-    /// It is over.
+    /// The rotation finished.
     RotationFinished,
-    /// It is taken back.
+    /// The rotation was rolled back.
     RolledBack,
-    /// A retired root has left the bundle.
+    /// A retired root was removed from the trust bundle.
     RootPruned,
 }
 
 impl LeaderStep {
-    /// Every step.
+    /// The steps that are not part of a root rotation.
     pub const ALL: &'static [Self] = &[
         Self::Admitted,
         Self::IssuerRequested,
@@ -181,7 +181,7 @@ impl LeaderStep {
         Self::Followed,
     ];
 
-    /// Those of a rotation.
+    /// The steps of a root rotation.
     pub const OF_ROTATIONS: [Self; 8] = [
         Self::RotationBegun,
         Self::RootPublished,
@@ -193,7 +193,7 @@ impl LeaderStep {
         Self::RootPruned,
     ];
 
-    /// The step that a command is, if it is one.
+    /// Returns the step that `command` represents, if any.
     pub const fn from_command(command: &Command) -> Option<Self> {
         match command {
             Command::AdmitServer(_) => Some(Self::Admitted),
@@ -223,38 +223,38 @@ impl LeaderStep {
 /// A kind of I/O error that is injected while a server is using its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskErrorKind {
-    /// A sync.
+    /// A sync of the Raft log fails.
     Sync,
-    /// A write.
+    /// A write to the Raft log fails.
     Write,
-    /// There is no room.
+    /// The disk is full.
     Full,
-    /// A file beside the log.
+    /// A write to a file or a key fails.
     File,
-    /// A read.
+    /// A read of the Raft log fails.
     Read,
 }
 
 /// A kind of data corruption or data loss on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskDamageKind {
-    /// A bit of an entry.
+    /// One bit of a log entry is flipped.
     FlippedBit,
-    /// An entry that lies at another's place.
+    /// A log entry is overwritten with another entry.
     MisdirectedWrite,
-    /// An entry that was never written.
+    /// An entry is missing from the log, as if it had never been written.
     LostWrite,
-    /// The last entries.
+    /// This many entries are lost from the end of the log.
     CutTail(u64),
-    /// The high-water file.
+    /// The high-water file is deleted.
     HighWater,
-    /// A bit of the high-water file.
+    /// One bit of the high-water file is flipped.
     HighWaterBit,
-    /// A bit of the newest snapshot.
+    /// One bit of the newest snapshot is flipped.
     SnapshotBit,
-    /// The newest snapshot: an older one is in its place.
+    /// The newest snapshot is replaced by an older one.
     OldSnapshot,
-    /// Everything.
+    /// The whole disk is wiped.
     All,
 }
 
@@ -265,29 +265,29 @@ pub enum OperatorAction {
     AddServer,
     /// Removes a server.
     RemoveServer(FaultTarget),
-    /// Hands leadership over.
+    /// Transfers leadership to another server.
     Transfer(usize),
     /// Makes every server take a snapshot.
     Snapshot,
     /// Halts issuing until the end of the fault.
     Halt,
-    /// Sets the rate of CSRs until the end of the fault.
+    /// Limits the CSR rate until the fault ends.
     LimitRate(u32),
-    /// Sets the longest life of leaves, in hours, until the end of the fault.
+    /// Sets the leaf TTL, in hours, until the fault ends.
     LeafHours(u32),
-    /// So many requests for leaves at once.
+    /// Sends this many certificate requests at once (a thundering herd).
     Herd(u32),
-    /// Rotates the root to another one with a key of this kind.
+    /// Rotates to a new root with this key type.
     Rotate(RotationKeyType),
-    /// The same, to one that the former root signs no bridge to.
+    /// Rotates to a new root without cross-signing it.
     RotateWithoutBridge(RotationKeyType),
-    /// The same, to one of the other CA provider.
+    /// Rotates to a new root that the other CA provider holds.
     RotateToOtherProvider(RotationKeyType),
-    /// Takes the rotation under way back, or the last one.
+    /// Rolls back the current or most recent rotation.
     RollBack,
     /// Forces the rotation in progress, unless that would cut off a verifier.
     ForceRotation,
-    /// Sets the log's time back to the servers' clocks where it is ahead of them.
+    /// Resets cluster time to the servers' clocks if it is ahead of them.
     SetTimeBack,
     /// Replaces the root of the server CA.
     RotateServerCa,
@@ -328,7 +328,7 @@ impl RotationKeyType {
     /// Every type, with the fast ones twice.
     pub const WEIGHTED: [Self; 6] = [Self::P256, Self::P256, Self::P384, Self::MlDsa65, Self::Ed25519, Self::Ed25519];
 
-    /// As clients write it.
+    /// Returns the name that API clients use for this key type.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::P256 => "ec-p256",
@@ -338,8 +338,8 @@ impl RotationKeyType {
         }
     }
 
-    /// As `PrivateKeyType` and `PrivateKeyBits`.
-    pub const fn in_consuls_words(self) -> (&'static str, u32) {
+    /// Returns the values of Consul's `PrivateKeyType` and `PrivateKeyBits` settings.
+    pub const fn consul_type_and_bits(self) -> (&'static str, u32) {
         match self {
             Self::P256 => ("ec", 256),
             Self::P384 => ("ec", 384),
@@ -350,7 +350,7 @@ impl RotationKeyType {
 }
 
 impl Fault {
-    /// The class that a report counts it in.
+    /// Returns the name under which the report counts this fault.
     pub fn class(&self) -> &'static str {
         match self {
             Self::Partition(_) => "partition",
@@ -368,14 +368,14 @@ impl Fault {
             Self::Trap(_) => "kill after a step",
             Self::KillAll => "kill all",
             Self::Stop(_) => "stop",
-            Self::Sleep(_) => "sleep",
+            Self::Sleep(_) => "long outage",
             Self::DiskError(..) => "disk error",
             Self::DiskDamage(..) => "disk damage",
-            Self::OldCopy(_) => "old copy",
+            Self::OldCopy(_) => "stale disk copy",
             Self::SlowDisk(_) => "slow disk",
             Self::ClockStep(..) => "clock step",
-            Self::WrongStart(..) => "wrong clock at a start",
-            Self::AllStartWrong(_) => "every clock wrong at a start",
+            Self::WrongStart(..) => "wrong clock at startup",
+            Self::AllStartWrong(_) => "all clocks wrong at startup",
             Self::ClockDrift(..) => "clock drift",
             Self::SignerFails(_) => "signer fails",
             Self::Operator(OperatorAction::AddServer | OperatorAction::RemoveServer(_)) => "membership",
@@ -383,14 +383,14 @@ impl Fault {
             Self::Operator(OperatorAction::Snapshot) => "snapshot",
             Self::Operator(OperatorAction::Halt) => "halt",
             Self::Operator(OperatorAction::LimitRate(_)) => "rate limit",
-            Self::Operator(OperatorAction::LeafHours(_)) => "shorter leaves",
-            Self::Operator(OperatorAction::Herd(_)) => "herd",
+            Self::Operator(OperatorAction::LeafHours(_)) => "shorter leaf TTL",
+            Self::Operator(OperatorAction::Herd(_)) => "thundering herd",
             Self::Operator(OperatorAction::Rotate(_)) => "rotation",
-            Self::Operator(OperatorAction::RotateWithoutBridge(_)) => "rotation without a bridge",
-            Self::Operator(OperatorAction::RotateToOtherProvider(_)) => "change of the provider",
-            Self::Operator(OperatorAction::RollBack) => "roll back",
+            Self::Operator(OperatorAction::RotateWithoutBridge(_)) => "rotation without cross-signing",
+            Self::Operator(OperatorAction::RotateToOtherProvider(_)) => "CA provider change",
+            Self::Operator(OperatorAction::RollBack) => "rollback",
             Self::Operator(OperatorAction::ForceRotation) => "forced rotation",
-            Self::Operator(OperatorAction::SetTimeBack) => "time set back",
+            Self::Operator(OperatorAction::SetTimeBack) => "cluster time reset",
             Self::Operator(OperatorAction::RotateServerCa) => "rotation of the server CA",
             Self::Operator(OperatorAction::RevokeServer) => "revocation of a server",
             Self::Operator(OperatorAction::RespondTo(_)) => "compromise procedure",

@@ -44,22 +44,24 @@ use crate::{
     workloads,
 };
 
-/// The number of the primary among the datacenters of a world.
+/// The index of the primary datacenter.
 pub const PRIMARY: usize = 0;
 const SERVER_NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
-/// After a long jump of the log's time nothing ends by it for so long: an hour would be longer than a world lasts.
+/// How long expiry is suspended after a large jump in cluster time. The production value of an hour would outlast a
+/// run.
 const CLOCK_JUMP_GRACE: Duration = Duration::from_secs(20);
-/// For so long an agent that has gone counts as live: every server that was started again waits for it before a root is
-/// activated. It is longer than the pause between two attempts of an agent.
+/// How long a disconnected agent still counts as live. A restarted server waits this long for agents before a root is
+/// activated. It exceeds the agent's retry interval.
 const DISCONNECTED_AGENT_GRACE: Duration = Duration::from_secs(16);
 /// How long all datacenters may take to form without faults.
 const FORMED_WITHIN: Duration = Duration::from_secs(120);
-/// How long the secondaries may take to issue, or to refuse with the reason, when the primary is lost: elections, and
-/// time for the clients' patience.
-const ALONE_WITHIN: Duration = Duration::from_secs(60);
-/// How long a healed core may take to come to rest, besides ten election timeouts.
-const RESTED_WITHIN: Duration = Duration::from_secs(60);
-/// How long everything may take after that: the operator's last jobs end within their own time.
+/// How long the secondaries may take to issue a certificate, or to report why they cannot, after the primary is lost.
+/// It allows for elections and client timeouts.
+const WITHOUT_PRIMARY_WITHIN: Duration = Duration::from_secs(60);
+/// How long the healed servers may take to elect a leader and serve writes and reads, in addition to ten election
+/// timeouts.
+const LIVE_WITHIN: Duration = Duration::from_secs(60);
+/// How long the system may take to converge once it is live. It allows for the operator's remaining jobs.
 const DONE_WITHIN: Duration = Duration::from_secs(180);
 
 /// One simulation run, with its hosts, fault injector and invariants.
@@ -74,7 +76,7 @@ pub struct SimulationRun {
     random: Stream,
 }
 
-/// Bounds that are small enough for a short run to reach them.
+/// Returns limits that are small enough for a short run to reach.
 fn parameters(scenario: &Scenario) -> Parameters {
     let default = Parameters::DEFAULT;
     let or_default = |chosen: usize, default: usize| if chosen == 0 { default } else { chosen };
@@ -95,14 +97,14 @@ fn parameters(scenario: &Scenario) -> Parameters {
 }
 
 impl SimulationRun {
-    /// Builds the world of a scenario. Nothing runs yet. One world in a process: consensus draws from one source of it.
-    /// The machine's clock stops for the calling thread.
+    /// Builds a run from a scenario without starting it, and stops the system clock for the calling thread. A process
+    /// can build only one run, because Raft uses a process-wide random number generator.
     pub fn build(scenario: Scenario, keep: TraceRetention) -> Self {
         carrack_still_clock::stop();
         let seed = Seed(scenario.seed);
         carrack_raft::runtime::seed(scenario.seed);
         verifiers::install();
-        Parameters::install(parameters(&scenario)).expect("a process builds one world");
+        Parameters::install(parameters(&scenario)).expect("a process builds only one simulation run");
         let mut sim = turmoil::Builder::new()
             .rng_seed(scenario.seed)
             .enable_random_order()
@@ -129,7 +131,7 @@ impl SimulationRun {
             sim.host(agent.host.clone(), move || agent.clone().run(shared.clone(), keys.clone()));
         }
         workloads::hosts(&mut sim, &shared);
-        lengthen_wan(&sim, &shared);
+        set_wan_latency(&sim, &shared);
         network::delay_server_links(&sim, &shared);
         let injector = FaultInjector::new(shared.clone());
         let invariants = Invariants::new(shared.clone(), keys);
@@ -145,14 +147,14 @@ impl SimulationRun {
         }
     }
 
-    /// What the hosts and the driver share; it outlives the run.
+    /// Returns the state that the hosts and the driver share. It remains valid after the run ends.
     pub fn shared(&self) -> Arc<RunContext> {
         self.shared.clone()
     }
 
-    /// Runs the world to its end, or to the first thing that must not be.
+    /// Runs the simulation until it completes or an invariant is violated.
     pub fn run(mut self) -> Report {
-        // Outside of a host, this is the machine's clock.
+        // Outside a simulated host, `Instant` reads the system clock.
         let began = Instant::now();
         let first = host_name(PRIMARY, "a");
         if !self.shared.scenario.forms_by_join_secret() {
@@ -160,28 +162,30 @@ impl SimulationRun {
             self.shared.order(DriverRequest::Start(first));
         }
         let check_formed = |shared: &RunContext| {
-            workloads::is_formed(shared).then_some(()).ok_or_else(|| "a first server does not vote or issue".into())
+            workloads::is_formed(shared)
+                .then_some(())
+                .ok_or_else(|| "an initial server is not a voter or cannot issue yet".into())
         };
-        let formed = self.until("the datacenters form", FORMED_WITHIN * self.slowness(), check_formed);
+        let formed = self.step_until("the datacenters form", FORMED_WITHIN * self.slowness(), check_formed);
         match self.shared.scenario.is_scripted() {
             true => self.run_script(),
             false => self.run_workloads(formed),
         }
         if carrack_still_clock::CAN_STOP && !began.elapsed().is_zero() {
-            self.shared.violate("same_seed_same_trace", "the machine's clock ran, and libraries read it");
+            self.shared.violate("same_seed_same_trace", "the system clock advanced, so libraries saw real time");
         }
         Report::collect(&self.shared)
     }
 
     fn run_workloads(&mut self, is_formed: bool) {
         if is_formed {
-            self.live_through_faults();
+            self.run_with_faults();
         }
         if let Some(asleep) = self.shared.scenario.federation.left_alone.filter(|_| self.shared.holds()) {
-            self.leave_alone(asleep);
+            self.run_without_primary(asleep);
         }
         if self.shared.holds() {
-            self.rest();
+            self.heal_and_converge();
         }
         self.shared.book().check_history(&self.shared);
         self.invariants.finish();
@@ -201,7 +205,7 @@ impl SimulationRun {
         }
     }
 
-    fn live_through_faults(&mut self) {
+    fn run_with_faults(&mut self) {
         let begin = self.sim.elapsed();
         let end = begin + self.shared.scenario.chaos;
         self.injector.begin(begin);
@@ -211,30 +215,35 @@ impl SimulationRun {
         }
     }
 
-    /// The secondaries are healed and the primary is lost: they issue, or say why they cannot.
-    fn leave_alone(&mut self, asleep: Duration) {
+    /// Heals the secondaries and takes the primary down. Each secondary must then issue certificates or report why it
+    /// cannot.
+    fn run_without_primary(&mut self, asleep: Duration) {
         self.injector.lose_primary(&mut self.sim, asleep);
         self.shared.set_stage(Stage::Alone);
-        let within = ALONE_WITHIN * self.slowness();
-        self.until(
-            "every secondary issues without the primary, or says why not",
+        let within = WITHOUT_PRIMARY_WITHIN * self.slowness();
+        self.step_until(
+            "every secondary issues without the primary, or reports why it cannot",
             within,
             workloads::check_stands_alone,
         );
     }
 
-    /// Faults end; a majority is healed, in half of the worlds the rest stays away for ever; then everything comes to
-    /// rest.
-    fn rest(&mut self) {
+    /// Ends all faults and waits for the system to converge. In half of the runs, only a majority of each datacenter is
+    /// healed and the other servers stay down.
+    fn heal_and_converge(&mut self) {
         let is_whole = self.random.random_ratio(1, 2);
         self.injector.heal(&mut self.sim, is_whole);
         self.shared.set_stage(Stage::Proving);
         let timeouts = self.shared.scenario.raft.election_timeout_max * 10;
-        let rested = timeouts + RESTED_WITHIN * self.slowness();
-        if self.until("the healed core elects, writes and reads", rested, workloads::check_live) {
+        let live_within = timeouts + LIVE_WITHIN * self.slowness();
+        if self.step_until(
+            "the healed servers elect a leader and serve writes and reads",
+            live_within,
+            workloads::check_live,
+        ) {
             self.shared.set_stage(Stage::Resting);
-            self.until(
-                "every member has applied everything and nothing is left to do",
+            self.step_until(
+                "every member has applied the whole log and no work is pending",
                 DONE_WITHIN * self.slowness(),
                 workloads::check_at_rest,
             );
@@ -247,8 +256,9 @@ impl SimulationRun {
         let last = self.shared.scenario.datacenters() - 1;
         if last != PRIMARY && self.shared.holds() && self.random.random_ratio(1, 3) {
             self.shared.ask_operator(OperatorJob::RevokeDatacenter(last));
-            let is_done = |shared: &RunContext| (shared.open_jobs() == 0).then_some(()).ok_or("the job is open".into());
-            self.until("the operator revokes a datacenter", DONE_WITHIN * self.slowness(), is_done);
+            let is_done =
+                |shared: &RunContext| (shared.open_jobs() == 0).then_some(()).ok_or("the job has not finished".into());
+            self.step_until("the operator revokes a datacenter", DONE_WITHIN * self.slowness(), is_done);
         }
     }
 
@@ -256,18 +266,18 @@ impl SimulationRun {
         self.shared.scenario.slowness()
     }
 
-    /// Steps until a condition holds; that it never does is a violation of liveness.
-    fn until(&mut self, what: &str, within: Duration, check: impl Fn(&RunContext) -> Result<(), String>) -> bool {
+    /// Steps the simulation until `check` passes. Reports a liveness violation if that takes longer than `within`.
+    fn step_until(&mut self, what: &str, within: Duration, check: impl Fn(&RunContext) -> Result<(), String>) -> bool {
         let deadline = self.sim.elapsed() + within;
         while self.shared.holds() {
             self.step();
-            self.injector.look_after(&mut self.sim);
+            self.injector.supervise_only(&mut self.sim);
             let Err(unmet) = check(&self.shared) else { return true };
             if self.sim.elapsed() > deadline {
                 let standing = workloads::standing(&self.shared);
                 self.shared.violate(
                     "liveness",
-                    format!("not within {} s: {what}; unmet: {unmet}; {standing}", within.as_secs()),
+                    format!("timed out after {} s waiting until {what}; unmet: {unmet}; {standing}", within.as_secs()),
                 );
             }
         }
@@ -281,36 +291,36 @@ impl SimulationRun {
             Err(panic) => self.shared.violate("no_panic", format!("a host panicked: {}", panic_text(&*panic))),
         }
         self.shared.clock.set(self.sim.elapsed());
-        self.roles.follow(&self.shared);
-        self.shared.agents.values().for_each(|agent| agent.look(&self.shared));
-        self.end_the_dying();
-        self.obey();
+        self.roles.record_changes(&self.shared);
+        self.shared.agents.values().for_each(|agent| agent.track_connection(&self.shared));
+        self.crash_exited_servers();
+        self.execute_driver_requests();
         match &mut self.takeover {
             Some(takeover) => takeover.step(&self.shared),
             None => self.invariants.step(),
         }
     }
 
-    /// A server that ended itself takes its host with it.
-    fn end_the_dying(&mut self) {
-        let dying = self.shared.servers.values().filter(|server| matches!(server.phase(), Phase::Fatal(_)));
-        let dying: Vec<Arc<Server>> = dying.filter(|server| server.context().is_some()).cloned().collect();
-        for server in dying {
+    /// Crashes the host of every server that has exited with a fatal error.
+    fn crash_exited_servers(&mut self) {
+        let exited = self.shared.servers.values().filter(|server| matches!(server.phase(), Phase::Fatal(_)));
+        let exited: Vec<Arc<Server>> = exited.filter(|server| server.context().is_some()).cloned().collect();
+        for server in exited {
             self.sim.crash(server.host.as_str());
             server.killed();
             self.shared.disturb(&server.host);
         }
     }
 
-    fn obey(&mut self) {
-        for order in self.shared.take_orders() {
+    fn execute_driver_requests(&mut self) {
+        for order in self.shared.take_driver_requests() {
             match order {
                 DriverRequest::Start(host) => start(&mut self.sim, &self.shared, &host),
                 DriverRequest::Kill(host) => kill(&mut self.sim, &self.shared, &host, HostPower::Stays),
                 DriverRequest::Wipe(host) => {
                     kill(&mut self.sim, &self.shared, &host, HostPower::Stays);
                     self.shared.disk(&host).wipe();
-                    self.shared.note(&host, Kind::Process, "has an empty disk");
+                    self.shared.note(&host, Kind::Process, "has its disk wiped");
                 }
             }
         }
@@ -320,13 +330,13 @@ impl SimulationRun {
 /// Whether a host keeps or loses power when its process is killed. A power loss may discard unsynced writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HostPower {
-    /// What was written is still in the operating system.
+    /// The host keeps power, so unsynced writes remain in the page cache.
     Stays,
-    /// What was not synced may be gone.
+    /// The host loses power, so unsynced writes may be lost.
     Goes,
 }
 
-/// Starts the process of a server or an agent, unless there is one.
+/// Starts the process of a server or an agent, unless it is already up.
 pub(crate) fn start(sim: &mut turmoil::Sim<'static>, shared: &RunContext, host: &str) {
     if let Some(agent) = shared.agents.get(host) {
         if !agent.is_up() {
@@ -342,7 +352,7 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'static>, shared: &RunContext, host: 
     }
 }
 
-/// Ends the process of a server or an agent at once.
+/// Kills the process of a server or an agent.
 pub(crate) fn kill(sim: &mut turmoil::Sim<'static>, shared: &RunContext, host: &str, power: HostPower) {
     sim.crash(host);
     let disk = shared.disk(host);
@@ -355,22 +365,22 @@ pub(crate) fn kill(sim: &mut turmoil::Sim<'static>, shared: &RunContext, host: &
         None => shared.servers[host].killed(),
     }
     shared.disturb(host);
-    let how = if power == HostPower::Goes { "loses its power" } else { "is killed" };
+    let how = if power == HostPower::Goes { "loses power" } else { "is killed" };
     shared.note_detail(host, Kind::Process, EventDetail::Life(ProcessLifecycle::Gone), how);
 }
 
-/// The name of a datacenter.
+/// Returns the name of the datacenter with this index, for example `dc1` for 0.
 pub fn datacenter_name(datacenter: usize) -> String {
     format!("dc{}", datacenter + 1)
 }
 
-/// The host of a datacenter's server of that name.
+/// Returns the host name of a server, for example `dc1-a`.
 pub fn host_name(datacenter: usize, server: &str) -> String {
     format!("{}-{server}", datacenter_name(datacenter))
 }
 
 /// Sets the latency between servers of different datacenters.
-fn lengthen_wan(sim: &turmoil::Sim<'static>, shared: &RunContext) {
+fn set_wan_latency(sim: &turmoil::Sim<'static>, shared: &RunContext) {
     for one in shared.servers.values() {
         for other in shared.servers.values().filter(|other| other.datacenter > one.datacenter) {
             sim.set_link_latency(one.host.as_str(), other.host.as_str(), shared.scenario.federation.wan_latency);
@@ -395,14 +405,14 @@ fn servers(scenario: &Scenario, clock: &SimulationClock) -> BTreeMap<String, Arc
 }
 
 fn agents(scenario: &Scenario, clock: &SimulationClock) -> BTreeMap<String, Arc<AgentHost>> {
-    let homes = scenario.mesh.agents.iter().enumerate().map(|(number, datacenter)| {
+    let hosts = scenario.mesh.agents.iter().enumerate().map(|(number, datacenter)| {
         let name = format!("agent{}", number + 1);
         let host = host_name(*datacenter, &name);
         let disk = Disk::new(&host, Seed(scenario.seed));
         let agent = AgentHost::new(*datacenter, &name, &host, disk, HostClock::new(clock.clone()));
         (host, Arc::new(agent))
     });
-    homes.collect()
+    hosts.collect()
 }
 
 fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Config {
@@ -441,7 +451,7 @@ fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Con
     }
     let layers = Layers { file: None, environment: BTreeMap::new(), flags, ..Layers::default() };
     let mut config =
-        config::load(&layers, Purpose::Bootstrap).expect("the settings of a simulated server are right").config;
+        config::load(&layers, Purpose::Bootstrap).expect("the simulated server's configuration is valid").config;
     config.raft = scenario.raft;
     config.ca = scenario.ca;
     if scenario.forms_by_join_secret() && datacenter == PRIMARY {
@@ -455,5 +465,5 @@ fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Con
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "with no text".into())
+    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no panic message".into())
 }

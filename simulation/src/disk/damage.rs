@@ -9,20 +9,20 @@ use super::{DiskEvent, DiskFault, file_table::Content, log::PageLocation, state:
 
 /// The directory of the snapshots and of the high-water file.
 const SNAPSHOTS: &str = "snapshots";
-/// The beginning of a snapshot's name.
+/// The prefix of snapshot file names.
 const SNAPSHOT: &str = "snapshot-";
 /// The file with the vote and the last durable index.
 const HIGH_WATER: &str = "high-water";
 
 impl DiskState {
-    /// Orders a fault for the next operation, or does the damage now.
+    /// Queues a fault for the next matching operation, or corrupts the data immediately.
     pub(super) fn order(&mut self, fault: DiskFault) -> bool {
         if let DiskFault::SlowSyncs(syncs) = fault {
             self.begin_slow_spell(syncs);
             return true;
         }
-        if fault.waits() {
-            *self.ordered.entry(fault).or_default() += 1;
+        if fault.is_queued() {
+            *self.queued.entry(fault).or_default() += 1;
             return true;
         }
         let is_done = self.damage(fault);
@@ -54,7 +54,8 @@ impl DiskState {
         }
     }
 
-    /// One of the durable entries, which are not torn, without the last `spared`.
+    /// Picks a random durable entry, excluding the last `spared`. Returns `None` if there is none or the chosen one is
+    /// torn.
     fn durable_entry(&mut self, spared: usize) -> Option<u64> {
         let entries = &self.log.durable.entries;
         let choices = entries.len().checked_sub(spared).filter(|choices| *choices > 0)?;
@@ -92,9 +93,9 @@ impl DiskState {
     }
 
     fn cut_tail(&mut self, entries: u64) -> bool {
-        self.owed_cut += entries;
+        self.deferred_cut += entries;
         if !self.is_log_open {
-            self.cut_what_is_owed();
+            self.apply_deferred_cut();
         }
         true
     }

@@ -27,7 +27,7 @@ pub(super) struct DiskEngine {
 }
 
 impl DiskEngine {
-    /// What opens the log for the process that the disk belongs to now.
+    /// Returns a function that opens the log for the disk's current process.
     pub(super) fn opener(disk: Disk) -> OpenEngine {
         let process = disk.lock().process;
         Box::new(move || {
@@ -108,7 +108,7 @@ impl Engine for DiskEngine {
     fn sync(&mut self) -> BoxFuture<'_, Result<(), EngineError>> {
         async {
             let pause = self.state("flush")?.sync_time();
-            // What is written before the process dies in here is in the hands of the crash.
+            // If the process dies during this pause, the crash decides which writes survive.
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
@@ -137,7 +137,7 @@ fn open(disk: &Disk, process: u64) -> Result<(), EngineError> {
         return Err(EngineError::Open { path: state.name.clone(), reason });
     }
     state.is_log_open = true;
-    state.cut_what_is_owed();
+    state.apply_deferred_cut();
     state.journal.note(DiskEvent::Opened);
     Ok(())
 }
@@ -152,10 +152,10 @@ fn state_of<'a>(
 
 impl DiskState {
     fn append(&mut self, entries: &[IndexedEntry]) -> Result<(), Error> {
-        let fails = self.strikes(DiskFault::WriteError, self.faults.write_error);
+        let fails = self.should_inject(DiskFault::WriteError, self.faults.write_error);
         let written = if fails { self.random.random_range(0..=entries.len()) } else { entries.len() };
         for (index, bytes) in &entries[..written] {
-            self.check_room(Log::size_of(bytes))?;
+            self.check_capacity(Log::size_of(bytes))?;
             let (place, bytes): (PageLocation, Arc<[u8]>) = (PageLocation::Entry(*index), bytes.as_slice().into());
             self.log.write(place, Some(Page::new(place, bytes.clone())));
             self.journal.note(DiskEvent::Appended { index: *index, bytes });
@@ -164,25 +164,25 @@ impl DiskState {
     }
 
     fn check_write(&mut self, bytes: u64) -> Result<(), Error> {
-        if self.strikes(DiskFault::WriteError, self.faults.write_error) {
+        if self.should_inject(DiskFault::WriteError, self.faults.write_error) {
             return Err(Error::other("the disk fails to write"));
         }
-        self.check_room(bytes)
+        self.check_capacity(bytes)
     }
 
     fn check_read(&mut self) -> Result<(), Error> {
-        match self.strikes(DiskFault::ReadError, self.faults.read_error) {
+        match self.should_inject(DiskFault::ReadError, self.faults.read_error) {
             true => Err(Error::other("the disk fails to read")),
             false => Ok(()),
         }
     }
 
     fn sync(&mut self) -> Result<(), Error> {
-        if self.strikes(DiskFault::SyncError, self.faults.sync_error) {
+        if self.should_inject(DiskFault::SyncError, self.faults.sync_error) {
             self.is_sync_failed = true;
             return Err(Error::other("the disk fails to flush"));
         }
-        let lies = self.faults.lies_about_sync || self.strikes(DiskFault::LyingSync, super::Rate::NEVER);
+        let lies = self.faults.lies_about_sync || self.should_inject(DiskFault::LyingSync, super::Rate::NEVER);
         if !lies {
             self.log.sync();
         }

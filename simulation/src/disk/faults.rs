@@ -9,9 +9,9 @@ use carrack_raft::engine::Slot;
 pub struct Rate(pub u32);
 
 impl Rate {
-    /// It never happens.
+    /// A probability of zero.
     pub const NEVER: Self = Self(0);
-    /// It happens each time.
+    /// A probability of one.
     pub const ALWAYS: Self = Self(Self::OUT_OF);
 
     pub(super) const OUT_OF: u32 = 1_000_000;
@@ -20,27 +20,28 @@ impl Rate {
 /// The error rates, latencies and capacity of a disk. The default is a healthy disk with no latency.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskFaults {
-    /// The log cannot be made durable. What of it is durable is decided by the next crash.
+    /// The rate at which log syncs fail. The next crash decides which unsynced writes survive.
     pub sync_error: Rate,
-    /// A write of the log fails, some of it may be written.
+    /// The rate at which log writes fail. A failed write may be partly applied.
     pub write_error: Rate,
-    /// The log or one of its records cannot be read.
+    /// The rate at which reads of the log or its metadata slots fail.
     pub read_error: Rate,
-    /// A file or a key cannot be written; it may be there all the same.
+    /// The rate at which writes of files and keys fail. A failed write may still take effect.
     pub file_write_error: Rate,
-    /// A file or a key cannot be read.
+    /// The rate at which reads of files and keys fail.
     pub file_read_error: Rate,
-    /// The shortest time of a sync.
+    /// The minimum sync latency.
     pub sync_time_min: Duration,
-    /// The longest time of a sync.
+    /// The maximum sync latency.
     pub sync_time_max: Duration,
-    /// How often a sync begins a slow spell.
+    /// The rate at which a sync starts a period of slow syncs.
     pub slow_spell: Rate,
-    /// How many syncs a slow spell lasts. Not a time: instants of two processes cannot be compared.
+    /// The length of a slow period, in syncs. It is not a duration because instants of different processes cannot be
+    /// compared.
     pub slow_spell_syncs: u32,
-    /// The longest time of a sync in a slow spell; the shortest is `sync_time_max`.
+    /// The maximum sync latency in a slow period. The minimum is then `sync_time_max`.
     pub slow_sync_time_max: Duration,
-    /// The bytes that log and files have room for together; none for no bound.
+    /// The combined capacity for the log and files. `None` means unlimited.
     pub capacity_bytes: Option<u64>,
     /// For tests of the simulated disk: the log's sync reports success and makes nothing durable.
     pub lies_about_sync: bool,
@@ -62,37 +63,37 @@ pub enum DiskFault {
     FileWriteError,
     /// The next read of a file or a key fails.
     FileReadError,
-    /// The next write of the log, a file or a key finds no room.
+    /// The next write of the log, a file or a key fails because the disk is full.
     StorageFull,
     /// The next sync of the log reports success and makes nothing durable.
     LyingSync,
-    /// As many of the next syncs are slow.
+    /// This many of the next syncs are slow.
     SlowSyncs(u32),
 
-    /// One bit of a durable log entry is another.
+    /// Flips one bit of a durable log entry.
     FlipBit,
-    /// One bit of a record beside the log is another.
+    /// Flips one bit of a metadata slot.
     FlipBitInSlot(Slot),
-    /// One bit of the newest snapshot is another.
+    /// Flips one bit of the newest snapshot.
     FlipBitInSnapshot,
-    /// One bit of the high-water file is another.
+    /// Flips one bit of the high-water file.
     FlipBitInHighWater,
-    /// A durable log entry lies at the place of another.
+    /// Overwrites a durable log entry with a copy of another entry.
     MisdirectedWrite,
-    /// A durable log entry that is not the last one was never written.
+    /// Deletes a durable log entry other than the last, as if it had never been written.
     LostWrite,
     /// Silently drops this many entries from the end of the log, as sled does with a damaged tail. This happens
     /// immediately if no process has the log open, and otherwise when it is reopened.
     CutTail(u64),
-    /// The newest snapshot is gone, and the one that was deleted last is back.
+    /// Deletes the newest snapshot and restores the most recently deleted one.
     RestoreOldSnapshotFile,
-    /// The high-water file is gone.
+    /// Deletes the high-water file.
     RemoveHighWater,
 }
 
 impl DiskFault {
-    /// Whether the fault waits for an operation.
-    pub(super) fn waits(self) -> bool {
+    /// Whether the fault is queued for a later operation instead of taking effect immediately.
+    pub(super) fn is_queued(self) -> bool {
         matches!(
             self,
             Self::SyncError

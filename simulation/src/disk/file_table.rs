@@ -8,7 +8,7 @@ use rand::RngExt;
 
 use crate::random::Stream;
 
-/// The files of which the disk has an older version at most. A disk's cache is finite: above it the first becomes
+/// The maximum number of unsynced files per directory. This models a finite cache: beyond it, the first file becomes
 /// durable.
 const UNSYNCED_MAX: usize = 256;
 
@@ -19,14 +19,14 @@ pub(super) type Content = Arc<[u8]>;
 #[derive(Clone, Default)]
 pub(super) struct DirectoryFiles {
     pub(super) written: BTreeMap<String, Content>,
-    /// What the disk has of a file that differs from `written`.
+    /// The durable contents of each file that differs from `written`. `None` if the file does not exist durably.
     unsynced: BTreeMap<String, Option<Content>>,
     /// The file that was deleted last.
     pub(super) deleted_last: Option<(String, Content)>,
 }
 
 impl DirectoryFiles {
-    /// What is on the disk.
+    /// Returns the durable contents of each file.
     pub(super) fn durable(&self) -> BTreeMap<String, Content> {
         let mut files = self.written.clone();
         for (name, content) in &self.unsynced {
@@ -63,12 +63,12 @@ pub(super) struct FileTable {
 }
 
 impl FileTable {
-    /// How many bytes they take.
+    /// Returns the total size of all files.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The same files, all of them durable.
+    /// Returns a copy in which every file is durable.
     pub(super) fn as_durable(&self) -> Self {
         let mut copy = self.clone();
         copy.areas.values_mut().for_each(|area| area.unsynced.clear());
@@ -79,7 +79,7 @@ impl FileTable {
         self.areas.get(area)?.written.get(name)
     }
 
-    /// Gives a file its content. `is_durable` is whether its directory is synced afterwards.
+    /// Writes a file. `is_durable` is whether its directory is synced afterwards.
     pub(super) fn put(&mut self, area: &str, name: &str, content: Content, is_durable: bool) {
         self.bytes += content.len() as u64;
         let area = self.areas.entry(area.to_owned()).or_default();
@@ -92,7 +92,7 @@ impl FileTable {
         self.bytes -= old.map_or(0, |old| old.len() as u64);
     }
 
-    /// Deletes a file; whether there was one.
+    /// Deletes a file, and returns whether it existed.
     pub(super) fn remove(&mut self, area: &str, name: &str) -> bool {
         let Some(area) = self.areas.get_mut(area).filter(|area| area.written.contains_key(name)) else { return false };
         let Some(old) = area.set_unsynced(name, None) else { return false };
@@ -107,7 +107,7 @@ impl FileTable {
         self.bytes -= files.values().map(|content| content.len() as u64).sum::<u64>();
     }
 
-    /// The power goes away: each file that is not durable is as it was before, or not. Names those that are.
+    /// Simulates a power loss, which reverts each unsynced file with probability one half. Returns the reverted files.
     pub(super) fn crash(&mut self, random: &mut Stream) -> Vec<String> {
         let mut changed = Vec::new();
         for (area_name, area) in &mut self.areas {
@@ -123,7 +123,7 @@ impl FileTable {
         changed
     }
 
-    /// Changes what is on the disk behind everybody's back.
+    /// Silently overwrites or deletes a file, to simulate corruption.
     pub(super) fn damage(&mut self, area: &str, name: &str, content: Option<Content>) {
         let Some(area) = self.areas.get_mut(area) else { return };
         area.unsynced.remove(name);

@@ -160,22 +160,23 @@ impl Read for OpenFile {
 
 impl DiskState {
     pub(super) fn check_file_read(&mut self) -> Result<()> {
-        match self.strikes(DiskFault::FileReadError, self.faults.file_read_error) {
+        match self.should_inject(DiskFault::FileReadError, self.faults.file_read_error) {
             true => Err(Error::other("the disk fails to read")),
             false => Ok(()),
         }
     }
 
     pub(super) fn check_file_write(&mut self, bytes: usize) -> Result<()> {
-        if self.strikes(DiskFault::FileWriteError, self.faults.file_write_error) {
+        if self.should_inject(DiskFault::FileWriteError, self.faults.file_write_error) {
             return Err(Error::other("the disk fails to write"));
         }
-        self.check_room(bytes as u64)
+        self.check_capacity(bytes as u64)
     }
 
     fn put_file(&mut self, area: &str, name: &str, bytes: Content) -> Result<()> {
         let checked = self.check_file_write(bytes.len());
-        // The last thing that can fail is the sync of the directory, when the file has its name already.
+        // The failure may have been in the final directory sync, after the rename, so the file may exist despite the
+        // error.
         let is_full = checked.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull);
         if checked.is_ok() || (!is_full && self.random.random_bool(0.5)) {
             let is_durable = checked.is_ok() && !self.faults.lies_about_files;

@@ -8,57 +8,57 @@ use carrack_raft::engine::Slot;
 
 use super::DiskFault;
 
-/// The most events that are kept: far more than happen between two steps of the simulation.
+/// The maximum number of queued events. It is far more than one simulation step produces.
 const EVENTS_MAX: usize = 16_384;
-/// The most bytes of entries and files that events keep alive: a disk that nobody watches must not fill the memory.
+/// The maximum size of the entries and files that queued events reference. It bounds memory use if the journal is never
+/// collected.
 const BYTES_MAX: usize = 64 << 20;
 
 /// An operation or other event on a simulated disk.
 #[derive(Clone, PartialEq, Eq)]
 pub enum DiskEvent {
-    /// Events before this one were forgotten, because nobody asked for too long.
+    /// Earlier events were dropped because the journal was full.
     Forgotten {
-        /// How many.
+        /// The number of dropped events.
         events: u64,
     },
     /// A process opened the log.
     Opened,
     /// An entry was written; it is durable after the next `Synced`.
     Appended {
-        /// Where.
+        /// The entry's log index.
         index: u64,
-        /// As it was given.
+        /// The entry as the process wrote it.
         bytes: Arc<[u8]>,
     },
-    /// Every entry after this one was deleted; all for none.
+    /// The end of the log was truncated.
     TruncatedAfter {
-        /// The last one that stays.
+        /// The last index that was kept, or `None` if all entries were deleted.
         last: Option<u64>,
     },
-    /// Every entry up to this one was deleted.
+    /// The start of the log was purged.
     Purged {
-        /// The last one that went.
+        /// The last index that was deleted.
         last: u64,
     },
-    /// A record beside the log was written.
+    /// A metadata slot of the log store was written.
     Put {
-        /// Which.
+        /// The slot that was written.
         slot: Slot,
-        /// As it was given.
+        /// The value as the process wrote it.
         bytes: Arc<[u8]>,
     },
-    /// Everything written to the log before is said to be durable.
+    /// The disk reported all earlier log writes as durable.
     Synced,
-    /// A file has a new content.
+    /// A file was replaced or appended to.
     FileReplaced {
         /// The directory.
         area: String,
         /// The file.
         name: String,
-        /// Its content.
+        /// The new contents, or only the new bytes for an append.
         bytes: Arc<[u8]>,
-        /// Whether the process was told so. Else it was told that the disk fails, and whether the content is durable is
-        /// open.
+        /// Whether the write reported success. If it reported an error, the contents may or may not be durable.
         is_told: bool,
     },
     /// A file was deleted.
@@ -70,40 +70,40 @@ pub enum DiskEvent {
     },
     /// A key was written.
     KeyWritten {
-        /// Where.
+        /// The slot that was written.
         slot: KeySlot,
     },
     /// A key was moved.
     KeyRenamed {
-        /// From where.
+        /// The key's previous slot.
         from: KeySlot,
-        /// To where.
+        /// The key's new slot.
         to: KeySlot,
     },
     /// A key was deleted.
     KeyDeleted {
-        /// Where.
+        /// The slot that was emptied.
         slot: KeySlot,
     },
-    /// The power or the process went away.
+    /// The process was killed or the host lost power.
     Crashed {
-        /// The entries that were written and are gone.
+        /// The indexes of the written entries that were lost.
         lost: Vec<u64>,
-        /// The entries that were deleted and are back.
+        /// The indexes of the deleted entries that reappeared.
         returned: Vec<u64>,
-        /// The files that are as they were before, as `area/name`.
+        /// The files that reverted to an earlier state, as `area/name`.
         files: Vec<String>,
     },
     /// The disk, or one part of it, was emptied.
     Wiped {
-        /// The part; all for none.
+        /// The erased part, or `None` for the whole disk.
         part: Option<String>,
     },
-    /// An image of the disk was put back.
+    /// The disk was restored from an image.
     Restored,
-    /// Something went wrong on purpose.
+    /// A fault was injected.
     FaultInjected {
-        /// What.
+        /// The injected fault.
         what: DiskFault,
     },
 }
@@ -118,7 +118,8 @@ impl DiskEvent {
 }
 
 impl fmt::Debug for DiskEvent {
-    /// Contents show as their length: a trace of them would be unreadable, and files of the area `root` hold secrets.
+    /// Prints only the length of any contents. Contents would make the trace unreadable, and files in `root` hold
+    /// secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Forgotten { events } => write!(f, "Forgotten({events})"),
@@ -129,7 +130,7 @@ impl fmt::Debug for DiskEvent {
             Self::Put { slot, bytes } => write!(f, "Put({}, {} bytes)", slot.name(), bytes.len()),
             Self::Synced => f.write_str("Synced"),
             Self::FileReplaced { area, name, bytes, is_told } => {
-                let how = if *is_told { "" } else { ", told that it fails" };
+                let how = if *is_told { "" } else { ", reported as failed" };
                 write!(f, "FileReplaced({area}/{name}, {} bytes{how})", bytes.len())
             }
             Self::FileRemoved { area, name } => write!(f, "FileRemoved({area}/{name})"),

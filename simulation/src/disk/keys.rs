@@ -37,7 +37,7 @@ impl DiskKeys {
         move |source| KeyStoreError::Io { what, path: self.path(&slot.to_string()), source }
     }
 
-    /// Does a change that is durable when it returns; one that fails may have happened all the same.
+    /// Applies a change, which is durable on success. The change may also take effect if an error is returned.
     fn change(&self, bytes: usize, change: impl FnOnce(&mut DiskState)) -> Result<()> {
         let mut state = self.state()?;
         let checked = state.check_file_write(bytes);

@@ -11,9 +11,9 @@ use rand::RngExt;
 
 use crate::random::Stream;
 
-/// What a value takes on the disk besides its bytes: key, checksum, number of parts, length.
+/// The storage overhead of each value: its key, checksum, number of parts and length.
 const VALUE_OVERHEAD_BYTES: u64 = 20;
-/// The changes that stay undurable at most. A disk's cache is finite: above it the oldest reach the disk by themselves.
+/// The maximum number of unsynced changes. This models a finite cache: beyond it, the oldest changes become durable.
 const PENDING_MAX: usize = 65_536;
 
 /// A stored value with its checksum.
@@ -21,7 +21,7 @@ const PENDING_MAX: usize = 65_536;
 pub(super) struct Page {
     checksum: u32,
     pub(super) bytes: Arc<[u8]>,
-    /// Whether the part that is written last is there.
+    /// Whether the value was written completely. False if a crash tore it.
     pub(super) is_whole: bool,
 }
 
@@ -30,7 +30,7 @@ impl Page {
         Self { checksum: checksum(place, &bytes), bytes, is_whole: true }
     }
 
-    /// What is left when the first part is missing.
+    /// Returns a torn copy of the page, which lacks a random prefix.
     fn torn(&self, random: &mut Stream) -> Self {
         let from = random.random_range(1..=self.bytes.len().max(1)).min(self.bytes.len());
         Self { checksum: self.checksum, bytes: self.bytes[from..].into(), is_whole: false }
@@ -52,7 +52,7 @@ impl Page {
         if found == computed {
             return Ok(());
         }
-        let reason = format!("its checksum is {found:#010x}, its bytes give {computed:#010x}");
+        let reason = format!("the stored checksum is {found:#010x}, but the computed one is {computed:#010x}");
         Err(EngineError::Damaged { place: place.to_string(), reason })
     }
 
@@ -136,17 +136,17 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// A log of which everything is durable.
+    /// Creates a log whose contents are all durable.
     pub(super) fn from_contents(layer: LogContents) -> Self {
         Self { written: layer.clone(), durable: layer, pending: VecDeque::new() }
     }
 
-    /// How many bytes it takes.
+    /// Returns the size of the log on disk.
     pub(super) fn bytes(&self) -> u64 {
         self.written.bytes
     }
 
-    /// How many bytes a value takes.
+    /// Returns the size of a value on disk, including overhead.
     pub(super) fn size_of(bytes: &[u8]) -> u64 {
         bytes.len() as u64 + VALUE_OVERHEAD_BYTES
     }
@@ -165,28 +165,29 @@ impl Log {
         }
     }
 
-    /// Deletes from the end: whatever a crash leaves of it has no hole.
+    /// Deletes the entries after `last`, newest first, so that a crash cannot leave a gap.
     pub(super) fn truncate_after(&mut self, last: Option<u64>) {
         while let Some(index) = self.written.entries.keys().next_back().copied().filter(|index| Some(*index) > last) {
             self.write(PageLocation::Entry(index), None);
         }
     }
 
-    /// Deletes from the front.
+    /// Deletes the entries up to and including `last`, oldest first.
     pub(super) fn purge(&mut self, last: u64) {
         while let Some(index) = self.written.entries.keys().next().copied().filter(|index| *index <= last) {
             self.write(PageLocation::Entry(index), None);
         }
     }
 
-    /// Reads a record, verified.
+    /// Reads a metadata slot and verifies its checksum.
     pub(super) fn record(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError> {
         let Some(page) = self.written.slots.get(&slot) else { return Ok(None) };
         page.verify(PageLocation::Slot(slot))?;
         Ok(Some(page.bytes.to_vec()))
     }
 
-    /// Everything after `purged`, verified; deletes what a crash left half written or half deleted at both ends.
+    /// Returns the entries after `purged` and verifies their checksums. Deletes any entries that a crash left partly
+    /// written or partly deleted at either end.
     pub(super) fn recover(&mut self, purged: Option<u64>) -> Result<Vec<IndexedEntry>, EngineError> {
         if let Some(purged) = purged {
             self.purge(purged);
@@ -219,7 +220,8 @@ impl Log {
         }
     }
 
-    /// The process ends: of what is not durable a prefix reached the operating system, its last change perhaps in part.
+    /// Simulates a process kill. A prefix of the unsynced changes has reached the page cache, and the next change may
+    /// be torn.
     pub(super) fn kill(&mut self, random: &mut Stream) -> CrashChanges {
         let length = self.pending.len();
         let kept = match random.random_range(0..4u32) {
@@ -243,14 +245,14 @@ impl Log {
         self.compare(before)
     }
 
-    /// The power goes away: what reached the operating system is what reached the disk.
+    /// Simulates a power loss. A prefix of the unsynced changes becomes durable, and the rest is lost.
     pub(super) fn crash(&mut self, random: &mut Stream) -> CrashChanges {
         let settled = self.kill(random);
         self.sync();
         settled
     }
 
-    /// Does half of a change of an entry.
+    /// Applies the write or deletion of an entry partially, which leaves a torn page.
     fn tear(&mut self, change: &Change, random: &mut Stream) {
         let &(PageLocation::Entry(index), ref page) = change else { return };
         let half = match (page, self.written.entries.get(&index)) {
@@ -285,7 +287,7 @@ impl Log {
         settled
     }
 
-    /// Changes what is on the disk behind everybody's back.
+    /// Silently overwrites or deletes a durable value, to simulate corruption.
     pub(super) fn damage(&mut self, place: PageLocation, page: Option<Page>) {
         let shows = match (self.written.get(place), self.durable.get(place)) {
             (Some(written), Some(durable)) => written.is_same(durable),
@@ -298,7 +300,7 @@ impl Log {
         self.durable.set(place, page);
     }
 
-    /// Loses entries from the end without a trace.
+    /// Silently drops this many entries from the end of the log.
     pub(super) fn cut(&mut self, entries: u64) {
         self.sync();
         for _ in 0..entries {

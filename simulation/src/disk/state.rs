@@ -20,19 +20,19 @@ pub(super) type Keys = BTreeMap<KeySlot, Zeroizing<Vec<u8>>>;
 pub(super) struct DiskState {
     pub(super) name: String,
     pub(super) random: Stream,
-    /// Which process the disk belongs to. Handles of another one are dead.
+    /// The number of the process that currently owns the disk. Handles of earlier processes are invalid.
     pub(super) process: u64,
     pub(super) is_log_open: bool,
-    /// After a failed sync nobody knows what is durable, whether the machine stays up or not.
+    /// Whether a sync has failed. Unsynced data may then be lost even without a power loss.
     pub(super) is_sync_failed: bool,
     pub(super) log: Log,
     pub(super) files: FileTable,
     pub(super) keys: Keys,
     pub(super) faults: DiskFaults,
-    pub(super) ordered: BTreeMap<DiskFault, u32>,
+    pub(super) queued: BTreeMap<DiskFault, u32>,
     slow_syncs: u32,
-    /// Entries that vanish from the log's end when it is opened again.
-    pub(super) owed_cut: u64,
+    /// The number of entries to drop from the end of the log when it is next opened.
+    pub(super) deferred_cut: u64,
     pub(super) journal: Journal,
 }
 
@@ -48,27 +48,27 @@ impl DiskState {
             files: FileTable::default(),
             keys: Keys::new(),
             faults: DiskFaults::default(),
-            ordered: BTreeMap::new(),
+            queued: BTreeMap::new(),
             slow_syncs: 0,
-            owed_cut: 0,
+            deferred_cut: 0,
             journal: Journal::default(),
         }
     }
 
-    /// Whether a fault happens to this operation, because it was ordered or by chance.
-    pub(super) fn strikes(&mut self, fault: DiskFault, rate: Rate) -> bool {
-        let strikes = self.is_ordered(fault) || self.happens(rate);
-        if strikes {
+    /// Whether `fault` hits the current operation, either as a queued one-off fault or at random.
+    pub(super) fn should_inject(&mut self, fault: DiskFault, rate: Rate) -> bool {
+        let should_inject = self.take_queued(fault) || self.happens(rate);
+        if should_inject {
             self.journal.note(DiskEvent::FaultInjected { what: fault });
         }
-        strikes
+        should_inject
     }
 
-    fn is_ordered(&mut self, fault: DiskFault) -> bool {
-        let Some(times) = self.ordered.get_mut(&fault) else { return false };
+    fn take_queued(&mut self, fault: DiskFault) -> bool {
+        let Some(times) = self.queued.get_mut(&fault) else { return false };
         *times -= 1;
         if *times == 0 {
-            self.ordered.remove(&fault);
+            self.queued.remove(&fault);
         }
         true
     }
@@ -77,20 +77,20 @@ impl DiskState {
         rate != Rate::NEVER && self.random.random_ratio(rate.0.min(Rate::OUT_OF), Rate::OUT_OF)
     }
 
-    /// Refuses `bytes` more than there is room for.
-    pub(super) fn check_room(&mut self, bytes: u64) -> Result<(), Error> {
+    /// Fails with `StorageFull` if the disk has no space for `bytes` more bytes.
+    pub(super) fn check_capacity(&mut self, bytes: u64) -> Result<(), Error> {
         let used = self.log.bytes() + self.files.bytes();
         let is_full = self.faults.capacity_bytes.is_some_and(|capacity| bytes > 0 && used + bytes > capacity);
         if is_full {
             self.journal.note(DiskEvent::FaultInjected { what: DiskFault::StorageFull });
         }
-        if is_full || (bytes > 0 && self.strikes(DiskFault::StorageFull, Rate::NEVER)) {
+        if is_full || (bytes > 0 && self.should_inject(DiskFault::StorageFull, Rate::NEVER)) {
             return Err(Error::new(ErrorKind::StorageFull, format!("no room for {bytes} bytes beside {used}")));
         }
         Ok(())
     }
 
-    /// How long the next sync takes.
+    /// Draws the latency of the next sync.
     pub(super) fn sync_time(&mut self) -> Duration {
         let faults = self.faults;
         if self.slow_syncs == 0 && self.happens(faults.slow_spell) {
@@ -109,37 +109,38 @@ impl DiskState {
         self.journal.note(DiskEvent::FaultInjected { what: DiskFault::SlowSyncs(syncs) });
     }
 
-    /// The power goes away.
+    /// Simulates a power loss.
     pub(super) fn crash(&mut self) {
         let settled = self.log.crash(&mut self.random);
         let files = self.files.crash(&mut self.random);
         self.journal.note(DiskEvent::Crashed { lost: settled.lost, returned: settled.returned, files });
         self.begin_process();
-        self.cut_what_is_owed();
+        self.apply_deferred_cut();
     }
 
-    /// The process goes away, the machine stays up.
+    /// Simulates a process kill without power loss.
     pub(super) fn kill(&mut self) {
         if self.is_sync_failed {
-            // The operating system has forgotten which pages it could not write: only what reached the disk is left.
+            // After a failed sync, the operating system discards the dirty pages. Only data that reached the disk
+            // remains.
             return self.crash();
         }
         let settled = self.log.kill(&mut self.random);
         self.journal.note(DiskEvent::Crashed { lost: settled.lost, returned: settled.returned, files: Vec::new() });
         self.begin_process();
-        self.cut_what_is_owed();
+        self.apply_deferred_cut();
     }
 
-    /// Makes every handle of before dead.
+    /// Invalidates all existing handles.
     pub(super) fn begin_process(&mut self) {
         self.process += 1;
         self.is_log_open = false;
         self.is_sync_failed = false;
     }
 
-    /// Loses the log's end if that was ordered while it was in use.
-    pub(super) fn cut_what_is_owed(&mut self) {
-        let entries = std::mem::take(&mut self.owed_cut);
+    /// Applies a `CutTail` fault that was deferred while the log was open.
+    pub(super) fn apply_deferred_cut(&mut self) {
+        let entries = std::mem::take(&mut self.deferred_cut);
         if entries > 0 {
             self.log.cut(entries);
         }

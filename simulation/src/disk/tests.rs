@@ -27,7 +27,7 @@ fn entries(indexes: std::ops::RangeInclusive<u64>) -> Vec<IndexedEntry> {
     indexes.map(|index| entry(index, 300)).collect()
 }
 
-/// Syncs a disk that takes no time for it.
+/// Syncs the engine of a disk that has no sync latency.
 fn sync(engine: &mut Box<dyn Engine>) {
-    engine.sync().now_or_never().expect("a disk that takes no time does not wait").unwrap();
+    engine.sync().now_or_never().expect("a sync without latency completes immediately").unwrap();
 }

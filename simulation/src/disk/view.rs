@@ -19,24 +19,24 @@ use super::{
 /// The written contents of a disk, and the durable contents that survive a crash.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DiskView {
-    /// What a reader sees.
+    /// The contents that a reader sees, including unsynced writes.
     pub written: DiskContent,
-    /// What is durable.
+    /// The contents that are certain to survive a power loss.
     pub durable: DiskContent,
 }
 
 /// The contents of a disk, excluding the key bytes in the key store, which is the one place where keys are allowed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DiskContent {
-    /// The entries of the log, as they lie there, damaged or not.
+    /// The raw log entries by index, including damaged ones.
     pub log: BTreeMap<u64, Arc<[u8]>>,
-    /// What is left of entries that a crash tore.
+    /// The remains of the entries that a crash tore.
     pub torn: BTreeMap<u64, Arc<[u8]>>,
-    /// The records beside the log.
+    /// The log store's metadata slots.
     pub slots: BTreeMap<Slot, Arc<[u8]>>,
     /// The files by directory and name.
     pub files: BTreeMap<String, BTreeMap<String, Arc<[u8]>>>,
-    /// The keys that are there; always durable.
+    /// The occupied key slots. Keys are always durable.
     pub keys: Vec<KeySlot>,
 }
 
@@ -54,7 +54,7 @@ impl DiskView {
 }
 
 impl DiskContent {
-    /// Whether the bytes occur anywhere.
+    /// Whether `secret` occurs in any log entry, metadata slot or file.
     pub fn holds(&self, secret: &[u8]) -> bool {
         let files = self.files.values().flat_map(BTreeMap::values);
         let mut all = self.log.values().chain(self.torn.values()).chain(self.slots.values()).chain(files);
@@ -84,12 +84,12 @@ pub struct DiskImage {
 }
 
 impl DiskImage {
-    /// What the server had written down of starts.
+    /// Returns the incarnations that the server had stored.
     pub fn starts(&self) -> Option<StoredIncarnations> {
         stored::decode(Kind::Incarnations, self.files.get("snapshots", "starts")?).ok()
     }
 
-    /// The last entry of its log, or the last one that was purged.
+    /// Returns the index of the last log entry, or of the last purged entry if the log is empty.
     pub fn last_entry(&self) -> Option<u64> {
         let purged = self.log.slots.get(&Slot::Purged).and_then(|page| stored::decode(Kind::Purged, &page.bytes).ok());
         self.log.entries.keys().next_back().copied().max(purged.map(|purged: LogId| purged.index))

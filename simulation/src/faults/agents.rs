@@ -19,23 +19,24 @@ type Draw = fn(&mut Stream) -> (AgentFault, Duration);
 /// A fault that affects one agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AgentFault {
-    /// Its process is killed, and started again at the end.
+    /// Kills the agent, and restarts it when the fault ends.
     Kill,
-    /// It and the servers do not reach each other.
+    /// Partitions the agent from all servers.
     Cut,
-    /// Everything between it and the servers is held back, and delivered at the end.
+    /// Holds all traffic to and from the agent until the fault ends.
     Stall,
-    /// Its machine is suspended until the end; by its clock it was so many milliseconds longer.
+    /// Suspends the agent's host until the fault ends. By the host's clock, the suspension lasts this many milliseconds
+    /// longer.
     Sleep(u64),
-    /// Its clock is moved by so many milliseconds, and back at the end.
+    /// Steps the agent's clock by this many milliseconds, and steps it back when the fault ends.
     ClockStep(i64),
-    /// Its clock runs too fast by so many parts in a million.
+    /// Makes the agent's clock drift by this many parts per million.
     ClockDrift(i64),
-    /// There is no room on its disk.
+    /// Fills the agent's disk.
     FullDisk,
 }
 
-/// Every class, with the number of its faults in a minute where it is on and its rate is the middle one.
+/// The classes of agent faults, each with its base rate per minute. A run disables a class or scales its rate.
 const CLASSES: &[(f64, Draw)] = &[
     (2.0, |random| (AgentFault::Kill, seconds(random, 0.0, 4.0))),
     (0.5, |random| (AgentFault::Kill, seconds(random, 6.0, 30.0))),
@@ -48,13 +49,13 @@ const CLASSES: &[(f64, Draw)] = &[
 ];
 
 impl AgentFault {
-    /// The class that a report counts it in.
+    /// Returns the name under which the report counts this fault.
     pub(super) const fn class(self) -> &'static str {
         match self {
             Self::Kill => "agent kill",
             Self::Cut => "agent cut off",
             Self::Stall => "agent stall",
-            Self::Sleep(_) => "agent sleep",
+            Self::Sleep(_) => "agent suspension",
             Self::ClockStep(_) => "agent clock step",
             Self::ClockDrift(_) => "agent clock drift",
             Self::FullDisk => "agent disk full",
@@ -70,7 +71,7 @@ fn step(random: &mut Stream) -> i64 {
     if random.random_ratio(1, 2) { size } else { -size }
 }
 
-/// Draws the faults of the agents of a world.
+/// Plans the agent faults of a run.
 pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     let agents = scenario.mesh.agents.len();
@@ -81,16 +82,16 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
         let (datacenter, fault) = (scenario.mesh.agents[agent], Fault::Agent(agent, fault));
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
     };
-    for (each_minute, draw) in CLASSES {
+    for (per_minute, draw) in CLASSES {
         if random.random_ratio(1, 2) {
             continue;
         }
-        let rate = each_minute * random.random_range(0.3..3.0) / 60.0;
+        let rate = per_minute * random.random_range(0.3..3.0) / 60.0;
         let mut at = gap(random, rate);
         while at < scenario.chaos {
             let (agent, (fault, lasts)) = (random.random_range(0..agents), draw(random));
             add(at, lasts, agent, fault);
-            // Half of those that die come back while no server is there.
+            // Half of the killed agents restart while no server is reachable.
             if fault == AgentFault::Kill && random.random_ratio(1, 2) {
                 add(at, lasts + seconds(random, 1.0, 12.0), agent, AgentFault::Cut);
             }
@@ -101,8 +102,9 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
 }
 
 impl FaultInjector {
-    /// Begins a fault of an agent; `None` if it has no token yet or is away.
-    pub(super) fn inflict_on_agent(
+    /// Starts an agent fault. Returns `None` if the agent has no token yet or the fault does not apply in its current
+    /// state.
+    pub(super) fn inject_agent_fault(
         &mut self,
         sim: &mut Sim,
         agent: usize,
@@ -155,18 +157,18 @@ impl FaultInjector {
         self.shared.servers.keys().map(|server| (host.to_owned(), server.clone())).collect()
     }
 
-    /// The agent's machine goes on: by its clock it has slept for long.
+    /// Resumes a suspended agent. Its clock jumps forward, as after a long suspension.
     pub(super) fn wake(&mut self, sim: &Sim, host: &str, longer: i64, directions: &[(String, String)]) {
         let agent = self.shared.agents[host].clone();
-        self.links.mend(sim, directions);
-        // One that was killed in its sleep has started with this clock.
+        self.links.restore(sim, directions);
+        // An agent that was killed while suspended has restarted with the clock still behind.
         agent.clock.step(longer);
         agent.wake(self.shared.clock.micros());
-        self.shared.note(host, crate::trace::Kind::Heal, "wakes");
+        self.shared.note(host, crate::trace::Kind::Heal, "resumes from suspension");
     }
 
-    /// Every machine of a datacenter sleeps or is off for so long: of each agent the one or the other.
-    pub(super) fn let_agents_sleep(&mut self, sim: &mut Sim) -> Vec<String> {
+    /// Kills or suspends each agent, at random, for a long outage. Returns the hosts of the killed agents.
+    pub(super) fn kill_or_suspend_agents(&mut self, sim: &mut Sim) -> Vec<String> {
         let mut off = Vec::new();
         for agent in self.shared.agents.values().filter(|agent| agent.belongs()).cloned().collect::<Vec<_>>() {
             if self.random.random_ratio(1, 2) {

@@ -11,37 +11,37 @@ use super::{
 };
 use crate::{random::Stream, scenario::Scenario};
 
-/// Such starts in a minute, in the worlds that have any.
-const EACH_MINUTE: f64 = 1.0;
+/// The rate of restarts with a wrong clock per minute, in runs that have them.
+const RATE_PER_MINUTE: f64 = 1.0;
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 86_400_000;
 
-/// One world in four has some.
+/// Plans restarts of single servers with a wrong clock, in one run of four.
 pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if !random.random_ratio(1, 4) {
         return plan;
     }
-    let mut at = gap(random, EACH_MINUTE / 60.0);
+    let mut at = gap(random, RATE_PER_MINUTE / 60.0);
     while at < scenario.chaos {
         let fault = Fault::WrongStart(FaultTarget::Any(random.random_range(0..7)), error(random));
         let lasts = Duration::from_secs(2) + seconds(random, 1.0, 15.0);
         let datacenter = random.random_range(0..scenario.datacenters());
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
-        at += gap(random, EACH_MINUTE / 60.0);
+        at += gap(random, RATE_PER_MINUTE / 60.0);
     }
     plan
 }
 
-/// In one world in eight, every server of a datacenter starts with the same wrong clock, once: a site that came back
-/// without its NTP server. Not where an upgrade is under way: until it is finished, the datacenter decides as the
-/// release did whose roots end by such a clock.
-pub(super) fn plan_of_all(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
+/// Plans one restart of a whole datacenter with the same wrong clock, like a site that comes back without its NTP
+/// server. Applies to one run of eight. Runs with an upgrade are excluded: until the upgrade finishes, the datacenter
+/// behaves like the previous release, in which such a clock expires the roots.
+pub(super) fn plan_for_whole_datacenter(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     if !random.random_ratio(1, 8) || scenario.is_upgraded() {
         return Vec::new();
     }
     let at = scenario.chaos.mul_f64(random.random_range(0.0..0.8));
-    // The leader has seen that they are right again before anything ends by the time that they showed.
+    // The fault is short, so the leader sees the corrected clocks before anything expires by the wrong time.
     let lasts = seconds(random, 2.0, 8.0);
     let datacenter = random.random_range(0..scenario.datacenters());
     vec![PlannedFault { number: 0, at, lasts, datacenter, fault: Fault::AllStartWrong(error(random)) }]

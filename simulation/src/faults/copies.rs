@@ -11,21 +11,21 @@ use super::{
 };
 use crate::{random::Stream, scenario::Scenario};
 
-/// Copies in a minute, in the worlds that have any.
-const EACH_MINUTE: f64 = 1.0;
+/// The rate of stale-copy faults per minute, in runs that have them.
+const RATE_PER_MINUTE: f64 = 1.0;
 
 pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if random.random_ratio(2, 3) {
         return plan;
     }
-    let mut at = gap(random, EACH_MINUTE / 60.0);
+    let mut at = gap(random, RATE_PER_MINUTE / 60.0);
     while at < scenario.chaos {
         let fault = Fault::OldCopy(FaultTarget::Any(random.random_range(0..7)));
         let lasts = Duration::from_secs(1) + seconds(random, 1.0, 12.0);
         let datacenter = random.random_range(0..scenario.datacenters());
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
-        at += gap(random, EACH_MINUTE / 60.0);
+        at += gap(random, RATE_PER_MINUTE / 60.0);
     }
     plan
 }

@@ -18,10 +18,10 @@ use crate::{
 /// A generator for one class of faults. It returns the fault and its duration.
 type Draw = fn(&mut Stream, &Scenario) -> (Fault, Duration);
 
-/// Seconds of a sleep past the end of every certificate but the roots.
+/// The range of outage durations, in seconds, after which every certificate except the roots has expired.
 const LONG_SLEEP: RangeInclusive<u64> = PAST_EVERY_CERTIFICATE.as_secs()..=45 * 86_400;
 
-/// Every class, with the number of its faults in a minute where it is on and its rate is the middle one.
+/// The fault classes, each with its base rate per minute. A run disables a class or scales its rate.
 const CLASSES: &[(f64, Draw)] = &[
     (2.0, partition),
     (1.5, one_way),
@@ -35,7 +35,10 @@ const CLASSES: &[(f64, Draw)] = &[
     (0.4, |random, _| (Fault::Kill(target(random)), seconds(random, 6.0, 40.0))),
     (0.4, |random, _| (Fault::CrashLoop(target(random)), seconds(random, 2.0, 10.0))),
     (2.0, |random, _| {
-        (Fault::Trap(*LeaderStep::ALL.choose(random).expect("there are steps")), seconds(random, 0.0, 4.0))
+        (
+            Fault::Trap(*LeaderStep::ALL.choose(random).expect("the list of steps is not empty")),
+            seconds(random, 0.0, 4.0),
+        )
     }),
     (0.4, |random, _| (Fault::KillAll, seconds(random, 0.0, 4.0))),
     (1.0, |random, _| (Fault::Stop(target(random)), seconds(random, 0.0, 4.0))),
@@ -61,13 +64,13 @@ const CLASSES: &[(f64, Draw)] = &[
     }),
 ];
 
-/// The classes of worlds with several datacenters.
+/// The additional fault classes of runs with several datacenters.
 const WAN_CLASSES: &[(f64, Draw)] = &[
     (2.0, |random, _| (Fault::Wan(way(random)), seconds(random, 0.5, 12.0))),
     (0.5, |random, _| (Fault::Wan(BlockedDirection::Both), seconds(random, 15.0, 60.0))),
 ];
 
-/// The plan of a seed.
+/// Returns the fault plan for a seed.
 pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
     let mut plan = plan_server_faults(scenario, &mut seed.stream("faults"));
     plan.extend(agents::plan(scenario, &mut seed.stream("faults of agents")));
@@ -76,14 +79,14 @@ pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
     plan.extend(copies::plan(scenario, &mut seed.stream("old copies")));
     plan.extend(partial::plan(scenario, &mut seed.stream("partial partitions")));
     plan.extend(clocks::plan(scenario, &mut seed.stream("wrong clocks")));
-    plan.extend(clocks::plan_of_all(scenario, &mut seed.stream("every clock wrong")));
+    plan.extend(clocks::plan_for_whole_datacenter(scenario, &mut seed.stream("every clock wrong")));
     plan.extend(rotations::plan_server_ca_rotations(scenario, &mut seed.stream("rotations of server CAs")));
-    plan.extend(rotations::after_theft(scenario, &mut seed.stream("stolen servers")));
+    plan.extend(rotations::plan_server_revocation(scenario, &mut seed.stream("stolen servers")));
     plan.extend(rotations::plan_compromise(scenario, &mut seed.stream("compromise procedures")));
-    rotations::take_back_twice(&mut plan, &mut seed.stream("roll backs said twice"));
-    partial::hold_a_vote(&mut plan, scenario, &mut seed.stream("held votes"));
+    rotations::repeat_rollbacks(&mut plan, &mut seed.stream("roll backs said twice"));
+    partial::add_withheld_vote(&mut plan, scenario, &mut seed.stream("held votes"));
     rotations::add_rollback_race(&mut plan, scenario, &mut seed.stream("rollback races"));
-    in_order(plan)
+    sort_and_number(plan)
 }
 
 /// Returns the network, process and agent faults for a scripted run, which injects no clock or disk faults.
@@ -101,11 +104,11 @@ pub fn plan_for_script(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
         | Fault::Operator(_) => false,
         _ => true,
     });
-    in_order(plan)
+    sort_and_number(plan)
 }
 
-/// By their beginnings, and numbered.
-pub(super) fn in_order(mut plan: Vec<PlannedFault>) -> Vec<PlannedFault> {
+/// Sorts the faults by start time and numbers them.
+pub(super) fn sort_and_number(mut plan: Vec<PlannedFault>) -> Vec<PlannedFault> {
     plan.sort_by_key(|planned| planned.at);
     for (number, planned) in plan.iter_mut().enumerate() {
         planned.number = number;
@@ -116,11 +119,11 @@ pub(super) fn in_order(mut plan: Vec<PlannedFault>) -> Vec<PlannedFault> {
 pub(super) fn plan_server_faults(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan: Vec<PlannedFault> = Vec::new();
     let wan = if scenario.datacenters() > 1 { WAN_CLASSES } else { &[] };
-    for (each_minute, draw) in CLASSES.iter().chain(wan) {
+    for (per_minute, draw) in CLASSES.iter().chain(wan) {
         if random.random_ratio(1, 2) {
             continue;
         }
-        let rate = each_minute * random.random_range(0.3..3.0) / 60.0;
+        let rate = per_minute * random.random_range(0.3..3.0) / 60.0;
         let mut at = gap(random, rate);
         while at < scenario.chaos {
             let (fault, lasts) = draw(random, scenario);
@@ -129,25 +132,25 @@ pub(super) fn plan_server_faults(scenario: &Scenario, random: &mut Stream) -> Ve
         }
     }
     plan.sort_by_key(|planned| planned.at);
-    keep_the_root_alive(&mut plan, scenario);
-    wake_without_keys(&mut plan, scenario, random);
-    wake_cut_off(&mut plan, scenario, random);
-    fall_while_signing(&mut plan, scenario, random);
-    fall_while_a_clock_is_behind(&mut plan, scenario, random);
+    drop_outages_past_root_expiry(&mut plan, scenario);
+    fail_signing_after_outages(&mut plan, scenario, random);
+    cut_wan_after_outages(&mut plan, scenario, random);
+    kill_leader_after_remote_issuer(&mut plan, scenario, random);
+    kill_leader_while_a_clock_is_behind(&mut plan, scenario, random);
     plan
 }
 
-/// The time to the next fault of a class: exponential, as of independent events.
-pub(super) fn gap(random: &mut Stream, each_second: f64) -> Duration {
+/// Draws the time until a class's next fault. The distribution is exponential, so the faults form a Poisson process.
+pub(super) fn gap(random: &mut Stream, per_second: f64) -> Duration {
     let uniform: f64 = random.random_range(1e-9..1.0);
-    Duration::from_secs_f64((-uniform.ln() / each_second).min(1e6))
+    Duration::from_secs_f64((-uniform.ln() / per_second).min(1e6))
 }
 
 pub(super) fn seconds(random: &mut Stream, least: f64, most: f64) -> Duration {
     Duration::from_secs_f64(random.random_range(least..most))
 }
 
-/// In which datacenter something happens: in any of them.
+/// Picks a random datacenter.
 fn datacenter(random: &mut Stream, scenario: &Scenario) -> usize {
     match scenario.datacenters() {
         1 => 0,
@@ -197,9 +200,9 @@ fn sleep(random: &mut Stream, scenario: &Scenario) -> (Fault, Duration) {
     (Fault::Sleep(Duration::from_secs(by)), seconds(random, 0.1, 1.0))
 }
 
-/// After half of the sleeps the keys of whoever leads first sign nothing for a while: old issuers are all that there
-/// is.
-fn wake_without_keys(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
+/// After half of the outages, makes the first leader's signing operations fail for a while, so only the old issuers
+/// exist.
+fn fail_signing_after_outages(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     let wakes = plan.iter().filter(|planned| matches!(planned.fault, Fault::Sleep(_)));
     let wakes: Vec<Duration> = wakes.map(|planned| planned.at + planned.lasts).collect();
     for wakes_at in wakes {
@@ -212,8 +215,8 @@ fn wake_without_keys(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: 
     }
 }
 
-/// After half of the sleeps a datacenter does not reach the others: it wakes with what it has.
-fn wake_cut_off(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
+/// After half of the outages, cuts one datacenter off from the others, so it must restart with only its local state.
+fn cut_wan_after_outages(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     if scenario.datacenters() == 1 {
         return;
     }
@@ -228,8 +231,8 @@ fn wake_cut_off(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut 
     }
 }
 
-/// Leaves out sleeps that would take the world past its root's end, which nothing replaces yet.
-fn keep_the_root_alive(plan: &mut Vec<PlannedFault>, scenario: &Scenario) {
+/// Removes the outages that would advance time past the root's expiry.
+fn drop_outages_past_root_expiry(plan: &mut Vec<PlannedFault>, scenario: &Scenario) {
     let left = scenario.ca.root_ttl - scenario.ca.intermediate_ttl * 2;
     let mut left = left - scenario.federation.left_alone.unwrap_or_default();
     plan.retain(|planned| match planned.fault {
@@ -242,9 +245,9 @@ fn keep_the_root_alive(plan: &mut Vec<PlannedFault>, scenario: &Scenario) {
     });
 }
 
-/// After half of the sleeps, when many issuers are renewed, the primary's leader falls as soon as it has recorded one
-/// of another datacenter.
-fn fall_while_signing(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
+/// After half of the outages, when many issuers are renewed, kills the primary's leader as soon as it has recorded a
+/// secondary's issuer.
+fn kill_leader_after_remote_issuer(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     if scenario.datacenters() == 1 {
         return;
     }
@@ -258,15 +261,17 @@ fn fall_while_signing(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random:
     }
 }
 
-/// While a clock is behind, the leader falls: of three servers two are left, and the earlier of their clocks counts.
-fn fall_while_a_clock_is_behind(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
+/// Kills the leader while a server's clock is behind. With two of three servers left, the earlier clock determines
+/// cluster time.
+fn kill_leader_while_a_clock_is_behind(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     let behind = plan.iter().filter(|planned| matches!(planned.fault, Fault::ClockStep(_, step) if step < 0));
     let behind: Vec<(Duration, usize)> = behind.map(|planned| (planned.at, planned.datacenter)).collect();
     for (since, datacenter) in behind {
         let at = since + seconds(random, 0.1, 1.5);
         let (lasts, fault) = (seconds(random, 1.0, 6.0), Fault::Kill(FaultTarget::Leader));
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
-        // What the log's end says is known late: entries wait for disks, clocks do not.
+        // Slow disks delay the log entries but not the clock reports, so the new leader learns the time of the last
+        // entry late.
         let (at, lasts) = (since, Duration::from_secs(6));
         let slow = (0..scenario.servers_of(datacenter)).map(|number| Fault::SlowDisk(FaultTarget::Any(number)));
         plan.extend(slow.map(|fault| PlannedFault { number: 0, at, lasts, datacenter, fault }));
@@ -274,14 +279,14 @@ fn fall_while_a_clock_is_behind(plan: &mut Vec<PlannedFault>, scenario: &Scenari
 }
 
 fn disk_error(random: &mut Stream, _: &Scenario) -> (Fault, Duration) {
-    let trouble = match random.random_range(0..5) {
+    let kind = match random.random_range(0..5) {
         0 => DiskErrorKind::Write,
         1 => DiskErrorKind::Full,
         2 => DiskErrorKind::File,
         3 => DiskErrorKind::Read,
         _ => DiskErrorKind::Sync,
     };
-    (Fault::DiskError(target(random), trouble), seconds(random, 0.5, 5.0))
+    (Fault::DiskError(target(random), kind), seconds(random, 0.5, 5.0))
 }
 
 fn disk_damage(random: &mut Stream, _: &Scenario) -> (Fault, Duration) {

@@ -8,11 +8,10 @@ use rand::RngExt;
 use super::{BlockedDirection, Fault, OperatorAction, PlannedFault, draw::seconds};
 use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
 
-/// The most halts of the primary in one world.
+/// The maximum number of halts of the primary per run.
 const HALTS_MAX: u32 = 2;
 
-/// The halts of a seed: half of the worlds with several datacenters have some. Each ends while the primary is still
-/// there.
+/// Plans halts in half of the runs with several datacenters. Each halt ends before the run takes the primary down.
 pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if scenario.datacenters() == 1 || random.random_ratio(1, 2) {
@@ -26,7 +25,7 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
         };
         put(at, lasts, Fault::Operator(OperatorAction::Halt));
         if random.random_ratio(1, 2) {
-            // Nobody hears of it before it is over, or long after.
+            // Cut the WAN, so that the secondaries reconnect only after the halt has ended.
             let (before, after) = (seconds(random, 0.0, 0.5), seconds(random, 0.0, 12.0));
             put(at.saturating_sub(before), lasts + after, Fault::Wan(BlockedDirection::Both));
         }
@@ -40,7 +39,7 @@ mod tests {
     use crate::random::Seed;
 
     #[test]
-    fn worlds_of_several_datacenters_have_halts_of_the_primary_that_end_in_time_and_others_have_none() {
+    fn only_federated_runs_halt_the_primary_and_each_halt_ends_in_time() {
         let (mut halts, mut cuts) = (0, 0);
         for seed in 0..300 {
             let scenario = Scenario::derive(seed);
@@ -57,6 +56,6 @@ mod tests {
                 }
             }
         }
-        assert!(halts > cuts && cuts > 10, "{halts} halts, {cuts} of them cut off");
+        assert!(halts > cuts && cuts > 10, "{halts} halts, {cuts} of them with a WAN cut");
     }
 }

@@ -1,5 +1,5 @@
 //! Executes the fault plan by starting and ending each fault on schedule. Like a service manager, it also restarts
-//! servers that have exited by themselves.
+//! servers that have exited unexpectedly.
 
 mod clocks;
 mod disks;
@@ -29,8 +29,8 @@ use crate::{
     },
 };
 
-/// A clock counts as right while it is off by less.
-const RIGHT_WITHIN_MS: i64 = 1000;
+/// The largest error at which a clock still counts as correct.
+const CLOCK_TOLERANCE_MS: i64 = 1000;
 
 pub(super) type Sim = turmoil::Sim<'static>;
 
@@ -42,11 +42,11 @@ pub struct FaultInjector {
     active: Vec<ActiveFault>,
     pub(super) links: LinkFaults,
     pub(super) random: Stream,
-    /// Servers that faults keep off, with the number of these faults.
-    away: BTreeMap<String, usize>,
-    /// Since when a server is off although no fault keeps it off.
-    missed: BTreeMap<String, Duration>,
-    /// Datacenters where only a core of servers is healed, and the others stay off.
+    /// The number of active faults that keep each host down.
+    held_down: BTreeMap<String, usize>,
+    /// Since when each host has been down without a fault that keeps it down.
+    down_since: BTreeMap<String, Duration>,
+    /// The datacenters in which only a majority of servers is healed, and the others stay down.
     core_only: BTreeSet<usize>,
     /// Whether every server of the primary stays off.
     is_primary_lost: bool,
@@ -58,28 +58,28 @@ pub struct FaultInjector {
 /// A fault that has started and has not ended yet.
 struct ActiveFault {
     ends_at: Duration,
-    /// Its number in the plan; `None`: it is part of another fault.
+    /// The fault's index in the plan, or `None` if it is part of another fault.
     number: Option<usize>,
-    cure: FaultRecovery,
+    recovery: FaultRecovery,
 }
 
 /// The action that ends an active fault.
 pub(super) enum FaultRecovery {
-    MendLinks(Vec<Direction>),
+    RestoreLinks(Vec<Direction>),
     ResumeConnections(String),
     StopLoss,
     NormalLatency,
     StartServers(Vec<String>),
-    PutDiskBack(String, Box<DiskImage>),
+    RestoreStaleDisk(String, Box<DiskImage>),
     HealDisk(String),
     StepClockBack(String, i64),
-    /// The clocks of every server of a datacenter.
+    /// Corrects the clocks of all servers of a datacenter.
     CorrectClocks(usize, Vec<String>, i64),
     StopDrift(String),
     UndoOperator(usize, OperatorAction),
     EndCrashLoop(String),
-    LetSign(String),
-    /// The agent, how far its clock is behind, and which of its links are cut.
+    RestoreSigning(String),
+    /// Resumes an agent. Holds its host, how many milliseconds its clock is behind, and its cut links.
     WakeAgent(String, i64, Vec<Direction>),
 }
 
@@ -93,28 +93,28 @@ struct FlappingHost {
 
 impl FaultRecovery {
     /// The hosts and links that the fault affects.
-    fn reach(&self) -> (Vec<String>, Vec<Direction>) {
+    fn affected(&self) -> (Vec<String>, Vec<Direction>) {
         match self {
-            Self::MendLinks(directions) => (Vec::new(), directions.clone()),
+            Self::RestoreLinks(directions) => (Vec::new(), directions.clone()),
             Self::ResumeConnections(host)
             | Self::HealDisk(host)
             | Self::StepClockBack(host, _)
             | Self::StopDrift(host)
             | Self::EndCrashLoop(host)
-            | Self::PutDiskBack(host, _)
-            | Self::LetSign(host) => (vec![host.clone()], Vec::new()),
+            | Self::RestoreStaleDisk(host, _)
+            | Self::RestoreSigning(host) => (vec![host.clone()], Vec::new()),
             Self::StartServers(hosts) | Self::CorrectClocks(_, hosts, _) => (hosts.clone(), Vec::new()),
             Self::WakeAgent(host, _, directions) => (vec![host.clone()], directions.clone()),
             Self::StopLoss | Self::NormalLatency | Self::UndoOperator(..) => (Vec::new(), Vec::new()),
         }
     }
 
-    /// Whether the fault affects servers in another way than by cut links.
-    fn is_of_servers(&self, shared: &RunContext) -> bool {
+    /// Whether the fault affects servers other than by cutting links.
+    fn affects_servers(&self, shared: &RunContext) -> bool {
         match self {
-            Self::MendLinks(_) | Self::UndoOperator(..) => false,
+            Self::RestoreLinks(_) | Self::UndoOperator(..) => false,
             Self::StopLoss | Self::NormalLatency => true,
-            _ => self.reach().0.iter().any(|host| shared.servers.contains_key(host)),
+            _ => self.affected().0.iter().any(|host| shared.servers.contains_key(host)),
         }
     }
 }
@@ -130,8 +130,8 @@ impl FaultInjector {
             active: Vec::new(),
             links,
             random,
-            away: BTreeMap::new(),
-            missed: BTreeMap::new(),
+            held_down: BTreeMap::new(),
+            down_since: BTreeMap::new(),
             core_only: BTreeSet::new(),
             is_primary_lost: false,
             flaps: Vec::new(),
@@ -139,7 +139,7 @@ impl FaultInjector {
         }
     }
 
-    /// Starts the plan: its times count from now.
+    /// Starts the plan. The start times of its faults are relative to `now`.
     pub fn begin(&mut self, now: Duration) {
         self.began = now;
         for server in self.shared.servers.values() {
@@ -162,9 +162,9 @@ impl FaultInjector {
         self.flap(sim, now);
         self.kill_crash_loops(sim, now);
         self.supervise(sim, now);
-        let is_upset = |active: &ActiveFault| active.cure.is_of_servers(&self.shared);
-        if !self.flaps.is_empty() || !self.looping.is_empty() || self.active.iter().any(is_upset) {
-            self.shared.upset();
+        let disrupts_elections = |active: &ActiveFault| active.recovery.affects_servers(&self.shared);
+        if !self.flaps.is_empty() || !self.looping.is_empty() || self.active.iter().any(disrupts_elections) {
+            self.shared.record_election_disruption();
         }
     }
 
@@ -179,24 +179,24 @@ impl FaultInjector {
                 let pairs: Vec<(String, String)> = others.map(|other| (flap.host.clone(), other)).collect();
                 flap.cut = self.links.cut(sim, &both_ways(&pairs));
             } else {
-                self.links.mend(sim, &std::mem::take(&mut flap.cut));
+                self.links.restore(sim, &std::mem::take(&mut flap.cut));
             }
         }
         let (ended, going): (Vec<_>, Vec<_>) = flaps.into_iter().partition(|flap| flap.left == 0);
-        ended.into_iter().for_each(|flap| self.links.mend(sim, &flap.cut));
+        ended.into_iter().for_each(|flap| self.links.restore(sim, &flap.cut));
         self.flaps = going;
     }
 
     fn kill_crash_loops(&mut self, sim: &mut Sim, now: Duration) {
         let up = |host: &String| self.shared.servers[host].phase() == Phase::Running;
         let looping: Vec<String> = self.looping.iter().filter(|host| up(host)).cloned().collect();
-        for host in looping.into_iter().chain(self.shared.take_trapped()) {
+        for host in looping.into_iter().chain(self.shared.take_triggered_host()) {
             self.kill(sim, &host);
             let back = now + Duration::from_millis(self.random.random_range(50..=1500));
             self.active.push(ActiveFault {
                 ends_at: back,
                 number: None,
-                cure: FaultRecovery::StartServers(vec![host]),
+                recovery: FaultRecovery::StartServers(vec![host]),
             });
         }
     }
@@ -205,29 +205,31 @@ impl FaultInjector {
         let (due, later): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.active).into_iter().partition(|active| active.ends_at <= now);
         self.active = later;
-        for ActiveFault { number, cure, .. } in due {
+        for ActiveFault { number, recovery, .. } in due {
             if let Some(number) = number {
                 self.shared.note_detail("world", Kind::Heal, EventDetail::Ended(number), format!("{number}: ends"));
             }
-            self.cure(sim, cure);
+            self.end_fault(sim, recovery);
         }
     }
 
     fn start(&mut self, sim: &mut Sim, now: Duration, planned: &PlannedFault) {
-        let Some((text, cure)) = self.inflict(sim, planned.datacenter, &planned.fault) else { return };
+        let Some((text, recovery)) = self.inject(sim, planned.datacenter, &planned.fault) else { return };
         let number = planned.number;
-        let (hosts, links) = cure.as_ref().map(FaultRecovery::reach).unwrap_or_default();
-        let detail = EventDetail::Began { number, class: planned.fault.class(), hosts, links, lasts: cure.is_some() };
+        let (hosts, links) = recovery.as_ref().map(FaultRecovery::affected).unwrap_or_default();
+        let detail =
+            EventDetail::Began { number, class: planned.fault.class(), hosts, links, lasts: recovery.is_some() };
         let text = format!("{number}: {text}, for {:.1} s", planned.lasts.as_secs_f64());
         self.shared.note_detail("world", Kind::Fault, detail, text);
         *self.shared.counts().faults.entry(planned.fault.class().to_owned()).or_default() += 1;
-        if let Some(cure) = cure {
-            self.active.push(ActiveFault { ends_at: now + planned.lasts, number: Some(number), cure });
+        if let Some(recovery) = recovery {
+            self.active.push(ActiveFault { ends_at: now + planned.lasts, number: Some(number), recovery });
         }
     }
 
-    /// Begins a fault, and returns its description and its end; `None`: it finds no target.
-    fn inflict(&mut self, sim: &mut Sim, datacenter: usize, fault: &Fault) -> Option<(String, Option<FaultRecovery>)> {
+    /// Starts a fault, and returns its description and the action that ends it. Returns `None` if the fault has no
+    /// target.
+    fn inject(&mut self, sim: &mut Sim, datacenter: usize, fault: &Fault) -> Option<(String, Option<FaultRecovery>)> {
         let class = fault.class();
         match fault {
             Fault::Partition(group) => {
@@ -272,9 +274,10 @@ impl FaultInjector {
                     pairs.iter().filter_map(ends).filter(|(from, to)| from != to).collect();
                 self.cut(sim, class, directions.into_iter().collect())
             }
-            Fault::LeaderInMinority(friend) => {
-                let (leader, friend) = (self.host(datacenter, FaultTarget::Leader)?, self.host(datacenter, *friend)?);
-                let group = [leader, friend];
+            Fault::LeaderInMinority(follower) => {
+                let (leader, follower) =
+                    (self.host(datacenter, FaultTarget::Leader)?, self.host(datacenter, *follower)?);
+                let group = [leader, follower];
                 let others = self.members(datacenter).into_iter().filter(|host| !group.contains(host));
                 let pairs: Vec<(String, String)> =
                     others.flat_map(|other| group.iter().map(move |host| (host.clone(), other.clone()))).collect();
@@ -288,7 +291,7 @@ impl FaultInjector {
             }
             Fault::Delay(factor) => {
                 sim.set_max_message_latency(self.shared.scenario.latency_max * *factor);
-                Some((format!("{class} of {factor} times"), Some(FaultRecovery::NormalLatency)))
+                Some((format!("{class} by a factor of {factor}"), Some(FaultRecovery::NormalLatency)))
             }
             Fault::Stall(target) => {
                 let host = self.host(datacenter, *target)?;
@@ -307,7 +310,7 @@ impl FaultInjector {
                 Some((format!("{class} of {host}"), Some(FaultRecovery::EndCrashLoop(host))))
             }
             Fault::Trap(step) => {
-                self.shared.set_trap(Some((datacenter, *step)));
+                self.shared.arm_kill_trigger(Some((datacenter, *step)));
                 Some((format!("{class}: {step:?}"), None))
             }
             Fault::KillAll => {
@@ -317,21 +320,21 @@ impl FaultInjector {
             }
             Fault::Stop(target) => {
                 let host = self.host(datacenter, *target)?;
-                let is_told = self.shared.servers[&host].stop();
-                self.leave(&host);
+                let was_running = self.shared.servers[&host].stop();
+                self.hold_down(&host);
                 Some((
-                    format!("{class} {host}{}", if is_told { "" } else { ", which is away" }),
+                    format!("{class} {host}{}", if was_running { "" } else { ", which is already down" }),
                     Some(FaultRecovery::StartServers(vec![host])),
                 ))
             }
             Fault::Sleep(by) => {
                 let mut members = self.all_members();
                 members.iter().for_each(|host| self.kill(sim, host));
-                members.extend(self.let_agents_sleep(sim));
+                members.extend(self.kill_or_suspend_agents(sim));
                 self.shared.clock.skip(*by);
                 Some((format!("{class} for {} s", by.as_secs()), Some(FaultRecovery::StartServers(members))))
             }
-            Fault::DiskError(target, trouble) => self.trouble(datacenter, *target, *trouble),
+            Fault::DiskError(target, kind) => self.inject_disk_error(datacenter, *target, *kind),
             Fault::DiskDamage(target, damage) => self.damage(sim, datacenter, *target, *damage),
             Fault::OldCopy(target) => {
                 let host = self.host(datacenter, *target)?;
@@ -340,9 +343,9 @@ impl FaultInjector {
                 self.active.push(ActiveFault {
                     ends_at: back,
                     number: None,
-                    cure: FaultRecovery::StartServers(vec![host.clone()]),
+                    recovery: FaultRecovery::StartServers(vec![host.clone()]),
                 });
-                Some((format!("{class} of {host}"), Some(FaultRecovery::PutDiskBack(host, Box::new(image)))))
+                Some((format!("{class} of {host}"), Some(FaultRecovery::RestoreStaleDisk(host, Box::new(image)))))
             }
             Fault::SlowDisk(target) => {
                 let host = self.host(datacenter, *target)?;
@@ -351,7 +354,7 @@ impl FaultInjector {
                 Some((format!("{class} of {host}"), Some(FaultRecovery::HealDisk(host))))
             }
             Fault::ClockStep(target, milliseconds) => {
-                let host = self.host(datacenter, *target).filter(|host| self.leaves_right_clocks(host))?;
+                let host = self.host(datacenter, *target).filter(|host| self.are_other_clocks_correct(host))?;
                 self.shared.servers[&host].clock.step(*milliseconds);
                 Some((
                     format!("{class} of {host} by {milliseconds} ms"),
@@ -363,14 +366,14 @@ impl FaultInjector {
             }
             Fault::AllStartWrong(milliseconds) => self.start_all_with_wrong_clocks(sim, datacenter, *milliseconds),
             Fault::ClockDrift(target, rate) => {
-                let host = self.host(datacenter, *target).filter(|host| self.leaves_right_clocks(host))?;
+                let host = self.host(datacenter, *target).filter(|host| self.are_other_clocks_correct(host))?;
                 self.shared.servers[&host].clock.set_drift(*rate);
                 Some((format!("{class} of {host} by {rate} ppm"), Some(FaultRecovery::StopDrift(host))))
             }
             Fault::SignerFails(target) => {
                 let host = self.host(datacenter, *target)?;
                 self.shared.servers[&host].signing.fail(true);
-                Some((format!("{class} on {host}"), Some(FaultRecovery::LetSign(host))))
+                Some((format!("{class} on {host}"), Some(FaultRecovery::RestoreSigning(host))))
             }
             Fault::Operator(action) => {
                 self.shared.ask_operator(OperatorJob::Do(datacenter, *action));
@@ -383,7 +386,7 @@ impl FaultInjector {
                     lasts.then_some(FaultRecovery::UndoOperator(datacenter, *action)),
                 ))
             }
-            Fault::Agent(agent, fault) => self.inflict_on_agent(sim, *agent, *fault),
+            Fault::Agent(agent, fault) => self.inject_agent_fault(sim, *agent, *fault),
         }
     }
 
@@ -398,59 +401,59 @@ impl FaultInjector {
             return None;
         }
         let text: Vec<String> = directions.iter().map(|(from, to)| format!("{from}>{to}")).collect();
-        Some((format!("{class}: {}", text.join(" ")), Some(FaultRecovery::MendLinks(directions))))
+        Some((format!("{class}: {}", text.join(" ")), Some(FaultRecovery::RestoreLinks(directions))))
     }
 
-    /// Whether all other clocks of the datacenter are right. A leader takes the median of a majority: two wrong clocks
-    /// of three would set the log's time.
-    fn leaves_right_clocks(&self, host: &str) -> bool {
+    /// Whether all other clocks of the datacenter are correct. The leader uses the median clock of a majority, so two
+    /// wrong clocks out of three would determine cluster time.
+    fn are_other_clocks_correct(&self, host: &str) -> bool {
         let members = self.members(self.shared.servers[host].datacenter);
         let is_right =
-            |other: &&String| *other != host && self.shared.servers[*other].clock.ahead().abs() <= RIGHT_WITHIN_MS;
+            |other: &&String| *other != host && self.shared.servers[*other].clock.ahead().abs() <= CLOCK_TOLERANCE_MS;
         members.len() > 2 && members.iter().filter(is_right).count() + 1 == members.len()
     }
 
     pub(super) fn kill(&mut self, sim: &mut Sim, host: &str) {
         let power = if self.random.random_ratio(1, 2) { HostPower::Goes } else { HostPower::Stays };
         world::kill(sim, &self.shared, host, power);
-        self.leave(host);
+        self.hold_down(host);
     }
 
-    fn leave(&mut self, host: &str) {
-        *self.away.entry(host.to_owned()).or_default() += 1;
+    fn hold_down(&mut self, host: &str) {
+        *self.held_down.entry(host.to_owned()).or_default() += 1;
     }
 
-    fn cure(&mut self, sim: &mut Sim, cure: FaultRecovery) {
-        match cure {
-            FaultRecovery::MendLinks(directions) => {
-                self.links.mend(sim, &directions);
-                self.shared.note("world", Kind::Heal, "links are mended");
+    fn end_fault(&mut self, sim: &mut Sim, recovery: FaultRecovery) {
+        match recovery {
+            FaultRecovery::RestoreLinks(directions) => {
+                self.links.restore(sim, &directions);
+                self.shared.note("world", Kind::Heal, "links are restored");
             }
             FaultRecovery::ResumeConnections(host) => {
                 let others = self.others(&host);
                 self.links.release(sim, &host, &others);
-                self.shared.note(&host, Kind::Heal, "goes on");
+                self.shared.note(&host, Kind::Heal, "resumes after a stall");
             }
-            FaultRecovery::StopLoss => self.quiet(sim),
+            FaultRecovery::StopLoss => self.stop_message_loss(sim),
             FaultRecovery::NormalLatency => sim.set_max_message_latency(self.shared.scenario.latency_max),
-            FaultRecovery::StartServers(hosts) => hosts.iter().for_each(|host| self.come_back(sim, host)),
-            FaultRecovery::PutDiskBack(host, image) => self.put_back(sim, &host, &image),
+            FaultRecovery::StartServers(hosts) => hosts.iter().for_each(|host| self.release_and_restart(sim, host)),
+            FaultRecovery::RestoreStaleDisk(host, image) => self.restore_stale_copy(sim, &host, &image),
             FaultRecovery::HealDisk(host) => self.shared.disk(&host).set_faults(healthy()),
             FaultRecovery::StepClockBack(host, milliseconds) => self.shared.step_clock(&host, -milliseconds),
             FaultRecovery::CorrectClocks(datacenter, hosts, milliseconds) => {
-                self.set_clocks_right(datacenter, &hosts, milliseconds);
+                self.correct_clocks(datacenter, &hosts, milliseconds);
             }
             FaultRecovery::StopDrift(host) => self.shared.host_clock(&host).set_drift(0),
             FaultRecovery::WakeAgent(host, longer, directions) => self.wake(sim, &host, longer, &directions),
             FaultRecovery::EndCrashLoop(host) => drop(self.looping.remove(&host)),
-            FaultRecovery::LetSign(host) => self.shared.servers[&host].signing.fail(false),
+            FaultRecovery::RestoreSigning(host) => self.shared.servers[&host].signing.fail(false),
             FaultRecovery::UndoOperator(datacenter, action) => {
                 self.shared.ask_operator(OperatorJob::Undo(datacenter, action))
             }
         }
     }
 
-    pub(super) fn quiet(&self, sim: &mut Sim) {
+    pub(super) fn stop_message_loss(&self, sim: &mut Sim) {
         sim.set_fail_rate(0.0);
         self.shared.set_lossy(false);
     }

@@ -19,12 +19,12 @@ pub(super) struct LinkFaults {
 }
 
 impl LinkFaults {
-    /// Every link is open.
+    /// Creates the state with no link cut or stalled.
     pub(super) fn new(shared: Arc<RunContext>) -> Self {
         Self { shared, cut: BTreeMap::new(), stalled: BTreeSet::new() }
     }
 
-    /// What was on its way between an agent and a server is lost, and with it their connection.
+    /// Records a disturbance for the agents on this link, which lose their connection and in-flight messages.
     fn disturb(&self, direction: &Direction) {
         let ends = [&direction.0, &direction.1];
         ends.into_iter()
@@ -32,7 +32,8 @@ impl LinkFaults {
             .for_each(|host| self.shared.disturb(host));
     }
 
-    /// Cuts directions. Links of a stalled host stay as they are: turmoil cannot hold back and cut one link.
+    /// Cuts the given directions and returns those that it cut. Skips the links of a stalled host, because turmoil
+    /// cannot both hold and cut a link.
     pub(super) fn cut(&mut self, sim: &turmoil::Sim<'static>, directions: &[Direction]) -> Vec<Direction> {
         let free = |host: &String| !self.stalled.contains(host);
         let directions: Vec<Direction> =
@@ -49,8 +50,8 @@ impl LinkFaults {
         directions
     }
 
-    /// Ends one fault of each direction.
-    pub(super) fn mend(&mut self, sim: &turmoil::Sim<'static>, directions: &[Direction]) {
+    /// Ends one fault on each direction, and restores the directions that have no fault left.
+    pub(super) fn restore(&mut self, sim: &turmoil::Sim<'static>, directions: &[Direction]) {
         for direction in directions {
             self.disturb(direction);
             let Some(count) = self.cut.get_mut(direction) else { continue };
@@ -63,7 +64,7 @@ impl LinkFaults {
         }
     }
 
-    /// Holds back everything that `host` sends and is sent; whether that was possible.
+    /// Holds all traffic to and from `host`. Returns `false` if one of its links is cut or a host is already stalled.
     pub(super) fn stall(&mut self, sim: &turmoil::Sim<'static>, host: &str, others: &[String]) -> bool {
         let is_cut = self.cut.keys().any(|(from, to)| from == host || to == host);
         if is_cut || !self.stalled.is_empty() {
@@ -75,7 +76,7 @@ impl LinkFaults {
         true
     }
 
-    /// Delivers what was held back.
+    /// Ends a stall and delivers the held messages.
     pub(super) fn release(&mut self, sim: &turmoil::Sim<'static>, host: &str, others: &[String]) {
         if self.stalled.remove(host) {
             self.shared.disturb(host);
@@ -83,8 +84,8 @@ impl LinkFaults {
         }
     }
 
-    /// Opens every direction that a fault has cut.
-    pub(super) fn mend_all(&mut self, sim: &turmoil::Sim<'static>) {
+    /// Restores every direction that a fault has cut.
+    pub(super) fn restore_all(&mut self, sim: &turmoil::Sim<'static>) {
         self.cut.keys().for_each(|direction| self.disturb(direction));
         for (from, to) in std::mem::take(&mut self.cut).into_keys() {
             sim.repair_oneway(from.as_str(), to.as_str());

@@ -11,57 +11,57 @@ use super::{
 };
 use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
 
-/// The number of partial partitions in a minute where there are any and their rate is the middle one.
-const EACH_MINUTE: f64 = 1.5;
-/// The servers of a datacenter in which a leader and one follower are fewer than what is left without a majority.
+/// The base rate of partial partitions per minute. Each run scales it by a random factor.
+const RATE_PER_MINUTE: f64 = 1.5;
+/// The datacenter size for the withheld-vote partition: the leader and one follower must be a minority.
 const SERVERS_OF_HELD_VOTE: usize = 5;
-/// How many of the longest election timeouts a vote is held back for, if nobody mends it: from one that a majority
-/// needs to elect without it to more than it may need.
+/// The duration of the withheld-vote partition, in maximum election timeouts. It ranges from barely enough for the
+/// majority to elect a leader to more than enough.
 const HELD_ELECTIONS: std::ops::Range<f64> = 6.0..20.0;
 
-/// The partial partitions of a seed: half of the worlds have none.
+/// Plans partial partitions in half of the runs.
 pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if random.random_ratio(1, 2) {
         return plan;
     }
-    let rate = EACH_MINUTE * random.random_range(0.3..3.0) / 60.0;
+    let rate = RATE_PER_MINUTE * random.random_range(0.3..3.0) / 60.0;
     let mut at = gap(random, rate);
     while at < scenario.chaos {
         let datacenter = random.random_range(0..scenario.datacenters());
-        let (fault, lasts) = (some_links(random, scenario.servers_of(datacenter)), seconds(random, 0.5, 12.0));
+        let (fault, lasts) = (random_link_cuts(random, scenario.servers_of(datacenter)), seconds(random, 0.5, 12.0));
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
         at += gap(random, rate);
     }
     plan
 }
 
-/// Each direction of each link is as likely to be cut as any other one.
-fn some_links(random: &mut Stream, servers: usize) -> Fault {
+/// Cuts each direction of each link independently, with the same probability.
+fn random_link_cuts(random: &mut Stream, servers: usize) -> Fault {
     let rate = random.random_range(0.1..0.6);
     let pairs = (0..servers).flat_map(|from| (0..servers).map(move |to| (from, to))).filter(|(from, to)| from != to);
     let cut = pairs.filter(|_| random.random_bool(rate));
     Fault::Links(cut.map(|(from, to)| (FaultTarget::Any(from), FaultTarget::Any(to))).collect())
 }
 
-/// In half of the worlds that are large and long enough, the leader reaches one follower alone, another one is cut off,
-/// and the three that reach each other need the vote of the one that still hears the leader. Nothing else befalls the
-/// servers meanwhile.
-pub(super) fn hold_a_vote(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
+/// Adds a partition in which the leader reaches only one follower, and another follower is isolated. The three
+/// connected followers need the vote of the one that still receives heartbeats. Removes other server faults that
+/// overlap the partition. Applies to half of the five-server runs that are long enough.
+pub(super) fn add_withheld_vote(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     if scenario.servers != SERVERS_OF_HELD_VOTE || random.random_ratio(1, 2) {
         return;
     }
     let lasts = scenario.raft.election_timeout_max.mul_f64(random.random_range(HELD_ELECTIONS));
     let Some(room) = scenario.chaos.checked_sub(lasts) else { return };
     let at = room.mul_f64(random.random_range(0.0..1.0));
-    plan.retain(|planned| !(befalls_servers(planned) && overlaps(planned, at, lasts)));
-    let (datacenter, fault) = (PRIMARY, held_vote());
+    plan.retain(|planned| !(affects_servers(planned) && overlaps(planned, at, lasts)));
+    let (datacenter, fault) = (PRIMARY, withheld_vote_partition());
     plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
 }
 
-/// Five servers: the leader and its follower 0 hear each other, so do the followers 0, 1 and 2; nobody hears the
-/// follower 3.
-fn held_vote() -> Fault {
+/// Returns a partition of five servers. The leader reaches only follower 0. Followers 0, 1 and 2 reach each other.
+/// Follower 3 is isolated.
+fn withheld_vote_partition() -> Fault {
     let (leader, follower) = (FaultTarget::Leader, FaultTarget::Follower);
     let cut = [
         (leader, follower(1)),
@@ -74,7 +74,7 @@ fn held_vote() -> Fault {
     Fault::Links(cut.into_iter().flat_map(|(one, other)| [(one, other), (other, one)]).collect())
 }
 
-fn befalls_servers(planned: &PlannedFault) -> bool {
+fn affects_servers(planned: &PlannedFault) -> bool {
     match planned.fault {
         Fault::Agent(..) | Fault::Wan(_) => false,
         Fault::Operator(action) => {
@@ -86,7 +86,7 @@ fn befalls_servers(planned: &PlannedFault) -> bool {
                     | OperatorAction::Transfer(_)
             )
         }
-        // Of the datacenter, or of all.
+        // Every other fault affects the servers of one or all datacenters.
         _ => true,
     }
 }
@@ -101,31 +101,35 @@ mod tests {
     use crate::random::Seed;
 
     #[test]
-    fn directions_are_cut_by_themselves_and_no_server_from_itself() {
+    fn directions_are_cut_independently_and_never_from_a_server_to_itself() {
         let (mut one_way, mut both_ways) = (0, 0);
         for seed in 0..100 {
-            let Fault::Links(cut) = some_links(&mut Seed(seed).stream("links"), 3) else { panic!("no links") };
+            let Fault::Links(cut) = random_link_cuts(&mut Seed(seed).stream("links"), 3) else {
+                panic!("expected Fault::Links")
+            };
             assert!(cut.iter().all(|(from, to)| from != to));
             for (from, to) in &cut {
                 *if cut.contains(&(*to, *from)) { &mut both_ways } else { &mut one_way } += 1;
             }
         }
-        assert!(one_way > 50 && both_ways > 50, "{one_way} {both_ways}");
+        assert!(one_way > 50 && both_ways > 50, "expected over 50 each: {one_way} one-way, {both_ways} two-way cuts");
     }
 
     #[test]
-    fn a_vote_is_held_back_in_worlds_of_five_and_nothing_else_befalls_their_servers_then() {
+    fn withheld_votes_need_five_servers_and_overlap_no_other_server_fault() {
         let mut held = 0;
         for seed in 0..400 {
             let scenario = Scenario::derive(seed);
-            let Some(vote) = scenario.plan.iter().find(|planned| planned.fault == held_vote()) else { continue };
+            let Some(vote) = scenario.plan.iter().find(|planned| planned.fault == withheld_vote_partition()) else {
+                continue;
+            };
             assert_eq!(scenario.servers, SERVERS_OF_HELD_VOTE);
             assert!(vote.at + vote.lasts <= scenario.chaos);
             let others = scenario.plan.iter().filter(|planned| planned.number != vote.number);
             let mut beside = others.filter(|planned| overlaps(planned, vote.at, vote.lasts));
-            assert!(beside.all(|planned| !befalls_servers(planned)));
+            assert!(beside.all(|planned| !affects_servers(planned)));
             held += 1;
         }
-        assert!(held > 10, "{held}");
+        assert!(held > 10, "expected more than 10 runs with a withheld vote, found {held}");
     }
 }

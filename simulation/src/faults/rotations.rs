@@ -11,20 +11,20 @@ use super::{
 };
 use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
 
-/// The number of rotations in a minute where there are any and their rate is the middle one.
-const EACH_MINUTE: f64 = 3.0;
+/// The base rate of rotations per minute. Each run scales it by a random factor.
+const RATE_PER_MINUTE: f64 = 3.0;
 
 /// The time that [`add_rollback_race`] reserves at the start of a run. A secondary records an unchanged table every 30
 /// s, and only then is its copy compared with the primary's.
 const ROLLBACK_RACE: Duration = Duration::from_secs(40);
 
-/// The rotations of a seed: half of the worlds have none.
+/// Plans root rotations in half of the runs.
 pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if random.random_ratio(1, 2) {
         return plan;
     }
-    let rate = EACH_MINUTE * random.random_range(0.5..3.0) / 60.0;
+    let rate = RATE_PER_MINUTE * random.random_range(0.5..3.0) / 60.0;
     let mut at = gap(random, rate);
     while at < scenario.chaos {
         add(&mut plan, at, scenario, random);
@@ -33,7 +33,7 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
     plan
 }
 
-/// The server CA's root is replaced, in half of the worlds once or twice: drawn from a stream of their own, as below.
+/// Plans one or two rotations of the server CA's root in half of the runs.
 pub(super) fn plan_server_ca_rotations(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let times = if random.random_ratio(1, 2) { random.random_range(1..=2) } else { 0 };
     let rotation = |_| {
@@ -45,8 +45,8 @@ pub(super) fn plan_server_ca_rotations(scenario: &Scenario, random: &mut Stream)
     (0..times).map(rotation).collect()
 }
 
-/// A server is revoked in one world of eight: drawn from a stream of its own, as below.
-pub(super) fn after_theft(scenario: &Scenario, random: &mut Stream) -> Option<PlannedFault> {
+/// Plans the revocation of a server in one run of eight.
+pub(super) fn plan_server_revocation(scenario: &Scenario, random: &mut Stream) -> Option<PlannedFault> {
     let (at, fault) =
         (scenario.chaos.mul_f64(random.random_range(0.1..0.8)), Fault::Operator(OperatorAction::RevokeServer));
     random.random_ratio(1, 8).then_some(PlannedFault {
@@ -73,12 +73,12 @@ pub(super) fn plan_compromise(scenario: &Scenario, random: &mut Stream) -> Optio
     })
 }
 
-/// Operators who say the same within a moment, or give a roll back up: drawn from a stream of their own, so that the
-/// other faults of a seed stay as they are.
-pub(super) fn take_back_twice(plan: &mut Vec<PlannedFault>, random: &mut Stream) {
-    let is_back = |planned: &&PlannedFault| planned.fault == Fault::Operator(OperatorAction::RollBack);
+/// Repeats half of the rollbacks within a second, as if two operators had sent the same command. Uses its own random
+/// stream, so it does not change a seed's other faults.
+pub(super) fn repeat_rollbacks(plan: &mut Vec<PlannedFault>, random: &mut Stream) {
+    let is_rollback = |planned: &&PlannedFault| planned.fault == Fault::Operator(OperatorAction::RollBack);
     let mut again = Vec::new();
-    for planned in plan.iter().filter(is_back) {
+    for planned in plan.iter().filter(is_rollback) {
         if random.random_ratio(1, 2) {
             again.push(PlannedFault { at: planned.at + seconds(random, 0.01, 1.0), ..planned.clone() });
         }
@@ -96,7 +96,7 @@ pub(super) fn add_rollback_race(plan: &mut Vec<PlannedFault>, scenario: &Scenari
         return;
     }
     let secondary = random.random_range(1..scenario.datacenters());
-    let key = *RotationKeyType::WEIGHTED.choose(random).expect("there are kinds");
+    let key = *RotationKeyType::WEIGHTED.choose(random).expect("the list of key types is not empty");
     let steps = [
         (0, 9, secondary, Fault::SignerFails(FaultTarget::Follower(0))),
         (1, 0, PRIMARY, Fault::Operator(OperatorAction::Rotate(key))),
@@ -115,14 +115,14 @@ pub(super) fn add_rollback_race(plan: &mut Vec<PlannedFault>, scenario: &Scenari
     }));
 }
 
-/// Adds a rotation, and what befalls it.
+/// Adds a rotation to the plan, sometimes with a leader kill or a rollback.
 pub(super) fn add(plan: &mut Vec<PlannedFault>, at: Duration, scenario: &Scenario, random: &mut Stream) {
-    let key = *RotationKeyType::WEIGHTED.choose(random).expect("there are kinds");
+    let key = *RotationKeyType::WEIGHTED.choose(random).expect("the list of key types is not empty");
     let mut put = |at: Duration, lasts: Duration, datacenter: usize, fault: Fault| {
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
     };
     if random.random_ratio(1, 2) {
-        let step = *LeaderStep::OF_ROTATIONS.choose(random).expect("there are steps");
+        let step = *LeaderStep::OF_ROTATIONS.choose(random).expect("the list of steps is not empty");
         let (datacenter, lasts) = (random.random_range(0..scenario.datacenters()), seconds(random, 0.0, 4.0));
         let datacenter = if step == LeaderStep::ActivationFollowed { datacenter } else { PRIMARY };
         put(at, lasts, datacenter, Fault::Trap(step));

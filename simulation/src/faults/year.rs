@@ -8,7 +8,7 @@ use rand::RngExt;
 
 use super::{
     Fault, PlannedFault, agents,
-    draw::{in_order, plan_server_faults},
+    draw::{plan_server_faults, sort_and_number},
     rotations,
 };
 use crate::{
@@ -16,11 +16,11 @@ use crate::{
     scenario::{Scenario, year::YEAR},
 };
 
-/// The world from which the faults of a whole year are taken.
+/// The length of the normal run whose faults are spread over the year.
 const DRAWN_FROM: Duration = Duration::from_secs(240);
-/// The rotations of a whole year.
+/// The number of root rotations per year.
 const ROTATIONS: u32 = 16;
-/// The plan of a year, or of the part of one that a scenario is.
+/// Returns the fault plan for a scenario that covers a year or part of one.
 pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
     let stretch = YEAR.as_secs_f64() / DRAWN_FROM.as_secs_f64();
     let short = Scenario { chaos: scenario.chaos.div_f64(stretch), ..scenario.clone() };
@@ -33,7 +33,7 @@ pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
     }
     plan.retain(|planned| planned.at < scenario.chaos);
     plan.extend(plan_rotations(scenario, &mut seed.stream("rotations of a year")));
-    in_order(plan)
+    sort_and_number(plan)
 }
 
 fn plan_rotations(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {

@@ -36,29 +36,30 @@ use crate::{
     workloads,
 };
 
-/// Where an agent keeps its name: what is there when it has joined.
+/// The directory in which an agent stores its identity. It is empty until the agent has joined.
 const ROOT: &str = "root";
-/// An agent looks once a second what its clock shows.
-const HIDDEN_MICROS: u64 = 2_000_000;
-/// Where an agent answers the workloads of its host.
+/// An agent checks its clock once a second. A backward clock step within this time of a wake-up can hide the suspension
+/// from it.
+const SUSPENSION_CHECK_MICROS: u64 = 2_000_000;
+/// The port of the HTTP API that an agent serves to local workloads.
 pub const HTTP_PORT: u16 = 8500;
 
-/// Where an agent gives the programs of its host their identity.
+/// The Unix socket from which local programs obtain their identity.
 pub const SOCKET: &str = "/simulated/agent.sock";
 
 /// The host of a simulated agent, whether or not the agent is running.
 pub struct AgentHost {
-    /// The number of its datacenter.
+    /// The index of the agent's datacenter.
     pub datacenter: usize,
-    /// Its name in the datacenter.
+    /// The agent's name within its datacenter.
     pub name: String,
-    /// Its host.
+    /// The host name on the simulated network.
     pub host: String,
-    /// Its disk.
+    /// The host's disk.
     pub disk: Disk,
-    /// Its clock.
+    /// The host's wall clock.
     pub clock: HostClock,
-    /// The sockets of its host.
+    /// The host's Unix sockets.
     pub sockets: HostSockets,
     process: Mutex<Process>,
 }
@@ -71,30 +72,30 @@ struct Process {
     servers: Vec<String>,
     starts: u32,
     phase: Phase,
-    knows: Option<AgentCaches>,
-    followed: AgentConnections,
-    /// When it started or woke last: what it answers since then is of after that.
+    caches: Option<AgentCaches>,
+    tracked: AgentConnections,
+    /// When the agent last started or woke from suspension, in simulated microseconds.
     woke_at: u64,
-    /// How many servers it had followed then.
-    connections_when_it_woke: u32,
-    /// Both as they were before it slept last.
+    /// The agent's connection count at `woke_at`.
+    connections_at_wake: u32,
+    /// The values of `woke_at` and `connections_at_wake` before the last suspension.
     before_sleep: Option<(u64, u32)>,
-    /// How many servers all of its processes have followed.
+    /// The number of server connections across all restarts.
     all_connections: u32,
-    /// When its clock was set back last.
+    /// When the host's clock was last stepped backward.
     set_back_at: u64,
-    /// Its machine is suspended: nothing on it does anything.
+    /// Whether the host is suspended.
     is_asleep: bool,
-    /// When something last befell the links or the machine of this host.
+    /// When a fault last affected this host or its links.
     disturbed_at: u64,
 }
 
 /// Handles to the caches of a running agent.
 #[derive(Clone)]
 pub struct AgentCaches {
-    /// The bundle, tokens and intentions.
+    /// The cache of the trust bundle, tokens and intentions.
     pub followed: Arc<StateCache>,
-    /// The leaves of its workloads.
+    /// The cache of the workloads' leaves.
     pub leaves: Arc<LeafCache>,
 }
 
@@ -102,7 +103,7 @@ pub struct AgentCaches {
 #[derive(Clone, Debug, Default)]
 struct AgentConnections {
     connection: Option<Connection>,
-    heard: Option<Instant>,
+    last_contact: Option<Instant>,
     former: Option<String>,
     connections: u32,
 }
@@ -112,20 +113,20 @@ struct AgentConnections {
 pub struct Connection {
     /// The server's host.
     pub server: String,
-    /// Since when, in simulated microseconds.
+    /// When the connection was established, in simulated microseconds.
     pub since: u64,
-    /// When it heard it last.
+    /// When the agent last received a message from the server, in simulated microseconds.
     pub heard_at: u64,
 }
 
 impl AgentHost {
-    /// An agent that has never run.
+    /// Creates the host of an agent that has never run.
     pub fn new(datacenter: usize, name: &str, host: &str, disk: Disk, clock: HostClock) -> Self {
         let (sockets, process) = Default::default();
         Self { datacenter, name: name.into(), host: host.into(), disk, clock, sockets, process }
     }
 
-    /// Lets the next start without data join with this token.
+    /// Sets the token with which the agent joins when it next starts with an empty data directory.
     pub fn will_join(&self, token: AgentTokenText) {
         let mut process = self.process();
         process.token = Some(token);
@@ -137,133 +138,136 @@ impl AgentHost {
         self.process().servers.push(format!("{host}:8503"));
     }
 
-    /// Whether the operator has ever given it a token.
+    /// Whether the operator has ever given the agent a token.
     pub fn belongs(&self) -> bool {
         self.process().token.is_some()
     }
 
-    /// Whether its disk is that of an agent.
+    /// Whether the agent has joined and stored its identity on disk.
     pub fn has_joined(&self) -> bool {
         self.disk.is_filled(ROOT)
     }
 
-    /// Where its process is in its life.
+    /// Returns the lifecycle state of the agent's process.
     pub fn phase(&self) -> Phase {
         self.process().phase.clone()
     }
 
-    /// Whether a process serves or starts.
+    /// Whether the agent is starting or running.
     pub fn is_up(&self) -> bool {
         matches!(self.phase(), Phase::Starting | Phase::Running)
     }
 
-    /// How often it was started.
+    /// Returns how many times the agent has been started.
     pub fn starts(&self) -> u32 {
         self.process().starts
     }
 
-    /// What the running agent knows.
+    /// Returns the agent's caches, or `None` if it is not running.
     pub fn knows(&self) -> Option<AgentCaches> {
-        self.process().knows.clone()
+        self.process().caches.clone()
     }
 
-    /// Which server it follows, as it says.
+    /// Returns the server connection that the agent currently reports.
     pub fn connection(&self) -> Option<Connection> {
-        self.process().followed.connection.clone()
+        self.process().tracked.connection.clone()
     }
 
-    /// How many servers all of its processes have followed.
+    /// Returns the number of server connections across all restarts.
     pub fn all_connections(&self) -> u32 {
         self.process().all_connections
     }
 
-    /// When it started or woke last.
+    /// Returns when the agent last started or woke from suspension, in simulated microseconds.
     pub fn woke_at(&self) -> u64 {
         self.process().woke_at
     }
 
-    /// Whether a server was heard since then.
-    pub fn has_heard_since_it_woke(&self) -> bool {
+    /// Whether the agent has connected to a server since it last started or woke.
+    pub fn has_connected_since_wake(&self) -> bool {
         let process = self.process();
-        process.followed.connections > process.connections_when_it_woke
+        process.tracked.connections > process.connections_at_wake
     }
 
-    /// Whether it follows the first server since then.
-    pub fn is_first_connection_since_it_woke(&self) -> bool {
+    /// Whether the agent has connected exactly once since it last started or woke.
+    pub fn is_first_connection_since_wake(&self) -> bool {
         let process = self.process();
-        process.followed.connections == process.connections_when_it_woke + 1
+        process.tracked.connections == process.connections_at_wake + 1
     }
 
-    /// Sets its clock by so many milliseconds.
+    /// Steps the host's clock by this many milliseconds.
     pub fn step_clock(&self, milliseconds: i64, now: u64) {
         self.clock.step(milliseconds);
         if milliseconds < 0 {
             let mut process = self.process();
             process.set_back_at = now;
-            // Set back before it has looked, it hides the sleep too.
-            if let Some(before) = process.before_sleep.take().filter(|_| now < process.woke_at + HIDDEN_MICROS) {
-                (process.woke_at, process.connections_when_it_woke) = before;
+            // A backward step before the agent's next clock check also hides the suspension from it.
+            if let Some(before) =
+                process.before_sleep.take().filter(|_| now < process.woke_at + SUSPENSION_CHECK_MICROS)
+            {
+                (process.woke_at, process.connections_at_wake) = before;
             }
         }
     }
 
-    /// When something last befell its links, its machine, or every link.
+    /// Returns when a fault last affected this host, its links or the whole network.
     pub fn disturbed_at(&self) -> u64 {
         self.process().disturbed_at
     }
 
-    /// Notes that something befalls its links or its machine.
+    /// Records that a fault affects this host or its links.
     pub fn disturb(&self, now: u64) {
         self.process().disturbed_at = now;
     }
 
-    /// Whether its machine is suspended.
+    /// Whether the host is suspended.
     pub fn is_asleep(&self) -> bool {
         self.process().is_asleep
     }
 
-    /// Suspends its machine: the caller cuts it off.
+    /// Marks the host as suspended. The caller must cut its links.
     pub fn fall_asleep(&self) {
         self.process().is_asleep = true;
     }
 
-    /// Its machine goes on. A clock that was set back within the last second or two hides the sleep from it.
+    /// Resumes the host. The agent cannot detect the suspension if its clock was stepped backward in the last two
+    /// seconds.
     pub fn wake(&self, now: u64) {
         let mut process = self.process();
         process.is_asleep = false;
-        if process.set_back_at + HIDDEN_MICROS < now || process.set_back_at == 0 {
-            process.before_sleep = Some((process.woke_at, process.connections_when_it_woke));
+        if process.set_back_at + SUSPENSION_CHECK_MICROS < now || process.set_back_at == 0 {
+            process.before_sleep = Some((process.woke_at, process.connections_at_wake));
             process.woke_at = now;
-            process.connections_when_it_woke = process.followed.connections;
+            process.connections_at_wake = process.tracked.connections;
         }
     }
 
-    /// Forgets the process: it was killed.
+    /// Clears the process state after the agent was killed.
     pub(super) fn killed(&self) {
         let mut process = self.process();
-        (process.knows, process.followed) = (None, AgentConnections::default());
+        (process.caches, process.tracked) = (None, AgentConnections::default());
         if !matches!(process.phase, Phase::Refused(_)) {
             process.phase = Phase::Off;
         }
     }
 
-    /// Notes that a process begins: its host is about to be started.
+    /// Records a new incarnation. Call this just before starting the host.
     pub(super) fn starting(&self, now: u64) {
         let mut process = self.process();
         process.starts += 1;
         (process.phase, process.woke_at, process.is_asleep) = (Phase::Starting, now, false);
-        process.connections_when_it_woke = 0;
+        process.connections_at_wake = 0;
         process.before_sleep = None;
     }
 
-    /// The software of its host: one process of the agent and the workloads beside it.
+    /// Runs the host's software: one agent process and its local workloads.
     pub(super) async fn run(self: Arc<Self>, shared: Arc<RunContext>, keys: KeyRegistry) -> turmoil::Result {
         if self.phase() != Phase::Starting {
             return Ok(());
         }
         let join = self.process().token.clone().filter(|_| !self.has_joined());
-        let how = if join.is_some() { "join" } else { "again" };
-        let text = format!("starts ({how}), start {}", self.starts());
+        let how = if join.is_some() { "join" } else { "restart" };
+        let text = format!("starts ({how}), incarnation {}", self.starts());
         shared.note_detail(&self.host, Kind::Process, EventDetail::Life(ProcessLifecycle::Starting), text);
         let http = ([127, 0, 0, 1], HTTP_PORT).into();
         let options = AgentOptions {
@@ -281,9 +285,9 @@ impl AgentHost {
             Ok(agent) => {
                 if shared.scenario.has_programs() {
                     let (path, auth_method) =
-                        (SOCKET.into(), Name::parse("auth method", "unix").expect("it is a name"));
+                        (SOCKET.into(), Name::parse("auth method", "unix").expect("the auth method name is valid"));
                     let socket = SocketSettings { path, auth_method, bearer_token_file: None };
-                    agent.serve_socket(socket, &ports).expect("nobody else listens there");
+                    agent.serve_socket(socket, &ports).expect("the agent's socket path is free");
                     agent.report_traffic();
                 }
                 self.serve(shared, &agent).await;
@@ -301,7 +305,8 @@ impl AgentHost {
     async fn serve(self: Arc<Self>, shared: Arc<RunContext>, agent: &Agent) {
         {
             let mut process = self.process();
-            process.knows = Some(AgentCaches { followed: agent.state_cache().clone(), leaves: agent.leaves().clone() });
+            process.caches =
+                Some(AgentCaches { followed: agent.state_cache().clone(), leaves: agent.leaves().clone() });
             process.phase = Phase::Running;
         }
         shared.note_detail(
@@ -311,7 +316,7 @@ impl AgentHost {
             "serves as an agent",
         );
         workloads::beside_agent(&shared, &self).await;
-        // The process ends with its host.
+        // The process runs until its host is crashed.
         std::future::pending().await
     }
 
@@ -329,32 +334,33 @@ impl AgentHost {
         }
     }
 
-    /// Looks at which server it follows now. Compares times and never asks for one: the driver has none.
-    pub(super) fn look(&self, shared: &RunContext) {
+    /// Updates the record of the agent's server connection. It only compares instants and never reads the clock,
+    /// because the driver runs outside the simulated hosts.
+    pub(super) fn track_connection(&self, shared: &RunContext) {
         let mut process = self.process();
-        let Some(knows) = &process.knows else { return };
-        let (heard, now) = (knows.followed.last_contact(), shared.clock.micros());
-        let server = heard.server.as_deref().map(|address| host_of(address).to_owned());
-        let following = &mut process.followed;
-        let is_new = server.as_ref() != following.connection.as_ref().map(|connection| &connection.server);
+        let Some(caches) = &process.caches else { return };
+        let (last_contact, now) = (caches.followed.last_contact(), shared.clock.micros());
+        let server = last_contact.server.as_deref().map(|address| host_of(address).to_owned());
+        let tracked = &mut process.tracked;
+        let is_new = server.as_ref() != tracked.connection.as_ref().map(|connection| &connection.server);
         if is_new {
-            following.connection = server.map(|server| Connection { server, since: now, heard_at: now });
-            following.heard = heard.at;
-            let text = match &following.connection {
-                Some(connection) => format!("follows {}", connection.server),
-                None => "follows no server".into(),
+            tracked.connection = server.map(|server| Connection { server, since: now, heard_at: now });
+            tracked.last_contact = last_contact.at;
+            let text = match &tracked.connection {
+                Some(connection) => format!("is connected to {}", connection.server),
+                None => "is not connected to a server".into(),
             };
             shared.note(&self.host, Kind::State, text);
-            let is_connected = following.connection.is_some();
-            following.follow_marks(shared);
+            let is_connected = tracked.connection.is_some();
+            tracked.record_new_connection(shared);
             process.all_connections += u32::from(is_connected);
-        } else if heard.at != following.heard {
-            following.heard = heard.at;
-            match &mut following.connection {
+        } else if last_contact.at != tracked.last_contact {
+            tracked.last_contact = last_contact.at;
+            match &mut tracked.connection {
                 Some(connection) => connection.heard_at = now,
-                // It has found a server and lost it again since the last look.
+                // The agent has connected and disconnected again since the previous step.
                 None => {
-                    following.connections += 1;
+                    tracked.connections += 1;
                     process.all_connections += 1;
                 }
             }
@@ -367,7 +373,7 @@ impl AgentHost {
 }
 
 impl AgentConnections {
-    fn follow_marks(&mut self, shared: &RunContext) {
+    fn record_new_connection(&mut self, shared: &RunContext) {
         let Some(connection) = &self.connection else { return };
         self.connections += 1;
         let former = self.former.replace(connection.server.clone());
@@ -377,7 +383,7 @@ impl AgentConnections {
     }
 }
 
-/// The host of an address with a port.
+/// Returns the host part of a `host:port` address.
 fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }

@@ -11,40 +11,40 @@ use std::{
 use carrack_authority::time::Timestamp;
 use carrack_raft::ports::WallClock;
 
-/// The true time at which every world begins: 2026-01-01 00:00:00 UTC, in milliseconds.
+/// The true time at the start of every run: 2026-01-01 00:00:00 UTC, in milliseconds.
 pub const BEGIN: Timestamp = Timestamp(1_767_225_600_000);
 
 /// The true time of a simulation run. Clones share the same clock.
 #[derive(Clone, Debug, Default)]
 pub struct SimulationClock {
     elapsed_micros: Arc<AtomicU64>,
-    /// What every clock of the world was moved by at once, in milliseconds: a world that slept.
+    /// The total time that all clocks have skipped to simulate long outages, in milliseconds.
     skipped_millis: Arc<AtomicU64>,
 }
 
 impl SimulationClock {
-    /// Notes the simulated time, as the driver steps.
+    /// Records the elapsed simulated time. The driver calls this after each step.
     pub fn set(&self, elapsed: Duration) {
         self.elapsed_micros.store(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// The simulated time since the beginning: of the host that asks, or at the last step.
+    /// Returns the elapsed simulated time: the calling host's, or outside a host, the time of the last step.
     pub fn micros(&self) -> u64 {
         let of_host = turmoil::sim_elapsed().map(|elapsed| u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
         of_host.unwrap_or_else(|| self.elapsed_micros.load(Ordering::Relaxed))
     }
 
-    /// Moves every clock on by this much at once, as if the whole datacenter had been off.
+    /// Advances all clocks at once, as if every host had been off for this long.
     pub fn skip(&self, by: Duration) {
         self.skipped_millis.fetch_add(u64::try_from(by.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// By how much every clock was moved on at once so far.
+    /// Returns the total time that [`Self::skip`] has added to all clocks.
     pub fn skipped(&self) -> Duration {
         Duration::from_millis(self.skipped_millis.load(Ordering::Relaxed))
     }
 
-    /// The true time.
+    /// Returns the true time, which clock faults do not affect.
     pub fn now(&self) -> Timestamp {
         Timestamp(BEGIN.0 + self.skipped_millis.load(Ordering::Relaxed) + self.micros() / 1000)
     }
@@ -54,23 +54,25 @@ impl SimulationClock {
 #[derive(Clone, Debug)]
 pub struct HostClock {
     world: SimulationClock,
-    /// Milliseconds that it is ahead; negative: behind.
+    /// The offset from the true time in milliseconds. Negative if the clock is behind.
     ahead: Arc<AtomicI64>,
-    /// Parts in a million that it runs too fast; negative: too slow.
+    /// The drift rate in parts per million. Negative if the clock runs slow.
     drift: Arc<AtomicI64>,
-    /// Since when it drifts so, in simulated microseconds.
+    /// When the drift rate was last set, in simulated microseconds.
     drifts_since: Arc<AtomicU64>,
-    /// When it was last set while it was far behind, in simulated microseconds; zero: never.
+    /// When the clock was last adjusted while it was far behind, in simulated microseconds. Zero if that never
+    /// happened.
     left_far_behind_at: Arc<AtomicU64>,
-    /// The most milliseconds by which it was wrong when it was set.
-    most_wrong: Arc<AtomicU64>,
+    /// The largest error that the clock had before any adjustment, in milliseconds.
+    max_error: Arc<AtomicU64>,
 }
 
-/// A clock that is behind by more may lead to leaves that have ended: they live for an hour at least.
+/// A clock that is further behind than this may produce leaves that have already expired. The minimum leaf TTL is an
+/// hour.
 const FAR_BEHIND_MS: i64 = 3_600_000 / 2;
 
 impl HostClock {
-    /// A clock that shows the true time.
+    /// Creates a clock that shows the true time.
     pub fn new(world: SimulationClock) -> Self {
         Self {
             world,
@@ -78,54 +80,54 @@ impl HostClock {
             drift: Arc::default(),
             drifts_since: Arc::default(),
             left_far_behind_at: Arc::default(),
-            most_wrong: Arc::default(),
+            max_error: Arc::default(),
         }
     }
 
     /// Moves the clock by this many milliseconds.
     pub fn step(&self, milliseconds: i64) {
-        self.note_error();
+        self.record_error();
         self.ahead.fetch_add(milliseconds, Ordering::Relaxed);
     }
 
-    /// Lets the clock run this many parts in a million too fast from now on.
+    /// Sets the drift rate from now on, in parts per million.
     pub fn set_drift(&self, parts_per_million: i64) {
         self.ahead.fetch_add(self.drifted(), Ordering::Relaxed);
         self.drifts_since.store(self.world.micros(), Ordering::Relaxed);
         self.drift.store(parts_per_million, Ordering::Relaxed);
     }
 
-    /// Shows the true time again, and keeps it.
+    /// Resets the clock to the true time and stops its drift.
     pub fn heal(&self) {
-        self.note_error();
+        self.record_error();
         self.drift.store(0, Ordering::Relaxed);
         self.ahead.store(0, Ordering::Relaxed);
     }
 
-    /// By how much every clock of its world was moved on at once so far.
+    /// Returns the total time that all clocks of the run have skipped.
     pub fn skipped(&self) -> Duration {
         self.world.skipped()
     }
 
-    /// How many milliseconds it is ahead of the true time.
+    /// Returns how many milliseconds the clock is ahead of the true time.
     pub fn ahead(&self) -> i64 {
         self.ahead.load(Ordering::Relaxed) + self.drifted()
     }
 
-    /// Whether it was far behind at any time within the last `within`.
+    /// Whether the clock was more than 30 minutes behind at any time in the last `within`.
     pub fn was_far_behind(&self, within: Duration) -> bool {
         let left_at = self.left_far_behind_at.load(Ordering::Relaxed);
         let since = Duration::from_micros(self.world.micros().saturating_sub(left_at));
         self.ahead() < -FAR_BEHIND_MS || (left_at > 0 && since <= within)
     }
 
-    /// The most by which it was ever ahead or behind.
-    pub fn most_wrong(&self) -> Duration {
-        Duration::from_millis(self.most_wrong.load(Ordering::Relaxed).max(self.ahead().unsigned_abs()))
+    /// Returns the largest error that the clock has ever had, in either direction.
+    pub fn max_error(&self) -> Duration {
+        Duration::from_millis(self.max_error.load(Ordering::Relaxed).max(self.ahead().unsigned_abs()))
     }
 
-    fn note_error(&self) {
-        self.most_wrong.fetch_max(self.ahead().unsigned_abs(), Ordering::Relaxed);
+    fn record_error(&self) {
+        self.max_error.fetch_max(self.ahead().unsigned_abs(), Ordering::Relaxed);
         if self.ahead() < -FAR_BEHIND_MS {
             self.left_far_behind_at.store(self.world.micros(), Ordering::Relaxed);
         }
@@ -149,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_is_stepped_and_drifts_shows_both_and_is_healed() {
+    fn steps_and_drift_add_up_until_the_clock_is_healed() {
         let world = SimulationClock::default();
         let clock = HostClock::new(world.clone());
         clock.step(-5000);
@@ -161,7 +163,7 @@ mod tests {
         world.set(Duration::from_secs(2000));
         assert_eq!(clock.ahead(), -4000);
         clock.heal();
-        assert_eq!((clock.now(), clock.most_wrong()), (world.now(), Duration::from_secs(4)));
+        assert_eq!((clock.now(), clock.max_error()), (world.now(), Duration::from_secs(4)));
         world.skip(Duration::from_secs(86_400));
         assert_eq!(clock.now().0, BEGIN.0 + 2_000_000 + 86_400_000);
     }

@@ -10,26 +10,26 @@ use crate::{coverage::CoveragePoint, trace::LAST_EVENTS};
 /// The result of a simulation run, which the seed's child process sends to the runner.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
-    /// The seed.
+    /// The seed of the run.
     pub seed: u64,
     /// Microseconds of simulated time.
     pub simulated_micros: u64,
-    /// How many events its trace has.
+    /// The number of events in the trace.
     pub events: u64,
-    /// The digest of its trace.
+    /// The digest of the trace.
     pub digest: String,
-    /// Situations that it hit.
+    /// The coverage points that the run reached.
     pub marks: BTreeSet<CoveragePoint>,
-    /// What was counted.
+    /// The counters of faults, operations and checks.
     pub counts: Counts,
-    /// What does not hold; empty: everything held.
+    /// The invariant violations. Empty if the run passed.
     pub violations: Vec<Violation>,
-    /// The last events, if something does not hold.
+    /// The last events of the trace. Empty if the run passed.
     pub last_events: Vec<String>,
 }
 
 impl Report {
-    /// The report of a seed that told nothing.
+    /// Returns an empty report, for a seed whose process produced none.
     pub fn none(seed: u64) -> Self {
         Self {
             seed,

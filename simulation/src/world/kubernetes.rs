@@ -18,14 +18,14 @@ use tokio::time::sleep;
 use super::shared::{RunContext, Stage};
 use crate::random::Stream;
 
-/// For whom tokens are that may log in here.
+/// The audience that a service account token needs in order to log in to carrack.
 pub const AUDIENCE: &str = "carrack";
-/// The namespace of every account.
+/// The namespace of every service account.
 pub const NAMESPACE: &str = "shop";
-/// Where the API server of a datacenter is.
+/// The prefix of an API server's URL. The datacenter's index follows it.
 const ADDRESS: &str = "https://kubernetes-";
-/// For how long a review is remembered.
-const REMEMBERED_MICROS: u64 = 10_000_000;
+/// How long the API server still accepts the tokens of a deleted account.
+const REVIEW_CACHE_MICROS: u64 = 10_000_000;
 
 /// A service account token that the simulated cluster has signed.
 #[derive(Clone, Debug)]
@@ -39,9 +39,9 @@ struct ServiceAccountToken {
 
 #[derive(Default)]
 struct Cluster {
-    /// Every account with its uid.
+    /// The UID of each service account, by name.
     accounts: BTreeMap<String, String>,
-    /// When an account of this uid was deleted.
+    /// The deletion time of each deleted account, by UID.
     deleted: BTreeMap<String, u64>,
     signed: BTreeMap<String, ServiceAccountToken>,
     /// When a token was last reviewed.
@@ -51,11 +51,11 @@ struct Cluster {
 /// The way the simulated API server handles a request: correctly, or with one of several faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ApiServerBehavior {
-    Well,
+    Healthy,
     Slow,
     Unavailable,
     ConfirmsNoAudience,
-    TakesThemForAnother,
+    ReturnsWrongIdentity,
 }
 
 /// The simulated cluster's ground truth about a service account token.
@@ -63,7 +63,7 @@ enum ApiServerBehavior {
 pub struct TokenGroundTruth {
     /// The account's uid.
     pub uid: String,
-    /// For whom the token is.
+    /// The token's audience.
     pub audience: String,
     /// When the account was deleted, if it was.
     pub deleted_at: Option<u64>,
@@ -75,7 +75,7 @@ pub struct TokenGroundTruth {
 pub struct Kubernetes(Mutex<(BTreeMap<usize, Cluster>, Stream)>);
 
 impl Kubernetes {
-    /// Clusters without accounts, whose moods are drawn from `random`.
+    /// Creates clusters without accounts. `random` decides how the API servers behave on each request.
     pub fn new(random: Stream) -> Self {
         Self(Mutex::new((BTreeMap::new(), random)))
     }
@@ -89,8 +89,8 @@ impl Kubernetes {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes an account, or makes it anew, and answers its uid.
-    pub fn make_account(&self, datacenter: usize, name: &str, now: u64) -> String {
+    /// Creates or recreates a service account, and returns its UID.
+    pub fn create_account(&self, datacenter: usize, name: &str, now: u64) -> String {
         self.delete_account(datacenter, name, now);
         let mut clusters = self.lock();
         let cluster = clusters.0.entry(datacenter).or_default();
@@ -99,7 +99,7 @@ impl Kubernetes {
         uid
     }
 
-    /// Deletes an account. Its tokens are vouched for a while longer.
+    /// Deletes a service account. The API server accepts its tokens for ten more seconds.
     pub fn delete_account(&self, datacenter: usize, name: &str, now: u64) {
         if let Some(cluster) = self.lock().0.get_mut(&datacenter)
             && let Some(uid) = cluster.accounts.remove(name)
@@ -108,7 +108,7 @@ impl Kubernetes {
         }
     }
 
-    /// Signs a token for an account that is there.
+    /// Signs a token for an existing service account.
     pub fn sign(&self, datacenter: usize, account: &str, audience: &str) -> String {
         self.sign_for_pod(datacenter, account, audience, None)
     }
@@ -128,7 +128,7 @@ impl Kubernetes {
         token
     }
 
-    /// What is true of a token, whatever the API server says.
+    /// Returns the ground truth about a token, regardless of what the API server reports.
     pub fn truth(&self, datacenter: usize, token: &str) -> Option<TokenGroundTruth> {
         let clusters = self.lock();
         let cluster = clusters.0.get(&datacenter)?;
@@ -137,60 +137,68 @@ impl Kubernetes {
         Some(TokenGroundTruth { uid, audience, deleted_at, reviewed_at })
     }
 
-    /// Whether the account of this uid is gone.
+    /// Whether the account with this UID has been deleted.
     pub fn is_gone(&self, datacenter: usize, uid: &str) -> bool {
         self.lock().0.get(&datacenter).is_some_and(|cluster| cluster.deleted.contains_key(uid))
     }
 
-    /// How the next request fares, and how long it takes.
-    fn mood(&self, is_healed: bool) -> (ApiServerBehavior, Duration) {
+    /// Draws the API server's behavior and latency for the next request.
+    fn behavior(&self, is_healed: bool) -> (ApiServerBehavior, Duration) {
         let random = &mut self.lock().1;
-        let (mood, quick) = (random.random_range(0..12), random.random_range(2..40));
-        let mood = match mood {
-            _ if is_healed => ApiServerBehavior::Well,
+        let (behavior, quick) = (random.random_range(0..12), random.random_range(2..40));
+        let behavior = match behavior {
+            _ if is_healed => ApiServerBehavior::Healthy,
             0 => ApiServerBehavior::Slow,
             1 => ApiServerBehavior::Unavailable,
             2 | 3 => ApiServerBehavior::ConfirmsNoAudience,
-            4 => ApiServerBehavior::TakesThemForAnother,
-            _ => ApiServerBehavior::Well,
+            4 => ApiServerBehavior::ReturnsWrongIdentity,
+            _ => ApiServerBehavior::Healthy,
         };
-        // A login gives up after ten seconds, if its method says nothing else.
-        let slow = if mood == ApiServerBehavior::Slow { random.random_range(500..15_000) } else { 0 };
-        (mood, Duration::from_millis(quick + slow))
+        // A login times out after ten seconds, unless its auth method sets another timeout.
+        let slow = if behavior == ApiServerBehavior::Slow { random.random_range(500..15_000) } else { 0 };
+        (behavior, Duration::from_millis(quick + slow))
     }
 
-    fn answer(&self, datacenter: usize, mood: ApiServerBehavior, path: &str, body: &Value, now: u64) -> (u16, Value) {
-        if mood == ApiServerBehavior::Unavailable {
+    fn respond(
+        &self,
+        datacenter: usize,
+        behavior: ApiServerBehavior,
+        path: &str,
+        body: &Value,
+        now: u64,
+    ) -> (u16, Value) {
+        if behavior == ApiServerBehavior::Unavailable {
             return (503, json!({ "kind": "Status", "reason": "ServiceUnavailable" }));
         }
         let mut clusters = self.lock();
         let cluster = clusters.0.entry(datacenter).or_default();
         match path.rsplit('/').next().unwrap_or_default() {
             "selfsubjectaccessreviews" => (201, json!({ "status": { "allowed": true } })),
-            "tokenreviews" => (201, json!({ "status": cluster.review(mood, &body["spec"], now) })),
+            "tokenreviews" => (201, json!({ "status": cluster.review(behavior, &body["spec"], now) })),
             name => cluster.account(name),
         }
     }
 }
 
 impl Cluster {
-    fn review(&mut self, mood: ApiServerBehavior, spec: &Value, now: u64) -> Value {
+    fn review(&mut self, behavior: ApiServerBehavior, spec: &Value, now: u64) -> Value {
         let token = spec["token"].as_str().unwrap_or_default();
         let Some(signed) = self.signed.get(token) else { return json!({ "error": "invalid bearer token" }) };
         self.reviewed.insert(token.into(), now);
-        if self.deleted.get(&signed.uid).is_some_and(|at| at + REMEMBERED_MICROS < now) {
+        if self.deleted.get(&signed.uid).is_some_and(|at| at + REVIEW_CACHE_MICROS < now) {
             return json!({ "error": "service account has been deleted" });
         }
-        let is_for = spec["audiences"].as_array().is_none_or(|asked| asked.iter().any(|it| *it == signed.audience));
+        let is_audience_valid =
+            spec["audiences"].as_array().is_none_or(|requested| requested.iter().any(|it| *it == signed.audience));
         let user =
-            if mood == ApiServerBehavior::TakesThemForAnother { user("somebody") } else { user(&signed.account) };
+            if behavior == ApiServerBehavior::ReturnsWrongIdentity { user("somebody") } else { user(&signed.account) };
         let mut user = json!({ "username": user, "uid": signed.uid });
         if let Some(pod) = &signed.pod {
             user["extra"] = json!({ "authentication.kubernetes.io/pod-name": [pod], "authentication.kubernetes.io/pod-uid": [pod] });
         }
-        match mood {
+        match behavior {
             ApiServerBehavior::ConfirmsNoAudience => json!({ "authenticated": true, "user": user }),
-            _ if is_for => json!({ "authenticated": true, "user": user, "audiences": [signed.audience] }),
+            _ if is_audience_valid => json!({ "authenticated": true, "user": user, "audiences": [signed.audience] }),
             _ => json!({ "error": "token audiences are invalid for the target audiences" }),
         }
     }
@@ -227,21 +235,21 @@ impl ApiClient for SimulatedApi {
     fn send<'a>(
         &'a self,
         path: &'a str,
-        asked: KubeApiRequest,
+        requested: KubeApiRequest,
         _token: &'a str,
     ) -> BoxFuture<'a, Result<KubeApiResponse, String>> {
         async move {
-            let body = match asked {
+            let body = match requested {
                 KubeApiRequest::Read => Value::Null,
                 KubeApiRequest::Post(body) | KubeApiRequest::Put(body) | KubeApiRequest::Apply(body) => {
                     serde_json::from_slice(&body).map_err(|error| error.to_string())?
                 }
             };
             let clusters = &self.shared.kubernetes;
-            let (mood, takes) = clusters.mood(self.shared.stage() >= Stage::Proving);
-            // The answer is of its end: what happens meanwhile is in it.
-            sleep(takes).await;
-            let (status, body) = clusters.answer(self.datacenter, mood, path, &body, self.shared.clock.micros());
+            let (behavior, latency) = clusters.behavior(self.shared.stage() >= Stage::Proving);
+            // The response is computed after the delay, so it reflects changes made in the meantime.
+            sleep(latency).await;
+            let (status, body) = clusters.respond(self.datacenter, behavior, path, &body, self.shared.clock.micros());
             Ok(KubeApiResponse { status, body: body.to_string().into_bytes() })
         }
         .boxed()
@@ -253,28 +261,28 @@ mod tests {
     use super::*;
     use crate::random::Seed;
 
-    fn reviewed(clusters: &Kubernetes, mood: ApiServerBehavior, token: &str, now: u64) -> Value {
+    fn reviewed(clusters: &Kubernetes, behavior: ApiServerBehavior, token: &str, now: u64) -> Value {
         let body = json!({ "spec": { "token": token, "audiences": [AUDIENCE] } });
-        clusters.answer(0, mood, "/apis/authentication.k8s.io/v1/tokenreviews", &body, now).1["status"].take()
+        clusters.respond(0, behavior, "/apis/authentication.k8s.io/v1/tokenreviews", &body, now).1["status"].take()
     }
 
     #[test]
-    fn a_review_vouches_for_a_deleted_account_for_a_while_and_an_old_release_for_any_audience() {
+    fn reviews_briefly_accept_deleted_accounts_and_old_versions_ignore_audiences() {
         let clusters = Kubernetes::new(Seed(1).stream("kubernetes"));
-        clusters.make_account(0, "web", 0);
+        clusters.create_account(0, "web", 0);
         let (ours, other) = (clusters.sign(0, "web", AUDIENCE), clusters.sign(0, "web", "vault"));
-        assert_eq!(reviewed(&clusters, ApiServerBehavior::Well, &ours, 1)["authenticated"], true);
-        assert_eq!(reviewed(&clusters, ApiServerBehavior::Well, &other, 1)["authenticated"], Value::Null);
+        assert_eq!(reviewed(&clusters, ApiServerBehavior::Healthy, &ours, 1)["authenticated"], true);
+        assert_eq!(reviewed(&clusters, ApiServerBehavior::Healthy, &other, 1)["authenticated"], Value::Null);
         let old = reviewed(&clusters, ApiServerBehavior::ConfirmsNoAudience, &other, 1);
         assert_eq!((&old["authenticated"], &old["audiences"]), (&true.into(), &Value::Null));
         clusters.delete_account(0, "web", 2);
-        assert_eq!(reviewed(&clusters, ApiServerBehavior::Well, &ours, 3)["authenticated"], true);
+        assert_eq!(reviewed(&clusters, ApiServerBehavior::Healthy, &ours, 3)["authenticated"], true);
         assert_eq!(
-            reviewed(&clusters, ApiServerBehavior::Well, &ours, 3 + REMEMBERED_MICROS)["authenticated"],
+            reviewed(&clusters, ApiServerBehavior::Healthy, &ours, 3 + REVIEW_CACHE_MICROS)["authenticated"],
             Value::Null
         );
-        assert_eq!(clusters.answer(0, ApiServerBehavior::Well, "/serviceaccounts/web", &Value::Null, 3).0, 404);
+        assert_eq!(clusters.respond(0, ApiServerBehavior::Healthy, "/serviceaccounts/web", &Value::Null, 3).0, 404);
         let truth = clusters.truth(0, &ours).unwrap();
-        assert_eq!((truth.deleted_at, truth.reviewed_at), (Some(2), Some(3 + REMEMBERED_MICROS)));
+        assert_eq!((truth.deleted_at, truth.reviewed_at), (Some(2), Some(3 + REVIEW_CACHE_MICROS)));
     }
 }

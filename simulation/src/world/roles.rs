@@ -12,8 +12,8 @@ use crate::trace::{EventDetail, Kind};
 pub(super) struct RoleTracker(BTreeMap<String, (Role, u64)>);
 
 impl RoleTracker {
-    /// Notes the roles that have changed since the last call.
-    pub(super) fn follow(&mut self, shared: &RunContext) {
+    /// Adds a trace event for each server whose role or term has changed since the last call.
+    pub(super) fn record_changes(&mut self, shared: &RunContext) {
         for (host, server) in &shared.servers {
             let Some(context) = server.context() else {
                 self.0.remove(host);
@@ -23,14 +23,19 @@ impl RoleTracker {
             let (role, term) = (leadership.borrow().role, leadership.borrow().term);
             if self.0.get(host) != Some(&(role, term)) {
                 self.0.insert(host.clone(), (role, term));
-                let does = match role {
-                    Role::Learner => "learns",
-                    Role::Follower => "follows",
-                    Role::Candidate => "asks for votes",
-                    Role::Leader => "leads",
-                    Role::Stopped => "has left consensus",
+                let description = match role {
+                    Role::Learner => "is a learner",
+                    Role::Follower => "is a follower",
+                    Role::Candidate => "is a candidate",
+                    Role::Leader => "is the leader",
+                    Role::Stopped => "has stopped Raft",
                 };
-                shared.note_detail(host, Kind::Leader, EventDetail::Role(role, term), format!("{does} in term {term}"));
+                shared.note_detail(
+                    host,
+                    Kind::Leader,
+                    EventDetail::Role(role, term),
+                    format!("{description} in term {term}"),
+                );
             }
         }
     }

@@ -60,17 +60,17 @@ use crate::{
 
 /// The host of a simulated server, whether or not the server is running.
 pub struct Server {
-    /// The number of its datacenter.
+    /// The index of the server's datacenter.
     pub datacenter: usize,
-    /// Its name in the datacenter.
+    /// The server's name within its datacenter.
     pub name: String,
-    /// Its host.
+    /// The host name on the simulated network.
     pub host: String,
-    /// Its disk.
+    /// The host's disk.
     pub disk: Disk,
-    /// Its clock.
+    /// The host's wall clock.
     pub clock: HostClock,
-    /// Whether its keys sign.
+    /// The switch that makes the server's signing operations fail.
     pub signing: FailingSwitch,
     config: Config,
     process: Mutex<Process>,
@@ -86,28 +86,28 @@ struct Process {
     work: Option<mpsc::Sender<Work>>,
     phase: Phase,
     node: Option<NodeId>,
-    standing: ServerCondition,
+    condition: ServerCondition,
     takeover: takeover::Arguments,
 }
 
 /// The simulator's record of a server's membership, disk damage and installed release, kept across restarts.
 #[derive(Clone, Copy, Debug, Default)]
 struct ServerCondition {
-    /// The operator has made it a member and has not removed it.
+    /// The operator has added the server and has not removed it.
     belongs: bool,
-    /// A fault has damaged its disk.
+    /// A fault has damaged the server's disk.
     is_damaged: bool,
-    /// It has lost what it had promised to keep: it must not serve under its id.
-    is_forgetful: bool,
-    /// Its disk is an old copy, whose log ends with this entry.
+    /// The server has lost durable Raft state, so it must not serve under its old ID.
+    has_lost_durable_state: bool,
+    /// The last log index of the stale copy that replaced the server's disk, if any.
     copy_ends_at: Option<u64>,
-    /// The operator is about to join it again.
+    /// The operator is about to rejoin the server.
     is_rejoining: bool,
-    /// When its join token ends, by the log's time; `None`: nobody could say.
-    join_token_ends_at: Option<Timestamp>,
-    /// It is one of those that are healed at the end.
+    /// When the server's join token expires, in cluster time. `None` if unknown.
+    join_token_expires_at: Option<Timestamp>,
+    /// The server is among those that are healed at the end of the run.
     is_core: bool,
-    /// What the release supports that is installed; `None`: the newest one.
+    /// The feature level that the installed release supports. `None` means the newest release.
     release: Option<FeatureLevel>,
 }
 
@@ -123,34 +123,34 @@ enum FirstStart {
 /// A task to run inside a server's process.
 type Work = Box<dyn FnOnce(Arc<ServerContext>) -> BoxFuture<'static, ()> + Send>;
 
-/// How an operation that a fault hits says so.
-const DISK_FAILS: [&str; 2] = ["the disk fails to", "no room for"];
+/// Substrings that identify the error messages of injected disk faults.
+const DISK_FAULT_MESSAGES: [&str; 2] = ["the disk fails to", "no room for"];
 
-/// How a server ends its last words that is too old for what it was given.
-const NEEDS_NEWER: &str = "start a newer one";
-/// What a server says whose state has no stored form.
+/// The end of the fatal error of a server whose release is too old for the data that it received.
+const NEEDS_NEWER_RELEASE: &str = "start a newer one";
+/// Part of the fatal error of a server that cannot serialize its state.
 const NOT_ENCODED: &str = "cannot be encoded";
-/// The most work that waits to be done inside of one server.
+/// The capacity of a server's queue of simulator tasks.
 const WORK_MAX: usize = 256;
 
 /// The lifecycle state of a simulated process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
-    /// There is none.
+    /// No process is running.
     #[default]
     Off,
-    /// It starts.
+    /// The process is starting.
     Starting,
-    /// It serves.
+    /// The process is serving requests.
     Running,
-    /// It refused to start, for this reason.
+    /// The process refused to start, with this error.
     Refused(String),
-    /// It ended itself, for this reason.
+    /// The process exited with this fatal error.
     Fatal(String),
 }
 
 impl Server {
-    /// A server that has never run.
+    /// Creates the host of a server that has never run.
     pub fn new(datacenter: usize, name: &str, host: &str, disk: Disk, clock: HostClock, config: Config) -> Self {
         Self {
             datacenter,
@@ -164,114 +164,115 @@ impl Server {
         }
     }
 
-    /// Lets the first start create the datacenter.
+    /// Makes the server bootstrap its datacenter on its first start.
     pub fn will_bootstrap(&self) {
         let mut process = self.process();
         process.first_start = Some(FirstStart::Bootstrap);
-        process.standing.belongs = true;
+        process.condition.belongs = true;
     }
 
-    /// Lets the first start create a secondary, which joins the primary with this token.
+    /// Makes the server bootstrap a secondary on its first start, and join the primary with `token`.
     pub fn will_join_primary(&self, token: FederationTokenText) {
         let mut process = self.process();
         process.first_start = Some(FirstStart::BootstrapSecondary(token));
-        process.standing.belongs = true;
+        process.condition.belongs = true;
     }
 
-    /// Lets the next start without data join with this token, which ends then by the log's time.
+    /// Sets the token with which the server joins when it next starts with an empty data directory. `ends_at` is the
+    /// token's expiry in cluster time.
     pub fn will_join(&self, token: JoinTokenText, ends_at: Option<Timestamp>) {
         let mut process = self.process();
         process.first_start = Some(FirstStart::Join(token));
         process.phase = Phase::Off;
-        process.standing = ServerCondition {
+        process.condition = ServerCondition {
             belongs: true,
-            is_core: process.standing.is_core,
-            release: process.standing.release,
-            join_token_ends_at: ends_at,
+            is_core: process.condition.is_core,
+            release: process.condition.release,
+            join_token_expires_at: ends_at,
             ..ServerCondition::default()
         };
     }
 
-    /// The operator removes it.
+    /// Records that the operator is removing the server.
     pub fn leaves(&self) {
-        self.process().standing.belongs = false;
+        self.process().condition.belongs = false;
     }
 
-    /// Whether the operator has made it a member and has not removed it.
+    /// Whether the operator has added the server and has not removed it.
     pub fn belongs(&self) -> bool {
-        self.process().standing.belongs
+        self.process().condition.belongs
     }
 
-    /// Whether a fault has damaged its disk since it joined.
+    /// Whether a fault has damaged the server's disk since it joined.
     pub fn is_damaged(&self) -> bool {
-        self.process().standing.is_damaged
+        self.process().condition.is_damaged
     }
 
-    /// Notes that a fault has damaged its disk.
+    /// Records whether a fault has damaged the server's disk.
     pub fn set_damaged(&self, is_damaged: bool) {
-        self.process().standing.is_damaged = is_damaged;
+        self.process().condition.is_damaged = is_damaged;
     }
 
-    /// Notes that it has lost entries which it had promised to keep.
-    pub fn set_forgetful(&self) {
-        self.process().standing.is_forgetful = true;
+    /// Records that the server has lost durable Raft state.
+    pub fn set_lost_durable_state(&self) {
+        self.process().condition.has_lost_durable_state = true;
     }
 
-    /// Notes that its disk is an old copy.
+    /// Records that the server's disk was replaced by a stale copy whose log ends at index `ends_at`.
     pub fn set_copy(&self, ends_at: Option<u64>) {
-        self.process().standing.copy_ends_at = Some(ends_at.unwrap_or_default());
+        self.process().condition.copy_ends_at = Some(ends_at.unwrap_or_default());
     }
 
-    /// Where its log ended, if its disk is an old copy.
+    /// Returns the last log index of the stale copy that replaced the server's disk, if any.
     pub fn copy_ends_at(&self) -> Option<u64> {
-        self.process().standing.copy_ends_at
+        self.process().condition.copy_ends_at
     }
 
-    /// Whether it runs from an old copy, and says that the others refuse it.
+    /// Whether the server runs from a stale copy and reports that its peers reject it.
     pub fn is_refused_copy(&self) -> bool {
         let is_refused = |context: Arc<ServerContext>| context.replica.exclusion_reason().is_some();
         self.copy_ends_at().is_some() && self.context().is_some_and(is_refused)
     }
 
-    /// Whether the operator is about to join it again.
+    /// Whether the operator is about to rejoin the server.
     pub fn is_rejoining(&self) -> bool {
-        self.process().standing.is_rejoining
+        self.process().condition.is_rejoining
     }
 
-    /// Notes that the operator is about to join it again, or has given it up.
+    /// Records that the operator is about to rejoin the server, or has given up.
     pub fn set_rejoining(&self, is_rejoining: bool) {
-        self.process().standing.is_rejoining = is_rejoining;
+        self.process().condition.is_rejoining = is_rejoining;
     }
 
-    /// Whether it is one of those that are healed at the end.
+    /// Whether the server is among those that are healed at the end of the run.
     pub fn is_core(&self) -> bool {
-        self.process().standing.is_core
+        self.process().condition.is_core
     }
 
-    /// Makes it one of those that are healed at the end.
+    /// Sets whether the server is among those that are healed at the end of the run.
     pub fn set_core(&self, is_core: bool) {
-        self.process().standing.is_core = is_core;
+        self.process().condition.is_core = is_core;
     }
 
     /// The feature level that the installed release supports.
     pub fn release(&self) -> FeatureLevel {
-        self.process().standing.release.unwrap_or(FeatureLevel::SUPPORTED)
+        self.process().condition.release.unwrap_or(FeatureLevel::SUPPORTED)
     }
 
-    /// Installs a release; its next start runs it.
+    /// Installs a release, which the server runs from its next start on.
     pub fn install(&self, release: FeatureLevel) {
-        self.process().standing.release = Some(release);
+        self.process().condition.release = Some(release);
     }
 
-    /// Its id, when it last ran.
+    /// Returns the node ID under which the server last ran.
     pub fn node(&self) -> Option<NodeId> {
         self.process().node
     }
 
-    /// Whether the refusal may be over at the next try: nobody answered its join, or its disk failed while it was
-    /// opened.
-    pub fn may_try_again(&self, reason: &str) -> bool {
-        if DISK_FAILS.iter().any(|fails| reason.contains(fails)) {
+    /// Whether a startup failure may be transient: either a disk fault caused it, or the server's join did not
+    /// complete.
+    pub fn is_transient_failure(&self, reason: &str) -> bool {
+        if DISK_FAULT_MESSAGES.iter().any(|fails| reason.contains(fails)) {
             return true;
         }
         !self.has_identity()
@@ -280,12 +281,12 @@ impl Server {
             && !self.is_damaged()
     }
 
-    /// When its join token ends, by the log's time; `None`: nobody could say.
-    pub fn join_token_ends_at(&self) -> Option<Timestamp> {
-        self.process().standing.join_token_ends_at
+    /// Returns when the server's join token expires, in cluster time, or `None` if unknown.
+    pub fn join_token_expires_at(&self) -> Option<Timestamp> {
+        self.process().condition.join_token_expires_at
     }
 
-    /// Whether its log, with what was purged of it, ends before the index that its high-water file promises.
+    /// Whether the durable log, including its purged prefix, ends before the index in the high-water file.
     pub fn log_is_behind_high_water(&self) -> bool {
         let found = self.disk.view().durable;
         let file = found.files.get("snapshots").and_then(|files| files.get("high-water"));
@@ -295,27 +296,28 @@ impl Server {
         promised.is_none_or(|promised| last < promised.last_index)
     }
 
-    /// What the running server shares with its edges.
+    /// Returns the context that the server shares with its API handlers, or `None` if it is not running.
     pub fn context(&self) -> Option<Arc<ServerContext>> {
         self.process().context.clone()
     }
 
-    /// Where its process is in its life.
+    /// Returns the lifecycle state of the server's process.
     pub fn phase(&self) -> Phase {
         self.process().phase.clone()
     }
 
-    /// Whether a process serves or starts.
+    /// Whether the server is starting or running.
     pub fn is_up(&self) -> bool {
         matches!(self.phase(), Phase::Starting | Phase::Running)
     }
 
-    /// How often it was started.
+    /// Returns how many times the server has been started.
     pub fn starts(&self) -> u32 {
         self.process().starts
     }
 
-    /// Does something inside of the server's process, on its time; `None` if there is none, or if it ended meanwhile.
+    /// Runs `work` inside the server's process. Returns `None` if the server is not running or exits before the work
+    /// completes.
     pub async fn execute<T, F>(&self, work: F) -> Option<T>
     where
         T: Send + 'static,
@@ -324,7 +326,7 @@ impl Server {
         let (reply, replied) = oneshot::channel();
         let work: Work = Box::new(move |context| {
             let working = work(context);
-            // Whoever asked may have given up.
+            // The caller may have stopped waiting.
             Box::pin(async move { drop(reply.send(working.await)) })
         });
         let queue = self.process().work.clone()?;
@@ -333,13 +335,13 @@ impl Server {
         replied.await.ok()
     }
 
-    /// Tells the process to end cleanly; whether there is one that serves.
+    /// Requests a graceful shutdown. Returns whether the server was running.
     pub fn stop(&self) -> bool {
         let stop = self.process().stop.take();
         stop.is_some_and(|stop| stop.send(()).is_ok())
     }
 
-    /// Forgets the process: it was killed.
+    /// Clears the process state after the server was killed.
     pub(super) fn killed(&self) {
         let mut process = self.process();
         (process.context, process.stop, process.work) = (None, None, None);
@@ -348,21 +350,21 @@ impl Server {
         }
     }
 
-    /// Notes that a process begins: its host is about to be started.
+    /// Records a new incarnation. Call this just before starting the host.
     pub(super) fn starting(&self) {
         let mut process = self.process();
         process.starts += 1;
         process.phase = Phase::Starting;
     }
 
-    /// Whether its data directory is that of a server.
+    /// Whether the server's data directory is initialized.
     pub fn has_identity(&self) -> bool {
         let place: Arc<dyn StorageBackend> = Arc::new(DiskDataDirectory(self.disk.clone()));
         let contents = DataDirectory::new(Path::new("/"), place).contents();
         matches!(contents, Ok(DirectoryState::Initialised(_)))
     }
 
-    /// The software of its host: one process of the server, from its start to its end.
+    /// Runs the host's software: one server process, from startup to exit.
     pub(super) async fn run(
         self: Arc<Self>,
         shared: Arc<RunContext>,
@@ -385,7 +387,7 @@ impl Server {
             (false, Some(FirstStart::Join(token))) => StartMode::Join(token),
         };
         let how = match &start {
-            StartMode::Restart | StartMode::Restored => "again",
+            StartMode::Restart | StartMode::Restored => "restart",
             StartMode::Bootstrap => "bootstrap",
             StartMode::BootstrapSecondary(_) => "bootstrap as a secondary",
             StartMode::Reattach(_) => "reattach",
@@ -396,7 +398,7 @@ impl Server {
             &self.host,
             Kind::Process,
             EventDetail::Life(ProcessLifecycle::Starting),
-            format!("starts ({how}), start {}", self.starts()),
+            format!("starts ({how}), incarnation {}", self.starts()),
         );
         match Node::start(config, start, ports).await {
             Ok(node) => self.serve(&shared, node).await,
@@ -420,18 +422,19 @@ impl Server {
             process.stop = Some(stop);
             process.work = Some(work);
             process.phase = Phase::Running;
-            // Only a server that never was one creates the datacenter: an empty disk later is a lost one.
+            // A server bootstraps only once. If its disk is empty later, it has lost its data and must not bootstrap
+            // again.
             process.first_start = process.first_start.take().filter(|start| matches!(start, FirstStart::Join(_)));
             process.node = Some(node.context().identity.node);
         }
-        if self.process().standing.is_forgetful {
-            let text = format!("{} serves, although its log has lost its end", self.host);
+        if self.process().condition.has_lost_durable_state {
+            let text = format!("{} is serving although it has lost durable Raft state", self.host);
             shared.violate("lost_data_is_refused", text);
         }
         let serves = format!("serves as server {}", node.context().identity.node);
         shared.note_detail(&self.host, Kind::Process, EventDetail::Life(ProcessLifecycle::Serving), serves);
         if stopped.await.is_err() {
-            // The sender is dropped with the process only.
+            // The sender is only dropped when the process is killed.
             return std::future::pending().await;
         }
         {
@@ -447,7 +450,7 @@ impl Server {
     fn refuse(&self, shared: &RunContext, error: &dyn std::error::Error) {
         let reason = format_chain(error);
         if matches!(self.phase(), Phase::Fatal(_)) {
-            // It has ended itself, and what its start met afterwards is that.
+            // The startup error is only a consequence of the fatal error, which is already recorded.
             return;
         }
         shared.note_detail(
@@ -467,7 +470,7 @@ impl Server {
     ) -> ServerPorts {
         let start = ProcessIncarnation::new(self.host.as_str(), self.starts().into());
         let (disk, dying) = (self.disk.clone(), (self.clone(), shared.clone()));
-        let fatal: FatalHook = Arc::new(move |reason| dying.0.die(&dying.1, reason));
+        let fatal: FatalHook = Arc::new(move |reason| dying.0.handle_fatal_error(&dying.1, reason));
         ServerPorts {
             supports: self.release(),
             wall_clock: Arc::new(self.clock.clone()),
@@ -490,21 +493,21 @@ impl Server {
         }
     }
 
-    /// The process ends itself: nothing more reaches its disk, and the driver ends its host after this step.
-    fn die(&self, shared: &RunContext, reason: &str) {
+    /// Handles a fatal error. No further write reaches the disk, and the driver crashes the host after this step.
+    fn handle_fatal_error(&self, shared: &RunContext, reason: &str) {
         self.disk.kill();
         shared.note_detail(
             &self.host,
             Kind::Process,
             EventDetail::Life(ProcessLifecycle::Gone),
-            format!("ends itself: {reason}"),
+            format!("exits with a fatal error: {reason}"),
         );
-        if self.belongs() && reason.contains(NEEDS_NEWER) {
-            // An upgrade that is under way stops no server of the former release.
-            shared.violate("nothing_above_the_level", format!("{} ends itself: {reason}", self.host));
+        if self.belongs() && reason.contains(NEEDS_NEWER_RELEASE) {
+            // A rolling upgrade must not stop servers that still run the previous release.
+            shared.violate("nothing_above_the_level", format!("{} exits with a fatal error: {reason}", self.host));
         }
         if reason.contains(NOT_ENCODED) {
-            shared.violate("accepted_fits_a_snapshot", format!("{} ends itself: {reason}", self.host));
+            shared.violate("accepted_fits_a_snapshot", format!("{} exits with a fatal error: {reason}", self.host));
         }
         self.process().phase = Phase::Fatal(reason.into());
     }
@@ -514,7 +517,7 @@ impl Server {
     }
 }
 
-/// Shows the invariants what the server says to others, where a key may be in it.
+/// Returns taps that pass a server's outgoing traffic to the invariants if it may contain a private key.
 fn taps(host: &str, shared: &Arc<RunContext>, keys: KeyRegistry) -> TapFactory {
     let (host, shared): (Arc<str>, _) = (host.into(), shared.clone());
     Arc::new(move |port| {

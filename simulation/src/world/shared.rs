@@ -28,18 +28,18 @@ use crate::{
     workloads::WorkloadRecord,
 };
 
-/// The most violations that are kept: the first one ends the run, but a step may find several.
+/// The maximum number of violations to keep. The first one ends the run, but one step may find several.
 const VIOLATIONS_MAX: usize = 16;
 
-/// How long after clocks were set right a leaf may still be dated by what they showed.
-const FORGOTTEN_MICROS: u64 = 60 * 1_000_000;
+/// How long after the clocks are corrected a leaf may still be dated by the wrong time.
+const WRONG_CLOCK_EFFECT_MICROS: u64 = 60 * 1_000_000;
 
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Violation {
     /// The invariant's name.
     pub invariant: String,
-    /// What was seen.
+    /// A description of the violation.
     pub text: String,
 }
 
@@ -48,42 +48,42 @@ pub struct Violation {
 pub enum DriverRequest {
     /// Starts the process of a server or an agent.
     Start(String),
-    /// Ends it at once.
+    /// Kills the process on this host.
     Kill(String),
-    /// Ends it at once and empties its disk.
+    /// Kills the process on this host and wipes its disk.
     Wipe(String),
 }
 
 /// A trigger that kills the leader after it commits a given step.
 #[derive(Default)]
 struct LeaderKillTrigger {
-    /// In which datacenter, and what.
+    /// The datacenter and the step that the trigger is armed for.
     set: Option<(usize, LeaderStep)>,
-    trapped: Option<String>,
+    triggered_host: Option<String>,
 }
 
 /// The current stage of a simulation run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Stage {
-    /// Workloads work, faults may happen.
+    /// Workloads are running and faults may be injected.
     Living = 0,
     /// The secondaries are healed and the primary is lost.
     Alone = 1,
-    /// Everything that will be healed is healed; the operator proves that it reads and writes.
+    /// All faults have ended, and the operator verifies that reads and writes succeed.
     Proving = 2,
-    /// Nobody asks for anything any more.
+    /// Clients have stopped sending requests, and the system must converge.
     Resting = 3,
 }
 
 /// A task for the simulated operator.
 #[derive(Clone, Debug)]
 pub enum OperatorJob {
-    /// What the plan says, in the datacenter with this number.
+    /// Performs an action from the fault plan in the datacenter with this index.
     Do(usize, OperatorAction),
-    /// The end of something that lasts.
+    /// Reverts a temporary action, such as a halt or a rate limit.
     Undo(usize, OperatorAction),
-    /// A server that lost its data is to join again under a new id.
+    /// Rejoins a server that has lost its data, under a new node ID.
     Rejoin(String),
     /// Revokes the secondary with this number, at the end of a run.
     RevokeDatacenter(usize),
@@ -92,11 +92,11 @@ pub enum OperatorJob {
 /// The counters of a simulation run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Counts {
-    /// Faults that began, by class.
+    /// The number of injected faults, by class.
     pub faults: BTreeMap<String, u64>,
     /// Client operations that succeeded, by kind.
     pub operations: BTreeMap<String, u64>,
-    /// Client operations that were refused or had no answer, by kind.
+    /// Client operations that failed or timed out, by kind.
     pub failures: BTreeMap<String, u64>,
     /// Entries that were checked when they were applied.
     pub applied: u64,
@@ -105,7 +105,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Adds those of another run.
+    /// Adds the counters of another run.
     pub fn add(&mut self, other: &Self) {
         let add = |into: &mut BTreeMap<String, u64>, from: &BTreeMap<String, u64>| {
             from.iter().for_each(|(name, count)| *into.entry(name.clone()).or_default() += count);
@@ -120,11 +120,11 @@ impl Counts {
 
 /// The state that the driver, hosts and invariants of one simulation run share.
 pub struct RunContext {
-    /// Where all randomness comes from.
+    /// The seed from which all randomness derives.
     pub seed: Seed,
-    /// What the seed decided.
+    /// The scenario that was derived from the seed.
     pub scenario: Scenario,
-    /// The time.
+    /// The run's true time.
     pub clock: SimulationClock,
     /// Every server that may ever run, by its host name.
     pub servers: BTreeMap<String, Arc<Server>>,
@@ -132,7 +132,7 @@ pub struct RunContext {
     pub agents: BTreeMap<String, Arc<AgentHost>>,
     /// The Kubernetes cluster of each datacenter.
     pub kubernetes: Kubernetes,
-    /// Which situations were hit.
+    /// The coverage points that the run has reached.
     pub marks: CoveragePoints,
     trace: Mutex<Trace>,
     violations: Mutex<Vec<Violation>>,
@@ -140,28 +140,28 @@ pub struct RunContext {
     counts: Mutex<Counts>,
     jobs: Mutex<VecDeque<OperatorJob>>,
     open_jobs: AtomicUsize,
-    /// By datacenter.
+    /// The newest known voters of each datacenter.
     voters: Mutex<BTreeMap<usize, BTreeSet<NodeId>>>,
-    trap: Mutex<LeaderKillTrigger>,
-    ending: AtomicU8,
+    kill_trigger: Mutex<LeaderKillTrigger>,
+    stage: AtomicU8,
     pub(crate) book: Mutex<WorkloadRecord>,
     operator: Mutex<Option<String>>,
     /// The roots of each datacenter's server CA, as PEM.
     server_cas: Mutex<BTreeMap<usize, String>>,
-    seen: Mutex<Vec<Observation>>,
-    /// When something last befell the links or the machine of a server.
+    observations: Mutex<Vec<Observation>>,
+    /// When a fault last affected each server or its links.
     disturbed: Mutex<BTreeMap<String, u64>>,
     is_lossy: AtomicBool,
-    /// From which server nothing reaches which.
+    /// The links that are cut, as pairs of sender and receiver.
     cut: Mutex<BTreeSet<(String, String)>>,
-    /// When something last befell servers that is more than a cut link, or a link was cut or mended.
-    upset_at: AtomicU64,
-    /// Until when clocks that were wrong may tell.
+    /// When a fault last may have disrupted elections: a server fault was active, or a link was cut or restored.
+    elections_disrupted_at: AtomicU64,
+    /// Until when wrong clocks may still affect certificate dates.
     wrong_clocks_until: AtomicU64,
 }
 
 impl RunContext {
-    /// A world's shared part, before anything has happened.
+    /// Creates the shared state for a run that has not started.
     pub fn new(
         scenario: Scenario,
         clock: SimulationClock,
@@ -179,7 +179,7 @@ impl RunContext {
             disturbed: Mutex::default(),
             is_lossy: AtomicBool::new(false),
             cut: Mutex::default(),
-            upset_at: AtomicU64::default(),
+            elections_disrupted_at: AtomicU64::default(),
             wrong_clocks_until: AtomicU64::default(),
             marks: CoveragePoints::default(),
             trace: Mutex::new(Trace::new(keep)),
@@ -189,12 +189,12 @@ impl RunContext {
             jobs: Mutex::default(),
             open_jobs: AtomicUsize::default(),
             voters: Mutex::default(),
-            trap: Mutex::default(),
-            ending: AtomicU8::default(),
+            kill_trigger: Mutex::default(),
+            stage: AtomicU8::default(),
             book: Mutex::default(),
             operator: Mutex::default(),
             server_cas: Mutex::default(),
-            seen: Mutex::default(),
+            observations: Mutex::default(),
         }
     }
 
@@ -203,13 +203,13 @@ impl RunContext {
         self.note_detail(subject, kind, EventDetail::None, text);
     }
 
-    /// Adds an event with what a timeline draws of it.
+    /// Adds an event to the trace, with structured detail for the timeline.
     pub fn note_detail(&self, subject: &str, kind: Kind, detail: EventDetail, text: impl Into<String>) {
         let at = self.clock.micros();
         self.trace().add(Event { at, subject: subject.into(), kind, text: text.into(), detail });
     }
 
-    /// Notes that an invariant does not hold; the run ends after this step.
+    /// Records an invariant violation. The run ends after this step.
     pub fn violate(&self, invariant: &str, text: impl Into<String>) {
         let text = text.into();
         self.note("world", Kind::Violation, format!("{invariant}: {text}"));
@@ -219,95 +219,95 @@ impl RunContext {
         }
     }
 
-    /// Notes that a situation was hit, in the trace at its first time.
+    /// Records a coverage point. The first hit is also added to the trace.
     pub fn mark(&self, mark: CoveragePoint) {
         if self.marks.hit(mark) {
             self.note("world", Kind::Mark, mark.name());
         }
     }
 
-    /// Tells the invariants something; they look at it after this step.
-    pub fn saw(&self, seen: Observation) {
-        lock(&self.seen).push(seen);
+    /// Queues an observation, which the invariants check after this step.
+    pub fn saw(&self, observation: Observation) {
+        lock(&self.observations).push(observation);
     }
 
-    /// Everything that the invariants were told since the last call.
-    pub fn take_seen(&self) -> Vec<Observation> {
-        std::mem::take(&mut *lock(&self.seen))
+    /// Removes and returns the queued observations.
+    pub fn take_observations(&self) -> Vec<Observation> {
+        std::mem::take(&mut *lock(&self.observations))
     }
 
-    /// What does not hold.
+    /// Returns the violations found so far.
     pub fn violations(&self) -> Vec<Violation> {
         lock(&self.violations).clone()
     }
 
-    /// Whether everything held so far.
+    /// Whether no invariant has been violated so far.
     pub fn holds(&self) -> bool {
         lock(&self.violations).is_empty()
     }
 
-    /// The trace.
+    /// Locks and returns the trace.
     pub fn trace(&self) -> MutexGuard<'_, Trace> {
         lock(&self.trace)
     }
 
-    /// Asks the driver for something; it is done after this step.
+    /// Queues a request, which the driver executes after this step.
     pub fn order(&self, order: DriverRequest) {
         lock(&self.orders).push_back(order);
     }
 
-    /// Everything that the hosts asked for.
-    pub fn take_orders(&self) -> VecDeque<DriverRequest> {
+    /// Removes and returns the queued driver requests.
+    pub fn take_driver_requests(&self) -> VecDeque<DriverRequest> {
         std::mem::take(&mut *lock(&self.orders))
     }
 
-    /// Gives the operator something to do.
+    /// Queues a job for the operator.
     pub fn ask_operator(&self, job: OperatorJob) {
         self.open_jobs.fetch_add(1, Ordering::Relaxed);
         lock(&self.jobs).push_back(job);
     }
 
-    /// The operator's next job; it is open until it is [`RunContext::job_done`].
+    /// Takes the operator's next job. The job counts as open until [`RunContext::job_done`] is called.
     pub fn next_job(&self) -> Option<OperatorJob> {
         lock(&self.jobs).pop_front()
     }
 
-    /// The operator has done or given up a job.
+    /// Records that the operator has finished or abandoned a job.
     pub fn job_done(&self) {
         self.open_jobs.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// The jobs that are not done.
+    /// Returns the number of operator jobs that are queued or in progress.
     pub fn open_jobs(&self) -> usize {
         self.open_jobs.load(Ordering::Relaxed)
     }
 
-    /// Lets the leader of a datacenter that applies such an entry next be killed.
-    pub fn set_trap(&self, set: Option<(usize, LeaderStep)>) {
-        *lock(&self.trap) = LeaderKillTrigger { set, trapped: None };
+    /// Arms a trigger that kills a datacenter's leader when it next applies the given step. `None` disarms the trigger.
+    pub fn arm_kill_trigger(&self, set: Option<(usize, LeaderStep)>) {
+        *lock(&self.kill_trigger) = LeaderKillTrigger { set, triggered_host: None };
     }
 
-    /// Looks whether an entry that a server applied springs the trap.
-    pub fn spring_trap(&self, host: &str, commands: &Entry) {
-        let mut trap = lock(&self.trap);
-        let Some((datacenter, step)) = trap.set else { return };
-        let is_it = self.servers[host].datacenter == datacenter
+    /// Fires the leader kill trigger if `host` is the leader and the applied entry contains the armed step.
+    pub fn check_kill_trigger(&self, host: &str, commands: &Entry) {
+        let mut kill_trigger = lock(&self.kill_trigger);
+        let Some((datacenter, step)) = kill_trigger.set else { return };
+        let is_armed_step = self.servers[host].datacenter == datacenter
             && commands.proposals.iter().any(|proposal| LeaderStep::from_command(&proposal.command) == Some(step));
         let leads = || {
             let context = self.servers[host].context();
             context.is_some_and(|context| context.replica.subscribe().borrow().role == Role::Leader)
         };
-        if is_it && leads() {
+        if is_armed_step && leads() {
             if step == LeaderStep::RemoteIssuerRecorded {
                 self.mark(CoveragePoint::FellWhileSigning);
             }
-            *trap = LeaderKillTrigger { set: None, trapped: Some(host.to_owned()) };
+            *kill_trigger = LeaderKillTrigger { set: None, triggered_host: Some(host.to_owned()) };
         }
     }
 
-    /// Who fell into the trap.
-    pub fn take_trapped(&self) -> Option<String> {
-        lock(&self.trap).trapped.take()
+    /// Takes the host of the leader that fired the kill trigger, if any.
+    pub fn take_triggered_host(&self) -> Option<String> {
+        lock(&self.kill_trigger).triggered_host.take()
     }
 
     /// The disk of a server or an agent.
@@ -318,8 +318,7 @@ impl RunContext {
         }
     }
 
-    /// Notes that something befalls the links or the machine of a host: what was on its way may be lost with its
-    /// connection.
+    /// Records that a fault affects a host or its links, so its connections and in-flight messages may be lost.
     pub fn disturb(&self, host: &str) {
         let now = self.clock.micros();
         match self.agents.get(host) {
@@ -328,61 +327,61 @@ impl RunContext {
         }
     }
 
-    /// Notes that a direction of a link is cut or open.
+    /// Records that one direction of a link was cut or restored.
     pub fn set_open(&self, from: &str, to: &str, is_open: bool) {
         let direction = (from.to_owned(), to.to_owned());
         let is_changed = if is_open { lock(&self.cut).remove(&direction) } else { lock(&self.cut).insert(direction) };
-        // Elections are a datacenter's own.
+        // Only links within a datacenter affect elections.
         if is_changed && self.datacenter_of(from) == self.datacenter_of(to) {
-            self.upset();
+            self.record_election_disruption();
         }
     }
 
-    /// Whether what one server sends reaches another, as far as faults go.
+    /// Whether the link from `from` to `to` is not cut.
     pub fn is_open(&self, from: &str, to: &str) -> bool {
         let cut = lock(&self.cut);
         cut.is_empty() || !cut.contains(&(from.to_owned(), to.to_owned()))
     }
 
-    /// Notes that something befalls servers that may keep them from electing.
-    pub fn upset(&self) {
-        self.upset_at.store(self.clock.micros(), Ordering::Relaxed);
+    /// Records that a fault may currently prevent servers from electing a leader.
+    pub fn record_election_disruption(&self) {
+        self.elections_disrupted_at.store(self.clock.micros(), Ordering::Relaxed);
     }
 
-    /// When that was last.
-    pub fn upset_at(&self) -> u64 {
-        self.upset_at.load(Ordering::Relaxed)
+    /// Returns when a fault last may have disrupted elections, in simulated microseconds.
+    pub fn elections_disrupted_at(&self) -> u64 {
+        self.elections_disrupted_at.load(Ordering::Relaxed)
     }
 
-    /// Notes that every clock of a datacenter is wrong, or right again.
+    /// Records that all clocks of a datacenter have become wrong, or have been corrected.
     pub fn set_clocks_wrong(&self, are_wrong: bool) {
-        let until = if are_wrong { u64::MAX } else { self.clock.micros() + FORGOTTEN_MICROS };
+        let until = if are_wrong { u64::MAX } else { self.clock.micros() + WRONG_CLOCK_EFFECT_MICROS };
         self.wrong_clocks_until.store(until, Ordering::Relaxed);
     }
 
-    /// Whether the clocks of a majority are wrong, or were until a minute ago.
+    /// Whether all clocks of a datacenter are wrong, or were within the last minute.
     pub fn were_clocks_wrong(&self) -> bool {
         self.clock.micros() < self.wrong_clocks_until.load(Ordering::Relaxed)
     }
 
-    /// Notes that something befalls every link.
+    /// Records that a fault affects every link.
     pub fn disturb_all(&self) {
         self.servers.keys().chain(self.agents.keys()).for_each(|host| self.disturb(host));
     }
 
-    /// Whether any message may be lost.
+    /// Records whether the network drops messages at random.
     pub fn set_lossy(&self, is_lossy: bool) {
         if self.is_lossy.swap(is_lossy, Ordering::Relaxed) != is_lossy {
             self.disturb_all();
         }
     }
 
-    /// Whether any message may be lost now.
+    /// Whether the network currently drops messages at random.
     pub fn is_lossy(&self) -> bool {
         self.is_lossy.load(Ordering::Relaxed)
     }
 
-    /// Sets the clock of a server or an agent by so many milliseconds.
+    /// Steps the clock of a server or an agent by this many milliseconds.
     pub fn step_clock(&self, host: &str, milliseconds: i64) {
         match self.agents.get(host) {
             Some(agent) => agent.step_clock(milliseconds, self.clock.micros()),
@@ -398,7 +397,7 @@ impl RunContext {
         }
     }
 
-    /// When something last befell a server or its links.
+    /// Returns when a fault last affected a server or its links, in simulated microseconds.
     pub fn disturbed_at(&self, server: &str) -> u64 {
         lock(&self.disturbed).get(server).copied().unwrap_or(0)
     }
@@ -423,14 +422,14 @@ impl RunContext {
         self.servers.get(host).map(|server| server.datacenter)
     }
 
-    /// The log's time of a datacenter: of the newest entry that a running server has applied.
-    pub fn log_time(&self, datacenter: usize) -> Option<Timestamp> {
-        // Not the latest time: a server that lags may not have heard yet that the time was set back.
+    /// Returns a datacenter's cluster time, as of the newest entry that a running server has applied.
+    pub fn cluster_time(&self, datacenter: usize) -> Option<Timestamp> {
+        // Compare by index and not by time, because a lagging server may not yet have applied a reset of cluster time.
         let applied = self.servers_of(datacenter).filter_map(|server| Some(server.context()?.replica.state()));
         applied.max_by_key(|applied| applied.index).map(|applied| applied.state.now())
     }
 
-    /// Notes the newest membership that a server of a datacenter knows.
+    /// Records the voters of the newest membership that any server of a datacenter knows.
     pub fn set_voters(&self, datacenter: usize, voters: BTreeSet<NodeId>) {
         lock(&self.voters).insert(datacenter, voters);
     }
@@ -442,8 +441,8 @@ impl RunContext {
         self.servers_of(datacenter).filter(is_voter).map(|server| server.host.clone()).collect()
     }
 
-    /// The voters of a committed configuration in whose place no other one is being put, as far as the servers that run
-    /// know: a minority of them may be lost. `None`: there is a change, or nobody knows.
+    /// Returns the voters of the newest membership that the running servers know, if it is committed and not joint. It
+    /// is safe to lose a minority of them. Returns `None` during a membership change or if no server is running.
     pub fn settled_voters(&self, datacenter: usize) -> Option<BTreeSet<NodeId>> {
         let statuses = self.servers_of(datacenter).filter_map(|server| Some(server.context()?.replica.status()));
         let statuses: Vec<Status> = statuses.collect();
@@ -453,7 +452,8 @@ impl RunContext {
         (is_committed && !membership.is_joint).then(|| membership.voters.clone())
     }
 
-    /// The server of a datacenter that believes to lead; of two, the one with the older term.
+    /// Returns the host of a datacenter's leader. If several servers claim leadership, returns the one with the oldest
+    /// term.
     pub fn oldest_leader(&self, datacenter: usize) -> Option<String> {
         let leaders = self.servers_of(datacenter).filter_map(|server| {
             let leadership = server.context()?.replica.subscribe().borrow().clone();
@@ -462,8 +462,8 @@ impl RunContext {
         leaders.min().map(|(_, host)| host)
     }
 
-    /// Whether a server of a datacenter is about to leave or two configurations are in force, as any server that runs
-    /// or ran last knows.
+    /// Whether a datacenter's membership may be changing: an operator job is open, or a running server sees a joint
+    /// configuration or a leaving member.
     pub fn is_membership_changing(&self, datacenter: usize) -> bool {
         self.open_jobs() > 0
             || self.servers_of(datacenter).filter_map(|server| server.context()).any(|context| {
@@ -472,9 +472,9 @@ impl RunContext {
             })
     }
 
-    /// Where the world is in its life.
+    /// Returns the current stage of the run.
     pub fn stage(&self) -> Stage {
-        match self.ending.load(Ordering::Relaxed) {
+        match self.stage.load(Ordering::Relaxed) {
             0 => Stage::Living,
             1 => Stage::Alone,
             2 => Stage::Proving,
@@ -482,17 +482,17 @@ impl RunContext {
         }
     }
 
-    /// Moves the world's life on.
+    /// Advances the run to `stage`.
     pub fn set_stage(&self, stage: Stage) {
-        self.ending.store(stage as u8, Ordering::Relaxed);
+        self.stage.store(stage as u8, Ordering::Relaxed);
     }
 
-    /// What clients have received and done.
+    /// Locks and returns the record of the clients' operations and results.
     pub(crate) fn book(&self) -> MutexGuard<'_, WorkloadRecord> {
         lock(&self.book)
     }
 
-    /// What is counted.
+    /// Locks and returns the run's counters.
     pub fn counts(&self) -> MutexGuard<'_, Counts> {
         lock(&self.counts)
     }
@@ -504,22 +504,22 @@ impl RunContext {
         *table.entry(kind.into()).or_default() += 1;
     }
 
-    /// The operator's management token, once the primary has begun.
+    /// Returns the operator's management token, once the primary is bootstrapped.
     pub fn operator_token(&self) -> Option<String> {
         lock(&self.operator).clone()
     }
 
-    /// Hands the operator's management token to every host.
+    /// Shares the operator's management token with every host.
     pub fn set_operator_token(&self, token: String) {
         *lock(&self.operator) = Some(token);
     }
 
-    /// Hands the roots of a datacenter's server CA to every host.
+    /// Shares the roots of a datacenter's server CA with every host.
     pub fn set_server_ca(&self, datacenter: usize, roots: String) {
         lock(&self.server_cas).insert(datacenter, roots);
     }
 
-    /// The roots of a datacenter's server CA as PEM, once it has begun.
+    /// Returns the roots of a datacenter's server CA as PEM, once the datacenter is bootstrapped.
     pub fn server_ca(&self, datacenter: usize) -> Option<String> {
         lock(&self.server_cas).get(&datacenter).cloned()
     }

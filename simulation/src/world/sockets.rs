@@ -13,31 +13,31 @@ use carrack_raft::ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::{io::duplex, sync::mpsc};
 
-/// What one end may write before the other one reads.
+/// How many bytes one end can write before it blocks on the reader.
 const BUFFER_BYTES: usize = 64 * 1024;
-/// Connections that wait to be accepted.
-const WAITING_MAX: usize = 64;
+/// The listen backlog: the maximum number of connections that wait to be accepted.
+const BACKLOG: usize = 64;
 
 type Accepted = (BoxedStream, Caller);
 
 /// The Unix sockets of one host, as seen by one program on that host.
 #[derive(Clone)]
 pub struct HostSockets {
-    opened: Arc<Mutex<BTreeMap<PathBuf, mpsc::Sender<Accepted>>>>,
+    listeners: Arc<Mutex<BTreeMap<PathBuf, mpsc::Sender<Accepted>>>>,
     caller: Caller,
 }
 
 impl Default for HostSockets {
-    /// Those of a host on which nobody listens, for its superuser.
+    /// Returns the sockets of a host without listeners, as seen by the root user.
     fn default() -> Self {
-        Self { opened: Arc::default(), caller: Caller { uid: 0, gid: 0, path: "/usr/bin/agent".into() } }
+        Self { listeners: Arc::default(), caller: Caller { uid: 0, gid: 0, path: "/usr/bin/agent".into() } }
     }
 }
 
 impl HostSockets {
-    /// The same sockets for a program of this user.
+    /// Returns the same sockets, as seen by a program that runs as `uid`.
     pub fn for_user(&self, uid: u32) -> Self {
-        Self { opened: self.opened.clone(), caller: Caller { uid, gid: uid, path: "/usr/bin/program".into() } }
+        Self { listeners: self.listeners.clone(), caller: Caller { uid, gid: uid, path: "/usr/bin/program".into() } }
     }
 }
 
@@ -45,13 +45,13 @@ struct SocketListener(mpsc::Receiver<Accepted>);
 
 impl LocalSockets for HostSockets {
     fn listen(&self, path: &Path) -> io::Result<Box<dyn LocalListener>> {
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        self.opened.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned(), sender);
+        let (sender, receiver) = mpsc::channel(BACKLOG);
+        self.listeners.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned(), sender);
         Ok(Box::new(SocketListener(receiver)))
     }
 
     fn connect(&self, path: &Path) -> BoxFuture<'static, io::Result<BoxedStream>> {
-        let sender = self.opened.lock().unwrap_or_else(PoisonError::into_inner).get(path).cloned();
+        let sender = self.listeners.lock().unwrap_or_else(PoisonError::into_inner).get(path).cloned();
         let caller = self.caller.clone();
         async move {
             let (near, far) = duplex(BUFFER_BYTES);
@@ -66,7 +66,7 @@ impl LocalSockets for HostSockets {
 
 impl LocalListener for SocketListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
-        // Whoever listens has the sender's host: it is there as long as he is.
+        // The host's socket table holds the sender, so the channel normally outlives the listener.
         async { self.0.recv().await.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)) }.boxed()
     }
 }

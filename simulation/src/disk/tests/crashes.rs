@@ -7,14 +7,14 @@ use rand::RngExt;
 
 use super::*;
 
-/// Crashes of one disk after the other.
+/// The number of seeds that each randomized test runs.
 const SEEDS: u64 = 300;
 
 /// A model of the valid disk contents after a crash: the state at the last sync, plus any prefix of the later changes.
 #[derive(Default)]
 struct Model {
     synced: Log,
-    /// After each change since.
+    /// The state after each change since the last sync.
     since: Vec<Log>,
 }
 
@@ -39,20 +39,20 @@ fn recovered(engine: &mut Box<dyn Engine>) -> Log {
     (purged, engine.recover(purged).unwrap().into_iter().collect())
 }
 
-/// One change as a log store makes it, and each state that a crash inside it may leave.
-fn change(engine: &mut Box<dyn Engine>, model: &mut Model, dice: &mut crate::random::Stream) {
+/// Applies one random log operation, and adds to the model every state that a crash during it may leave.
+fn change(engine: &mut Box<dyn Engine>, model: &mut Model, random: &mut crate::random::Stream) {
     let (purged, log) = model.now();
     let last = log.keys().next_back().copied().or(purged).unwrap_or(0);
-    match dice.random_range(0..8u32) {
+    match random.random_range(0..8u32) {
         0 if last > purged.unwrap_or(0) + 1 => {
-            let keep = dice.random_range(purged.unwrap_or(0) + 1..last);
+            let keep = random.random_range(purged.unwrap_or(0) + 1..last);
             engine.truncate_after(Some(keep)).unwrap();
             model.since.extend(
                 (keep..last).rev().map(|to| (purged, log.clone().into_iter().filter(|(i, _)| *i <= to).collect())),
             );
         }
         1 if last > purged.unwrap_or(0) + 1 => {
-            let to = dice.random_range(purged.unwrap_or(0) + 1..last);
+            let to = random.random_range(purged.unwrap_or(0) + 1..last);
             engine.purge(to, &to.to_le_bytes()).unwrap();
             model.since.push((Some(to), log.into_iter().filter(|(index, _)| *index > to).collect()));
         }
@@ -62,9 +62,9 @@ fn change(engine: &mut Box<dyn Engine>, model: &mut Model, dice: &mut crate::ran
             model.since.clear();
         }
         _ => {
-            let count = dice.random_range(1..=5);
+            let count = random.random_range(1..=5);
             let new: Vec<IndexedEntry> =
-                (last + 1..=last + count).map(|i| (i, dice.random::<[u8; 16]>().to_vec())).collect();
+                (last + 1..=last + count).map(|i| (i, random.random::<[u8; 16]>().to_vec())).collect();
             engine.append(&new).unwrap();
             for (index, bytes) in new {
                 let (purged, mut log) = model.now();
@@ -76,15 +76,15 @@ fn change(engine: &mut Box<dyn Engine>, model: &mut Model, dice: &mut crate::ran
 }
 
 #[test]
-fn a_crash_loses_only_what_was_not_synced_and_leaves_no_hole() {
+fn a_crash_loses_only_unsynced_changes_and_leaves_no_gap() {
     let (mut torn, mut nothing, mut everything) = (0, 0, 0);
     for seed in 0..SEEDS {
-        let (disk, mut dice) = (disk(seed), Seed(seed).stream("test"));
+        let (disk, mut random) = (disk(seed), Seed(seed).stream("test"));
         let mut model = Model::default();
         for _ in 0..10 {
             let mut engine = opened(&disk);
-            for _ in 0..dice.random_range(0..12u32) {
-                change(&mut engine, &mut model, &mut dice);
+            for _ in 0..random.random_range(0..12u32) {
+                change(&mut engine, &mut model, &mut random);
             }
             disk.crash();
             torn += disk.view().durable.torn.len();
@@ -95,7 +95,7 @@ fn a_crash_loses_only_what_was_not_synced_and_leaves_no_hole() {
                 nothing += u32::from(found == model.synced);
                 everything += u32::from(found == model.now());
             }
-            // What recovery deletes is deleted again after the next crash.
+            // Recovery's deletions are unsynced, but recovery repeats them after the next crash.
             model = Model { synced: found, since: Vec::new() };
         }
     }
@@ -103,7 +103,7 @@ fn a_crash_loses_only_what_was_not_synced_and_leaves_no_hole() {
 }
 
 #[test]
-fn a_killed_process_leaves_to_the_next_what_the_power_can_still_take() {
+fn unsynced_entries_that_survive_a_kill_can_be_lost_in_a_power_loss() {
     let mut later_lost = 0;
     for seed in 0..SEEDS {
         let disk = disk(seed);
@@ -119,11 +119,11 @@ fn a_killed_process_leaves_to_the_next_what_the_power_can_still_take() {
         assert!(after_crash.len() >= 5 && after_kill.starts_with(&after_crash));
         later_lost += usize::from(after_crash.len() < after_kill.len());
     }
-    assert!(later_lost > 20, "{later_lost}");
+    assert!(later_lost > 20, "expected over 20 seeds to lose entries in the power loss, found {later_lost}");
 }
 
 #[test]
-fn handles_of_a_dead_process_answer_errors_and_change_nothing() {
+fn handles_of_a_dead_process_return_errors_and_change_nothing() {
     for end in [Disk::kill, Disk::crash, Disk::wipe] {
         let disk = disk(1);
         let (mut engine, opener) = (opened(&disk), disk.engine());
@@ -144,13 +144,13 @@ fn handles_of_a_dead_process_answer_errors_and_change_nothing() {
         assert!(disk.view() == before);
         let next = opened(&disk);
         drop(engine);
-        assert!(disk.engine()().is_err(), "the end of a dead handle does not close the log of the next process");
+        assert!(disk.engine()().is_err(), "dropping a stale handle must not close the next process's log");
         drop(next);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_crash_within_a_sync_may_keep_or_lose_what_it_was_for() {
+async fn a_crash_during_a_sync_may_keep_or_lose_the_entry() {
     let (mut kept, mut lost) = (0, 0);
     for seed in 0..50 {
         let disk = disk(seed);
@@ -165,11 +165,11 @@ async fn a_crash_within_a_sync_may_keep_or_lose_what_it_was_for() {
             _ => kept += 1,
         }
     }
-    assert!(kept > 5 && lost > 5, "{kept} {lost}");
+    assert!(kept > 5 && lost > 5, "expected over 5 each: {kept} seeds kept the entry, {lost} lost it");
 }
 
 #[test]
-fn the_same_seed_loses_the_same() {
+fn crashes_are_deterministic_per_seed() {
     let run = |seed| {
         let disk = disk(seed);
         for round in 0..20 {

@@ -5,7 +5,7 @@ use carrack_raft::engine::{EngineError, Slot};
 use super::*;
 
 #[test]
-fn entries_of_every_size_come_back_as_they_were() {
+fn entries_of_every_size_round_trip() {
     let disk = disk(1);
     let mut engine = opened(&disk);
     let entries: Vec<IndexedEntry> =
@@ -16,7 +16,7 @@ fn entries_of_every_size_come_back_as_they_were() {
 }
 
 #[test]
-fn truncating_and_purging_leave_what_is_between() {
+fn truncate_and_purge_keep_the_entries_in_between() {
     let disk = disk(1);
     let mut engine = opened(&disk);
     let all = entries(1..=300);
@@ -30,7 +30,7 @@ fn truncating_and_purging_leave_what_is_between() {
 }
 
 #[test]
-fn a_purge_that_did_not_end_is_finished() {
+fn recovery_finishes_an_interrupted_purge() {
     let disk = disk(1);
     let mut engine = opened(&disk);
     engine.append(&entries(1..=9)).unwrap();
@@ -41,7 +41,7 @@ fn a_purge_that_did_not_end_is_finished() {
 }
 
 #[test]
-fn a_hole_is_an_error() {
+fn a_gap_is_an_error() {
     let mut engine = opened(&disk(1));
     engine.append(&entries(1..=2)).unwrap();
     engine.append(&entries(4..=5)).unwrap();
@@ -50,14 +50,14 @@ fn a_hole_is_an_error() {
 }
 
 #[test]
-fn a_hole_after_the_purged_part_is_an_error() {
+fn a_gap_after_the_purged_prefix_is_an_error() {
     let mut engine = opened(&disk(1));
     engine.append(&[entry(7, 9)]).unwrap();
     assert!(matches!(engine.recover(Some(4)).unwrap_err(), EngineError::Gap { missing: 5, found: 7 }));
 }
 
 #[test]
-fn an_entry_without_its_first_part_was_not_written_and_goes() {
+fn recovery_deletes_a_torn_entry() {
     let disk = disk(1);
     let mut engine = opened(&disk);
     engine.append(&entries(1..=1)).unwrap();
@@ -70,7 +70,7 @@ fn an_entry_without_its_first_part_was_not_written_and_goes() {
         engine = opened(&disk);
         !disk.view().durable.torn.is_empty()
     });
-    assert!(is_torn, "one crash of many tears the entry that was not synced");
+    assert!(is_torn, "none of 1,000 crashes tore the unsynced entry");
     assert_eq!(engine.recover(None).unwrap(), entries(1..=1));
     sync(&mut engine);
     assert!(disk.view().durable.torn.is_empty());
@@ -94,7 +94,7 @@ fn one_process_has_the_log_open_at_a_time() {
     let disk = disk(1);
     let engine = opened(&disk);
     assert!(matches!(disk.engine()(), Err(EngineError::Open { .. })));
-    assert!(matches!(disk.engine()(), Err(EngineError::Open { .. })), "a refused one opens nothing");
+    assert!(matches!(disk.engine()(), Err(EngineError::Open { .. })), "a failed open must not release the lock");
     drop(engine);
     opened(&disk);
 }

@@ -4,7 +4,7 @@ use carrack_raft::engine::{EngineError, Slot};
 
 use super::*;
 
-/// A disk with entries 11 to 40 after a purge, all durable, and its log closed.
+/// Returns a disk with a closed log that durably holds entries 11 to 40. The earlier entries are purged.
 fn filled(seed: u64) -> Disk {
     let disk = disk(seed);
     let mut engine = opened(&disk);
@@ -20,7 +20,7 @@ fn is_full(error: &EngineError) -> bool {
 }
 
 #[test]
-fn each_damage_of_the_log_is_found() {
+fn recovery_detects_every_kind_of_log_damage() {
     for seed in 0..100 {
         for fault in [DiskFault::FlipBit, DiskFault::MisdirectedWrite, DiskFault::LostWrite] {
             let disk = filled(seed);
@@ -31,13 +31,13 @@ fn each_damage_of_the_log_is_found() {
                 _ => assert!(matches!(&error, EngineError::Damaged { place, .. } if place.starts_with("entry "))),
             }
             disk.crash();
-            assert!(opened(&disk).recover(Some(10)).is_err(), "it stays damaged");
+            assert!(opened(&disk).recover(Some(10)).is_err(), "the log must still be damaged after a crash");
         }
     }
 }
 
 #[test]
-fn damage_needs_something_to_damage() {
+fn damage_faults_do_nothing_on_an_empty_disk() {
     let disk = disk(1);
     for fault in [
         DiskFault::FlipBit,
@@ -63,7 +63,7 @@ fn a_cut_tail_is_gone_when_the_log_is_opened_again() {
     assert!(disk.once(DiskFault::CutTail(2)));
     engine.append(&entries(38..=38)).unwrap();
     sync(&mut engine);
-    assert_eq!(engine.recover(Some(10)).unwrap().len(), 28, "it is in use");
+    assert_eq!(engine.recover(Some(10)).unwrap().len(), 28, "the tail must not be cut while the log is open");
     drop(engine);
     assert_eq!(opened(&disk).recover(Some(10)).unwrap(), entries(11..=36));
 }
@@ -88,7 +88,7 @@ fn files_can_be_old_damaged_or_gone() {
 }
 
 #[test]
-fn after_a_failed_sync_the_engine_writes_no_more_and_a_crash_decides() {
+fn a_failed_sync_stops_the_engine_and_may_lose_unsynced_entries() {
     let (mut kept, mut lost) = (0, 0);
     for seed in 0..50 {
         let disk = disk(seed);
@@ -96,18 +96,18 @@ fn after_a_failed_sync_the_engine_writes_no_more_and_a_crash_decides() {
         engine.append(&entries(1..=1)).unwrap();
         disk.once(DiskFault::SyncError);
         assert!(engine.sync().now_or_never().unwrap().is_err());
-        assert!(engine.sync().now_or_never().unwrap().is_err(), "it is never tried again");
+        assert!(engine.sync().now_or_never().unwrap().is_err(), "a sync after a failed sync must also fail");
         assert!(engine.append(&entries(2..=2)).is_err());
         disk.kill();
         let found = opened(&disk).recover(None).unwrap();
         disk.crash();
-        assert_eq!(opened(&disk).recover(None).unwrap(), found, "what the page cache only seemed to hold is gone");
+        assert_eq!(opened(&disk).recover(None).unwrap(), found, "entries read after a failed sync must be durable");
         match found.len() {
             0 => lost += 1,
             _ => kept += 1,
         }
     }
-    assert!(kept > 5 && lost > 5, "{kept} {lost}");
+    assert!(kept > 5 && lost > 5, "expected over 5 each: {kept} seeds kept the entry, {lost} lost it");
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_failed_write_leaves_a_prefix_and_the_engine_writes_no_more() {
 }
 
 #[test]
-fn a_full_disk_takes_nothing_more_until_there_is_room() {
+fn a_full_disk_rejects_writes_until_space_is_freed() {
     let disk = disk(1);
     disk.set_faults(DiskFaults { capacity_bytes: Some(2000), ..DiskFaults::default() });
     let files = disk.files("root");
@@ -166,7 +166,7 @@ fn a_disk_that_lies_loses_what_it_acknowledged() {
         let is_high_water_lost = disk.files("snapshots").read("high-water").unwrap().is_none();
         lost += usize::from(found.len() < 3 && is_high_water_lost);
     }
-    assert!(lost > 5, "{lost}");
+    assert!(lost > 5, "expected over 5 seeds to lose acknowledged data, found {lost}");
 }
 
 #[test]
@@ -177,13 +177,16 @@ fn reads_fail_at_their_rate_and_change_nothing() {
     let (mut engine, files) = (opened(&disk), disk.files("root"));
     let failures = (0..200).filter(|_| engine.recover(Some(10)).is_err()).count();
     let file_failures = (0..200).filter(|_| files.read("a").is_err()).count();
-    assert!((60..140).contains(&failures) && (60..140).contains(&file_failures), "{failures} {file_failures}");
+    assert!(
+        (60..140).contains(&failures) && (60..140).contains(&file_failures),
+        "expected about 100 failures each: {failures} log reads and {file_failures} file reads failed"
+    );
     disk.set_faults(DiskFaults::default());
     assert_eq!(engine.recover(Some(10)).unwrap(), entries(11..=40));
 }
 
 #[test]
-fn a_file_that_could_not_be_written_is_the_old_or_the_new_one() {
+fn a_failed_replacement_leaves_the_old_or_the_new_contents() {
     let mut contents = std::collections::BTreeSet::new();
     for seed in 0..50 {
         let disk = disk(seed);
@@ -200,7 +203,7 @@ fn a_file_that_could_not_be_written_is_the_old_or_the_new_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sync_takes_its_time_and_a_slow_spell_longer() {
+async fn sync_latency_stays_in_range_and_rises_in_a_slow_period() {
     let disk = disk(1);
     let milliseconds = std::time::Duration::from_millis;
     let (min, max, slow) = (milliseconds(2), milliseconds(10), milliseconds(500));
@@ -224,7 +227,7 @@ async fn a_sync_takes_its_time_and_a_slow_spell_longer() {
 }
 
 #[test]
-fn the_journal_tells_what_happened_once_and_no_contents() {
+fn the_journal_reports_each_event_once_and_prints_no_contents() {
     let disk = disk(1);
     let mut engine = opened(&disk);
     engine.append(&[entry(1, 4)]).unwrap();
@@ -249,7 +252,7 @@ fn the_journal_tells_what_happened_once_and_no_contents() {
 }
 
 #[test]
-fn a_journal_that_nobody_takes_forgets_its_oldest_events() {
+fn a_full_journal_drops_its_oldest_events() {
     let disk = disk(1);
     let files = disk.files("root");
     for _ in 0..20_000 {

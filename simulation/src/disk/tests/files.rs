@@ -8,7 +8,7 @@ use carrack_base::keys::store::{KEY_FILE_BYTES_MAX, KeySlot, KeyStoreError};
 use super::*;
 
 #[test]
-fn a_file_is_there_whole_or_not_at_all() {
+fn file_replacement_is_atomic() {
     let disk = disk(1);
     let files = disk.files("root");
     assert_eq!(files.read("a").unwrap(), None);
@@ -23,7 +23,7 @@ fn a_file_is_there_whole_or_not_at_all() {
     files.replace("a", b"three").unwrap();
     let mut old = String::new();
     reader.read_to_string(&mut old).unwrap();
-    assert_eq!(old, "one", "an open file stays as it was opened");
+    assert_eq!(old, "one", "an open file keeps its contents when it is replaced");
     assert_eq!(files.read("a").unwrap().unwrap(), b"three");
     assert_eq!(disk.files("snapshots").list().unwrap(), [""; 0]);
     files.remove("a").unwrap();
@@ -32,7 +32,7 @@ fn a_file_is_there_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_replaced_file_survives_each_crash_and_a_deletion_not_every_one() {
+fn a_crash_keeps_replacements_but_may_undo_deletions() {
     let mut returned = 0;
     for seed in 0..50 {
         let disk = disk(seed);
@@ -51,13 +51,13 @@ fn a_replaced_file_survives_each_crash_and_a_deletion_not_every_one() {
         files.remove("b").unwrap();
         files.replace("a", b"four").unwrap();
         disk.crash();
-        assert_eq!(disk.files("root").list().unwrap(), ["a"], "a replacement makes the deletions before it durable");
+        assert_eq!(disk.files("root").list().unwrap(), ["a"], "a replacement makes earlier deletions durable");
     }
-    assert!((10..40).contains(&returned), "{returned}");
+    assert!((10..40).contains(&returned), "expected 10 to 39 deleted files to reappear, found {returned}");
 }
 
 #[test]
-fn a_key_is_written_read_moved_and_emptied_and_outlives_its_process() {
+fn keys_can_be_written_renamed_and_deleted_and_survive_a_crash() {
     let disk = disk(1);
     let (store, issuer) = (disk.keys(), KeySlot::Issuer(KeyId([7; 20])));
     assert_eq!(store.read(KeySlot::IssuerPending).unwrap(), None);

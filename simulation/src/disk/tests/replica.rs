@@ -18,15 +18,15 @@ use uuid::Uuid;
 
 use super::*;
 
-struct Alone;
+struct SingleNodePorts;
 
-impl Dialer for Alone {
+impl Dialer for SingleNodePorts {
     fn dial(&self, _node: NodeId, _address: &str) -> BoxFuture<'static, std::io::Result<BoxedStream>> {
         Box::pin(async { Err(ErrorKind::ConnectionRefused.into()) })
     }
 }
 
-impl PeerDirectory for Alone {
+impl PeerDirectory for SingleNodePorts {
     fn check(&self, node: NodeId, _store: StoreId, _cluster: Uuid) -> Result<(), PeerRejection> {
         Err(PeerRejection::NotMember { node, reason: "there is one server".to_owned() })
     }
@@ -36,19 +36,19 @@ impl PeerDirectory for Alone {
     }
 }
 
-impl WallClock for Alone {
+impl WallClock for SingleNodePorts {
     fn now(&self) -> Timestamp {
         Timestamp(1_800_000_000_000)
     }
 }
 
-impl Entropy for Alone {
+impl Entropy for SingleNodePorts {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.fill(7);
     }
 }
 
-impl Workers for Alone {
+impl Workers for SingleNodePorts {
     fn run(&self, _name: &str, work: BoxFuture<'static, ()>) -> std::io::Result<()> {
         drop(tokio::spawn(work));
         Ok(())
@@ -68,11 +68,11 @@ async fn open(disk: &Disk, may_create: bool) -> Result<Replica, OpenError> {
         audit: None,
         engine: disk.engine(),
         files: disk.files("snapshots"),
-        workers: Arc::new(Alone),
-        dialer: Arc::new(Alone),
-        directory: Arc::new(Alone),
-        wall_clock: Arc::new(Alone),
-        entropy: Arc::new(Alone),
+        workers: Arc::new(SingleNodePorts),
+        dialer: Arc::new(SingleNodePorts),
+        directory: Arc::new(SingleNodePorts),
+        wall_clock: Arc::new(SingleNodePorts),
+        entropy: Arc::new(SingleNodePorts),
         fatal: Arc::new(|reason| panic!("{reason}")),
         observer: None,
         survivor: None,
@@ -83,11 +83,11 @@ async fn open(disk: &Disk, may_create: bool) -> Result<Replica, OpenError> {
 async fn lead(replica: &Replica) {
     let mut leadership = replica.subscribe();
     let leads = leadership.wait_for(Leadership::is_ready_leader);
-    drop(tokio::time::timeout(Duration::from_secs(60), leads).await.expect("one server elects itself").unwrap());
+    drop(tokio::time::timeout(Duration::from_secs(60), leads).await.expect("a single server elects itself").unwrap());
 }
 
-/// A replica that led a few times, and was cut off by a crash each time.
-fn used(seed: u64) -> Disk {
+/// Returns the disk of a replica that has become leader four times and crashed each time.
+fn disk_after_crashes(seed: u64) -> Disk {
     let disk = disk(seed);
     let (sync_time_min, sync_time_max) = (Duration::from_millis(1), Duration::from_millis(30));
     disk.set_faults(DiskFaults { sync_time_min, sync_time_max, ..DiskFaults::default() });
@@ -106,56 +106,56 @@ fn used(seed: u64) -> Disk {
     disk
 }
 
-fn refusal(disk: &Disk) -> LogError {
+fn open_error(disk: &Disk) -> LogError {
     match runtime().block_on(open(disk, false)).err() {
         Some(OpenError::Log(error)) => error,
-        other => panic!("{other:?}"),
+        other => panic!("expected OpenError::Log, got {other:?}"),
     }
 }
 
 #[test]
-fn a_replica_goes_on_after_each_crash() {
+fn a_replica_recovers_from_every_crash() {
     for seed in 0..10 {
-        let disk = used(seed);
+        let disk = disk_after_crashes(seed);
         let last = *disk.view().durable.log.keys().next_back().unwrap();
-        assert!(last >= 4, "each term has an entry, the last is {last}");
+        assert!(last >= 4, "expected an entry for each of 4 terms, but the last index is {last}");
     }
 }
 
 #[test]
-fn a_replica_refuses_a_disk_that_is_damaged_or_has_forgotten() {
-    let disk = used(1);
+fn a_replica_refuses_a_disk_with_damaged_or_lost_data() {
+    let disk = disk_after_crashes(1);
     let image = disk.copy();
     disk.once(DiskFault::FlipBit);
     let Some(OpenError::DataLost { lost, .. }) = runtime().block_on(open(&disk, false)).err() else {
-        panic!("no loss")
+        panic!("expected OpenError::DataLost")
     };
     assert!(matches!(lost.downcast_ref::<LogError>(), Some(LogError::Engine(EngineError::Damaged { .. }))));
     disk.restore(&image);
     disk.once(DiskFault::CutTail(image.log.entries.len() as u64 - 1));
-    assert!(matches!(refusal(&disk), LogError::HighWater(HighWaterError::LogTruncated { .. })));
+    assert!(matches!(open_error(&disk), LogError::HighWater(HighWaterError::LogTruncated { .. })));
     disk.restore(&image);
     disk.once(DiskFault::RemoveHighWater);
-    assert!(matches!(refusal(&disk), LogError::HighWater(HighWaterError::FileLost { .. })));
+    assert!(matches!(open_error(&disk), LogError::HighWater(HighWaterError::FileLost { .. })));
     disk.restore(&image);
     disk.once(DiskFault::FlipBitInHighWater);
-    assert!(matches!(refusal(&disk), LogError::HighWater(HighWaterError::Damaged { .. })));
+    assert!(matches!(open_error(&disk), LogError::HighWater(HighWaterError::Damaged { .. })));
     disk.wipe_part("log");
-    assert!(matches!(refusal(&disk), LogError::HighWater(_)));
+    assert!(matches!(open_error(&disk), LogError::HighWater(_)));
     disk.wipe();
-    assert!(matches!(refusal(&disk), LogError::HighWater(HighWaterError::LogLost { .. })));
+    assert!(matches!(open_error(&disk), LogError::HighWater(HighWaterError::LogLost { .. })));
     disk.restore(&image);
     assert!(runtime().block_on(open(&disk, false)).is_ok());
 }
 
 #[test]
-fn what_a_killed_process_left_is_durable_before_the_next_takes_part() {
+fn opening_a_replica_syncs_the_entries_of_a_killed_process() {
     for seed in 0..40 {
-        let disk = used(seed);
+        let disk = disk_after_crashes(seed);
         let (process, time) = (runtime(), Duration::from_secs(3600));
         process.block_on(async {
             let replica = open(&disk, false).await.unwrap();
-            // No sync ends from now on.
+            // From now on, no sync completes before the process is killed.
             disk.set_faults(DiskFaults { sync_time_min: time, sync_time_max: time, ..DiskFaults::default() });
             let leads = lead(&replica);
             drop(tokio::time::timeout(Duration::from_secs(30), leads).await);
@@ -173,12 +173,12 @@ fn what_a_killed_process_left_is_durable_before_the_next_takes_part() {
 }
 
 #[test]
-fn a_vote_that_a_failing_disk_left_is_durable_before_the_next_process_takes_part() {
+fn opening_a_replica_syncs_an_unsynced_vote() {
     let high_water = |files: &BTreeMap<String, BTreeMap<String, Arc<[u8]>>>| files["snapshots"]["high-water"].clone();
     let mut differed = 0;
     for seed in 0..10 {
-        let disk = used(seed);
-        // As after a failed sync of the directory: the file has its new content for every process, and not on the disk.
+        let disk = disk_after_crashes(seed);
+        // Simulate a failed directory sync: processes see the file's new contents, but those are not durable.
         disk.set_faults(DiskFaults { lies_about_files: true, ..DiskFaults::default() });
         let process = runtime();
         process.block_on(async { lead(&open(&disk, false).await.unwrap()).await });
@@ -194,5 +194,5 @@ fn a_vote_that_a_failing_disk_left_is_durable_before_the_next_process_takes_part
             assert_eq!(high_water(&view.written.files), high_water(&view.durable.files), "seed {seed}");
         });
     }
-    assert!(differed > 0, "no disk was left in doubt");
+    assert!(differed > 0, "no seed left an unsynced high-water file");
 }

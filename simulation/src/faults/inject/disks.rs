@@ -13,26 +13,26 @@ use crate::{
 };
 
 impl FaultInjector {
-    pub(super) fn trouble(
+    pub(super) fn inject_disk_error(
         &self,
         datacenter: usize,
         target: FaultTarget,
-        trouble: DiskErrorKind,
+        kind: DiskErrorKind,
     ) -> Option<(String, Option<FaultRecovery>)> {
         let host = self.host(datacenter, target)?;
         let disk = &self.shared.servers[&host].disk;
-        match trouble {
+        match kind {
             DiskErrorKind::Sync => drop(disk.once(DiskFault::SyncError)),
             DiskErrorKind::Write => drop(disk.once(DiskFault::WriteError)),
             DiskErrorKind::Read => drop(disk.once(DiskFault::ReadError)),
             DiskErrorKind::File => drop(disk.once(DiskFault::FileWriteError)),
             DiskErrorKind::Full => disk.set_faults(DiskFaults { capacity_bytes: Some(0), ..healthy() }),
         }
-        Some((format!("disk of {host}: {trouble:?} fails"), Some(FaultRecovery::HealDisk(host))))
+        Some((format!("disk of {host}: {kind:?} fails"), Some(FaultRecovery::HealDisk(host))))
     }
 
-    /// Damage is for one server at a time, while every other one is sound: more would be a loss of data that nothing
-    /// could survive.
+    /// Kills a server and damages its disk, but only while all servers of the datacenter are undamaged. Damaging
+    /// several at once could lose committed data.
     pub(super) fn damage(
         &mut self,
         sim: &mut Sim,
@@ -46,7 +46,7 @@ impl FaultInjector {
         }
         let server = self.shared.servers[&host].clone();
         self.kill(sim, &host);
-        let is_done = inflict_damage(&server, damage);
+        let is_done = apply_damage(&server, damage);
         if is_done {
             server.set_damaged(true);
         }
@@ -56,19 +56,20 @@ impl FaultInjector {
         ))
     }
 
-    /// Whether every server of a datacenter is sound, so that the others survive the loss of one.
+    /// Whether the datacenter can survive the loss of one server: all servers are undamaged voters, and no membership
+    /// change is pending.
     fn may_lose_one(&self, datacenter: usize) -> bool {
         let members = self.members(datacenter);
-        let is_sound = |host: &String| {
+        let is_undamaged = |host: &String| {
             let server = &self.shared.servers[host];
             server.has_identity() && !server.is_damaged() && !matches!(server.phase(), Phase::Refused(_))
         };
         let nodes: Option<BTreeSet<_>> = members.iter().map(|member| self.shared.servers[member].node()).collect();
         let is_settled = nodes.is_some() && self.shared.settled_voters(datacenter) == nodes;
-        members.len() >= 3 && members.iter().all(is_sound) && self.shared.open_jobs() == 0 && is_settled
+        members.len() >= 3 && members.iter().all(is_undamaged) && self.shared.open_jobs() == 0 && is_settled
     }
 
-    /// Ends a server, and copies its disk.
+    /// Kills a server and copies its disk.
     pub(super) fn copy_disk(&mut self, sim: &mut Sim, host: &str) -> Option<DiskImage> {
         let server = self.shared.servers[host].clone();
         if !server.has_identity() || server.is_damaged() {
@@ -78,9 +79,9 @@ impl FaultInjector {
         Some(server.disk.copy())
     }
 
-    /// Puts an old copy in the place of a disk, if every other server knows that its server has been started since:
-    /// nothing can know what nobody was told.
-    pub(super) fn put_back(&mut self, sim: &mut Sim, host: &str, image: &DiskImage) {
+    /// Replaces a server's disk with a stale copy, but only if every peer has recorded the server's newer incarnation.
+    /// Otherwise the peers could not detect the copy.
+    pub(super) fn restore_stale_copy(&mut self, sim: &mut Sim, host: &str, image: &DiskImage) {
         let server = self.shared.servers[host].clone();
         let (Some(node), Some(own)) = (server.node(), starts(&server)) else { return };
         let others = self.members(server.datacenter).into_iter().filter(|other| other != host);
@@ -96,17 +97,17 @@ impl FaultInjector {
         server.disk.restore(image);
         server.set_damaged(true);
         server.set_copy(image.last_entry());
-        self.shared.note(host, Kind::Fault, "its disk is an old copy");
-        self.come_back(sim, host);
+        self.shared.note(host, Kind::Fault, "has its disk replaced by a stale copy");
+        self.release_and_restart(sim, host);
     }
 }
 
-/// What a server has written down of starts.
+/// Returns the incarnations that a server has stored on its disk.
 fn starts(server: &Server) -> Option<StoredIncarnations> {
     server.disk.copy().starts()
 }
 
-/// A disk without faults: it takes its time to sync.
+/// Returns the settings of a disk with realistic sync latency and no faults.
 pub(in crate::faults) fn healthy() -> DiskFaults {
     DiskFaults {
         sync_time_min: Duration::from_micros(200),
@@ -116,24 +117,24 @@ pub(in crate::faults) fn healthy() -> DiskFaults {
     }
 }
 
-fn inflict_damage(server: &Server, damage: DiskDamageKind) -> bool {
+fn apply_damage(server: &Server, damage: DiskDamageKind) -> bool {
     let disk = &server.disk;
     match damage {
         DiskDamageKind::FlippedBit => disk.once(DiskFault::FlipBit),
         DiskDamageKind::MisdirectedWrite => disk.once(DiskFault::MisdirectedWrite),
         DiskDamageKind::LostWrite => disk.once(DiskFault::LostWrite),
         DiskDamageKind::CutTail(entries) => {
-            // The high-water file is at most a second old: an end that was lost since then is not noticed, and not
-            // promised to be.
+            // The high-water file can be up to a second old. The server is not required to detect the loss of newer
+            // entries, so wipe the disk in that case.
             let is_cut = disk.once(DiskFault::CutTail(entries));
             if !server.log_is_behind_high_water() {
                 disk.wipe();
             }
-            server.set_forgetful();
+            server.set_lost_durable_state();
             is_cut
         }
-        DiskDamageKind::HighWater => forget(server, DiskFault::RemoveHighWater),
-        DiskDamageKind::HighWaterBit => forget(server, DiskFault::FlipBitInHighWater),
+        DiskDamageKind::HighWater => damage_high_water(server, DiskFault::RemoveHighWater),
+        DiskDamageKind::HighWaterBit => damage_high_water(server, DiskFault::FlipBitInHighWater),
         DiskDamageKind::OldSnapshot => disk.once(DiskFault::RestoreOldSnapshotFile),
         DiskDamageKind::SnapshotBit => disk.once(DiskFault::FlipBitInSnapshot),
         DiskDamageKind::All => {
@@ -143,11 +144,11 @@ fn inflict_damage(server: &Server, damage: DiskDamageKind) -> bool {
     }
 }
 
-/// Takes the server's knowledge of what it has promised.
-fn forget(server: &Server, fault: DiskFault) -> bool {
+/// Damages or deletes the high-water file, and records that the server has lost durable state.
+fn damage_high_water(server: &Server, fault: DiskFault) -> bool {
     let is_done = server.disk.once(fault);
     if is_done {
-        server.set_forgetful();
+        server.set_lost_durable_state();
     }
     is_done
 }

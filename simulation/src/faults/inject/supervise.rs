@@ -16,21 +16,21 @@ use crate::{
     },
 };
 
-/// What a server says that came with a join token whose time is over.
-const TOKEN_HAS_ENDED: &str = "the join token is refused: it is unknown or has expired";
-/// What an agent takes for a sleep lasts longer.
-const AWAKE_AGAIN_AFTER: Duration = Duration::from_secs(61);
-/// How long a process that ended itself stays away: what a service manager waits.
+/// The startup error of a server whose join token has expired.
+const TOKEN_EXPIRED: &str = "the join token is refused: it is unknown or has expired";
+/// An agent only detects a suspension that lasts longer than this.
+const SUSPENSION_THRESHOLD: Duration = Duration::from_secs(61);
+/// The delay before the service manager restarts a process that has exited.
 const RESTART_AFTER: Duration = Duration::from_millis(800);
 
 impl FaultInjector {
-    pub(super) fn come_back(&mut self, sim: &mut Sim, host: &str) {
-        let Some(count) = self.away.get_mut(host) else { return };
+    pub(super) fn release_and_restart(&mut self, sim: &mut Sim, host: &str) {
+        let Some(count) = self.held_down.get_mut(host) else { return };
         *count -= 1;
         if *count > 0 {
             return;
         }
-        self.away.remove(host);
+        self.held_down.remove(host);
         if self.shared.agents.contains_key(host) {
             return world::start(sim, &self.shared, host);
         }
@@ -40,47 +40,49 @@ impl FaultInjector {
         }
     }
 
-    /// Starts again what ended itself.
+    /// Restarts the processes that have exited unexpectedly.
     pub(super) fn supervise(&mut self, sim: &mut Sim, now: Duration) {
         self.supervise_servers(sim, now);
         self.supervise_agents(sim, now);
     }
 
-    /// A server that refuses its own data is joined again; one that refuses sound data is a defect.
+    /// Restarts servers that have exited, and asks the operator to rejoin those that reject their damaged data.
+    /// Rejecting undamaged data is a violation.
     fn supervise_servers(&mut self, sim: &mut Sim, now: Duration) {
         for server in self.shared.servers.values().cloned().collect::<Vec<_>>() {
             let host = server.host.clone();
-            let stays_away = self.stays_away(&server);
+            let stays_down = self.stays_down(&server);
             let is_copy = server.is_refused_copy() || self.is_outdated_copy(&server);
-            if is_copy && !server.is_rejoining() && !stays_away {
+            if is_copy && !server.is_rejoining() && !stays_down {
                 self.shared.mark(CoveragePoint::OldCopyRefused);
                 self.ask_to_rejoin(&server);
             }
-            if server.is_up() || !server.belongs() || self.away.contains_key(&host) || stays_away {
-                self.missed.remove(&host);
+            if server.is_up() || !server.belongs() || self.held_down.contains_key(&host) || stays_down {
+                self.down_since.remove(&host);
                 continue;
             }
-            let since = *self.missed.entry(host.clone()).or_insert(now);
+            let since = *self.down_since.entry(host.clone()).or_insert(now);
             if now < since + RESTART_AFTER || server.is_rejoining() {
                 continue;
             }
-            self.missed.remove(&host);
+            self.down_since.remove(&host);
             match server.phase() {
-                Phase::Refused(reason) if self.has_outlived_its_token(&server, &reason) => self.ask_to_rejoin(&server),
-                Phase::Refused(reason) if !server.may_try_again(&reason) => self.refused(&server, &reason),
+                Phase::Refused(reason) if self.has_expired_join_token(&server, &reason) => self.ask_to_rejoin(&server),
+                Phase::Refused(reason) if !server.is_transient_failure(&reason) => self.refused(&server, &reason),
                 _ => world::start(sim, &self.shared, &host),
             }
         }
     }
 
-    /// Whether a server has not joined yet and the log's time has passed its token's end: the world has slept, or all
-    /// clocks were ahead. It wants a new one, as it says.
-    fn has_outlived_its_token(&self, server: &Server, reason: &str) -> bool {
-        let has_ended = self.shared.log_time(server.datacenter) > server.join_token_ends_at();
-        !server.has_identity() && reason.contains(TOKEN_HAS_ENDED) && has_ended
+    /// Whether a server cannot join because its join token has expired in cluster time, after a long outage or while
+    /// all clocks were ahead. The server then needs a new token.
+    fn has_expired_join_token(&self, server: &Server, reason: &str) -> bool {
+        let has_expired = self.shared.cluster_time(server.datacenter) > server.join_token_expires_at();
+        !server.has_identity() && reason.contains(TOKEN_EXPIRED) && has_expired
     }
 
-    /// Whether it runs from a copy that is older than its certificate: it hears nobody, and the others say so.
+    /// Whether a server runs from a stale copy with an outdated certificate. The server receives no messages, so only
+    /// its peers report the problem.
     fn is_outdated_copy(&self, server: &Server) -> bool {
         let Some(node) = server.node().filter(|_| server.copy_ends_at().is_some() && server.is_up()) else {
             return false;
@@ -89,26 +91,26 @@ impl FaultInjector {
         others.any(|other| other.identity.node != node && other.outdated_certificate_expiry(node).is_some())
     }
 
-    /// Starts again every agent that is away although nothing says so. One that refuses to start is a defect: nothing
-    /// is done to its disk.
+    /// Restarts every agent that is down without a fault that keeps it down. No fault damages an agent's disk, so a
+    /// refusal to start is a violation.
     fn supervise_agents(&mut self, sim: &mut Sim, now: Duration) {
         for agent in self.shared.agents.values().cloned().collect::<Vec<_>>() {
-            if agent.is_up() || !agent.has_joined() || self.away.contains_key(&agent.host) {
-                self.missed.remove(&agent.host);
+            if agent.is_up() || !agent.has_joined() || self.held_down.contains_key(&agent.host) {
+                self.down_since.remove(&agent.host);
                 continue;
             }
             if let Phase::Refused(reason) = agent.phase() {
                 let text = format!("{} refuses to start: {reason}", agent.host);
                 return self.shared.violate("sound_data_is_accepted", text);
             }
-            let since = *self.missed.entry(agent.host.clone()).or_insert(now);
+            let since = *self.down_since.entry(agent.host.clone()).or_insert(now);
             if now >= since + RESTART_AFTER {
                 world::start(sim, &self.shared, &agent.host);
             }
         }
     }
 
-    fn stays_away(&self, server: &Server) -> bool {
+    fn stays_down(&self, server: &Server) -> bool {
         let is_lost = self.is_primary_lost && server.datacenter == PRIMARY;
         is_lost || (self.core_only.contains(&server.datacenter) && !server.is_core())
     }
@@ -130,27 +132,27 @@ impl FaultInjector {
         self.shared.ask_operator(OperatorJob::Rejoin(server.host.clone()));
     }
 
-    /// Ends every fault; all servers are off for so long, and those of the primary stay off.
+    /// Ends every fault and shuts all servers down for `asleep`. Afterwards, restarts only the secondaries.
     pub fn lose_primary(&mut self, sim: &mut Sim, asleep: Duration) {
         self.end_all(sim);
         self.is_primary_lost = true;
         let members = self.all_members();
         members.iter().for_each(|host| world::kill(sim, &self.shared, host, HostPower::Goes));
-        if asleep > AWAKE_AGAIN_AFTER {
-            // Those that were off are started again like whatever ended itself.
-            drop(self.let_agents_sleep(sim));
-            self.away.clear();
+        if asleep > SUSPENSION_THRESHOLD {
+            // The supervisor restarts the killed agents like any other exited process.
+            drop(self.kill_or_suspend_agents(sim));
+            self.held_down.clear();
         }
         self.shared.clock.skip(asleep);
         for host in members.iter().filter(|host| self.shared.servers[*host].datacenter != PRIMARY) {
             self.start_again(sim, host);
         }
-        let text = format!("everything is healed after {} s, but the primary is lost", asleep.as_secs());
+        let text = format!("the secondaries restart after a {} s outage, and the primary stays down", asleep.as_secs());
         self.shared.note("world", Kind::Fault, text);
     }
 
-    /// Ends every fault. A datacenter that is not healed as a whole has a majority of its voters healed, and the others
-    /// stay away for ever.
+    /// Ends every fault. Unless `is_whole` is set, heals only a majority of each datacenter's voters, and the other
+    /// servers stay down.
     pub fn heal(&mut self, sim: &mut Sim, is_whole: bool) {
         self.end_all(sim);
         self.is_primary_lost = false;
@@ -158,16 +160,16 @@ impl FaultInjector {
     }
 
     fn end_all(&mut self, sim: &mut Sim) {
-        for ActiveFault { cure, .. } in std::mem::take(&mut self.active) {
-            if !matches!(cure, FaultRecovery::StartServers(_) | FaultRecovery::PutDiskBack(..)) {
-                self.cure(sim, cure);
+        for ActiveFault { recovery, .. } in std::mem::take(&mut self.active) {
+            if !matches!(recovery, FaultRecovery::StartServers(_) | FaultRecovery::RestoreStaleDisk(..)) {
+                self.end_fault(sim, recovery);
             }
         }
         self.flaps.clear();
         self.looping.clear();
-        self.shared.set_trap(None);
-        self.links.mend_all(sim);
-        self.quiet(sim);
+        self.shared.arm_kill_trigger(None);
+        self.links.restore_all(sim);
+        self.stop_message_loss(sim);
         sim.set_max_message_latency(self.shared.scenario.latency_max);
         for server in self.shared.servers.values() {
             server.disk.set_faults(healthy());
@@ -178,19 +180,19 @@ impl FaultInjector {
             agent.disk.set_faults(healthy());
             agent.clock.heal();
         }
-        self.away.clear();
+        self.held_down.clear();
         self.shared.note_detail("world", Kind::Heal, EventDetail::AllEnded, "every fault has ended");
     }
 
     fn heal_datacenter(&mut self, sim: &mut Sim, datacenter: usize, is_whole: bool) {
-        // A change of voters that has begun may need more than a majority of those there were.
+        // A membership change in progress may need more than a majority of the previous voters.
         let is_whole = is_whole || self.shared.is_membership_changing(datacenter);
         let core = if is_whole { None } else { self.core(datacenter) };
         if core.is_some() {
             self.core_only.insert(datacenter);
         }
         let core = core.unwrap_or_else(|| self.members(datacenter));
-        let text = format!("everything is healed for {}", core.join(" "));
+        let text = format!("healed servers: {}", core.join(" "));
         self.shared.note("world", Kind::Heal, text);
         for host in self.members(datacenter) {
             if core.contains(&host) {
@@ -208,13 +210,14 @@ impl FaultInjector {
         }
     }
 
-    /// Looks after the processes while the world comes to rest.
-    pub fn look_after(&mut self, sim: &mut Sim) {
+    /// Restarts exited processes without injecting faults, for use while the driver waits for a condition.
+    pub fn supervise_only(&mut self, sim: &mut Sim) {
         let now = sim.elapsed();
         self.supervise(sim, now);
     }
 
-    /// A majority of the voters, as the newest membership names them, that have sound disks; `None` if too few have.
+    /// Picks a random majority of the newest membership's voters among those with undamaged disks. Returns `None` if
+    /// there are too few.
     fn core(&mut self, datacenter: usize) -> Option<Vec<String>> {
         let mut voters = self.shared.voters(datacenter);
         let needed = voters.len() / 2 + 1;

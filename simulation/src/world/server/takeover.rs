@@ -48,7 +48,7 @@ impl Server {
 
     /// Marks the server as a member again, so that the supervisor restarts it and faults affect it.
     pub fn returns(&self) {
-        self.process().standing.belongs = true;
+        self.process().condition.belongs = true;
     }
 
     /// Returns the settings, and the start mode for an existing data directory.
