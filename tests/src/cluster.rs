@@ -270,7 +270,7 @@ impl Cluster {
                     continue;
                 }
                 let leader = status["Leader"]["NodeName"].as_str();
-                leaders.push(leader.ok_or_else(|| format!("{} knows no leader", server.name))?.to_owned());
+                leaders.push(leader.ok_or_else(|| format!("{} reports no leader", server.name))?.to_owned());
             }
             leaders.dedup();
             match leaders.as_slice() {
@@ -362,7 +362,7 @@ impl Cluster {
         }
     }
 
-    /// Kills all servers at once, which simulates a power failure.
+    /// Kills all servers simultaneously, which simulates a power failure.
     pub fn kill_all(&mut self) {
         for server in self.servers.iter().filter(|server| server.is_started()) {
             server.signal(Signal::KILL);

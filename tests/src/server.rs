@@ -294,7 +294,7 @@ impl Server {
         let log = self.log();
         let start = log.len().saturating_sub(LOG_BYTES_SHOWN);
         let start = (start..log.len()).find(|position| log.is_char_boundary(*position)).unwrap_or(log.len());
-        format!("--- the log of {} ends with:\n{}", self.name, &log[start..])
+        format!("--- last lines of the log of {}:\n{}", self.name, &log[start..])
     }
 
     /// Deletes the data directory, which simulates a replaced disk.

@@ -1,7 +1,8 @@
-//! Checks the direction of dependencies between the workspace's crates. The main chain is `tests -> { simulation, node
-//! } -> startup -> ui -> api -> daemon -> integrations -> base -> { raft, federation } -> proto -> authority`. The side
-//! branches are `integrations -> aws-pca`, `integrations -> pkcs11 -> authority`, `daemon -> client -> authority` and
-//! `simulation -> still-clock`. Any crate may have a dev-dependency on `workspace-hack`, which has no code.
+//! Checks the direction of dependencies between workspace crates. Any crate may dev-depend on `workspace-hack`.
+//! - `tests -> { simulation, node } -> startup -> ui -> api -> daemon -> integrations -> base`
+//! - `base -> { raft, federation } -> proto -> authority`
+//! - `integrations -> aws-pca` and `integrations -> pkcs11 -> authority`
+//! - `daemon -> client -> authority` and `simulation -> still-clock`
 
 use std::collections::BTreeSet;
 

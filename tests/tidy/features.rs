@@ -66,7 +66,10 @@ fn features(selection: &[&str]) -> BTreeSet<String> {
 fn feature_mismatches(package: &str, alone: &BTreeSet<String>, workspace: &BTreeSet<String>) -> Vec<String> {
     let other = alone.difference(workspace).map(|line| {
         let (name, features) = line.split_once('|').unwrap_or((line, ""));
-        format!("{package} alone builds {name} with the features `{features}`: add the workspace's other features to tests/workspace-hack/Cargo.toml")
+        format!(
+            "{package} alone builds {name} with the features `{features}`: add the workspace's other features to \
+             tests/workspace-hack/Cargo.toml"
+        )
     });
     other.collect()
 }

@@ -154,7 +154,10 @@ fn violations_of(line: &str, current: &Shapes, levels: &str) -> Vec<String> {
     let unknown =
         later.filter(|later| !MATCHED.contains(&name) && !levels.contains(&format!("(\"{name}\", \"{later}\"")));
     let unknown = unknown.map(|later| {
-        format!("the stored {type_name} has a new variant {later} without a feature level: add it to authority/src/levels.rs")
+        format!(
+            "the stored {type_name} has a new variant {later} without a feature level: add it to \
+             authority/src/levels.rs"
+        )
     });
     unknown.collect()
 }
