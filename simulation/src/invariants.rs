@@ -2,19 +2,19 @@
 //! that shows that it detects a violation. It is notified of every applied entry, disk operation and simulation step,
 //! and of the end of the run. Checks are incremental: no step copies or hashes a whole state or log.
 
-pub mod decision;
-pub(crate) mod raft;
-pub(crate) mod state;
-pub(crate) mod issuance;
-pub(crate) mod rotation;
-pub(crate) mod revocation;
 pub(crate) mod authorization;
-pub(crate) mod secrets;
+pub mod decision;
 pub(crate) mod federation;
+pub(crate) mod issuance;
 pub mod observations;
 mod path;
+pub(crate) mod raft;
 pub mod received;
+pub(crate) mod revocation;
+pub(crate) mod rotation;
+pub(crate) mod secrets;
 mod situations;
+pub(crate) mod state;
 pub mod stores;
 pub mod takeover;
 #[cfg(test)]
@@ -39,18 +39,18 @@ use crate::{
     world::{PRIMARY, shared::RunContext},
 };
 
-/// How many steps of the world may pass before every server is looked at although nothing happened on its disk.
-const LOOK_EVERY: u64 = 32;
+/// The interval, in simulation steps, at which a view of every server is captured even if its disk was idle.
+const CAPTURE_INTERVAL_STEPS: u64 = 32;
 
 /// The simulation state that is passed to every invariant hook.
 pub struct InvariantContext<'a> {
-    /// The world.
+    /// The state that the whole simulation run shares.
     pub shared: &'a RunContext,
-    /// The number of the datacenter in which something happened.
+    /// The number of the datacenter in which the event occurred.
     pub datacenter: usize,
-    /// Every log of that datacenter.
+    /// The models of that datacenter's Raft logs.
     pub stores: &'a LogModels,
-    /// Every running server, as it was looked at last: of that datacenter, or of all to what must hold between
+    /// The latest view of each running server in that datacenter. Federation-wide invariants get the servers of all
     /// datacenters.
     pub views: &'a BTreeMap<String, ServerView>,
 }
@@ -58,32 +58,32 @@ pub struct InvariantContext<'a> {
 /// A property that must always hold. After each simulation step, the hooks are called in the order of their
 /// declaration. Most invariants implement only one or two hooks.
 pub trait Invariant {
-    /// Something happened on a server's disk; the stores have followed it.
-    fn disk(&mut self, _scene: &InvariantContext<'_>, _host: &str, _event: &DiskEvent) {}
-    /// An entry was applied by some server for the first time: in the log's order, each once.
-    fn decided(&mut self, _scene: &InvariantContext<'_>, _applied: &AppliedEntry) {}
-    /// A server applied an entry, perhaps after others have.
-    fn applied(&mut self, _scene: &InvariantContext<'_>, _applied: &AppliedEntry) {}
-    /// A server took a state from a snapshot.
-    fn installed(&mut self, _scene: &InvariantContext<'_>, _installed: &InstalledSnapshot) {}
-    /// A server said something to another one inside of TLS that may hold a key.
-    fn said(&mut self, _scene: &InvariantContext<'_>, _said: &PeerTraffic) {}
-    /// A client did or learnt something.
-    fn told(&mut self, _scene: &InvariantContext<'_>, _told: &ClientEvent) {}
-    /// A running server was looked at, because something may have changed.
-    fn looked(&mut self, _scene: &InvariantContext<'_>, _host: &str, _view: &ServerView) {}
-    /// The step ends.
-    fn stepped(&mut self, _scene: &InvariantContext<'_>) {}
-    /// The run ends.
-    fn finished(&mut self, _scene: &InvariantContext<'_>) {}
+    /// Called for each disk event, after the log models have been updated with it.
+    fn on_disk_event(&mut self, _context: &InvariantContext<'_>, _host: &str, _event: &DiskEvent) {}
+    /// Called once per entry, in log order, when the first server applies the entry.
+    fn on_first_apply(&mut self, _context: &InvariantContext<'_>, _applied: &AppliedEntry) {}
+    /// Called each time that any server applies an entry.
+    fn on_apply(&mut self, _context: &InvariantContext<'_>, _applied: &AppliedEntry) {}
+    /// Called when a server loads its state from a snapshot.
+    fn on_snapshot_install(&mut self, _context: &InvariantContext<'_>, _installed: &InstalledSnapshot) {}
+    /// Called with the plaintext of TLS traffic between servers that may contain a secret.
+    fn on_peer_traffic(&mut self, _context: &InvariantContext<'_>, _traffic: &PeerTraffic) {}
+    /// Called when a client performs an action or receives a result.
+    fn on_client_event(&mut self, _context: &InvariantContext<'_>, _event: &ClientEvent) {}
+    /// Called with a new view of a running server, after activity on its disk and periodically.
+    fn on_server_view(&mut self, _context: &InvariantContext<'_>, _host: &str, _view: &ServerView) {}
+    /// Called at the end of each simulation step.
+    fn on_step_end(&mut self, _context: &InvariantContext<'_>) {}
+    /// Called once, at the end of the run.
+    fn on_run_end(&mut self, _context: &InvariantContext<'_>) {}
 }
 
 /// All invariants of a simulation run.
 pub struct Invariants {
     shared: Arc<RunContext>,
-    /// In the order of their numbers.
+    /// Indexed by datacenter number.
     datacenters: Vec<DatacenterInvariants>,
-    /// What must hold of all datacenters together.
+    /// The federation-wide invariants, which observe all datacenters.
     federation: Vec<Box<dyn Invariant>>,
     views: BTreeMap<String, ServerView>,
     steps: u64,
@@ -94,13 +94,13 @@ struct DatacenterInvariants {
     number: usize,
     stores: LogModels,
     views: BTreeMap<String, ServerView>,
-    ledger: AppliedDigests,
-    all: Vec<Box<dyn Invariant>>,
+    digests: AppliedDigests,
+    invariants: Vec<Box<dyn Invariant>>,
 }
 
 impl DatacenterInvariants {
     fn new(shared: &RunContext, number: usize) -> Self {
-        let all: Vec<Box<dyn Invariant>> = vec![
+        let invariants: Vec<Box<dyn Invariant>> = vec![
             Box::new(raft::election_safety::ElectionSafety::default()),
             Box::new(raft::log_matching::LogMatching::default()),
             Box::new(raft::leader_completeness::LeaderCompleteness::default()),
@@ -135,16 +135,16 @@ impl DatacenterInvariants {
             Box::new(raft::connected_majority_elects::ConnectedMajorityElects::default()),
             Box::new(situations::CoverageObserver::default()),
         ];
-        let (stores, views, ledger) = Default::default();
-        Self { number, stores, views, ledger, all }
+        let (stores, views, digests) = Default::default();
+        Self { number, stores, views, digests, invariants }
     }
 
-    fn each(&mut self, shared: &RunContext, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
-        let scene = InvariantContext { shared, datacenter: self.number, stores: &self.stores, views: &self.views };
-        self.all.iter_mut().for_each(|invariant| call(&mut **invariant, &scene));
+    fn notify(&mut self, shared: &RunContext, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
+        let context = InvariantContext { shared, datacenter: self.number, stores: &self.stores, views: &self.views };
+        self.invariants.iter_mut().for_each(|invariant| call(&mut **invariant, &context));
     }
 
-    fn follow_membership(&self, shared: &RunContext) {
+    fn update_voters(&self, shared: &RunContext) {
         if let Some(newest) = self.views.values().max_by_key(|view| view.applied) {
             shared.set_voters(self.number, newest.voters.iter().map(|voter| NodeId(*voter)).collect());
         }
@@ -152,7 +152,7 @@ impl DatacenterInvariants {
 }
 
 impl Invariants {
-    /// The invariants of a world that has not begun.
+    /// Creates the invariants for a new simulation run.
     pub fn new(shared: Arc<RunContext>, keys: KeyRegistry) -> Self {
         let federation: Vec<Box<dyn Invariant>> = vec![
             Box::new(issuance::trust_domain_constant::TrustDomainConstant::default()),
@@ -176,116 +176,124 @@ impl Invariants {
         Self { shared, datacenters, federation, views: BTreeMap::new(), steps: 0 }
     }
 
-    /// Looks at the world after a step.
+    /// Checks the invariants after a simulation step.
     pub fn step(&mut self) {
         self.steps += 1;
-        let busy = self.follow_disks();
-        self.follow_entries();
-        self.look(&busy);
-        self.everywhere(|invariant, scene| invariant.stepped(scene));
+        let active_hosts = self.dispatch_disk_events();
+        self.dispatch_observations();
+        self.capture_views(&active_hosts);
+        self.notify_all(|invariant, context| invariant.on_step_end(context));
     }
 
-    /// Looks at the world at its end.
+    /// Runs the final checks at the end of the run.
     pub fn finish(&mut self) {
         self.steps = 0;
         self.step();
-        self.everywhere(|invariant, scene| invariant.finished(scene));
+        self.notify_all(|invariant, context| invariant.on_run_end(context));
     }
 
-    /// Lets every invariant see what happened on the disks; answers the hosts where something did.
-    fn follow_disks(&mut self) -> Vec<String> {
+    /// Passes new disk events to the invariants. Returns the servers that had such events.
+    fn dispatch_disk_events(&mut self) -> Vec<String> {
         let shared = self.shared.clone();
-        let mut busy = Vec::new();
+        let mut active_hosts = Vec::new();
         for (host, agent) in &shared.agents {
             for event in agent.disk.journal() {
-                self.between(agent.datacenter, |invariant, scene| invariant.disk(scene, host, &event));
+                self.notify_federation(agent.datacenter, |invariant, context| {
+                    invariant.on_disk_event(context, host, &event)
+                });
             }
         }
         for (host, server) in &shared.servers {
             let events = server.disk.journal();
             for event in &events {
                 self.datacenters[server.datacenter].stores.follow(host, event, Some(&server.disk));
-                self.each(server.datacenter, |invariant, scene| invariant.disk(scene, host, event));
+                self.notify(server.datacenter, |invariant, context| invariant.on_disk_event(context, host, event));
             }
             if !events.is_empty() {
-                busy.push(host.clone());
+                active_hosts.push(host.clone());
             }
         }
-        busy
+        active_hosts
     }
 
-    fn follow_entries(&mut self) {
-        for seen in self.shared.take_seen() {
-            match seen {
+    fn dispatch_observations(&mut self) {
+        for observation in self.shared.take_seen() {
+            match observation {
                 Observation::Applied(applied) => {
-                    let at = self.shared.servers[&*applied.host].datacenter;
-                    if self.datacenters[at].ledger.judge(&self.shared, &applied) {
-                        self.each(at, |invariant, scene| invariant.decided(scene, &applied));
+                    let number = self.shared.servers[&*applied.host].datacenter;
+                    if self.datacenters[number].digests.check(&self.shared, &applied) {
+                        self.notify(number, |invariant, context| invariant.on_first_apply(context, &applied));
                     }
-                    self.each(at, |invariant, scene| invariant.applied(scene, &applied));
+                    self.notify(number, |invariant, context| invariant.on_apply(context, &applied));
                 }
                 Observation::Installed(installed) => {
-                    let at = self.shared.servers[&*installed.host].datacenter;
-                    self.each(at, |invariant, scene| invariant.installed(scene, &installed));
+                    let number = self.shared.servers[&*installed.host].datacenter;
+                    self.notify(number, |invariant, context| invariant.on_snapshot_install(context, &installed));
                 }
-                Observation::Said(said) => {
-                    let at = self.shared.servers[&*said.host].datacenter;
-                    self.each(at, |invariant, scene| invariant.said(scene, &said));
+                Observation::Peer(traffic) => {
+                    let number = self.shared.servers[&*traffic.host].datacenter;
+                    self.notify(number, |invariant, context| invariant.on_peer_traffic(context, &traffic));
                 }
-                Observation::Told(told) => match told.datacenter() {
-                    Some(at) => self.each(at, |invariant, scene| invariant.told(scene, &told)),
-                    None => self.everywhere(|invariant, scene| invariant.told(scene, &told)),
+                Observation::Client(event) => match event.datacenter() {
+                    Some(number) => {
+                        self.notify(number, |invariant, context| invariant.on_client_event(context, &event))
+                    }
+                    None => self.notify_all(|invariant, context| invariant.on_client_event(context, &event)),
                 },
             }
         }
     }
 
-    /// Looks at the servers on whose disks something happened, now and then at all.
-    fn look(&mut self, busy: &[String]) {
+    /// Captures a view of each server with disk activity, and periodically of every server.
+    fn capture_views(&mut self, active_hosts: &[String]) {
         let shared = self.shared.clone();
-        let is_round = self.steps.is_multiple_of(LOOK_EVERY);
+        let is_periodic = self.steps.is_multiple_of(CAPTURE_INTERVAL_STEPS);
         for (host, server) in &shared.servers {
-            let at = server.datacenter;
-            let Some(context) = server.context() else {
+            let number = server.datacenter;
+            let Some(running) = server.context() else {
                 self.views.remove(host);
-                self.datacenters[at].views.remove(host);
+                self.datacenters[number].views.remove(host);
                 continue;
             };
-            if is_round || busy.contains(host) || !self.views.contains_key(host) {
-                let view = ServerView::capture(&context.replica, server.starts());
+            if is_periodic || active_hosts.contains(host) || !self.views.contains_key(host) {
+                let view = ServerView::capture(&running.replica, server.starts());
                 self.views.insert(host.clone(), view.clone());
-                self.datacenters[at].views.insert(host.clone(), view.clone());
-                self.each(at, |invariant, scene| invariant.looked(scene, host, &view));
+                self.datacenters[number].views.insert(host.clone(), view.clone());
+                self.notify(number, |invariant, context| invariant.on_server_view(context, host, &view));
             }
         }
-        if is_round || !busy.is_empty() {
-            self.datacenters.iter().for_each(|datacenter| datacenter.follow_membership(&self.shared));
+        if is_periodic || !active_hosts.is_empty() {
+            self.datacenters.iter().for_each(|datacenter| datacenter.update_voters(&self.shared));
         }
     }
 
-    /// What happened in one datacenter, for what must hold there and between all of them.
-    fn each(&mut self, at: usize, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
-        let datacenter = &mut self.datacenters[at];
-        datacenter.each(&self.shared, &mut call);
-        let scene =
-            InvariantContext { shared: &self.shared, datacenter: at, stores: &datacenter.stores, views: &self.views };
-        self.federation.iter_mut().for_each(|invariant| call(&mut **invariant, &scene));
+    /// Notifies one datacenter's invariants and the federation-wide invariants.
+    fn notify(&mut self, number: usize, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
+        let datacenter = &mut self.datacenters[number];
+        datacenter.notify(&self.shared, &mut call);
+        let context = InvariantContext {
+            shared: &self.shared,
+            datacenter: number,
+            stores: &datacenter.stores,
+            views: &self.views,
+        };
+        self.federation.iter_mut().for_each(|invariant| call(&mut **invariant, &context));
     }
 
-    /// What happened in one datacenter, and is the concern of what must hold between all of them alone.
-    fn between(&mut self, at: usize, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
-        let stores = &self.datacenters[at].stores;
-        let scene = InvariantContext { shared: &self.shared, datacenter: at, stores, views: &self.views };
-        self.federation.iter_mut().for_each(|invariant| call(&mut **invariant, &scene));
+    /// Notifies only the federation-wide invariants of an event in one datacenter.
+    fn notify_federation(&mut self, number: usize, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
+        let stores = &self.datacenters[number].stores;
+        let context = InvariantContext { shared: &self.shared, datacenter: number, stores, views: &self.views };
+        self.federation.iter_mut().for_each(|invariant| call(&mut **invariant, &context));
     }
 
-    /// What is about all datacenters. What must hold between them is asked once.
-    fn everywhere(&mut self, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
+    /// Notifies the invariants of every datacenter, and the federation-wide invariants once.
+    fn notify_all(&mut self, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
         for datacenter in &mut self.datacenters {
-            datacenter.each(&self.shared, &mut call);
+            datacenter.notify(&self.shared, &mut call);
         }
         let stores = &self.datacenters[PRIMARY].stores;
-        let scene = InvariantContext { shared: &self.shared, datacenter: PRIMARY, stores, views: &self.views };
-        self.federation.iter_mut().for_each(|invariant| call(&mut **invariant, &scene));
+        let context = InvariantContext { shared: &self.shared, datacenter: PRIMARY, stores, views: &self.views };
+        self.federation.iter_mut().for_each(|invariant| call(&mut **invariant, &context));
     }
 }

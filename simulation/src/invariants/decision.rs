@@ -16,7 +16,7 @@ pub struct IntentionModel(BTreeMap<(String, String), bool>);
 const ANY: &str = "*";
 
 impl IntentionModel {
-    /// Those of a state. The workloads write none about requests.
+    /// Builds the model from a state's intentions. The workloads create no L7 intentions.
     pub fn from_state(state: &State) -> Self {
         let rows = state.intentions().all().map(|row| {
             let is_allowed = matches!(&row.effect, Effect::Action(action) if action.is_allow());
@@ -25,13 +25,13 @@ impl IntentionModel {
         Self(rows.collect())
     }
 
-    /// One intention.
+    /// Builds a model with a single intention.
     #[cfg(test)]
     pub fn one(source: &str, destination: &str, is_allowed: bool) -> Self {
         Self(BTreeMap::from([((destination.to_owned(), source.to_owned()), is_allowed)]))
     }
 
-    /// Whether a connection may be.
+    /// Returns whether `source` may connect to `destination`.
     pub fn allows(&self, source: &str, destination: &str, by_default: bool) -> bool {
         let rows = [(destination, source), (destination, ANY), (ANY, source), (ANY, ANY)];
         let mut found = rows.into_iter().filter_map(|(to, from)| self.0.get(&(to.to_owned(), from.to_owned())));
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_exact_row_decides_and_without_one_the_default() {
+    fn the_most_specific_intention_wins_and_the_default_applies_otherwise() {
         let rows = [(("db", "web"), true), (("db", ANY), false), ((ANY, "web"), false), ((ANY, ANY), true)];
         let mut decisions = IntentionModel(rows.map(|((to, from), is)| ((to.to_owned(), from.to_owned()), is)).into());
         assert!(decisions.allows("web", "db", false));

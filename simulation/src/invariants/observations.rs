@@ -28,7 +28,7 @@ use crate::{
     world::{PRIMARY, kubernetes::TokenGroundTruth, shared::RunContext},
 };
 
-/// The bytes of a digest of an entry that are kept: two different entries have the same by chance in no run.
+/// The length of an entry's truncated digest. It is long enough to rule out accidental collisions.
 pub const DIGEST_BYTES: usize = 16;
 
 /// A log entry that a server applied, with the state before and after it.
@@ -38,15 +38,15 @@ pub struct AppliedEntry {
     pub host: Arc<str>,
     /// The entry's index.
     pub index: u64,
-    /// What it says.
+    /// The entry's commands and timestamp.
     pub commands: Arc<Entry>,
-    /// What it led to.
+    /// The outcome of each command.
     pub outcomes: Arc<[Outcome]>,
-    /// Of what it says and what it led to.
+    /// The digest of the commands and their outcomes.
     pub digest: [u8; DIGEST_BYTES],
-    /// The state before.
+    /// The state before the entry was applied.
     pub before: State,
-    /// The state after.
+    /// The state after the entry was applied.
     pub after: State,
 }
 
@@ -55,35 +55,35 @@ pub struct AppliedEntry {
 pub struct InstalledSnapshot {
     /// The server's host.
     pub host: Arc<str>,
-    /// The last entry in it.
+    /// The index of the last entry that the snapshot covers.
     pub index: u64,
-    /// The state.
+    /// The state in the snapshot.
     pub state: State,
-    /// Whether it is the state that the process began with.
+    /// Whether the process loaded this state at startup.
     pub is_start: bool,
 }
 
 /// A query about whether one service may connect to another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionQuery {
-    /// Who reaches.
+    /// The service that connects.
     pub source: String,
-    /// Who is reached.
+    /// The service that it connects to.
     pub destination: String,
-    /// The serial of the certificate of who reaches, if it was named.
+    /// The serial number of the source's certificate, if the query includes it.
     pub serial: Option<Serial>,
 }
 
 /// A successful login through the Kubernetes auth method.
 #[derive(Clone, Debug)]
 pub struct Login {
-    /// The service account; the service that its rule gives has the same name.
+    /// The service account. Its binding rule grants the service of the same name.
     pub service: String,
-    /// The services that the token is for.
+    /// The services that the resulting ACL token grants.
     pub granted: Vec<String>,
-    /// What the cluster knows of the token that was shown; `None`: it has not signed it.
+    /// Kubernetes' own record of the presented token, or `None` if Kubernetes did not sign it.
     pub truth: Option<TokenGroundTruth>,
-    /// When it was asked for.
+    /// When the login was requested, in simulated microseconds.
     pub asked_at: u64,
 }
 
@@ -99,64 +99,64 @@ pub enum Verdict {
 /// An action that a client performed, or a result that it received.
 #[derive(Clone, Debug)]
 pub enum ClientEvent {
-    /// It got an answer.
-    Answered {
-        /// Who asked.
+    /// A client received an API response.
+    ResponseReceived {
+        /// A description of the response, for violation messages.
         what: String,
-        /// The body.
+        /// The response body.
         body: Bytes,
     },
-    /// It is about to ask for a leaf of this identity.
-    LeafAsked {
-        /// The identity.
+    /// A client is about to request a leaf.
+    LeafRequested {
+        /// The requested identity.
         identity: String,
     },
-    /// It received a leaf that it had asked for at this simulated microsecond.
+    /// A client received a leaf from a server.
     LeafReceived {
-        /// The number of the datacenter that it asked.
+        /// The number of the datacenter that got the request.
         datacenter: usize,
-        /// The identity that it asked for.
+        /// The requested identity.
         identity: String,
-        /// The leaf.
+        /// The leaf certificate.
         certificate: Der,
-        /// When it asked.
+        /// When the request was sent, in simulated microseconds.
         asked_at: u64,
     },
-    /// An agent gave it a leaf that nobody had received before.
-    LeafOfAgent {
+    /// A client received a leaf from an agent, and no client had received that leaf before.
+    AgentLeafReceived {
         /// The number of the agent's datacenter.
         datacenter: usize,
-        /// The identity that it asked for.
+        /// The requested identity.
         identity: String,
-        /// The leaf.
+        /// The leaf certificate.
         certificate: Der,
     },
-    /// An agent gave it a good answer.
-    Served {
+    /// A client received a successful response from an agent.
+    AgentResponded {
         /// The number of the agent's datacenter.
         datacenter: usize,
         /// The agent's host.
         agent: String,
-        /// What it asked for.
+        /// A description of the requested resource.
         what: String,
-        /// The token that it showed, if that is one of those that are deleted.
+        /// The token that the client presented, if it is one that the workload deletes.
         token: Option<AccessorId>,
-        /// When it asked.
+        /// When the request was sent, in simulated microseconds.
         asked_at: u64,
     },
-    /// A server or an agent has answered whether a connection may be.
+    /// A server or an agent decided whether a connection is allowed.
     Authorized {
-        /// The number of its datacenter.
+        /// The number of the responder's datacenter.
         datacenter: usize,
-        /// Its host.
+        /// The responder's host.
         host: String,
-        /// What was asked.
+        /// The connection that the client asked about.
         question: ConnectionQuery,
-        /// The answer.
+        /// Whether the connection was allowed.
         is_allowed: bool,
-        /// Why, in its words.
+        /// The reason given in the response.
         reason: String,
-        /// When it was asked.
+        /// When the request was sent, in simulated microseconds.
         asked_at: u64,
     },
     /// A proxy relayed data to an upstream.
@@ -170,26 +170,26 @@ pub enum ClientEvent {
         /// When the data was sent, minus the time that a proxy may take to react to its agent.
         sent_at: u64,
     },
-    /// A blocking query about the intentions of a destination came back.
-    Woken {
+    /// A blocking query on a destination's intentions returned.
+    BlockingQueryReturned {
         /// The number of the server's datacenter.
         datacenter: usize,
         /// The server's host.
         host: String,
-        /// The destination.
+        /// The destination service.
         destination: String,
-        /// The index that it named.
+        /// The index in the request.
         after: u64,
-        /// The index of the answer.
+        /// The index in the response.
         index: u64,
     },
-    /// It learnt the secret of a token, in the secret's text form and as its bytes.
-    SecretLearnt {
-        /// What it is.
+    /// A client received a secret, such as a token's.
+    SecretReceived {
+        /// A description of the secret, for violation messages.
         what: String,
-        /// Its bytes.
+        /// The secret in binary form.
         bytes: Vec<u8>,
-        /// How it is written.
+        /// The secret in text form.
         text: String,
     },
     /// The client has chosen a token secret that it presents only to the primary.
@@ -198,24 +198,24 @@ pub enum ClientEvent {
     LoggedIn {
         /// The number of its datacenter.
         datacenter: usize,
-        /// The login.
+        /// The details of the login.
         login: Box<Login>,
     },
     /// A server has signed a JWT-SVID.
     JwtSigned {
-        /// The key that it names.
+        /// The key ID in the JWT's header.
         key: KeyId,
     },
-    /// Issuing was halted or resumed, and the operator has the answer.
+    /// The operator received the response to a request to halt or resume issuance.
     HaltAcknowledged {
-        /// In this datacenter.
+        /// The number of the datacenter.
         datacenter: usize,
-        /// Whether it is halted.
+        /// Whether issuance is now halted.
         is_halted: bool,
     },
-    /// The operator is about to ask for the end of a halt.
-    ResumeAsked {
-        /// In this datacenter.
+    /// The operator is about to request that issuance resumes.
+    ResumeRequested {
+        /// The number of the datacenter.
         datacenter: usize,
     },
     /// A verifier decided on a credential that the attacker presented.
@@ -237,44 +237,44 @@ pub enum ClientEvent {
 }
 
 impl ClientEvent {
-    /// The datacenter that it is about; `None`: all of them.
+    /// Returns the datacenter that the event concerns, or `None` if it concerns all datacenters.
     pub const fn datacenter(&self) -> Option<usize> {
         match self {
             Self::LeafReceived { datacenter, .. }
-            | Self::LeafOfAgent { datacenter, .. }
-            | Self::Served { datacenter, .. }
+            | Self::AgentLeafReceived { datacenter, .. }
+            | Self::AgentResponded { datacenter, .. }
             | Self::Authorized { datacenter, .. }
             | Self::UpstreamReached { datacenter, .. }
-            | Self::Woken { datacenter, .. }
+            | Self::BlockingQueryReturned { datacenter, .. }
             | Self::LoggedIn { datacenter, .. }
             | Self::HaltAcknowledged { datacenter, .. }
-            | Self::ResumeAsked { datacenter } => Some(*datacenter),
+            | Self::ResumeRequested { datacenter } => Some(*datacenter),
             Self::StolenCredentialChecked { .. } | Self::StatusRead { .. } => Some(PRIMARY),
-            Self::Answered { .. }
-            | Self::LeafAsked { .. }
-            | Self::SecretLearnt { .. }
+            Self::ResponseReceived { .. }
+            | Self::LeafRequested { .. }
+            | Self::SecretReceived { .. }
             | Self::PrimarySecretChosen(_)
             | Self::JwtSigned { .. } => None,
         }
     }
 
-    /// The secret of a token, in the form of a UUID.
+    /// Creates the event for a received token secret, which is normally a UUID.
     pub fn secret(what: &str, text: &str) -> Self {
         let bytes = uuid::Uuid::parse_str(text).map(|secret| secret.as_bytes().to_vec());
-        // Anything else would be found as its text alone.
+        // A secret that is not a UUID is searched for only in its text form.
         let bytes = bytes.unwrap_or_else(|_| text.as_bytes().to_vec());
-        Self::SecretLearnt { what: what.into(), bytes, text: text.into() }
+        Self::SecretReceived { what: what.into(), bytes, text: text.into() }
     }
 }
 
 /// Plaintext that one server sent to another over TLS and that may contain a private key.
 #[derive(Clone, Debug)]
 pub struct PeerTraffic {
-    /// The server's host.
+    /// The sending server's host.
     pub host: Arc<str>,
-    /// The port that it is said on, whoever opened the connection.
+    /// The listening port of the connection, regardless of which side opened it.
     pub port: Port,
-    /// What is said, after the end of what was said before.
+    /// The plaintext, prefixed with the tail of the previous write.
     pub bytes: Bytes,
 }
 
@@ -286,16 +286,16 @@ pub enum Observation {
     /// See [`InstalledSnapshot`].
     Installed(Box<InstalledSnapshot>),
     /// See [`ClientEvent`].
-    Told(ClientEvent),
+    Client(ClientEvent),
     /// See [`PeerTraffic`].
-    Said(PeerTraffic),
+    Peer(PeerTraffic),
 }
 
-/// The digest of an entry and of what it led to.
+/// Returns the digest of an entry's commands and their outcomes.
 pub fn digest_of(commands: &Entry, outcomes: &[Outcome]) -> [u8; DIGEST_BYTES] {
     let bytes = stored::encode(Kind::Commands, Schema::FIRST, &(commands, outcomes));
-    let hash = Sha256::digest(bytes.expect("an entry that was in a log has a stored form"));
-    *hash.first_chunk().expect("the digest is longer")
+    let hash = Sha256::digest(bytes.expect("an entry from the log can be encoded"));
+    *hash.first_chunk().expect("a SHA-256 digest is longer than DIGEST_BYTES")
 }
 
 /// An observer that reports the entries and snapshots that one server process applies.
@@ -303,16 +303,16 @@ pub struct Observer {
     host: Arc<str>,
     shared: Arc<RunContext>,
     last: Mutex<State>,
-    has_begun: AtomicBool,
+    has_started: AtomicBool,
 }
 
 impl Observer {
-    /// The observer of one process of a server.
+    /// Creates the observer for one server process.
     pub fn new(host: &str, shared: Arc<RunContext>) -> Self {
-        Self { host: host.into(), shared, last: Mutex::default(), has_begun: AtomicBool::new(false) }
+        Self { host: host.into(), shared, last: Mutex::default(), has_started: AtomicBool::new(false) }
     }
 
-    fn moves_to(&self, state: &State) -> State {
+    fn replace_state(&self, state: &State) -> State {
         std::mem::replace(&mut *self.last.lock().unwrap_or_else(PoisonError::into_inner), state.clone())
     }
 }
@@ -331,16 +331,16 @@ impl ApplyObserver for Observer {
             commands: Arc::new(commands.clone()),
             outcomes: outcomes.into(),
             digest,
-            before: self.moves_to(after),
+            before: self.replace_state(after),
             after: after.clone(),
         })));
     }
 
     fn installed(&self, index: u64, state: &State) {
-        let is_start = !self.has_begun.swap(true, Ordering::Relaxed);
-        let how = if is_start { "starts" } else { "goes on from a snapshot" };
+        let is_start = !self.has_started.swap(true, Ordering::Relaxed);
+        let how = if is_start { "starts" } else { "installs a snapshot" };
         self.shared.note(&self.host, Event::Applied, format!("{how} at {index}"));
-        self.moves_to(state);
+        self.replace_state(state);
         let (host, state) = (self.host.clone(), state.clone());
         self.shared.saw(Observation::Installed(Box::new(InstalledSnapshot { host, index, state, is_start })));
     }

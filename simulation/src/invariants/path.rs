@@ -8,49 +8,49 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::crypto::verifiers::once;
 
 /// The reason why no valid certificate path exists.
-pub(super) type Refusal = String;
+pub(super) type PathError = String;
 
-/// Validates `chain`, the leaf first, up to one of the anchors, at so many seconds after 1970.
-pub(super) fn validate(chain: &[&[u8]], anchors: &[&[u8]], now: i64) -> Result<(), Refusal> {
+/// Validates `chain` (leaf first) against the trust anchors at the Unix time `now`, in seconds.
+pub(super) fn validate(chain: &[&[u8]], anchors: &[&[u8]], now: i64) -> Result<(), PathError> {
     let chain = chain.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
     let anchors = anchors.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
-    let Some(top) = chain.last() else { return Err("there is no certificate".into()) };
-    let mut refusal = format!("no anchor is named {}", top.issuer());
-    // What comes after the one that an anchor has signed is for those who do not have that anchor: a bridge, for
-    // example.
-    for (place, last) in chain.iter().enumerate() {
+    let Some(top) = chain.last() else { return Err("the chain is empty".into()) };
+    let mut last_error = format!("no trust anchor has the subject {}", top.issuer());
+    // The path may end before the chain does. Later certificates, such as a cross-signed one, are for verifiers that
+    // lack this anchor.
+    for (position, last) in chain.iter().enumerate() {
         for anchor in anchors.iter().filter(|anchor| anchor.subject().as_raw() == last.issuer().as_raw()) {
-            let path: Vec<&X509Certificate<'_>> = chain[..=place].iter().chain(std::iter::once(anchor)).collect();
+            let path: Vec<&X509Certificate<'_>> = chain[..=position].iter().chain(std::iter::once(anchor)).collect();
             match validate_path(&path, now) {
                 Ok(()) => return Ok(()),
-                Err(error) => refusal = error,
+                Err(error) => last_error = error,
             }
         }
     }
-    Err(refusal)
+    Err(last_error)
 }
 
-fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Refusal> {
+fn parse(der: &[u8]) -> Result<X509Certificate<'_>, PathError> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) => Ok(certificate),
-        Ok((rest, _)) => Err(format!("{} bytes follow after a certificate", rest.len())),
+        Ok((rest, _)) => Err(format!("a certificate has {} trailing bytes", rest.len())),
         Err(error) => Err(format!("a certificate cannot be parsed: {error}")),
     }
 }
 
 /// `path` begins with the leaf and ends with the anchor.
-fn validate_path(path: &[&X509Certificate<'_>], now: i64) -> Result<(), Refusal> {
+fn validate_path(path: &[&X509Certificate<'_>], now: i64) -> Result<(), PathError> {
     for (depth, certificate) in path.iter().enumerate() {
         let name = certificate.subject();
         let (begin, end) =
             (certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp());
         if now < begin || now > end {
-            return Err(format!("{name} is valid from {begin} to {end}, it is {now}"));
+            return Err(format!("{name} is valid from {begin} to {end}, but the time is {now}"));
         }
         let known = ["2.5.29.15", "2.5.29.17", "2.5.29.19", "2.5.29.37"];
         let is_unknown = |id: String| !known.contains(&id.as_str());
         if certificate.extensions().iter().any(|it| it.critical && is_unknown(it.oid.to_id_string())) {
-            return Err(format!("{name} has a critical extension that is not known"));
+            return Err(format!("{name} has an unknown critical extension"));
         }
         let Some((inner, below)) = depth.checked_sub(1).map(|inner| (path[inner], &path[1..depth])) else {
             check_leaf(certificate)?;
@@ -65,8 +65,8 @@ fn validate_path(path: &[&X509Certificate<'_>], now: i64) -> Result<(), Refusal>
     Ok(())
 }
 
-/// X509-SVID section 4.4: a leaf serves at both ends of a connection.
-fn check_leaf(leaf: &X509Certificate<'_>) -> Result<(), Refusal> {
+/// X509-SVID section 4.4: a leaf must be usable for both client and server authentication.
+fn check_leaf(leaf: &X509Certificate<'_>) -> Result<(), PathError> {
     let is_ca = leaf.basic_constraints().ok().flatten().is_some_and(|it| it.value.ca);
     let signs = leaf.key_usage().ok().flatten().is_some_and(|it| it.value.key_cert_sign());
     if is_ca || signs {
@@ -76,25 +76,28 @@ fn check_leaf(leaf: &X509Certificate<'_>) -> Result<(), Refusal> {
     if purposes.is_some_and(|it| it.client_auth && it.server_auth) {
         return Ok(());
     }
-    Err("the leaf is not for both, clients and servers".into())
+    Err("the leaf lacks the clientAuth or serverAuth extended key usage".into())
 }
 
 /// `below` are the CAs between this one and the leaf; self-issued ones do not count (section 6.1.4, l).
-fn check_ca(certificate: &X509Certificate<'_>, below: &[&X509Certificate<'_>]) -> Result<(), Refusal> {
+fn check_ca(certificate: &X509Certificate<'_>, below: &[&X509Certificate<'_>]) -> Result<(), PathError> {
     let name = certificate.subject();
     let constraints = certificate.basic_constraints().ok().flatten().map(|it| it.value);
-    let Some(constraints) = constraints.filter(|it| it.ca) else { return Err(format!("{name} is no CA")) };
+    let Some(constraints) = constraints.filter(|it| it.ca) else { return Err(format!("{name} is not a CA")) };
     if !certificate.key_usage().ok().flatten().is_some_and(|it| it.value.key_cert_sign()) {
-        return Err(format!("{name} may not sign certificates"));
+        return Err(format!("{name} lacks the keyCertSign key usage"));
     }
     let count = below.iter().filter(|it| it.subject().as_raw() != it.issuer().as_raw()).count();
-    if constraints.path_len_constraint.is_some_and(|most| count > most as usize) {
-        return Err(format!("{name} has the path length {:?}, {count} CAs follow", constraints.path_len_constraint));
+    if constraints.path_len_constraint.is_some_and(|limit| count > limit as usize) {
+        return Err(format!(
+            "{name} has path length {:?}, but {count} CAs are below it",
+            constraints.path_len_constraint
+        ));
     }
     Ok(())
 }
 
-fn check_signature(certificate: &X509Certificate<'_>, signer: &X509Certificate<'_>) -> Result<(), Refusal> {
+fn check_signature(certificate: &X509Certificate<'_>, signer: &X509Certificate<'_>) -> Result<(), PathError> {
     let key = signer.public_key();
     let is_p384 = key.subject_public_key.data.len() == 97;
     let algorithm: &dyn signature::VerificationAlgorithm =
@@ -104,7 +107,7 @@ fn check_signature(certificate: &X509Certificate<'_>, signer: &X509Certificate<'
             ("1.3.101.112", _) => &signature::ED25519,
             ("2.16.840.1.101.3.4.3.18", _) => &signature::ML_DSA_65,
             ("1.2.840.113549.1.1.11", _) => &signature::RSA_PKCS1_2048_8192_SHA256,
-            (other, _) => return Err(format!("the signature algorithm {other} does not fit the signer's key")),
+            (other, _) => return Err(format!("the signature algorithm {other} does not match the signer's key")),
         };
     let oid = certificate.signature_algorithm.algorithm.as_bytes();
     let (message, signed) = (certificate.tbs_certificate.as_ref(), &*certificate.signature_value.data);
@@ -122,7 +125,7 @@ mod tests {
 
     use super::*;
 
-    /// A time in the life of every certificate that is made here.
+    /// A time at which all certificates in these tests are valid.
     const NOW: i64 = 1_767_225_600;
 
     type Authority = CertifiedIssuer<'static, KeyPair>;
@@ -156,21 +159,21 @@ mod tests {
     }
 
     #[test]
-    fn a_leaf_that_is_not_for_both_ends_of_a_connection_is_refused() {
+    fn rejects_a_leaf_without_both_client_and_server_auth() {
         let root = root(BasicConstraints::Unconstrained);
         let leaf = leaf_for(&root, &[ExtendedKeyUsagePurpose::ClientAuth]);
         validate(&[&leaf], &[root.der()], NOW).unwrap_err();
     }
 
     #[test]
-    fn a_leaf_under_an_issuer_under_a_root_is_good() {
+    fn accepts_a_leaf_under_an_issuer_under_a_root() {
         let root = root(BasicConstraints::Constrained(1));
         let issuer = below(&root, "issuer", BasicConstraints::Constrained(0));
         validate(&[&leaf(&issuer), issuer.der()], &[root.der()], NOW).unwrap();
     }
 
     #[test]
-    fn path_lengths_count_those_of_the_anchor_too() {
+    fn enforces_path_lengths_including_the_anchors() {
         let short = root(BasicConstraints::Constrained(0));
         let issuer = below(&short, "issuer", BasicConstraints::Constrained(0));
         validate(&[&leaf(&issuer), issuer.der()], &[short.der()], NOW).unwrap_err();
@@ -181,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn another_root_of_the_same_name_and_another_time_are_refused() {
+    fn rejects_another_root_of_the_same_name_and_a_time_outside_validity() {
         let (one, other) = (root(BasicConstraints::Unconstrained), root(BasicConstraints::Unconstrained));
         let leaf = leaf(&one);
         validate(&[&leaf], &[one.der()], NOW).unwrap();

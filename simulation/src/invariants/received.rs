@@ -21,20 +21,21 @@ use crate::{
     world::shared::RunContext,
 };
 
-/// Examines a leaf at the moment when a client receives it. `asked`: the true time when it was asked for.
-pub fn examine(
+/// Validates a leaf when a client receives it. `requested_at` is the true time of the request.
+pub fn validate_received_leaf(
     shared: &RunContext,
     leaf: &Leaf,
     identity: &Identity,
     key: &PublicKey,
-    answer: &ApiResponse,
-    asked: Timestamp,
+    response: &ApiResponse,
+    requested_at: Timestamp,
 ) {
-    let facts = CertificateFacts::read(leaf.certificate.as_bytes()).expect("it was read before");
-    if let Some(text) = differs(&facts, identity, key) {
+    let facts =
+        CertificateFacts::read(leaf.certificate.as_bytes()).expect("the client has already parsed the certificate");
+    if let Some(text) = find_mismatch(&facts, identity, key) {
         shared.violate("exactly_one_identity", text);
     }
-    let json = answer.json();
+    let json = response.json();
     for field in ["CertPEM", "ChainPEM", "RootsPEM"] {
         if !json[field].as_str().is_some_and(|text| text.ends_with("-----\n")) {
             shared.violate("served_chain_minimal", format!("{field} of {identity} does not end in a newline"));
@@ -42,65 +43,67 @@ pub fn examine(
     }
     let roots = pem::decode_certificates(json["RootsPEM"].as_str().unwrap_or_default()).unwrap_or_default();
     if leaf.chain.iter().any(|der| roots.contains(der)) {
-        shared.violate("served_chain_minimal", format!("a root is served with the leaf of {identity}"));
+        shared.violate("served_chain_minimal", format!("the chain served for {identity} includes a root"));
     }
     let anchors: Vec<&[u8]> = roots.iter().map(|root| root.as_bytes()).collect();
     let intermediates: Vec<&[u8]> = leaf.chain.iter().map(|der| der.as_bytes()).collect();
-    // A world that slept while the answer was on its way: the leaf has perhaps ended since.
+    // If the simulation was suspended while the response was in flight, the leaf may have expired since.
     let now = shared.clock.now();
-    let now = if now.since(asked) > ANSWER_WITHIN * 2 { asked } else { now };
-    // Of two clocks the earlier one counts: a leader that reaches no third one issues in the past, where the leaf is
-    // good.
+    let now = if now.since(requested_at) > ANSWER_WITHIN * 2 { requested_at } else { now };
+    // With only two clocks to compare, a leader uses the earlier one. It may then issue a leaf that has already
+    // expired, so validate the leaf at its expiry.
     let now = if was_any_clock_behind(shared) { now.min(leaf.not_after) } else { now };
-    // By clocks that are wrong alike it is another time. A root that was made then is good from there on, as `status`
-    // says.
+    // Clocks that share the same error agree on a wrong time. A root that was created then is valid only from that
+    // time, which `status` reports.
     let begins = |der: &&[u8]| CertificateFacts::read(der).map_or(now, |facts| facts.not_before);
     let latest_root = anchors.iter().map(begins).max().unwrap_or(now);
-    let is_another_time = shared.were_clocks_wrong() || latest_root > now;
-    let now = if is_another_time { now.max(facts.not_before).min(leaf.not_after) } else { now };
+    let is_skewed = shared.were_clocks_wrong() || latest_root > now;
+    let now = if is_skewed { now.max(facts.not_before).min(leaf.not_after) } else { now };
     if let Err(error) = verify_twice(leaf.certificate.as_bytes(), &intermediates, &anchors, now) {
-        let text = format!("the leaf of {identity} just received: {error}");
-        shared.violate(rotation::every_live_leaf_verifies::NAME, text);
+        let text = format!("the leaf for {identity} does not verify against the roots served with it: {error}");
+        shared.violate(every_live_leaf_verifies::NAME, text);
     }
-    nests(shared, &facts, leaf);
+    check_chain_nesting(shared, &facts, leaf);
 }
 
-/// An answer that is on its way may come from before a clock was set right.
+/// Includes recently corrected clocks, because a response in flight may predate the correction.
 fn was_any_clock_behind(shared: &RunContext) -> bool {
     shared.servers.values().any(|server| server.belongs() && server.clock.was_far_behind(ANSWER_WITHIN * 2))
 }
 
-/// What a leaf has that was not asked for, or lacks.
-pub fn differs(facts: &CertificateFacts, identity: &Identity, key: &PublicKey) -> Option<String> {
-    let is_both = [Purpose::ClientAuth, Purpose::ServerAuth].iter().all(|it| facts.purposes.contains(it));
-    // Which DNS names it may have, `dns_names_exclusive` says.
+/// Describes how a leaf differs from the request or from the leaf profile, if it does.
+pub fn find_mismatch(facts: &CertificateFacts, identity: &Identity, key: &PublicKey) -> Option<String> {
+    let has_both_purposes = [Purpose::ClientAuth, Purpose::ServerAuth].iter().all(|it| facts.purposes.contains(it));
+    // DNS names are checked by `dns_names_exclusive`.
     let what = if facts.uris != [identity.to_string()] || !facts.ip_addresses.is_empty() {
-        format!("the names {:?} {:?}", facts.uris, facts.dns_names)
+        format!("the URIs {:?}, DNS names {:?} and IP addresses {:?}", facts.uris, facts.dns_names, facts.ip_addresses)
     } else if facts.public_key != *key {
-        "another key than the request's".into()
-    } else if facts.is_ca || facts.key_usages != Some(KeyUsages::DIGITAL_SIGNATURE) || !is_both {
-        format!("the CA bit {}, the usages {:?} and the purposes {:?}", facts.is_ca, facts.key_usages, facts.purposes)
+        "a different public key than the request".into()
+    } else if facts.is_ca || facts.key_usages != Some(KeyUsages::DIGITAL_SIGNATURE) || !has_both_purposes {
+        format!("CA={}, key usages {:?} and extended key usages {:?}", facts.is_ca, facts.key_usages, facts.purposes)
     } else if !facts.has_empty_subject() {
-        "a subject".into()
+        "a non-empty subject".into()
     } else {
         return None;
     };
-    Some(format!("{identity} was asked for, the leaf has {what}"))
+    Some(format!("expected a standard leaf for only {identity}, but the leaf has {what}"))
 }
 
-/// Finds a chain whose parts do not follow each other, or whose lives do not nest.
-pub fn nests(shared: &RunContext, facts: &CertificateFacts, leaf: &Leaf) {
+/// Checks that each certificate in a chain is issued by the next one, and is valid only within that one's validity.
+pub fn check_chain_nesting(shared: &RunContext, facts: &CertificateFacts, leaf: &Leaf) {
     let mut inner = facts.clone();
     for outer in leaf.chain.iter().filter_map(|der| CertificateFacts::read(der.as_bytes()).ok()) {
         if inner.issuer != outer.subject || inner.authority_key_id != outer.key_id {
-            let text =
-                format!("{:?} does not follow {:?} in the chain of {}", outer.key_id, inner.key_id, leaf.identity);
+            let text = format!(
+                "in the chain for {}, certificate {:?} is followed by {:?}, which is not its issuer",
+                leaf.identity, inner.key_id, outer.key_id
+            );
             return shared.violate("served_chain_minimal", text);
         }
-        let begins_early = inner.not_before < outer.not_before && !is_earliest_bridge(shared, &outer);
+        let begins_early = inner.not_before < outer.not_before && !is_earliest_cross_cert(shared, &outer);
         if inner.not_after > outer.not_after || begins_early {
             let text = format!(
-                "{} .. {} is not within {} .. {}",
+                "a certificate is valid from {} to {}, expected within its issuer's validity from {} to {}",
                 inner.not_before, inner.not_after, outer.not_before, outer.not_after
             );
             shared.violate("validity_nests", text);
@@ -109,9 +112,10 @@ pub fn nests(shared: &RunContext, facts: &CertificateFacts, leaf: &Leaf) {
     }
 }
 
-/// Whether it is a bridge that begins with the root that signed it, and so cannot begin earlier. The new root and its
-/// issuers can, by a clock that was behind; no path to the former root is valid then, whatever they say.
-fn is_earliest_bridge(shared: &RunContext, facts: &CertificateFacts) -> bool {
+/// Returns whether this is a cross-signed certificate with the same `notBefore` as the root that signed it, so that it
+/// cannot start earlier. The new root and its issuers can start earlier if a clock was behind. That is harmless,
+/// because no path to the old root is valid at that time anyway.
+fn is_earliest_cross_cert(shared: &RunContext, facts: &CertificateFacts) -> bool {
     let begin_of = |root: Option<KeyId>| shared.book().generations.begin_of(&root?);
     begin_of(facts.key_id).is_some() && begin_of(facts.authority_key_id) == Some(facts.not_before)
 }
@@ -122,9 +126,9 @@ mod tests {
     use crate::invariants::{observations::ClientEvent, testing};
 
     #[test]
-    fn a_leaf_with_a_subject_another_name_or_another_key_is_found() {
+    fn detects_a_leaf_with_a_subject_an_extra_uri_or_the_ca_flag() {
         let ClientEvent::LeafReceived { certificate, identity, .. } = testing::received(0) else {
-            panic!("it is a leaf")
+            panic!("expected a LeafReceived event")
         };
         let facts = CertificateFacts::read(certificate.as_bytes()).unwrap();
         let good = CertificateFacts {
@@ -134,11 +138,11 @@ mod tests {
             ..facts.clone()
         };
         let identity = Identity::Spiffe(identity.parse().unwrap());
-        assert_eq!(differs(&good, &identity, &facts.public_key), None);
-        assert!(differs(&facts, &identity, &facts.public_key).is_some());
+        assert_eq!(find_mismatch(&good, &identity, &facts.public_key), None);
+        assert!(find_mismatch(&facts, &identity, &facts.public_key).is_some());
         let two = CertificateFacts { uris: [good.uris.clone(), good.uris.clone()].concat(), ..good.clone() };
-        assert!(differs(&two, &identity, &facts.public_key).is_some());
+        assert!(find_mismatch(&two, &identity, &facts.public_key).is_some());
         let ca = CertificateFacts { is_ca: true, ..good };
-        assert!(differs(&ca, &identity, &facts.public_key).is_some());
+        assert!(find_mismatch(&ca, &identity, &facts.public_key).is_some());
     }
 }

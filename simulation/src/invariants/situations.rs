@@ -33,16 +33,16 @@ pub(super) struct CoverageObserver {
     failed_disks: BTreeSet<String>,
     deleted: BTreeSet<AccessorId>,
     membership: Option<MembershipId>,
-    /// Servers that had an issuer once.
+    /// The servers that have ever had an issuer.
     had_issuer: BTreeSet<NodeId>,
-    /// Who was seen to lead first while the rotation under way was.
+    /// The first leader that was observed during the current rotation.
     rotation_leader: Option<u64>,
 }
 
 impl Invariant for CoverageObserver {
-    fn disk(&mut self, scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
+    fn on_disk_event(&mut self, context: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         match event {
-            DiskEvent::Purged { .. } => scene.shared.mark(CoveragePoint::Purged),
+            DiskEvent::Purged { .. } => context.shared.mark(CoveragePoint::Purged),
             DiskEvent::FaultInjected { what: DiskFault::SyncError | DiskFault::WriteError } => {
                 self.failed_disks.insert(host.to_owned());
             }
@@ -51,112 +51,118 @@ impl Invariant for CoverageObserver {
         }
     }
 
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let of_roots = WatchKey::Roots(Ca::Mesh);
         if applied.before.modified(&of_roots) != applied.after.modified(&of_roots) {
-            scene.shared.book().generations.note(scene.datacenter, &applied.before, &applied.after);
+            context.shared.book().generations.note(context.datacenter, &applied.before, &applied.after);
         }
-        if scene.datacenter != PRIMARY {
+        if context.datacenter != PRIMARY {
             let new = applied.after.issuers().filter(|issuer| applied.before.issuer(&issuer.id).is_none());
-            scene.shared.book().issuers_came_at.extend(new.map(|issuer| (issuer.id, scene.shared.clock.now())));
+            context.shared.book().issuers_came_at.extend(new.map(|issuer| (issuer.id, context.shared.clock.now())));
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
-            self.look_at(scene, &proposal.command, outcome, applied);
+            self.observe_command(context, &proposal.command, outcome, applied);
         }
     }
 
-    fn installed(&mut self, scene: &InvariantContext<'_>, installed: &InstalledSnapshot) {
+    fn on_snapshot_install(&mut self, context: &InvariantContext<'_>, installed: &InstalledSnapshot) {
         if installed.state.acl().policies().map(|policy| policy.source.len()).sum::<usize>() > ENVELOPE_BYTES {
-            scene.shared.mark(CoveragePoint::LargeSnapshotRead);
+            context.shared.mark(CoveragePoint::LargeSnapshotRead);
         }
         if !installed.is_start {
-            scene.shared.mark(CoveragePoint::SnapshotInstalled);
+            context.shared.mark(CoveragePoint::SnapshotInstalled);
         }
     }
 
-    fn looked(&mut self, scene: &InvariantContext<'_>, _host: &str, view: &ServerView) {
+    fn on_server_view(&mut self, context: &InvariantContext<'_>, _host: &str, view: &ServerView) {
         if view.membership > self.membership {
-            // The voters that the world knows are still those before this change.
-            let voters = scene.shared.voters(scene.datacenter);
-            let running = voters.iter().filter(|host| scene.shared.servers[*host].context().is_some()).count();
+            // The run context still has the voters from before this change.
+            let voters = context.shared.voters(context.datacenter);
+            let running = voters.iter().filter(|host| context.shared.servers[*host].context().is_some()).count();
             if running < voters.len() && running == voters.len() / 2 + 1 {
-                scene.shared.mark(CoveragePoint::MembershipAtTheEdge);
+                context.shared.mark(CoveragePoint::MembershipAtTheEdge);
             }
             self.membership = view.membership;
         }
-        if !view.leads() {
+        if !view.is_leader() {
             return;
         }
         if view.state.rotation().is_some() {
             if *self.rotation_leader.get_or_insert(view.node) != view.node {
-                scene.shared.mark(CoveragePoint::LeaderChangedInRotation);
+                context.shared.mark(CoveragePoint::LeaderChangedInRotation);
             }
         } else {
             self.rotation_leader = None;
         }
         if *self.first_leader.get_or_insert(view.node) != view.node {
-            scene.shared.mark(CoveragePoint::LeaderChanged);
+            context.shared.mark(CoveragePoint::LeaderChanged);
         }
-        if scene.views.values().filter(|other| other.leads()).count() > 1 {
-            scene.shared.mark(CoveragePoint::TwoLeaders);
+        if context.views.values().filter(|other| other.is_leader()).count() > 1 {
+            context.shared.mark(CoveragePoint::TwoLeaders);
         }
     }
 
-    fn stepped(&mut self, scene: &InvariantContext<'_>) {
+    fn on_step_end(&mut self, context: &InvariantContext<'_>) {
         self.failed_disks.retain(|host| {
-            let has_ended = matches!(scene.shared.servers[host].phase(), Phase::Fatal(_));
-            if has_ended {
-                scene.shared.mark(CoveragePoint::FlushErrorEnds);
+            let has_exited = matches!(context.shared.servers[host].phase(), Phase::Fatal(_));
+            if has_exited {
+                context.shared.mark(CoveragePoint::FlushErrorEnds);
             }
-            !has_ended
+            !has_exited
         });
     }
 }
 
 impl CoverageObserver {
-    fn look_at(&mut self, scene: &InvariantContext<'_>, command: &Command, outcome: &Outcome, applied: &AppliedEntry) {
+    fn observe_command(
+        &mut self,
+        context: &InvariantContext<'_>,
+        command: &Command,
+        outcome: &Outcome,
+        applied: &AppliedEntry,
+    ) {
         let before = &applied.before;
         match (command, outcome) {
             (Command::RevokeRoot { .. }, Outcome::Done) => {
-                scene.shared.book().generations.note_revocation(before, &applied.after);
+                context.shared.book().generations.note_revocation(before, &applied.after);
             }
             (Command::RecordServerCertificate { node, .. }, Outcome::Done) => {
                 let Some(former) = before.member(*node).and_then(|member| member.certificate.as_ref()) else { return };
-                scene.shared.mark(CoveragePoint::ServerCertificateRenewed);
+                context.shared.mark(CoveragePoint::ServerCertificateRenewed);
                 if former.not_after < applied.after.now() {
-                    scene.shared.mark(CoveragePoint::SleptPastCertificates);
+                    context.shared.mark(CoveragePoint::SleptPastCertificates);
                 }
             }
             (Command::RecordIssuer(signed), Outcome::Done) => {
                 if before.issuers().any(|issuer| issuer.node == signed.node && issuer.phase == IssuerPhase::Live) {
-                    scene.shared.mark(CoveragePoint::IssuerRenewed);
-                } else if self.had_issuer.contains(&signed.node) && scene.datacenter != PRIMARY {
-                    scene.shared.mark(CoveragePoint::IssuerAfterOutage);
+                    context.shared.mark(CoveragePoint::IssuerRenewed);
+                } else if self.had_issuer.contains(&signed.node) && context.datacenter != PRIMARY {
+                    context.shared.mark(CoveragePoint::IssuerAfterOutage);
                 }
                 self.had_issuer.insert(signed.node);
             }
             (Command::FinishRotation { .. }, Outcome::Done) => {
                 self.rotation_leader = None;
-                scene.shared.mark(CoveragePoint::RootRotated);
+                context.shared.mark(CoveragePoint::RootRotated);
                 if before.roots(Ca::Mesh).active().is_some_and(|root| root.made.key_kind.is_post_quantum()) {
-                    scene.shared.mark(CoveragePoint::RotatedToMlDsa);
+                    context.shared.mark(CoveragePoint::RotatedToMlDsa);
                 }
                 if let Some(rotation) = before.rotation()
                     && provider(before, Some(rotation.former)) != provider(before, rotation.root)
                 {
-                    scene.shared.mark(CoveragePoint::ProviderChanged);
+                    context.shared.mark(CoveragePoint::ProviderChanged);
                 }
                 if before.rotation().is_some_and(|it| !it.is_cross_signed && it.cause == RotationCause::Operator) {
-                    scene.shared.mark(CoveragePoint::RotatedWithoutBridge);
+                    context.shared.mark(CoveragePoint::RotatedWithoutBridge);
                 }
             }
             (Command::StartRotation(_), Outcome::Rejected(Rejection::AlreadyExists { .. })) => {
-                scene.shared.mark(CoveragePoint::SecondRotationRefused);
+                context.shared.mark(CoveragePoint::SecondRotationRefused);
             }
-            (Command::FollowActivation { .. }, Outcome::Done) => scene.shared.mark(CoveragePoint::ActivationFollowed),
-            (Command::PruneServerRoot { .. }, Outcome::Done) => scene.shared.mark(CoveragePoint::ServerCaRotated),
-            (Command::PruneRoot { .. }, Outcome::Done) => scene.shared.mark(CoveragePoint::RootPruned),
-            (Command::RollBack { .. }, Outcome::Done) => scene.shared.mark(match applied.after.rotation() {
+            (Command::FollowActivation { .. }, Outcome::Done) => context.shared.mark(CoveragePoint::ActivationFollowed),
+            (Command::PruneServerRoot { .. }, Outcome::Done) => context.shared.mark(CoveragePoint::ServerCaRotated),
+            (Command::PruneRoot { .. }, Outcome::Done) => context.shared.mark(CoveragePoint::RootPruned),
+            (Command::RollBack { .. }, Outcome::Done) => context.shared.mark(match applied.after.rotation() {
                 Some(_) => CoveragePoint::RotationRolledBack,
                 None => CoveragePoint::RotationAbandoned,
             }),
@@ -165,14 +171,14 @@ impl CoverageObserver {
                 Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
                 Outcome::Rejected(Rejection::GrantRefused { .. }),
             ) if matches!(&*issuance.grant, Grant::Token(accessor) if self.deleted.contains(accessor)) => {
-                scene.shared.mark(CoveragePoint::TokenDeletedInFlight);
+                context.shared.mark(CoveragePoint::TokenDeletedInFlight);
             }
             _ => {}
         }
     }
 }
 
-/// Who keeps the key of a root.
+/// Returns the CA provider that holds a root's key.
 fn provider(state: &State, root: Option<KeyId>) -> Option<&str> {
     root.and_then(|root| state.roots(Ca::Mesh).find(&root)).map(|root| &*root.made.provider)
 }
@@ -183,11 +189,14 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, leader};
 
     #[test]
-    fn a_second_leader_and_two_at_a_time_are_marked() {
-        let (mut trial, mut situations) = (InvariantFixture::new(), CoverageObserver::default());
-        trial.look(&mut situations, "a", leader(1, 1, 1));
-        assert!(trial.shared.marks.all().is_empty());
-        trial.look(&mut situations, "b", leader(2, 2, 1));
-        assert_eq!(trial.shared.marks.all(), BTreeSet::from([CoveragePoint::LeaderChanged, CoveragePoint::TwoLeaders]));
+    fn a_leader_change_and_two_concurrent_leaders_are_coverage_points() {
+        let (mut fixture, mut observer) = (InvariantFixture::new(), CoverageObserver::default());
+        fixture.send_view(&mut observer, "a", leader(1, 1, 1));
+        assert!(fixture.shared.marks.all().is_empty());
+        fixture.send_view(&mut observer, "b", leader(2, 2, 1));
+        assert_eq!(
+            fixture.shared.marks.all(),
+            BTreeSet::from([CoveragePoint::LeaderChanged, CoveragePoint::TwoLeaders])
+        );
     }
 }

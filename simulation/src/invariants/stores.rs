@@ -18,9 +18,9 @@ use crate::disk::{Disk, DiskEvent, DiskFault, DiskView};
 /// wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaderTerm {
-    /// The term.
+    /// The Raft term.
     pub term: u64,
-    /// The leader.
+    /// The leader's node ID.
     pub leader: u64,
 }
 
@@ -36,16 +36,16 @@ pub type Voters = Arc<Vec<BTreeSet<u64>>>;
 /// A summary of one entry in a server's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoggedEntry {
-    /// Under whom it was appended.
-    pub reign: LeaderTerm,
-    /// The checksum of all of it.
+    /// The term and leader that created the entry.
+    pub leader_term: LeaderTerm,
+    /// The checksum of the encoded entry.
     pub checksum: u32,
-    /// The voters from here on, if it sets them.
+    /// The new voter sets, if this is a membership entry.
     pub voters: Option<Voters>,
 }
 
 impl LoggedEntry {
-    /// The entry in these bytes, unless they are damaged or lie in another's place.
+    /// Decodes an entry. Returns `None` if the bytes are corrupt or belong to a different index.
     pub fn read(index: u64, bytes: &[u8]) -> Option<Self> {
         let entry: LogEntry =
             stored::decode(Kind::LogEntry, bytes).ok().filter(|entry: &LogEntry| entry.id.index == index)?;
@@ -53,7 +53,7 @@ impl LoggedEntry {
             Payload::Membership(membership) => Some(voters_of(membership)),
             Payload::Blank | Payload::Commands(_) => None,
         };
-        Some(Self { reign: entry.id.into(), checksum: crc32c::crc32c(bytes), voters })
+        Some(Self { leader_term: entry.id.into(), checksum: crc32c::crc32c(bytes), voters })
     }
 }
 
@@ -64,18 +64,18 @@ fn voters_of(membership: Membership) -> Voters {
 /// The entries and vote that a server has acknowledged to other servers and therefore must not lose.
 #[derive(Clone, Debug, Default)]
 pub struct AcknowledgedState {
-    /// The entries.
+    /// The term and leader of each synced entry, by log index.
     pub entries: BTreeMap<u64, LeaderTerm>,
-    /// The last entry that a snapshot or a purge stands for.
+    /// The highest index that a snapshot or a purge covers.
     pub through: Option<u64>,
-    /// Its last vote.
+    /// The server's last durable vote.
     pub vote: Option<Vote>,
 }
 
 impl AcknowledgedState {
-    /// Whether the server has the entry of this index and reign durably, or a snapshot with it.
-    pub fn holds(&self, index: u64, reign: LeaderTerm) -> bool {
-        self.through >= Some(index) || self.entries.get(&index) == Some(&reign)
+    /// Returns whether the server has durably stored this entry, or a snapshot that covers its index.
+    pub fn holds(&self, index: u64, leader_term: LeaderTerm) -> bool {
+        self.through >= Some(index) || self.entries.get(&index) == Some(&leader_term)
     }
 }
 
@@ -90,35 +90,35 @@ enum UnsyncedChange {
 /// A model of the Raft log on one disk.
 #[derive(Clone, Debug, Default)]
 pub struct LogModel {
-    /// The server that it belongs to.
+    /// The node ID of the server that owns the log.
     pub node: Option<u64>,
-    /// What is written.
+    /// The written entries, whether synced or not, by log index.
     pub entries: BTreeMap<u64, LoggedEntry>,
-    /// The last entry that was deleted from the front.
+    /// The last entry that was purged from the start of the log.
     pub purged: Option<(u64, LeaderTerm)>,
     /// The last entry of the newest snapshot, with the voters at that point.
     pub snapshot: Option<(u64, Voters)>,
-    /// A fault has damaged it: nothing is expected of it any more.
+    /// Whether a fault has corrupted the disk. Most checks skip a damaged log.
     pub is_damaged: bool,
     pending: Vec<UnsyncedChange>,
-    /// What the next sync makes durable is everything that is there.
+    /// Whether the model was reloaded from the disk, so that the next sync acknowledges all entries.
     syncs_all: bool,
 }
 
 impl LogModel {
-    /// The reign of an entry, as far as the log has it.
-    pub fn reign(&self, index: u64) -> Option<LeaderTerm> {
-        let purged = self.purged.filter(|(purged, _)| *purged == index).map(|(_, reign)| reign);
-        self.entries.get(&index).map(|entry| entry.reign).or(purged)
+    /// Returns the term and leader of the entry at `index`, if the log has it.
+    pub fn leader_term(&self, index: u64) -> Option<LeaderTerm> {
+        let purged = self.purged.filter(|(purged, _)| *purged == index).map(|(_, leader_term)| leader_term);
+        self.entries.get(&index).map(|entry| entry.leader_term).or(purged)
     }
 
-    /// The last entry that is written, or stands in a snapshot.
+    /// Returns the highest index that is written, purged or covered by a snapshot.
     pub fn last(&self) -> Option<u64> {
         let last = self.entries.keys().next_back().copied();
         last.max(self.purged.map(|(index, _)| index)).max(self.snapshot.as_ref().map(|(index, _)| *index))
     }
 
-    /// The memberships in the log, the newest first, down to the one of the snapshot.
+    /// Returns the memberships in the log, newest first, followed by the snapshot's membership.
     pub fn memberships(&self) -> impl Iterator<Item = &Voters> {
         let logged = self.entries.values().rev().filter_map(|entry| entry.voters.as_ref());
         logged.chain(self.snapshot.iter().map(|(_, voters)| voters))
@@ -149,32 +149,32 @@ impl LogModel {
 #[derive(Clone, Debug, Default)]
 pub struct LogModels {
     by_host: BTreeMap<String, LogModel>,
-    promises: BTreeMap<u64, AcknowledgedState>,
+    acknowledged: BTreeMap<u64, AcknowledgedState>,
 }
 
 impl LogModels {
-    /// The store on a host's disk.
+    /// Returns the model of the log on a host's disk.
     pub fn for_host(&self, host: &str) -> Option<&LogModel> {
         self.by_host.get(host)
     }
 
-    /// Every store by its host.
+    /// Returns every host with the model of its log.
     pub fn all(&self) -> impl Iterator<Item = (&String, &LogModel)> {
         self.by_host.iter()
     }
 
-    /// What a server has promised, whether it still runs or not.
-    pub fn promise(&self, node: u64) -> Option<&AcknowledgedState> {
-        self.promises.get(&node)
+    /// Returns the entries and vote that a server has acknowledged, even if it no longer runs.
+    pub fn acknowledged(&self, node: u64) -> Option<&AcknowledgedState> {
+        self.acknowledged.get(&node)
     }
 
-    /// Follows one event. `disk` is read as a whole where the event does not say what is there after it.
+    /// Updates the model with a disk event. Reloads it from `disk` if the event does not describe the new contents.
     pub fn follow(&mut self, host: &str, event: &DiskEvent, disk: Option<&Disk>) {
         let store = self.by_host.entry(host.to_owned()).or_default();
         match event {
             DiskEvent::Appended { index, bytes } => {
                 if let Some(entry) = LoggedEntry::read(*index, bytes) {
-                    store.pending.push(UnsyncedChange::Entry(*index, entry.reign));
+                    store.pending.push(UnsyncedChange::Entry(*index, entry.leader_term));
                     store.entries.insert(*index, entry);
                 }
             }
@@ -185,7 +185,7 @@ impl LogModels {
             }
             DiskEvent::Put { slot: Slot::Purged, bytes } => store.purged = read_purged(bytes),
             DiskEvent::Synced => self.sync(host),
-            // A process that was told of a failure promises nothing with it.
+            // A write that returned an error to the process acknowledges nothing.
             DiskEvent::FileReplaced { area, name, bytes, is_told: true } if area == "snapshots" => {
                 self.replace(host, name, bytes);
             }
@@ -204,18 +204,18 @@ impl LogModels {
         let Some(store) = self.by_host.get_mut(host) else { return };
         let pending = std::mem::take(&mut store.pending);
         let Some(node) = store.node else { return };
-        let promise = self.promises.entry(node).or_default();
+        let acknowledged = self.acknowledged.entry(node).or_default();
         if std::mem::take(&mut store.syncs_all) && !store.is_damaged {
-            promise.entries = store.entries.iter().map(|(index, entry)| (*index, entry.reign)).collect();
-            promise.through = promise.through.max(store.purged.map(|(index, _)| index));
+            acknowledged.entries = store.entries.iter().map(|(index, entry)| (*index, entry.leader_term)).collect();
+            acknowledged.through = acknowledged.through.max(store.purged.map(|(index, _)| index));
         }
         for change in pending {
             match change {
-                UnsyncedChange::Entry(index, reign) => drop(promise.entries.insert(index, reign)),
-                UnsyncedChange::After(last) => drop(promise.entries.split_off(&last.map_or(0, |last| last + 1))),
+                UnsyncedChange::Entry(index, leader_term) => drop(acknowledged.entries.insert(index, leader_term)),
+                UnsyncedChange::After(last) => drop(acknowledged.entries.split_off(&last.map_or(0, |last| last + 1))),
                 UnsyncedChange::Purge(last) => {
-                    promise.entries = promise.entries.split_off(&(last + 1));
-                    promise.through = promise.through.max(Some(last));
+                    acknowledged.entries = acknowledged.entries.split_off(&(last + 1));
+                    acknowledged.through = acknowledged.through.max(Some(last));
                 }
             }
         }
@@ -223,16 +223,16 @@ impl LogModels {
 
     fn replace(&mut self, host: &str, name: &str, bytes: &[u8]) {
         let Some(store) = self.by_host.get_mut(host) else { return };
-        let promise = store.node.map(|node| self.promises.entry(node).or_default());
+        let acknowledged = store.node.map(|node| self.acknowledged.entry(node).or_default());
         if name == "high-water" {
             let file: Option<HighWater> = stored::decode(Kind::HighWater, bytes).ok();
-            if let (Some(promise), Some(file)) = (promise, file) {
-                promise.vote = file.vote;
+            if let (Some(acknowledged), Some(file)) = (acknowledged, file) {
+                acknowledged.vote = file.vote;
             }
         } else if let Some((index, voters)) = read_snapshot(bytes) {
             store.snapshot = Some((index, voters)).max(store.snapshot.take());
-            if let Some(promise) = promise {
-                promise.through = promise.through.max(Some(index));
+            if let Some(acknowledged) = acknowledged {
+                acknowledged.through = acknowledged.through.max(Some(index));
             }
         }
     }
@@ -249,7 +249,7 @@ fn read_snapshot(bytes: &[u8]) -> Option<(u64, Voters)> {
     Some((head.last?.index, voters_of(head.membership)))
 }
 
-/// Whether the fault changes what is on the disk, rather than what an operation answers.
+/// Returns whether the fault corrupts stored data, as opposed to changing the result of an operation.
 pub fn is_damage(fault: DiskFault) -> bool {
     match fault {
         DiskFault::SyncError
@@ -278,31 +278,31 @@ mod tests {
     use crate::invariants::testing::{append, identity};
 
     #[test]
-    fn an_entry_is_promised_when_it_is_synced_and_no_longer_when_it_is_cut() {
+    fn an_entry_is_acknowledged_from_its_sync_until_its_truncation_is_synced() {
         let mut stores = LogModels::default();
-        let reign = LeaderTerm { term: 2, leader: 1 };
-        for event in [identity(1), append(0, reign, 0), append(1, reign, 1)] {
+        let leader_term = LeaderTerm { term: 2, leader: 1 };
+        for event in [identity(1), append(0, leader_term, 0), append(1, leader_term, 1)] {
             stores.follow("a", &event, None);
         }
-        assert!(stores.promise(1).is_none());
+        assert!(stores.acknowledged(1).is_none());
         stores.follow("a", &DiskEvent::Synced, None);
-        assert!(stores.promise(1).unwrap().holds(1, reign));
-        assert!(!stores.promise(1).unwrap().holds(1, LeaderTerm { term: 3, leader: 1 }));
+        assert!(stores.acknowledged(1).unwrap().holds(1, leader_term));
+        assert!(!stores.acknowledged(1).unwrap().holds(1, LeaderTerm { term: 3, leader: 1 }));
         stores.follow("a", &DiskEvent::TruncatedAfter { last: Some(0) }, None);
-        assert!(stores.promise(1).unwrap().holds(1, reign));
+        assert!(stores.acknowledged(1).unwrap().holds(1, leader_term));
         stores.follow("a", &DiskEvent::Synced, None);
-        assert!(!stores.promise(1).unwrap().holds(1, reign));
+        assert!(!stores.acknowledged(1).unwrap().holds(1, leader_term));
         assert_eq!(stores.for_host("a").unwrap().last(), Some(0));
     }
 
     #[test]
-    fn what_was_promised_outlives_the_disk() {
+    fn acknowledgements_survive_a_disk_wipe() {
         let mut stores = LogModels::default();
-        let reign = LeaderTerm { term: 2, leader: 1 };
-        for event in [identity(1), append(0, reign, 0), DiskEvent::Synced, DiskEvent::Wiped { part: None }] {
+        let leader_term = LeaderTerm { term: 2, leader: 1 };
+        for event in [identity(1), append(0, leader_term, 0), DiskEvent::Synced, DiskEvent::Wiped { part: None }] {
             stores.follow("a", &event, None);
         }
-        assert!(stores.promise(1).unwrap().holds(0, reign));
+        assert!(stores.acknowledged(1).unwrap().holds(0, leader_term));
         assert_eq!(stores.for_host("a").unwrap().node, None);
     }
 }

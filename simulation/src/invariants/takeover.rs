@@ -1,6 +1,6 @@
-//! The invariants that are checked after every step of a run with takeovers, and the record of the withdrawals that
-//! must survive them.
-//! docs/internals/takeover.md lists each exemption.
+//! Invariant: after a secondary takes over as primary, withdrawn credentials stay rejected, inherited roots stay
+//! trusted, and a handback changes only the records that it may change. These properties are checked after every step
+//! of a run with takeovers. docs/internals/takeover.md lists each exemption.
 
 mod mesh;
 
@@ -104,7 +104,7 @@ impl TakeoverRecord {
 #[derive(Default)]
 pub struct TakeoverInvariants {
     verifiers: Verifiers,
-    /// The roots under which lost servers may have issued certificates. Those outlast the simulation run.
+    /// The roots under which lost servers may have issued certificates. Those certificates outlive the simulation run.
     inherited_roots: BTreeSet<KeyId>,
 }
 
@@ -141,7 +141,10 @@ impl TakeoverInvariants {
             match (subject.is_trusted_by(before), subject.is_trusted_by(after)) {
                 (true, false) => committed.extend([datacenter]),
                 (false, true) if committed.contains(&datacenter) => {
-                    shared.violate("revoked_stays_rejected", format!("{name} trusts {subject:?} again"));
+                    shared.violate(
+                        "revoked_stays_rejected",
+                        format!("{name} trusts {subject:?} again after it committed the withdrawal"),
+                    );
                 }
                 _ => {}
             }
@@ -184,7 +187,10 @@ fn check_handback(shared: &RunContext, before: &State, after: &State) {
             Handback::Never => false,
         };
         if !is_allowed {
-            shared.violate("survival_is_as_declared", format!("a handback changed {old:?} to {new:?}"));
+            shared.violate(
+                "survival_is_as_declared",
+                format!("a handback changed {old:?} to {new:?}, which the survival table forbids"),
+            );
         }
     }
 }

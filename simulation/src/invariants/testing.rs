@@ -58,70 +58,74 @@ impl InvariantFixture {
         Self { shared, stores: LogModels::default(), views: BTreeMap::new() }
     }
 
-    pub(super) fn scene(&self) -> InvariantContext<'_> {
-        self.scene_of(PRIMARY)
+    pub(super) fn context(&self) -> InvariantContext<'_> {
+        self.context_for(PRIMARY)
     }
 
-    /// What is seen when something happened in a datacenter.
-    pub(super) fn scene_of(&self, datacenter: usize) -> InvariantContext<'_> {
+    /// Returns the context for an event in `datacenter`.
+    pub(super) fn context_for(&self, datacenter: usize) -> InvariantContext<'_> {
         InvariantContext { shared: &self.shared, datacenter, stores: &self.stores, views: &self.views }
     }
 
-    /// Lets the stores and the invariant see an event.
-    pub(super) fn disk(&mut self, invariant: &mut dyn Invariant, host: &str, event: &DiskEvent) {
+    /// Passes a disk event to the log models and then to the invariant.
+    pub(super) fn send_disk_event(&mut self, invariant: &mut dyn Invariant, host: &str, event: &DiskEvent) {
         self.stores.follow(host, event, None);
-        invariant.disk(&self.scene(), host, event);
+        invariant.on_disk_event(&self.context(), host, event);
     }
 
-    /// Lets the invariant look at a server.
-    pub(super) fn look(&mut self, invariant: &mut dyn Invariant, host: &str, view: ServerView) {
+    /// Stores a server's view and passes it to the invariant.
+    pub(super) fn send_view(&mut self, invariant: &mut dyn Invariant, host: &str, view: ServerView) {
         self.views.insert(host.to_owned(), view.clone());
-        invariant.looked(&self.scene(), host, &view);
+        invariant.on_server_view(&self.context(), host, &view);
     }
 
-    /// The names of the invariants that do not hold.
-    pub(super) fn broken(&self) -> Vec<String> {
+    /// Returns the names of the violated invariants.
+    pub(super) fn violated_invariants(&self) -> Vec<String> {
         self.shared.violations().into_iter().map(|violation| violation.invariant).collect()
     }
 
-    pub(super) fn expect_good(&self) {
+    pub(super) fn assert_holds(&self) {
         assert_eq!(self.shared.violations(), []);
     }
 
-    pub(super) fn expect_broken(&self, name: &str) {
-        assert!(self.broken().iter().any(|broken| broken == name), "{name} holds: {:?}", self.shared.violations());
+    pub(super) fn assert_violated(&self, name: &str) {
+        assert!(
+            self.violated_invariants().iter().any(|violated| violated == name),
+            "expected a violation of {name}, got {:?}",
+            self.shared.violations()
+        );
     }
 }
 
-pub(super) fn reign(term: u64, leader: u64) -> LeaderTerm {
+pub(super) fn leader_term(term: u64, leader: u64) -> LeaderTerm {
     LeaderTerm { term, leader }
 }
 
-/// The event that tells whose log it is.
+/// Returns the disk event that assigns a log to the server `node`.
 pub(super) fn identity(node: u64) -> DiskEvent {
     let identity = StoreIdentity { store: StoreId([1; 16]), node };
     let bytes = stored::encode(Kind::StoreIdentity, Schema::FIRST, &identity).unwrap();
     DiskEvent::Put { slot: Slot::Identity, bytes: bytes.into() }
 }
 
-/// An entry whose content is a number.
-pub(super) fn append(index: u64, reign: LeaderTerm, content: u64) -> DiskEvent {
-    log(index, reign, Payload::Commands(content.to_be_bytes().to_vec().into()))
+/// Returns the disk event that appends an entry with `content` as its payload.
+pub(super) fn append(index: u64, leader_term: LeaderTerm, content: u64) -> DiskEvent {
+    log(index, leader_term, Payload::Commands(content.to_be_bytes().to_vec().into()))
 }
 
-/// An entry that sets the voters.
-pub(super) fn set_voters(index: u64, reign: LeaderTerm, voters: &[&[u64]]) -> DiskEvent {
+/// Returns the disk event that appends a membership entry.
+pub(super) fn set_voters(index: u64, leader_term: LeaderTerm, voters: &[&[u64]]) -> DiskEvent {
     let voters = voters.iter().map(|set| set.iter().copied().collect()).collect();
-    log(index, reign, Payload::Membership(Membership { voters, members: BTreeMap::new() }))
+    log(index, leader_term, Payload::Membership(Membership { voters, members: BTreeMap::new() }))
 }
 
-fn log(index: u64, reign: LeaderTerm, payload: Payload) -> DiskEvent {
-    let entry = LogEntry { id: LogId { term: reign.term, leader: reign.leader, index }, payload };
+fn log(index: u64, leader_term: LeaderTerm, payload: Payload) -> DiskEvent {
+    let entry = LogEntry { id: LogId { term: leader_term.term, leader: leader_term.leader, index }, payload };
     let bytes = stored::encode(Kind::LogEntry, Schema::FIRST, &entry).unwrap();
     DiskEvent::Appended { index, bytes: bytes.into() }
 }
 
-/// A durable vote.
+/// Returns the disk event that persists a vote.
 pub(super) fn vote(term: u64, candidate: u64, is_committed: bool) -> DiskEvent {
     let vote = Some(Vote { term, candidate, is_committed });
     let file = stored::v1::HighWater { store: StoreId([1; 16]), vote, last_index: None };
@@ -129,7 +133,7 @@ pub(super) fn vote(term: u64, candidate: u64, is_committed: bool) -> DiskEvent {
     DiskEvent::FileReplaced { area: "snapshots".into(), name: "high-water".into(), bytes: bytes.into(), is_told: true }
 }
 
-/// A follower that has applied and committed everything up to an entry.
+/// Returns the view of a follower that has committed and applied all entries up to `last`.
 pub(super) fn follower(node: u64, term: u64, last: u64) -> ServerView {
     ServerView {
         start: 1,
@@ -154,7 +158,7 @@ pub(super) fn leader(node: u64, term: u64, last: u64) -> ServerView {
     ServerView { role: Role::Leader, ..follower(node, term, last) }
 }
 
-/// An applied entry with states that do not change.
+/// Returns an applied entry whose states before and after are both empty.
 pub(super) fn applied(host: &str, index: u64, commands: &[Command], outcomes: &[Outcome]) -> AppliedEntry {
     let proposals = commands.iter().map(|command| Proposal { proposer: NodeId(1), command: command.clone() });
     let commands = Entry { stamp: Timestamp(index * 1000), proposals: proposals.collect() };
@@ -164,17 +168,17 @@ pub(super) fn applied(host: &str, index: u64, commands: &[Command], outcomes: &[
     AppliedEntry { host, index, commands, outcomes, digest, before, after }
 }
 
-/// A state that has applied one entry with a stamp.
+/// Returns a state that has applied one empty entry with the timestamp `stamp`.
 pub(super) fn stamped(index: u64, stamp: u64) -> State {
     let mut state = State::default();
     state.apply(index, &Entry { stamp: Timestamp(stamp), proposals: Vec::new() });
     state
 }
 
-/// The identity of made-up leaves.
+/// The identity of the synthetic leaves.
 const WEB: &str = "spiffe://x.example/ns/default/dc/dc1/svc/web";
 
-/// An issuance of the service `web`, under the token of [`token_for`].
+/// Returns an issuance for the service `web`, authorized by the token from [`token_for`].
 pub(super) fn issuance(serial: u8) -> Issuance {
     issuance_of(serial, WEB)
 }
@@ -194,7 +198,7 @@ pub(super) fn issuance_of(serial: u8, identity: &str) -> Issuance {
     }
 }
 
-/// A token that is for a service.
+/// Returns a token with one service identity.
 pub(super) fn token_for(service: &str) -> Token {
     let service = Name::parse("service", service).unwrap();
     Token {
@@ -214,7 +218,7 @@ pub(super) fn token_for(service: &str) -> Token {
     }
 }
 
-/// A received leaf with a real certificate of its own key, which nobody has recorded.
+/// Returns the event for a received self-signed leaf that has no issuance record.
 pub(super) fn received(asked_at: u64) -> ClientEvent {
     let mut params = rcgen::CertificateParams::default();
     params.subject_alt_names = vec![rcgen::SanType::URI(WEB.try_into().unwrap())];

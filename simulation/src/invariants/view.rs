@@ -10,40 +10,41 @@ use super::stores::{LogModels, Voters};
 /// The Raft status and replicated state of one server at one point in time.
 #[derive(Clone, Debug)]
 pub struct ServerView {
-    /// Which start of its process it is.
+    /// The incarnation of the server's process.
     pub start: u32,
-    /// The server.
+    /// The server's node ID.
     pub node: u64,
-    /// What it does.
+    /// The server's Raft role.
     pub role: Role,
-    /// The term that it knows.
+    /// The server's current term.
     pub term: u64,
-    /// The last entry of its log.
+    /// The index of the last log entry.
     pub last_log: Option<u64>,
-    /// The last entry that it knows to be committed.
+    /// The commit index.
     pub committed: Option<u64>,
-    /// The last entry in its state.
+    /// The index of the last applied entry.
     pub applied: u64,
-    /// The last entry in its newest snapshot.
+    /// The index of the last entry in the newest snapshot.
     pub snapshot: Option<u64>,
-    /// The last entry that was deleted from the front of its log.
+    /// The index of the last purged entry.
     pub purged: Option<u64>,
-    /// Which membership it knows; none in a made-up view.
+    /// The ID of the server's current membership, or `None` in a synthetic view.
     pub membership: Option<MembershipId>,
-    /// Who votes; in a joint configuration all of both sets.
+    /// The voters. During joint consensus, this is the union of both voter sets.
     pub voters: BTreeSet<u64>,
-    /// Whether those are of two sets.
+    /// Whether the membership is in joint consensus.
     pub is_joint: bool,
-    /// The bytes of its log in memory.
+    /// The size of the in-memory log, in bytes.
     pub log_bytes_in_memory: usize,
-    /// The readers that wait for a change.
+    /// The number of watchers that are waiting for a state change.
     pub watchers: usize,
-    /// Its state. Shared: a view is kept in three places, and a state has many tables to clone.
+    /// The replicated state. It is in an `Arc` because each view is stored in three places, and cloning a state clones
+    /// many tables.
     pub state: Arc<State>,
 }
 
 impl ServerView {
-    /// How a replica stands. Reads nothing that tells a time: the driver has none.
+    /// Captures a replica's status. It must not read a clock, because the simulation driver has none.
     pub fn capture(replica: &Replica, start: u32) -> Self {
         let status = replica.status();
         let leadership = status.leadership;
@@ -66,9 +67,9 @@ impl ServerView {
         }
     }
 
-    /// The memberships of which one is in force for what the server does now: the last two of its log as far as it is
-    /// written, and the one that it follows already. Of a joint one the sets are known where another server has written
-    /// it.
+    /// Returns the memberships that the server may currently be acting under: the last two in its written log, and the
+    /// one in its memory, which may not be written yet. The voter sets of an unwritten joint membership are taken from
+    /// another server's log.
     pub fn memberships(&self, host: &str, stores: &LogModels) -> Vec<Voters> {
         let own = stores.for_host(host).into_iter().flat_map(|store| store.memberships().take(2).cloned());
         let others = stores.all().filter_map(|(_, store)| store.memberships().next().cloned());
@@ -77,8 +78,8 @@ impl ServerView {
         own.chain(others).chain(followed).collect()
     }
 
-    /// Whether the server believes that it leads.
-    pub fn leads(&self) -> bool {
+    /// Returns whether the server considers itself the leader.
+    pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
 }

@@ -7,13 +7,13 @@ use crate::disk::DiskEvent;
 /// Bytes that were written to a disk, with a description of their location.
 #[derive(Clone, Debug)]
 pub(super) struct WrittenBytes {
-    /// Where.
+    /// The location of the write, for violation messages.
     pub(super) what: String,
-    /// The bytes.
+    /// The written data.
     pub(super) bytes: Arc<[u8]>,
 }
 
-/// The bytes that an event has put on a host's disk, beside its key store.
+/// Returns the bytes that an event wrote to a host's disk, unless they went to the key store.
 pub(super) fn written(host: &str, event: &DiskEvent) -> Option<WrittenBytes> {
     let (what, bytes) = match event {
         DiskEvent::Appended { index, bytes } => (format!("entry {index} in the log of {host}"), bytes),

@@ -15,65 +15,67 @@ use crate::invariants::{
 };
 use crate::world::agent::AgentHost;
 
-/// The invariant's name.
 const NAME: &str = "deny_takes_effect";
-/// What a wrong no is called.
-const OTHER_NAME: &str = "allow_takes_effect";
-/// A change reaches an agent within this: one message, also where messages take thirty times as long, and the time to
-/// send it.
+/// The name under which a wrongly denied connection is reported.
+const ALLOW_NAME: &str = "allow_takes_effect";
+/// The maximum time for a change to reach a connected agent. It covers sending one message, even in runs with 30 times
+/// the normal latency.
 const PROMPT_MICROS: u64 = 3_000_000;
-/// An agent finds out within this that its connection is dead: ten seconds of silence, after a message that may have
-/// been held back.
+/// The maximum time for an agent to detect a dead connection: a 10 s idle timeout after a message that may have been
+/// delayed.
 const SILENT_MICROS: u64 = 20_000_000;
-/// What happens within one step of the world is in no order.
+/// The tolerance for events in the same simulation step, whose order is unknown.
 const STEP_MICROS: u64 = 30_000;
-/// How long it is remembered what a server had applied: longer than any question takes, after the longest bound.
-const REMEMBERED_MICROS: u64 = 60_000_000;
-/// A revocation that is about to end may be forgotten by a clock that is ahead.
-const NEARLY_ENDED: std::time::Duration = std::time::Duration::from_secs(7200);
+/// How long a server's past states are kept. It exceeds the longest request plus the longest allowed lag.
+const HISTORY_MICROS: u64 = 60_000_000;
+/// A host whose clock is ahead may already have dropped a revocation that expires within this margin.
+const EXPIRY_MARGIN: std::time::Duration = std::time::Duration::from_secs(7200);
 
 /// The part of a server's applied state that determines which connections and tokens are allowed.
 struct AuthorizationState {
     decisions: IntentionModel,
     revoked: BTreeMap<Serial, Timestamp>,
-    /// Then a question without the client's certificate may be denied, and the workloads send none.
+    /// If set, a query without the client's certificate may be denied. The workloads never send that certificate.
     has_revoked_issuers: bool,
     tokens: BTreeSet<AccessorId>,
 }
 
 #[derive(Default)]
 pub(crate) struct DenyTakesEffect {
-    /// Of each server, since when it knows what.
+    /// Each server's recent states, with the time at which it applied them.
     servers: BTreeMap<String, VecDeque<(u64, AuthorizationState)>>,
 }
 
 impl Invariant for DenyTakesEffect {
-    fn applied(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
-        if applied.commands.proposals.iter().any(|proposal| is_about_decisions(&proposal.command)) {
-            self.remember(scene, &applied.host, &applied.after);
+    fn on_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
+        if applied.commands.proposals.iter().any(|proposal| affects_authorization(&proposal.command)) {
+            self.remember(context, &applied.host, &applied.after);
         }
     }
 
-    fn installed(&mut self, scene: &InvariantContext<'_>, installed: &InstalledSnapshot) {
-        self.remember(scene, &installed.host, &installed.state);
+    fn on_snapshot_install(&mut self, context: &InvariantContext<'_>, installed: &InstalledSnapshot) {
+        self.remember(context, &installed.host, &installed.state);
     }
 
-    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
-        match told {
+    fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
+        match event {
             ClientEvent::Authorized { host, question, is_allowed, reason, asked_at, .. } => {
-                self.judge_decision(scene, host, question, (*is_allowed, reason), *asked_at);
+                self.check_decision(context, host, question, (*is_allowed, reason), *asked_at);
             }
             ClientEvent::UpstreamReached { host, serial, sent_at, .. } => {
-                self.judge_upstream(scene, host, serial, *sent_at)
+                self.check_upstream(context, host, serial, *sent_at)
             }
-            ClientEvent::Served { agent, what, token, asked_at, .. } => {
-                let agent = &scene.shared.agents[agent];
+            ClientEvent::AgentResponded { agent, what, token, asked_at, .. } => {
+                let agent = &context.shared.agents[agent];
                 if *asked_at >= agent.woke_at() && !agent.has_heard_since_it_woke() {
-                    let text = format!("{} answered {what} from before it started or slept", agent.host);
-                    scene.shared.violate(NAME, text);
+                    let text = format!(
+                        "{} served {what} without resyncing with a server after a restart or suspend",
+                        agent.host
+                    );
+                    context.shared.violate(NAME, text);
                 }
                 if let Some(token) = token {
-                    self.judge_token(scene, agent, what, token, *asked_at);
+                    self.check_token(context, agent, what, token, *asked_at);
                 }
             }
             _ => {}
@@ -82,72 +84,76 @@ impl Invariant for DenyTakesEffect {
 }
 
 impl DenyTakesEffect {
-    fn remember(&mut self, scene: &InvariantContext<'_>, host: &str, state: &State) {
-        let now = scene.shared.clock.micros();
+    fn remember(&mut self, context: &InvariantContext<'_>, host: &str, state: &State) {
+        let now = context.shared.clock.micros();
         let known = self.servers.entry(host.to_owned()).or_default();
         known.push_back((now, AuthorizationState::from_state(state)));
-        // Of what is older the newest still holds at the beginning of what is remembered.
-        while known.get(1).is_some_and(|(at, _)| at + REMEMBERED_MICROS < now) {
+        // Keep the newest state from before the history window, because it was still current when the window began.
+        while known.get(1).is_some_and(|(at, _)| at + HISTORY_MICROS < now) {
             known.pop_front();
         }
     }
 
-    fn judge_decision(
+    fn check_decision(
         &self,
-        scene: &InvariantContext<'_>,
+        context: &InvariantContext<'_>,
         host: &str,
         question: &ConnectionQuery,
         (is_allowed, reason): (bool, &str),
         asked_at: u64,
     ) {
-        let Some((server, from)) = basis(scene, host, asked_at) else { return };
-        let (by_default, now) = (scene.shared.scenario.mesh.allows_by_default, scene.shared.clock.now());
-        let may_be = |known: &AuthorizationState| known.may_answer(question, by_default, now).contains(&is_allowed);
-        if self.is_possible(&server, from, may_be) {
+        let Some((server, from)) = reference_window(context, host, asked_at) else { return };
+        let (by_default, now) = (context.shared.scenario.mesh.allows_by_default, context.shared.clock.now());
+        let may_be =
+            |known: &AuthorizationState| known.allowed_decisions(question, by_default, now).contains(&is_allowed);
+        if self.held_since(&server, from, may_be) {
             return;
         }
-        let name = if is_allowed { NAME } else { OTHER_NAME };
+        let name = if is_allowed { NAME } else { ALLOW_NAME };
         let text = format!(
-            "{host} answered {is_allowed} ({reason}) to {question:?}, which was asked at {asked_at}; {server} had it otherwise all the time since {from}"
+            "{host} returned allowed={is_allowed} ({reason}) for {question:?}, requested at {asked_at} µs; expected \
+             the opposite, according to every state of {server} since {from} µs"
         );
-        scene.shared.violate(name, text);
+        context.shared.violate(name, text);
     }
 
-    fn judge_upstream(&self, scene: &InvariantContext<'_>, host: &str, serial: &Serial, sent_at: u64) {
+    fn check_upstream(&self, context: &InvariantContext<'_>, host: &str, serial: &Serial, sent_at: u64) {
         // Unlike its agent, a proxy keeps working with its last revocations until the agent has reached a server again.
-        if scene.shared.agents[host].connection().is_none_or(|connection| sent_at < connection.since) {
+        if context.shared.agents[host].connection().is_none_or(|connection| sent_at < connection.since) {
             return;
         }
-        let Some((server, from)) = basis(scene, host, sent_at) else { return };
-        let soon = scene.shared.clock.now().plus(NEARLY_ENDED);
-        if !self.is_possible(&server, from, |known| known.revoked.get(serial).is_none_or(|until| *until <= soon)) {
+        let Some((server, from)) = reference_window(context, host, sent_at) else { return };
+        let soon = context.shared.clock.now().plus(EXPIRY_MARGIN);
+        if !self.held_since(&server, from, |known| known.revoked.get(serial).is_none_or(|until| *until <= soon)) {
             let text = format!(
-                "the proxy of {host} relayed data at {sent_at} to the leaf {serial}, which {server} had revoked before {from}"
+                "the proxy on {host} relayed data at {sent_at} µs to an upstream with certificate {serial}; expected \
+                 a rejection, because {server} applied its revocation before {from} µs"
             );
-            scene.shared.violate(NAME, text);
+            context.shared.violate(NAME, text);
         }
     }
 
-    fn judge_token(
+    fn check_token(
         &self,
-        scene: &InvariantContext<'_>,
+        context: &InvariantContext<'_>,
         agent: &AgentHost,
         what: &str,
         token: &AccessorId,
         asked_at: u64,
     ) {
-        let Some((server, from)) = basis(scene, &agent.host, asked_at) else { return };
-        if !self.is_possible(&server, from, |known| known.tokens.contains(token)) {
+        let Some((server, from)) = reference_window(context, &agent.host, asked_at) else { return };
+        if !self.held_since(&server, from, |known| known.tokens.contains(token)) {
             let text = format!(
-                "{} answered {what}, asked at {asked_at}, to the token {token}, which {server} does not have since before {from}",
+                "{} served {what} for token {token}, requested at {asked_at} µs; expected a denial, \
+                 because the token has not existed on {server} since {from} µs",
                 agent.host
             );
-            scene.shared.violate(NAME, text);
+            context.shared.violate(NAME, text);
         }
     }
 
-    /// Whether something held on a server at any moment since `from`; also if nobody knows what did then.
-    fn is_possible(&self, server: &str, from: u64, holds: impl Fn(&AuthorizationState) -> bool) -> bool {
+    /// Returns whether `holds` was true of any state of `server` since `from`, or the state at `from` is unknown.
+    fn held_since(&self, server: &str, from: u64, holds: impl Fn(&AuthorizationState) -> bool) -> bool {
         let Some(known) = self.servers.get(server) else { return true };
         let before = known.iter().rev().find(|(at, _)| *at <= from);
         before.is_none_or(|(_, known)| holds(known))
@@ -155,27 +161,28 @@ impl DenyTakesEffect {
     }
 }
 
-/// By which server's knowledge of which time on an answer must be; `None`: by none that can be named.
-fn basis(scene: &InvariantContext<'_>, host: &str, asked_at: u64) -> Option<(String, u64)> {
-    let shared = scene.shared;
+/// Returns the server that a response from `host` is checked against, and the earliest time of a state that the
+/// response may reflect. Returns `None` if the staleness of the response has no bound.
+fn reference_window(context: &InvariantContext<'_>, host: &str, asked_at: u64) -> Option<(String, u64)> {
+    let shared = context.shared;
     let Some(agent) = shared.agents.get(host) else {
         let step = STEP_MICROS * u64::from(shared.scenario.slowness());
         return Some((host.to_owned(), asked_at.saturating_sub(step)));
     };
     let connection = agent.connection()?;
     let disturbed_at = agent.disturbed_at().max(shared.disturbed_at(&connection.server));
-    let is_whole = connection.since > disturbed_at && !shared.is_lossy();
-    let bound = if is_whole { PROMPT_MICROS } else { SILENT_MICROS };
+    let is_reliable = connection.since > disturbed_at && !shared.is_lossy();
+    let bound = if is_reliable { PROMPT_MICROS } else { SILENT_MICROS };
     let from = asked_at.saturating_sub(bound);
     if connection.since <= from {
         return Some((connection.server, from));
     }
-    // What it knows it was told in this connection: before, it knew nothing, or may not use what it knew.
+    // The agent's data came over this connection, because it had no usable cache before.
     let is_first = agent.is_first_connection_since_it_woke() && asked_at >= agent.woke_at();
     is_first.then(|| (connection.server, from.max(connection.since.saturating_sub(PROMPT_MICROS))))
 }
 
-const fn is_about_decisions(command: &Command) -> bool {
+const fn affects_authorization(command: &Command) -> bool {
     matches!(
         command,
         Command::PutIntention { .. }
@@ -206,13 +213,13 @@ impl AuthorizationState {
         }
     }
 
-    /// The answers that may be given.
-    fn may_answer(&self, question: &ConnectionQuery, by_default: bool, now: Timestamp) -> BTreeSet<bool> {
+    /// Returns the decisions that are correct in this state.
+    fn allowed_decisions(&self, question: &ConnectionQuery, by_default: bool, now: Timestamp) -> BTreeSet<bool> {
         let by_intentions = self.decisions.allows(&question.source, &question.destination, by_default);
         match question.serial.and_then(|serial| self.revoked.get(&serial)) {
             None if self.has_revoked_issuers => BTreeSet::from([false, by_intentions]),
             None => BTreeSet::from([by_intentions]),
-            Some(until) if *until > now.plus(NEARLY_ENDED) => BTreeSet::from([false]),
+            Some(until) if *until > now.plus(EXPIRY_MARGIN) => BTreeSet::from([false]),
             Some(_) => BTreeSet::from([false, by_intentions]),
         }
     }
@@ -223,7 +230,7 @@ mod tests {
     use super::*;
     use crate::invariants::testing::InvariantFixture;
 
-    /// A server that allowed it from the first second on and denies it from the second one on.
+    /// Returns the invariant with one server, which allows the connection from 1 s and denies it from 2 s.
     fn invariant() -> DenyTakesEffect {
         let known = |is_allowed| AuthorizationState {
             decisions: IntentionModel::one("web", "db", is_allowed),
@@ -235,25 +242,25 @@ mod tests {
         DenyTakesEffect { servers: BTreeMap::from([("a".to_owned(), known)]) }
     }
 
-    fn judge(is_allowed: bool, asked_at: u64) -> InvariantFixture {
-        let trial = InvariantFixture::new();
+    fn check(is_allowed: bool, asked_at: u64) -> InvariantFixture {
+        let fixture = InvariantFixture::new();
         let question = ConnectionQuery { source: "web".into(), destination: "db".into(), serial: None };
         let (host, reason) = ("a".into(), String::new());
-        let told = ClientEvent::Authorized { datacenter: 0, host, question, is_allowed, reason, asked_at };
-        invariant().told(&trial.scene(), &told);
-        trial
+        let event = ClientEvent::Authorized { datacenter: 0, host, question, is_allowed, reason, asked_at };
+        invariant().on_client_event(&fixture.context(), &event);
+        fixture
     }
 
     #[test]
-    fn an_answer_is_by_what_its_server_had_applied_since_it_was_asked() {
-        judge(true, 1_500_000).expect_good();
-        judge(false, 1_500_000).expect_good();
-        judge(false, 2_500_000).expect_good();
-        judge(true, 2_500_000).expect_broken(NAME);
+    fn a_decision_must_match_a_server_state_since_the_request() {
+        check(true, 1_500_000).assert_holds();
+        check(false, 1_500_000).assert_holds();
+        check(false, 2_500_000).assert_holds();
+        check(true, 2_500_000).assert_violated(NAME);
     }
 
     #[test]
-    fn a_revoked_leaf_is_denied_whatever_intentions_say() {
+    fn a_revoked_leaf_is_denied_regardless_of_intentions() {
         let serial = Serial([1; 20]);
         let known = AuthorizationState {
             decisions: IntentionModel::one("web", "db", true),
@@ -262,8 +269,8 @@ mod tests {
             tokens: BTreeSet::new(),
         };
         let mut question = ConnectionQuery { source: "web".into(), destination: "db".into(), serial: Some(serial) };
-        assert_eq!(known.may_answer(&question, false, Timestamp(0)), BTreeSet::from([false]));
+        assert_eq!(known.allowed_decisions(&question, false, Timestamp(0)), BTreeSet::from([false]));
         question.serial = Some(Serial([2; 20]));
-        assert_eq!(known.may_answer(&question, false, Timestamp(0)), BTreeSet::from([true]));
+        assert_eq!(known.allowed_decisions(&question, false, Timestamp(0)), BTreeSet::from([true]));
     }
 }

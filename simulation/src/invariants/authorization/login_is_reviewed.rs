@@ -9,35 +9,34 @@ use crate::invariants::{
 };
 use crate::world::kubernetes::AUDIENCE;
 
-/// The invariant's name.
 const NAME: &str = "login_is_reviewed";
 
 pub(crate) struct LoginIsReviewed;
 
 impl Invariant for LoginIsReviewed {
-    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
-        if let ClientEvent::LoggedIn { login, .. } = told
-            && let Err(why) = judge(login)
+    fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
+        if let ClientEvent::LoggedIn { login, .. } = event
+            && let Err(why) = check(login)
         {
-            scene.shared.violate(NAME, format!("the service account {} has logged in, {why}", login.service));
+            context.shared.violate(NAME, format!("service account {} logged in, but {why}", login.service));
         }
     }
 }
 
-fn judge(login: &Login) -> Result<(), String> {
-    let truth = login.truth.as_ref().ok_or("with a token that Kubernetes has not signed")?;
+fn check(login: &Login) -> Result<(), String> {
+    let truth = login.truth.as_ref().ok_or("Kubernetes did not sign its token")?;
     if truth.audience != AUDIENCE {
-        return Err(format!("with a token that is for {}", truth.audience));
+        return Err(format!("its token has the audience {}, expected {AUDIENCE}", truth.audience));
     }
-    // Who deletes an account asks afterwards, perhaps within the same step.
+    // Equal times count, because a client may delete an account and then log in within the same step.
     if truth.deleted_at.is_some_and(|at| at <= login.asked_at) {
-        return Err("and had been deleted before".into());
+        return Err("the account was deleted before the login request".into());
     }
     if truth.reviewed_at.is_none_or(|at| at < login.asked_at) {
-        return Err("and nobody has asked Kubernetes".into());
+        return Err("the server did not send a TokenReview to Kubernetes for this login".into());
     }
     if login.granted != [login.service.clone()] {
-        return Err(format!("and its token is for {}", login.granted.join(", ")));
+        return Err(format!("was granted the services {:?}, expected only {}", login.granted, login.service));
     }
     Ok(())
 }
@@ -47,7 +46,7 @@ mod tests {
     use super::*;
     use crate::{invariants::testing::InvariantFixture, world::kubernetes::TokenGroundTruth};
 
-    fn told(change: impl FnOnce(&mut Login, &mut TokenGroundTruth)) -> InvariantFixture {
+    fn log_in(change: impl FnOnce(&mut Login, &mut TokenGroundTruth)) -> InvariantFixture {
         let mut truth = TokenGroundTruth {
             uid: "web.0".into(),
             audience: AUDIENCE.into(),
@@ -57,19 +56,20 @@ mod tests {
         let mut login = Login { service: "web".into(), granted: vec!["web".into()], truth: None, asked_at: 10 };
         change(&mut login, &mut truth);
         login.truth = Some(truth);
-        let trial = InvariantFixture::new();
-        LoginIsReviewed.told(&trial.scene(), &ClientEvent::LoggedIn { datacenter: 0, login: Box::new(login) });
-        trial
+        let fixture = InvariantFixture::new();
+        LoginIsReviewed
+            .on_client_event(&fixture.context(), &ClientEvent::LoggedIn { datacenter: 0, login: Box::new(login) });
+        fixture
     }
 
     #[test]
-    fn a_login_is_good_while_its_account_stands_and_any_other_is_found() {
-        told(|_, _| ()).expect_good();
-        told(|_, truth| truth.deleted_at = Some(15)).expect_good();
-        told(|_, truth| truth.deleted_at = Some(10)).expect_broken(NAME);
-        told(|_, truth| truth.audience = "vault".into()).expect_broken(NAME);
-        told(|_, truth| truth.reviewed_at = Some(5)).expect_broken(NAME);
-        told(|_, truth| truth.reviewed_at = None).expect_broken(NAME);
-        told(|login, _| login.granted.push("payments".into())).expect_broken(NAME);
+    fn a_login_needs_a_reviewed_token_of_an_existing_account() {
+        log_in(|_, _| ()).assert_holds();
+        log_in(|_, truth| truth.deleted_at = Some(15)).assert_holds();
+        log_in(|_, truth| truth.deleted_at = Some(10)).assert_violated(NAME);
+        log_in(|_, truth| truth.audience = "vault".into()).assert_violated(NAME);
+        log_in(|_, truth| truth.reviewed_at = Some(5)).assert_violated(NAME);
+        log_in(|_, truth| truth.reviewed_at = None).assert_violated(NAME);
+        log_in(|login, _| login.granted.push("payments".into())).assert_violated(NAME);
     }
 }

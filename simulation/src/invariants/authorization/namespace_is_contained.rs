@@ -14,7 +14,7 @@ pub const WRITTEN_BY: &str = "written by the administrator of ";
 pub(crate) struct NamespaceIsContained;
 
 impl Invariant for NamespaceIsContained {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             let (Some(token), Outcome::Done) = (proposal.command.token(), outcome) else {
                 continue;
@@ -22,9 +22,11 @@ impl Invariant for NamespaceIsContained {
             let Some(author) = token.description.strip_prefix(WRITTEN_BY) else { continue };
             let namespace = applied.after.namespace_of(token);
             if namespace.as_str() != author {
-                let text =
-                    format!("the administrator of `{author}` wrote the token {} in `{namespace}`", token.accessor);
-                scene.shared.violate(NAME, text);
+                let text = format!(
+                    "the administrator of namespace `{author}` wrote token {}, which is in namespace `{namespace}`",
+                    token.accessor
+                );
+                context.shared.violate(NAME, text);
             }
         }
     }
@@ -40,14 +42,14 @@ mod tests {
     fn write_anonymous_token(author: &str) -> InvariantFixture {
         let token = Token { description: format!("{WRITTEN_BY}{author}"), ..Token::anonymous() };
         let command = Command::PutToken { expected: Revision::default(), token };
-        let trial = InvariantFixture::new();
-        NamespaceIsContained.decided(&trial.scene(), &applied("a", 1, &[command], &[Outcome::Done]));
-        trial
+        let fixture = InvariantFixture::new();
+        NamespaceIsContained.on_first_apply(&fixture.context(), &applied("a", 1, &[command], &[Outcome::Done]));
+        fixture
     }
 
     #[test]
-    fn a_token_written_from_another_namespace_is_found() {
-        write_anonymous_token("default").expect_good();
-        write_anonymous_token("team-a").expect_broken(NAME);
+    fn detects_a_token_written_from_another_namespace() {
+        write_anonymous_token("default").assert_holds();
+        write_anonymous_token("team-a").assert_violated(NAME);
     }
 }

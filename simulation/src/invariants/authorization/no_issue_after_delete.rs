@@ -24,9 +24,8 @@ use crate::{
     world::{PRIMARY, datacenter_name},
 };
 
-/// The invariant's name.
 const NAME: &str = "no_issue_after_delete";
-/// A secondary that hears of a deletion so much later was cut off.
+/// A deletion that takes longer than this to replicate indicates that the secondary was partitioned.
 const LATE_MICROS: u64 = 5_000_000;
 
 #[derive(Default)]
@@ -34,7 +33,7 @@ pub(crate) struct NoIssueAfterDelete {
     /// The tokens of each datacenter.
     tokens: BTreeMap<usize, DatacenterTokens>,
     recorded: BTreeSet<Serial>,
-    /// When the primary deleted a token.
+    /// The time at which the primary deleted each token.
     deleted: BTreeMap<AccessorId, u64>,
 }
 
@@ -42,35 +41,35 @@ pub(crate) struct NoIssueAfterDelete {
 /// own token shadows a replicated token with the same accessor ID or secret.
 #[derive(Default)]
 struct DatacenterTokens {
-    /// The agents that may have certificates of their own.
+    /// The admitted agents, which may get certificates for their own identity.
     agents: BTreeSet<Name>,
     own: BTreeMap<AccessorId, Token>,
-    followed: BTreeMap<AccessorId, Token>,
+    replicated: BTreeMap<AccessorId, Token>,
     roles: BTreeMap<RoleId, Role>,
 }
 
 impl DatacenterTokens {
-    /// The token of this public id, if it is honoured.
-    fn honoured(&self, accessor: &AccessorId) -> Result<&Token, String> {
+    /// Returns the token with this accessor ID, unless it does not exist or is shadowed.
+    fn resolve(&self, accessor: &AccessorId) -> Result<&Token, String> {
         if let Some(own) = self.own.get(accessor) {
             return Ok(own);
         }
-        let gone = || format!("the token {accessor}, which is gone");
-        let found = self.followed.get(accessor).ok_or_else(gone)?;
+        let missing = || format!("token {accessor}, which does not exist");
+        let found = self.replicated.get(accessor).ok_or_else(missing)?;
         match self.own.values().find(|own| own.secret == found.secret) {
-            Some(own) => Err(format!("the token {accessor}, behind which the local {} stands", own.accessor)),
+            Some(own) => Err(format!("token {accessor}, which is shadowed by the local token {}", own.accessor)),
             None => Ok(found),
         }
     }
 
-    fn is_hidden(&self, token: &Token) -> bool {
+    fn is_shadowed(&self, token: &Token) -> bool {
         self.own.contains_key(&token.accessor) || self.own.values().any(|own| own.secret == token.secret)
     }
 }
 
 impl Invariant for NoIssueAfterDelete {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let tokens = self.tokens.entry(scene.datacenter).or_default();
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
+        let tokens = self.tokens.entry(context.datacenter).or_default();
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {
                 (command, Outcome::Done) if let Some(token) = command.token() => {
@@ -81,8 +80,8 @@ impl Invariant for NoIssueAfterDelete {
                 }
                 (Command::DeleteToken { accessor }, Outcome::Done) => {
                     tokens.own.remove(accessor);
-                    if scene.datacenter == PRIMARY {
-                        self.deleted.insert(*accessor, scene.shared.clock.micros());
+                    if context.datacenter == PRIMARY {
+                        self.deleted.insert(*accessor, context.shared.clock.micros());
                     }
                 }
                 (Command::DeleteAuthMethod { name }, Outcome::Done) => {
@@ -97,28 +96,28 @@ impl Invariant for NoIssueAfterDelete {
                 (Command::DeleteRole { role }, Outcome::Done) => drop(tokens.roles.remove(role)),
                 (Command::AdmitAgent { node, .. }, Outcome::Done) => drop(tokens.agents.insert(node.clone())),
                 (Command::RemoveAgent { node, .. }, Outcome::Done) => drop(tokens.agents.remove(node)),
-                (Command::ReplicateFromPrimary(followed), Outcome::Done) => {
-                    match &followed.change {
+                (Command::ReplicateFromPrimary(replicated), Outcome::Done) => {
+                    match &replicated.change {
                         Change::Policies { page, deleted, .. } => {
-                            follow_roles(&mut tokens.roles, page.as_ref(), &[], deleted);
+                            replicate_roles(&mut tokens.roles, page.as_ref(), &[], deleted);
                         }
                         Change::PoliciesAndRoles { page, roles, deleted, .. } => {
-                            follow_roles(&mut tokens.roles, page.as_ref(), roles, deleted);
+                            replicate_roles(&mut tokens.roles, page.as_ref(), roles, deleted);
                         }
                         _ => {}
                     }
-                    if let Change::Tokens { page, put, deleted } = &followed.change {
-                        follow(&mut tokens.followed, page.as_ref(), put, deleted);
-                        if put.iter().any(|token| tokens.is_hidden(token)) {
-                            scene.shared.mark(CoveragePoint::TokenHidden);
+                    if let Change::Tokens { page, put, deleted } = &replicated.change {
+                        replicate_tokens(&mut tokens.replicated, page.as_ref(), put, deleted);
+                        if put.iter().any(|token| tokens.is_shadowed(token)) {
+                            context.shared.mark(CoveragePoint::TokenHidden);
                         }
-                        let now = scene.shared.clock.micros();
+                        let now = context.shared.clock.micros();
                         let is_late = |accessor| self.deleted.get(accessor).is_some_and(|at| at + LATE_MICROS < now);
                         if deleted.iter().any(is_late) {
-                            scene.shared.mark(CoveragePoint::DeletionHeardLate);
+                            context.shared.mark(CoveragePoint::DeletionHeardLate);
                         }
-                        if followed.from.revision > Revision(0) && page.is_some_and(|page| page.after.is_none()) {
-                            scene.shared.mark(CoveragePoint::ReadAnew);
+                        if replicated.from.revision > Revision(0) && page.is_some_and(|page| page.after.is_none()) {
+                            context.shared.mark(CoveragePoint::ReadAnew);
                         }
                     }
                 }
@@ -127,13 +126,15 @@ impl Invariant for NoIssueAfterDelete {
                     Outcome::Recorded { .. },
                 ) if self.recorded.insert(issuance.serial) => {
                     let now = applied.after.now();
-                    let judged = match &*issuance.grant {
-                        Grant::Agent(node) => judge_agent(tokens, issuance, node),
-                        _ => judge(tokens, issuance, now).and_then(|token| is_fresh(scene, applied, token, now)),
+                    let result = match &*issuance.grant {
+                        Grant::Agent(node) => check_agent(tokens, issuance, node),
+                        _ => {
+                            check(tokens, issuance, now).and_then(|token| check_staleness(context, applied, token, now))
+                        }
                     };
-                    if let Err(text) = judged {
-                        let name = datacenter_name(scene.datacenter);
-                        scene.shared.violate(NAME, format!("{name}, entry {}: {text}", applied.index));
+                    if let Err(text) = result {
+                        let name = datacenter_name(context.datacenter);
+                        context.shared.violate(NAME, format!("{name}, entry {}: {text}", applied.index));
                     }
                 }
                 _ => {}
@@ -142,8 +143,13 @@ impl Invariant for NoIssueAfterDelete {
     }
 }
 
-/// Takes over what was heard of the primary: within a page only what comes with it is there.
-fn follow(tokens: &mut BTreeMap<AccessorId, Token>, page: Option<&Page>, put: &[Token], deleted: &[AccessorId]) {
+/// Applies a replicated update of tokens. A page replaces all tokens in its key range.
+fn replicate_tokens(
+    tokens: &mut BTreeMap<AccessorId, Token>,
+    page: Option<&Page>,
+    put: &[Token],
+    deleted: &[AccessorId],
+) {
     if let Some(page) = page {
         tokens.retain(|accessor, _| !page.contains(accessor.0));
     }
@@ -151,35 +157,38 @@ fn follow(tokens: &mut BTreeMap<AccessorId, Token>, page: Option<&Page>, put: &[
     tokens.extend(put.iter().map(|token| (token.accessor, token.clone())));
 }
 
-/// The same of roles; what is deleted has the ids of policies and of roles.
-fn follow_roles(roles: &mut BTreeMap<RoleId, Role>, page: Option<&Page>, put: &[Role], deleted: &[PolicyId]) {
+/// Applies a replicated update of roles. `deleted` contains the IDs of both policies and roles.
+fn replicate_roles(roles: &mut BTreeMap<RoleId, Role>, page: Option<&Page>, put: &[Role], deleted: &[PolicyId]) {
     roles.retain(|id, _| page.is_none_or(|page| !page.contains(id.0)) && !deleted.contains(&PolicyId(id.0)));
     roles.extend(put.iter().map(|role| (role.id, role.clone())));
 }
 
-/// An agent may have a certificate of its own name alone, while it is one.
-fn judge_agent(tokens: &DatacenterTokens, issuance: &Issuance, node: &Name) -> Result<(), String> {
+/// Checks that the agent is admitted and that the certificate is for its own identity.
+fn check_agent(tokens: &DatacenterTokens, issuance: &Issuance, node: &Name) -> Result<(), String> {
     let is_own = matches!(
         &*issuance.identity,
         Identity::Spiffe(id) if matches!(&id.path, SpiffePath::Agent { node: named, .. } if named == node)
     );
     match is_own && tokens.agents.contains(node) {
         true => Ok(()),
-        false => Err(format!("the leaf {} of {} is recorded for the agent {node}", issuance.serial, issuance.identity)),
+        false => Err(format!(
+            "leaf {} for {} was issued to agent {node}; expected an admitted agent and its own identity",
+            issuance.serial, issuance.identity
+        )),
     }
 }
 
-fn judge<'a>(tokens: &'a DatacenterTokens, issuance: &Issuance, now: Timestamp) -> Result<&'a Token, String> {
+fn check<'a>(tokens: &'a DatacenterTokens, issuance: &Issuance, now: Timestamp) -> Result<&'a Token, String> {
     let Grant::Token(accessor) = &*issuance.grant else {
-        return Err(format!("the leaf {} is recorded for {}", issuance.serial, issuance.grant));
+        return Err(format!("leaf {} was authorized by {}, expected a token", issuance.serial, issuance.grant));
     };
-    let recorded_for = |what: String| format!("the leaf {} is recorded for {what}", issuance.serial);
-    let token = tokens.honoured(accessor).map_err(recorded_for)?;
+    let recorded_for = |what: String| format!("leaf {} was authorized by {what}", issuance.serial);
+    let token = tokens.resolve(accessor).map_err(recorded_for)?;
     if token.expires_at.is_some_and(|end| end <= now) {
-        return Err(recorded_for(format!("the token {accessor}, which has ended")));
+        return Err(recorded_for(format!("token {accessor}, which had expired by {now}")));
     }
     let Identity::Spiffe(id) = &*issuance.identity else {
-        return Err(format!("the token {accessor} entitles to no {}", issuance.identity));
+        return Err(format!("token {accessor} got a leaf for {}, expected a SPIFFE ID", issuance.identity));
     };
     let roles = token.roles.iter().filter_map(|role| tokens.roles.get(role));
     let (namespaces, roles): (Vec<&Role>, Vec<&Role>) = roles.partition(|role| role.of_namespace.is_some());
@@ -187,9 +196,10 @@ fn judge<'a>(tokens: &'a DatacenterTokens, issuance: &Issuance, now: Timestamp) 
     if let (Some(own), SpiffePath::Service { service, .. }) = (own, &id.path)
         && service.namespace() != own
     {
-        return Err(format!("the token {accessor} of the namespace {own} entitles to no {}", issuance.identity));
+        return Err(format!("token {accessor} got a leaf for {}, outside its namespace {own}", issuance.identity));
     }
-    // What policies allow is `acl`'s to decide; a token without any is its identities, and those of its roles.
+    // Policies are evaluated by `acl` and not checked here. A token without policies authorizes only its own identities
+    // and those of its roles.
     let mut services = token.service_identities.iter().chain(roles.iter().flat_map(|role| &role.service_identities));
     let mut nodes = token.node_identities.iter().chain(roles.iter().flat_map(|role| &role.node_identities));
     let is_entitled = match &id.path {
@@ -199,22 +209,31 @@ fn judge<'a>(tokens: &'a DatacenterTokens, issuance: &Issuance, now: Timestamp) 
     };
     let has_policies = !token.policies.is_empty() || roles.iter().any(|role| !role.policies.is_empty());
     if !has_policies && !is_entitled {
-        return Err(format!("the token {accessor} does not entitle to {}", issuance.identity));
+        return Err(format!("token {accessor} got a leaf for {}, which it does not authorize", issuance.identity));
     }
     Ok(token)
 }
 
-/// Whether a secondary has heard of the primary recently enough to honour one of its tokens.
-fn is_fresh(scene: &InvariantContext<'_>, applied: &AppliedEntry, token: &Token, now: Timestamp) -> Result<(), String> {
-    let Some(most) = scene.shared.scenario.federation.token_staleness_max else { return Ok(()) };
-    if scene.datacenter == PRIMARY || token.is_local {
+/// Checks that a secondary has contacted the primary recently enough to accept a replicated token.
+fn check_staleness(
+    context: &InvariantContext<'_>,
+    applied: &AppliedEntry,
+    token: &Token,
+    now: Timestamp,
+) -> Result<(), String> {
+    let Some(staleness_max) = context.shared.scenario.federation.token_staleness_max else { return Ok(()) };
+    if context.datacenter == PRIMARY || token.is_local {
         return Ok(());
     }
     let heard_at = applied.before.replication_progress(Table::Tokens).heard_at;
-    if now <= heard_at.plus(most).plus(ISSUE_TIMEOUT) {
+    if now <= heard_at.plus(staleness_max).plus(ISSUE_TIMEOUT) {
         return Ok(());
     }
-    Err(format!("a leaf is recorded at {now} for the token {}, of which {heard_at} was heard last", token.accessor))
+    Err(format!(
+        "a leaf was recorded at {now} for the replicated token {}, but the last contact with the primary was at \
+         {heard_at}; expected a staleness of at most {staleness_max:?} plus the issuance timeout",
+        token.accessor
+    ))
 }
 
 #[cfg(test)]
@@ -224,16 +243,19 @@ mod tests {
     use super::*;
     use crate::invariants::testing::{InvariantFixture, applied, issuance, issuance_of, token_for};
 
-    fn decide(commands: &[Command]) -> InvariantFixture {
-        let (trial, mut invariant) = (InvariantFixture::new(), NoIssueAfterDelete::default());
+    fn apply(commands: &[Command]) -> InvariantFixture {
+        let (fixture, mut invariant) = (InvariantFixture::new(), NoIssueAfterDelete::default());
         for (index, command) in commands.iter().enumerate() {
             let outcome = match command {
                 Command::RecordIssuance(_) => Outcome::Recorded { sequence: 1 },
                 _ => Outcome::Done,
             };
-            invariant.decided(&trial.scene(), &applied("a", index as u64, std::slice::from_ref(command), &[outcome]));
+            invariant.on_first_apply(
+                &fixture.context(),
+                &applied("a", index as u64, std::slice::from_ref(command), &[outcome]),
+            );
         }
-        trial
+        fixture
     }
 
     fn put(service: &str) -> Command {
@@ -249,20 +271,20 @@ mod tests {
     }
 
     #[test]
-    fn a_leaf_of_a_token_that_is_there_and_a_retry_after_it_is_gone_are_good() {
-        decide(&[put("web"), record(1), delete(), record(1), put("web"), record(2)]).expect_good();
+    fn allows_an_existing_token_and_a_retry_after_its_deletion() {
+        apply(&[put("web"), record(1), delete(), record(1), put("web"), record(2)]).assert_holds();
     }
 
     #[test]
-    fn a_leaf_of_a_deleted_token_or_of_another_service_is_found() {
-        decide(&[put("web"), delete(), record(1)]).expect_broken(NAME);
-        decide(&[put("db"), record(1)]).expect_broken(NAME);
+    fn detects_a_leaf_for_a_deleted_token_or_another_service() {
+        apply(&[put("web"), delete(), record(1)]).assert_violated(NAME);
+        apply(&[put("db"), record(1)]).assert_violated(NAME);
         let other = issuance_of(1, "spiffe://x.example/ns/default/dc/dc1/svc/db");
-        decide(&[put("web"), Command::RecordIssuance(other)]).expect_broken(NAME);
+        apply(&[put("web"), Command::RecordIssuance(other)]).assert_violated(NAME);
     }
 
     #[test]
-    fn an_agent_has_certificates_of_its_own_name_from_its_admission_to_its_removal() {
+    fn an_agent_gets_only_its_own_identity_and_only_while_admitted() {
         let (node, digest) = (Name::parse("node", "n1").unwrap(), carrack_authority::id::Digest([1; 32]));
         let admit = || Command::AdmitAgent { secret: digest, node: node.clone(), public_key: digest };
         let of = |identity: &str, serial| {
@@ -271,14 +293,14 @@ mod tests {
         };
         let own = "spiffe://x.example/agent/client/dc/dc1/id/n1";
         let remove = Command::RemoveAgent { node: node.clone(), expected: Revision(0) };
-        decide(&[admit(), of(own, 1)]).expect_good();
-        decide(&[of(own, 1)]).expect_broken(NAME);
-        decide(&[admit(), remove, of(own, 1)]).expect_broken(NAME);
-        decide(&[admit(), of("spiffe://x.example/agent/client/dc/dc1/id/n2", 1)]).expect_broken(NAME);
-        decide(&[admit(), of("spiffe://x.example/ns/default/dc/dc1/svc/web", 1)]).expect_broken(NAME);
+        apply(&[admit(), of(own, 1)]).assert_holds();
+        apply(&[of(own, 1)]).assert_violated(NAME);
+        apply(&[admit(), remove, of(own, 1)]).assert_violated(NAME);
+        apply(&[admit(), of("spiffe://x.example/agent/client/dc/dc1/id/n2", 1)]).assert_violated(NAME);
+        apply(&[admit(), of("spiffe://x.example/ns/default/dc/dc1/svc/web", 1)]).assert_violated(NAME);
     }
 
-    fn heard(page: Option<Page>, put: &[&str], deleted: &[AccessorId]) -> Command {
+    fn replicate(page: Option<Page>, put: &[&str], deleted: &[AccessorId]) -> Command {
         let change =
             Change::Tokens { page, put: put.iter().map(|it| token_for(it)).collect(), deleted: deleted.to_vec() };
         let (from, to) = Default::default();
@@ -294,11 +316,11 @@ mod tests {
     }
 
     #[test]
-    fn a_followed_token_entitles_until_its_deletion_is_heard_or_a_page_comes_without_it() {
+    fn a_replicated_token_is_valid_until_a_deletion_or_a_page_omits_it() {
         let whole = Page { after: None, upto: None };
-        decide(&[heard(Some(whole), &["web"], &[]), record(1)]).expect_good();
-        decide(&[heard(None, &["web"], &[]), heard(None, &[], &[token_for("web").accessor]), record(1)])
-            .expect_broken(NAME);
-        decide(&[heard(None, &["web"], &[]), heard(Some(whole), &[], &[]), record(1)]).expect_broken(NAME);
+        apply(&[replicate(Some(whole), &["web"], &[]), record(1)]).assert_holds();
+        apply(&[replicate(None, &["web"], &[]), replicate(None, &[], &[token_for("web").accessor]), record(1)])
+            .assert_violated(NAME);
+        apply(&[replicate(None, &["web"], &[]), replicate(Some(whole), &[], &[]), record(1)]).assert_violated(NAME);
     }
 }

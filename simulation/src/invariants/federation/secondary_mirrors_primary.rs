@@ -1,7 +1,7 @@
-//! Invariant: a secondary datacenter faithfully replicates the primary (docs/architecture.md). It has only the
-//! primary's roots, and none of their private keys. Each of its issuers is recorded in the primary before it is used,
-//! and it records no leaf under an expired issuer. The data that it has replicated up to a revision equals the
-//! primary's data at that revision, excluding records that its feature level cannot read.
+//! Invariant: the data that a secondary datacenter has replicated up to a revision equals the primary's data at that
+//! revision. Records that the secondary's feature level cannot read are excluded. A secondary has only the primary's
+//! roots, and none of their private keys. Each of its issuers is recorded in the primary before it is used, and it
+//! records no leaf under an expired issuer. Source: docs/architecture.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,50 +23,49 @@ use crate::{
     world::{PRIMARY, datacenter_name},
 };
 
-/// The invariant's name.
 const NAME: &str = "secondary_mirrors_primary";
 
-/// The states of the primary that are kept to be compared with what secondaries have followed.
+/// The number of the primary's recent states that are kept for comparison with the secondaries.
 const STATES_KEPT: usize = 4096;
 
 #[derive(Default)]
 pub(crate) struct SecondaryMirrorsPrimary {
-    /// The primary's state after each of its last entries.
+    /// The primary's state after each recent entry, by log index.
     states: BTreeMap<u64, State>,
     /// The certificates of all roots that the primary ever had.
     roots: BTreeSet<Digest>,
-    /// The certificates of all issuers that the primary has recorded for others, with their servers.
+    /// The datacenter and server of each issuer certificate that the primary has recorded for a secondary.
     signed: BTreeMap<Digest, (String, u64)>,
-    /// When the issuers of each secondary end.
-    ends: BTreeMap<(usize, KeyId), Timestamp>,
+    /// The expiry of each secondary's issuers.
+    issuer_expiries: BTreeMap<(usize, KeyId), Timestamp>,
 }
 
 impl Invariant for SecondaryMirrorsPrimary {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
-        if scene.datacenter == PRIMARY {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
+        if context.datacenter == PRIMARY {
             self.states.insert(applied.index, applied.after.clone());
             if self.states.len() > STATES_KEPT {
                 self.states.pop_first();
             }
         }
         for (position, (proposal, outcome)) in applied.commands.proposals.iter().zip(&*applied.outcomes).enumerate() {
-            let judged = match scene.datacenter {
+            let result = match context.datacenter {
                 PRIMARY => {
-                    self.learn(&proposal.command, outcome);
+                    self.observe_primary(&proposal.command, outcome);
                     Ok(())
                 }
-                _ => self.judge(scene, applied, position, outcome),
+                _ => self.check_secondary(context, applied, position, outcome),
             };
-            if let Err(text) = judged {
-                let name = datacenter_name(scene.datacenter);
-                scene.shared.violate(NAME, format!("{name}, entry {}: {text}", applied.index));
+            if let Err(text) = result {
+                let name = datacenter_name(context.datacenter);
+                context.shared.violate(NAME, format!("{name}, entry {}: {text}", applied.index));
             }
         }
     }
 }
 
 impl SecondaryMirrorsPrimary {
-    fn learn(&mut self, command: &Command, outcome: &Outcome) {
+    fn observe_primary(&mut self, command: &Command, outcome: &Outcome) {
         match (command, outcome) {
             (Command::PublishRoot { ca: Ca::Mesh, root, .. }, Outcome::Done) => {
                 self.roots.insert(root.certificate.digest());
@@ -75,55 +74,55 @@ impl SecondaryMirrorsPrimary {
                 self.roots.insert(root.certificate.digest());
             }
             (Command::RecordRemoteIssuer(issuer), Outcome::Done) => {
-                let whose = (issuer.datacenter.to_string(), issuer.node.0);
-                self.signed.insert(issuer.certificate.digest(), whose);
+                let owner = (issuer.datacenter.to_string(), issuer.node.0);
+                self.signed.insert(issuer.certificate.digest(), owner);
             }
             _ => {}
         }
     }
 
-    fn judge(
+    fn check_secondary(
         &mut self,
-        scene: &InvariantContext<'_>,
+        context: &InvariantContext<'_>,
         applied: &AppliedEntry,
         position: usize,
         outcome: &Outcome,
     ) -> Result<(), String> {
         match (&applied.commands.proposals[position].command, outcome) {
             (Command::PublishRotationRoot { root, .. }, Outcome::Done) => {
-                Err(format!("it publishes the root {} of its own", root.id))
+                Err(format!("the secondary published its own root {}; only the primary may publish roots", root.id))
             }
             (Command::PublishRoot { ca: Ca::Mesh, root, .. }, Outcome::Done) => {
-                Err(format!("it publishes the root {} of its own", root.id))
+                Err(format!("the secondary published its own root {}; only the primary may publish roots", root.id))
             }
-            (Command::ReplicateFromPrimary(followed), Outcome::Done) => {
-                if let Change::Ca(ca) | Change::CaAndSwitches(ca, _) = &followed.change {
-                    self.roots_are_known(ca)?;
+            (Command::ReplicateFromPrimary(update), Outcome::Done) => {
+                if let Change::Ca(ca) | Change::CaAndSwitches(ca, _) = &update.change {
+                    self.check_roots(ca)?;
                 }
-                if let Change::Tokens { put, .. } = &followed.change
+                if let Change::Tokens { put, .. } = &update.change
                     && let Some(local) = put.iter().find(|token| token.is_local)
                 {
-                    return Err(format!("the local token {} has left its datacenter", local.accessor));
+                    return Err(format!("the primary's local token {} was replicated to a secondary", local.accessor));
                 }
-                // The last one of the same entry is compared with what the whole entry has made of the table.
-                match is_followed_again(applied, position, followed.table) {
+                // Only the state after the whole entry is visible, so compare only the table's last update in it.
+                match has_later_update(applied, position, update.table) {
                     true => Ok(()),
-                    false => self.is_the_primarys(followed, &applied.after, scene.shared.scenario.is_upgraded()),
+                    false => self.check_matches_primary(update, &applied.after, context.shared.scenario.is_upgraded()),
                 }
             }
             (Command::RecordIssuer(signed), Outcome::Done) => {
-                let name = datacenter_name(scene.datacenter);
-                self.is_recorded(&name, signed.node.0, &signed.certificate)?;
+                let name = datacenter_name(context.datacenter);
+                self.check_issuer_recorded(&name, signed.node.0, &signed.certificate)?;
                 let facts = CertificateFacts::read(signed.certificate.as_bytes()).map_err(|error| error.to_string())?;
-                // The state knows issuers by their keys, whatever identifier their certificates have.
-                self.ends.insert((scene.datacenter, facts.public_key.id), facts.not_after);
+                // The state identifies an issuer by its public key, not by the key identifier in its certificate.
+                self.issuer_expiries.insert((context.datacenter, facts.public_key.id), facts.not_after);
                 Ok(())
             }
             (
                 Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
                 Outcome::Recorded { .. },
-            ) => self.is_alive(
-                scene.datacenter,
+            ) => self.check_issuer_unexpired(
+                context.datacenter,
                 issuance,
                 applied.before.clock().to_cluster_time(applied.commands.stamp),
             ),
@@ -131,55 +130,57 @@ impl SecondaryMirrorsPrimary {
         }
     }
 
-    /// What was followed as a whole is what the primary had at that revision.
-    fn is_the_primarys(
+    /// Checks that a completely replicated table equals the primary's table at the same revision.
+    fn check_matches_primary(
         &self,
-        followed: &ReplicationUpdate,
+        update: &ReplicationUpdate,
         secondary: &State,
         is_upgraded: bool,
     ) -> Result<(), String> {
-        let to = &followed.to;
-        if !followed.is_all || to.reading.is_some() || to.after.is_some() {
+        let to = &update.to;
+        if !update.is_all || to.reading.is_some() || to.after.is_some() {
             return Ok(());
         }
         let Some((_, primary)) = self.states.range(..=to.revision.0).next_back() else { return Ok(()) };
-        let differs = |reads| what_differs(primary, secondary, followed.table, reads);
+        let differs = |reads| what_differs(primary, secondary, update.table, reads);
         match differs(FeatureLevel::SUPPORTED) {
             None => Ok(()),
-            // It may not have been told yet what only the newer release reads.
+            // During an upgrade, the secondary may not yet have the records that only the newer release can read.
             Some(_) if is_upgraded && differs(FIRST).is_none() => Ok(()),
             Some(what) => Err(format!(
-                "it has followed `{}` up to {}, and {what} is not the primary's",
-                followed.table, to.revision
+                "table `{}` is replicated up to revision {}, but {what} differs from the primary at that revision",
+                update.table, to.revision
             )),
         }
     }
 
-    fn roots_are_known(&self, ca: &CaTable) -> Result<(), String> {
+    fn check_roots(&self, ca: &CaTable) -> Result<(), String> {
         for root in &ca.roots {
             if !self.roots.contains(&root.made.certificate.digest()) {
-                return Err(format!("the root {} is not one of the primary's", root.made.id));
+                return Err(format!("the replicated root {} was never published by the primary", root.made.id));
             }
             if root.made.sealed_key.is_some() {
-                return Err(format!("the sealed key of root {} has left the primary", root.made.id));
+                return Err(format!("the sealed key of root {} was replicated to a secondary", root.made.id));
             }
         }
         Ok(())
     }
 
-    fn is_recorded(&self, datacenter: &str, node: u64, certificate: &Der) -> Result<(), String> {
+    fn check_issuer_recorded(&self, datacenter: &str, node: u64, certificate: &Der) -> Result<(), String> {
         match self.signed.get(&certificate.digest()) {
             Some((of, server)) if of == datacenter && *server == node => Ok(()),
-            Some((of, server)) => Err(format!("server {node} has the issuer of server {server} of {of}")),
-            None => Err(format!("the issuer of server {node} is not recorded in the primary")),
+            Some((of, server)) => {
+                Err(format!("server {node} recorded an issuer that the primary signed for server {server} in {of}"))
+            }
+            None => Err(format!("server {node} recorded an issuer that the primary has no record of")),
         }
     }
 
-    fn is_alive(&self, datacenter: usize, issuance: &Issuance, now: Timestamp) -> Result<(), String> {
-        match self.ends.get(&(datacenter, issuance.issuer)) {
-            None => Err(format!("the leaf {} is of the issuer {}, which nobody has", issuance.serial, issuance.issuer)),
+    fn check_issuer_unexpired(&self, datacenter: usize, issuance: &Issuance, now: Timestamp) -> Result<(), String> {
+        match self.issuer_expiries.get(&(datacenter, issuance.issuer)) {
+            None => Err(format!("leaf {} was signed by the unrecorded issuer {}", issuance.serial, issuance.issuer)),
             Some(end) if *end < now || *end < issuance.not_after => Err(format!(
-                "the leaf {} is recorded at {now} until {}, its issuer ends {end}",
+                "leaf {} was recorded at {now} and expires at {}; expected neither after its issuer's expiry at {end}",
                 issuance.serial, issuance.not_after
             )),
             Some(_) => Ok(()),
@@ -187,12 +188,12 @@ impl SecondaryMirrorsPrimary {
     }
 }
 
-/// Whether a later command of the entry has followed the table further. An activation that is followed leaves the
-/// former root retired, also where the primary has prepared it again: the roots are read anew then.
-fn is_followed_again(applied: &AppliedEntry, position: usize, table: Table) -> bool {
+/// Returns whether a later command in the same entry updates `table` again. `FollowActivation` counts as an update: it
+/// retires the previous root even if the primary has prepared that root again, and the roots are then replicated again.
+fn has_later_update(applied: &AppliedEntry, position: usize, table: Table) -> bool {
     let later = applied.commands.proposals.iter().zip(&*applied.outcomes).skip(position + 1);
     let mut again = later.filter_map(|(proposal, outcome)| match (&proposal.command, outcome) {
-        (Command::ReplicateFromPrimary(followed), Outcome::Done) => Some(followed.table),
+        (Command::ReplicateFromPrimary(update), Outcome::Done) => Some(update.table),
         (Command::FollowActivation { .. }, Outcome::Done) => Some(Table::Ca),
         _ => None,
     });
@@ -216,7 +217,7 @@ mod tests {
     const SECONDARY: usize = 1;
     const NODE: NodeId = NodeId(3);
 
-    /// A CA certificate, with its key identifier and its end.
+    /// Returns a new CA certificate, its key ID and its expiry.
     fn certificate() -> (Der, KeyId, Timestamp) {
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
@@ -226,26 +227,26 @@ mod tests {
         (certificate, facts.public_key.id, facts.not_after)
     }
 
-    struct Trying {
-        trial: InvariantFixture,
+    struct Federation {
+        fixture: InvariantFixture,
         invariant: SecondaryMirrorsPrimary,
     }
 
-    impl Trying {
+    impl Federation {
         fn new() -> Self {
-            Self { trial: InvariantFixture::new(), invariant: SecondaryMirrorsPrimary::default() }
+            Self { fixture: InvariantFixture::new(), invariant: SecondaryMirrorsPrimary::default() }
         }
 
-        fn decide(&mut self, datacenter: usize, command: Command) {
+        fn apply(&mut self, datacenter: usize, command: Command) {
             let outcome = match command {
                 Command::RecordIssuance(_) => Outcome::Recorded { sequence: 1 },
                 _ => Outcome::Done,
             };
             let applied = applied("a", 1, &[command], &[outcome]);
-            self.invariant.decided(&self.trial.scene_of(datacenter), &applied);
+            self.invariant.on_first_apply(&self.fixture.context_for(datacenter), &applied);
         }
 
-        /// The primary signs for a server, and the secondary has the issuer recorded for one.
+        /// The primary signs an issuer for the server `signed_for`, and the secondary records it for `recorded_for`.
         fn sign(&mut self, signed_for: NodeId, recorded_for: NodeId) -> (KeyId, Timestamp) {
             let (certificate, id, not_after) = certificate();
             let issuer = RemoteIssuer {
@@ -258,7 +259,7 @@ mod tests {
                 not_after,
                 created: Revision(0),
             };
-            self.decide(PRIMARY, Command::RecordRemoteIssuer(Box::new(issuer)));
+            self.apply(PRIMARY, Command::RecordRemoteIssuer(Box::new(issuer)));
             self.record(recorded_for, certificate, not_after);
             (id, not_after)
         }
@@ -266,12 +267,12 @@ mod tests {
         fn record(&mut self, node: NodeId, certificate: Der, not_after: Timestamp) {
             let (expected, not_before) = (Revision(1), Timestamp(0));
             let signed = SignedIssuer { node, expected, certificate, not_before, not_after };
-            self.decide(SECONDARY, Command::RecordIssuer(signed));
+            self.apply(SECONDARY, Command::RecordIssuer(signed));
         }
 
         fn issue(&mut self, issuer: KeyId, not_after: Timestamp) {
             let issuance = Issuance { issuer, not_after, ..issuance(1) };
-            self.decide(SECONDARY, Command::RecordIssuance(issuance));
+            self.apply(SECONDARY, Command::RecordIssuance(issuance));
         }
     }
 
@@ -281,7 +282,7 @@ mod tests {
         NewRoot { id, provider, certificate, chain, key_kind: KeyKind::EcP256, not_before, not_after, sealed_key: None }
     }
 
-    fn heard(root: NewRoot) -> Command {
+    fn replicate(root: NewRoot) -> Command {
         let (activation, bridge, phase_since) = (1, None, Timestamp(0));
         let (created, modified) = (Revision(1), Revision(1));
         let root = Root { made: root, phase: RootPhase::Active, activation, bridge, phase_since, created, modified };
@@ -300,46 +301,46 @@ mod tests {
     }
 
     #[test]
-    fn an_issuer_that_the_primary_recorded_and_a_leaf_within_its_life_are_good() {
-        let mut trying = Trying::new();
-        let (issuer, end) = trying.sign(NODE, NODE);
-        trying.issue(issuer, end);
-        trying.trial.expect_good();
+    fn allows_a_recorded_issuer_and_a_leaf_within_its_validity() {
+        let mut federation = Federation::new();
+        let (issuer, end) = federation.sign(NODE, NODE);
+        federation.issue(issuer, end);
+        federation.fixture.assert_holds();
     }
 
     #[test]
-    fn an_issuer_that_is_not_recorded_or_is_anothers_is_found() {
-        let mut trying = Trying::new();
+    fn detects_an_unrecorded_issuer_or_one_of_another_server() {
+        let mut federation = Federation::new();
         let (certificate, _, end) = certificate();
-        trying.record(NODE, certificate, end);
-        trying.trial.expect_broken(NAME);
-        let mut trying = Trying::new();
-        trying.sign(NodeId(2), NODE);
-        trying.trial.expect_broken(NAME);
+        federation.record(NODE, certificate, end);
+        federation.fixture.assert_violated(NAME);
+        let mut federation = Federation::new();
+        federation.sign(NodeId(2), NODE);
+        federation.fixture.assert_violated(NAME);
     }
 
     #[test]
-    fn a_leaf_of_an_unknown_issuer_or_past_its_end_is_found() {
-        let mut trying = Trying::new();
-        trying.issue(KeyId([1; 20]), Timestamp(1));
-        trying.trial.expect_broken(NAME);
-        let mut trying = Trying::new();
-        let (issuer, end) = trying.sign(NODE, NODE);
-        trying.issue(issuer, end.plus(std::time::Duration::from_secs(1)));
-        trying.trial.expect_broken(NAME);
+    fn detects_a_leaf_of_an_unknown_issuer_or_one_that_outlives_it() {
+        let mut federation = Federation::new();
+        federation.issue(KeyId([1; 20]), Timestamp(1));
+        federation.fixture.assert_violated(NAME);
+        let mut federation = Federation::new();
+        let (issuer, end) = federation.sign(NODE, NODE);
+        federation.issue(issuer, end.plus(std::time::Duration::from_secs(1)));
+        federation.fixture.assert_violated(NAME);
     }
 
     #[test]
-    fn a_root_of_its_own_and_one_that_the_primary_never_had_are_found() {
-        let mut trying = Trying::new();
+    fn detects_a_root_that_did_not_come_from_the_primary() {
+        let mut federation = Federation::new();
         let root = new_root();
-        trying.decide(PRIMARY, Command::PublishRoot { ca: Ca::Mesh, root: root.clone() });
-        trying.decide(SECONDARY, heard(root));
-        trying.trial.expect_good();
-        trying.decide(SECONDARY, heard(new_root()));
-        trying.trial.expect_broken(NAME);
-        let mut trying = Trying::new();
-        trying.decide(SECONDARY, Command::PublishRoot { ca: Ca::Mesh, root: new_root() });
-        trying.trial.expect_broken(NAME);
+        federation.apply(PRIMARY, Command::PublishRoot { ca: Ca::Mesh, root: root.clone() });
+        federation.apply(SECONDARY, replicate(root));
+        federation.fixture.assert_holds();
+        federation.apply(SECONDARY, replicate(new_root()));
+        federation.fixture.assert_violated(NAME);
+        let mut federation = Federation::new();
+        federation.apply(SECONDARY, Command::PublishRoot { ca: Ca::Mesh, root: new_root() });
+        federation.fixture.assert_violated(NAME);
     }
 }

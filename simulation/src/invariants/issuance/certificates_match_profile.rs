@@ -21,37 +21,36 @@ use carrack_authority::{
 
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
-/// The invariant's name.
 const NAME: &str = "certificates_match_profile";
-/// The name of what is said of dates.
-const NESTS: &str = "validity_nests";
+/// The name under which a validity period that exceeds the signer's is reported.
+const VALIDITY_NESTS: &str = "validity_nests";
 
 #[derive(Default)]
 pub(crate) struct CertificatesMatchProfile {
-    /// The certificate of each subject and of each key identifier of a CA.
+    /// The CA certificate that uses each subject, and below, each key identifier.
     subjects: BTreeMap<Der, Digest>,
     key_ids: BTreeMap<KeyId, Digest>,
     checked: BTreeSet<Digest>,
-    /// The subjects and the ends of the issuers of other datacenters.
+    /// The subject and expiry of each issuer that the primary signed for another datacenter.
     remote: BTreeMap<KeyId, (Der, Timestamp)>,
 }
 
 impl Invariant for CertificatesMatchProfile {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             if *outcome == Outcome::Done
-                && let Err((name, text)) = self.judge(&proposal.command, &applied.before, &applied.after)
+                && let Err((name, text)) = self.check(&proposal.command, &applied.before, &applied.after)
             {
-                scene.shared.violate(name, format!("entry {}: {text}", applied.index));
+                context.shared.violate(name, format!("entry {}: {text}", applied.index));
             }
         }
     }
 }
 
-type Judged = Result<(), (&'static str, String)>;
+type CheckResult = Result<(), (&'static str, String)>;
 
 impl CertificatesMatchProfile {
-    fn judge(&mut self, command: &Command, before: &State, after: &State) -> Judged {
+    fn check(&mut self, command: &Command, before: &State, after: &State) -> CheckResult {
         match command {
             Command::Bootstrap(bootstrap) | Command::BootstrapSecondary { bootstrap, .. } => {
                 self.root(&bootstrap.server_root.certificate)
@@ -61,24 +60,32 @@ impl CertificatesMatchProfile {
             Command::CrossSignRoot { root, bridge, .. } => {
                 let roots = before.roots(Ca::Mesh);
                 let (Some(root), Some(former)) = (roots.find(root), roots.find(&bridge.signed_by)) else {
-                    return broken(format!("the bridge to {root} is between roots that are not there"));
+                    return violation(format!(
+                        "root {root} was cross-signed, but it or the signing root is not in the trust bundle"
+                    ));
                 };
-                is_bridge(&bridge.certificate, root, former)
+                check_cross_cert(&bridge.certificate, root, former)
             }
             Command::RecordIssuer(signed) => {
-                // The entry may also have made its root, or dropped it.
+                // The same entry may have added or removed the issuer's root.
                 let root = read(&signed.certificate)?.authority_key_id;
                 let of = |state: &State| root.and_then(|root| state.roots(Ca::Mesh).find(&root).cloned());
                 let Some(root) = &of(before).or_else(|| of(after)) else {
-                    return broken(format!("the issuer of server {} has no root", signed.node));
+                    return violation(format!(
+                        "the root of server {}'s issuer is not in the trust bundle",
+                        signed.node
+                    ));
                 };
                 self.issuer(&signed.certificate, root)
             }
             Command::RecordRemoteIssuer(issuer) => {
                 let Some(root) = before.roots(Ca::Mesh).find(&issuer.root) else {
-                    return broken(format!("the issuer {} of {} has no root", issuer.id, issuer.datacenter));
+                    return violation(format!(
+                        "the root of issuer {} in {} is not in the trust bundle",
+                        issuer.id, issuer.datacenter
+                    ));
                 };
-                self.forget_ended(&issuer.id, after.now());
+                self.forget_expired(&issuer.id, after.now());
                 self.issuer(&issuer.certificate, root)?;
                 let subject = read(&issuer.certificate)?.subject;
                 self.remote.insert(issuer.id, (subject, issuer.not_after));
@@ -86,43 +93,46 @@ impl CertificatesMatchProfile {
             }
             Command::RecordServerCertificate { certificate, node, .. } => {
                 let Some(root) = before.roots(Ca::Server).find(&certificate.root) else {
-                    return broken(format!("the certificate of server {node} has no root"));
+                    return violation(format!("the certificate of server {node} names an unknown server CA root"));
                 };
-                end_entity(&certificate.certificate, root)
+                check_server_certificate(&certificate.certificate, root)
             }
             _ => Ok(()),
         }
     }
 
-    fn root(&mut self, certificate: &Der) -> Judged {
+    fn root(&mut self, certificate: &Der) -> CheckResult {
         let facts = read(certificate)?;
         let is_self_signed = CertificateFacts::read_signed_by(certificate.as_bytes(), &facts.public_key).is_ok();
-        // With a path length a root could not be led to over a bridge.
+        // A path length constraint on a root would invalidate paths through a cross-signed certificate.
         if !facts.is_self_issued() || !is_self_signed || facts.path_length.is_some() {
-            return broken(format!("{facts:?} is not of the profile of a root"));
+            return violation(format!("expected a self-signed root without a path length constraint, got {facts:?}"));
         }
         self.ca(certificate, &facts)
     }
 
-    fn issuer(&mut self, certificate: &Der, root: &Root) -> Judged {
+    fn issuer(&mut self, certificate: &Der, root: &Root) -> CheckResult {
         let facts = read(certificate)?;
         if facts.path_length != Some(ISSUER_PATH_LENGTH) {
-            return broken(format!("an issuer has the path length {:?}", facts.path_length));
+            return violation(format!(
+                "an issuer has path length {:?}, expected {ISSUER_PATH_LENGTH}",
+                facts.path_length
+            ));
         }
         signed_by(certificate, &facts, root)?;
         self.ca(certificate, &facts)
     }
 
-    /// Forgets an issuer of another datacenter that has ended: a request that was on its way when everybody slept may
-    /// be answered a second time, and nobody ever had the first answer.
-    fn forget_ended(&mut self, id: &KeyId, now: Timestamp) {
+    /// Forgets an expired issuer of another datacenter. If all hosts were suspended while its signing request was in
+    /// flight, the request may be signed a second time, and the first certificate was never delivered.
+    fn forget_expired(&mut self, id: &KeyId, now: Timestamp) {
         if let Some((subject, _)) = self.remote.get(id).filter(|(_, end)| *end < now) {
             self.subjects.remove(subject);
             self.key_ids.remove(id);
         }
     }
 
-    fn ca(&mut self, certificate: &Der, facts: &CertificateFacts) -> Judged {
+    fn ca(&mut self, certificate: &Der, facts: &CertificateFacts) -> CheckResult {
         let digest = certificate.digest();
         if !self.checked.insert(digest) {
             return Ok(());
@@ -132,55 +142,81 @@ impl CertificatesMatchProfile {
             || !usages.contains(KeyUsages::CERTIFICATE_SIGN)
             || usages.contains(KeyUsages::DIGITAL_SIGNATURE)
         {
-            return broken(format!("a CA certificate has the CA bit {} and the usages {usages}", facts.is_ca));
+            return violation(format!(
+                "a CA certificate has CA={} and the key usages {usages}; expected CA=true and keyCertSign without \
+                 digitalSignature",
+                facts.is_ca
+            ));
         }
-        let Some(key_id) = facts.key_id else { return broken("a CA certificate has no key identifier".into()) };
-        let names_one = facts.uris.len() == 1 && facts.dns_names.is_empty() && facts.ip_addresses.is_empty();
-        if facts.has_empty_subject() || !names_one {
-            return broken(format!("a CA certificate has the names {:?} {:?}", facts.uris, facts.dns_names));
+        let Some(key_id) = facts.key_id else { return violation("a CA certificate has no key identifier".into()) };
+        let has_one_uri = facts.uris.len() == 1 && facts.dns_names.is_empty() && facts.ip_addresses.is_empty();
+        if facts.has_empty_subject() || !has_one_uri {
+            return violation(format!(
+                "a CA certificate has the URIs {:?} and DNS names {:?}; expected a subject and one URI as its only SAN",
+                facts.uris, facts.dns_names
+            ));
         }
         let other_subject = self.subjects.insert(facts.subject.clone(), digest).is_some();
         let other_key = self.key_ids.insert(key_id, digest).is_some();
         if other_subject || other_key {
-            return broken(format!("the subject or the key identifier {key_id} is that of another CA certificate"));
+            return violation(format!(
+                "the CA certificate with key {key_id} reuses another one's subject or key identifier"
+            ));
         }
         Ok(())
     }
 }
 
-/// A bridge is the new root under the former one's name: with room for an issuer below it.
-fn is_bridge(certificate: &Der, root: &Root, former: &Root) -> Judged {
+/// Checks that a cross-signed certificate has the new root's subject and key, is signed by the previous root, and has a
+/// path length that allows an issuer below it.
+fn check_cross_cert(certificate: &Der, root: &Root, former: &Root) -> CheckResult {
     let (facts, new) = (read(certificate)?, read(&root.made.certificate)?);
     let is_the_root = facts.subject == new.subject && facts.public_key == new.public_key && facts.key_id == new.key_id;
     if !is_the_root || !facts.is_ca || facts.path_length != Some(CROSS_CERT_PATH_LENGTH) {
-        return broken(format!("{facts:?} is no bridge to root {}", root.made.id));
+        return violation(format!(
+            "expected a cross-signed CA certificate with the subject and key of root {} and path length \
+             {CROSS_CERT_PATH_LENGTH}, got {facts:?}",
+            root.made.id
+        ));
     }
     signed_by(certificate, &facts, former)
 }
 
-fn end_entity(certificate: &Der, root: &Root) -> Judged {
+fn check_server_certificate(certificate: &Der, root: &Root) -> CheckResult {
     let facts = read(certificate)?;
     signed_by(certificate, &facts, root)?;
     let usages = facts.key_usages.unwrap_or_default();
-    let is_both = [Purpose::ClientAuth, Purpose::ServerAuth].iter().all(|it| facts.purposes.contains(it));
-    let is_both = is_both && facts.purposes.len() == 2;
-    if facts.is_ca || usages != KeyUsages::DIGITAL_SIGNATURE || !is_both || facts.uris.len() != 1 {
-        return broken(format!("{facts:?} is not of the profile of a server certificate"));
+    let has_both_purposes = [Purpose::ClientAuth, Purpose::ServerAuth].iter().all(|it| facts.purposes.contains(it));
+    let has_both_purposes = has_both_purposes && facts.purposes.len() == 2;
+    if facts.is_ca || usages != KeyUsages::DIGITAL_SIGNATURE || !has_both_purposes || facts.uris.len() != 1 {
+        return violation(format!(
+            "expected a non-CA server certificate with one URI, digitalSignature, clientAuth and serverAuth, got \
+             {facts:?}"
+        ));
     }
     Ok(())
 }
 
-fn signed_by(certificate: &Der, facts: &CertificateFacts, root: &Root) -> Judged {
-    let above = read(&root.made.certificate)?;
-    if facts.issuer != above.subject || facts.authority_key_id != above.key_id || facts.authority_key_id.is_none() {
-        return broken(format!("{} does not name its root {}", facts.public_key.id, root.made.id));
+fn signed_by(certificate: &Der, facts: &CertificateFacts, root: &Root) -> CheckResult {
+    let parent = read(&root.made.certificate)?;
+    if facts.issuer != parent.subject || facts.authority_key_id != parent.key_id || facts.authority_key_id.is_none() {
+        return violation(format!(
+            "the issuer name or authority key identifier of certificate {} does not match its root {}",
+            facts.public_key.id, root.made.id
+        ));
     }
-    if let Err(error) = CertificateFacts::read_signed_by(certificate.as_bytes(), &above.public_key) {
-        return broken(format!("{}: {error}", facts.public_key.id));
+    if let Err(error) = CertificateFacts::read_signed_by(certificate.as_bytes(), &parent.public_key) {
+        return violation(format!("certificate {} fails signature verification: {error}", facts.public_key.id));
     }
-    if facts.not_before < above.not_before || facts.not_after > above.not_after {
-        let (inner, outer) = ((facts.not_before, facts.not_after), (above.not_before, above.not_after));
-        return Err((NESTS, format!("{} .. {} is not within {} .. {}", inner.0, inner.1, outer.0, outer.1)));
+    if facts.not_before < parent.not_before || facts.not_after > parent.not_after {
+        let (inner, outer) = ((facts.not_before, facts.not_after), (parent.not_before, parent.not_after));
+        return Err((
+            VALIDITY_NESTS,
+            format!(
+                "a certificate is valid from {} to {}, expected within its root's validity from {} to {}",
+                inner.0, inner.1, outer.0, outer.1
+            ),
+        ));
     }
     Ok(())
 }
@@ -189,7 +225,7 @@ fn read(certificate: &Der) -> Result<CertificateFacts, (&'static str, String)> {
     CertificateFacts::read(certificate.as_bytes()).map_err(|error| (NAME, error.to_string()))
 }
 
-fn broken(text: String) -> Judged {
+fn violation(text: String) -> CheckResult {
     Err((NAME, text))
 }
 
@@ -205,7 +241,7 @@ mod tests {
     use crate::{
         crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
         invariants::{
-            received::nests,
+            received::check_chain_nesting,
             testing::{InvariantFixture, roots},
         },
         random::Seed,
@@ -226,7 +262,7 @@ mod tests {
     const SIGNS: [KeyUsagePurpose; 2] = [KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 
     #[test]
-    fn roots_of_the_profile_with_names_of_their_own_are_good() {
+    fn allows_conforming_roots_with_distinct_names() {
         let mut invariant = CertificatesMatchProfile::default();
         let one = root("one", BasicConstraints::Unconstrained, &SIGNS);
         invariant.root(&one).unwrap();
@@ -235,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_length_a_missing_usage_and_a_repeated_name_are_found() {
+    fn detects_a_path_length_a_missing_key_usage_and_a_duplicate_name() {
         let mut invariant = CertificatesMatchProfile::default();
         invariant.root(&root("one", BasicConstraints::Constrained(1), &SIGNS)).unwrap_err();
         invariant
@@ -251,9 +287,9 @@ mod tests {
     const LEAF: u8 = 4;
     const UNKNOWN: u8 = 5;
 
-    /// A certificate of which only the names, the key identifiers and the dates count.
+    /// Builds a certificate in which only the names, key identifiers and validity period are meaningful.
     fn dated(subject: u8, signer: u8, years: Range<i32>) -> Der {
-        let [own, above] = [subject, signer].map(|number| {
+        let [own, parent] = [subject, signer].map(|number| {
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CommonName, number.to_string());
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -265,12 +301,12 @@ mod tests {
             params
         });
         let key = KeyPair::generate().unwrap();
-        Der::from(own.signed_by(&key, &rcgen::Issuer::from_params(&above, &key)).unwrap().der().as_ref())
+        Der::from(own.signed_by(&key, &rcgen::Issuer::from_params(&parent, &key)).unwrap().der().as_ref())
     }
 
-    /// What a received leaf with this chain breaks. The former root begins in 2025; the new one in 2020, by a clock
-    /// that was behind.
-    fn broken_by(years: Range<i32>, chain: Vec<Der>) -> Vec<String> {
+    /// Returns the invariants that a received leaf with this chain violates. The old root is valid from 2025. The new
+    /// root is valid from 2020, as if it was created with a clock that was behind.
+    fn violations_of(years: Range<i32>, chain: Vec<Der>) -> Vec<String> {
         let both = [(FORMER, RootPhase::Retired, 2025), (NEW, RootPhase::Active, 2020)].map(|(number, phase, year)| {
             let facts = read(&dated(number, number, year..2040)).unwrap();
             let mut record = roots::root(facts.key_id.unwrap(), phase, u64::from(number), 1);
@@ -279,30 +315,30 @@ mod tests {
             }
             record
         });
-        let (trial, state) = (InvariantFixture::new(), roots::state(both, Vec::new()));
-        trial.shared.book().generations.note(PRIMARY, &state, &state);
+        let (fixture, state) = (InvariantFixture::new(), roots::state(both, Vec::new()));
+        fixture.shared.book().generations.note(PRIMARY, &state, &state);
         let maker = SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new("test", 1), KeyRegistry::default());
         let key = LeafKey(maker.signer(&maker.generate(KeyKind::EcP256).unwrap()).unwrap());
         let certificate = dated(LEAF, ISSUER, years);
         let facts = read(&certificate).unwrap();
         let (identity, holder, not_after) = (String::new(), String::new(), facts.not_after);
-        nests(&trial.shared, &facts, &Leaf { identity, holder, key, certificate, chain, not_after });
-        trial.broken()
+        check_chain_nesting(&fixture.shared, &facts, &Leaf { identity, holder, key, certificate, chain, not_after });
+        fixture.violated_invariants()
     }
 
     #[test]
-    fn an_issuer_may_begin_before_a_bridge_only_if_that_begins_with_the_former_root() {
-        let under = |bridge: Der| broken_by(2027..2028, vec![dated(ISSUER, NEW, 2021..2030), bridge]);
+    fn an_issuer_may_predate_a_cross_cert_only_if_that_starts_with_the_old_root() {
+        let under = |bridge: Der| violations_of(2027..2028, vec![dated(ISSUER, NEW, 2021..2030), bridge]);
         assert_eq!(under(dated(NEW, FORMER, 2025..2040)), Vec::<String>::new());
-        assert_eq!(under(dated(NEW, FORMER, 2026..2040)), [NESTS], "it could have begun earlier");
-        assert_eq!(under(dated(NEW, FORMER, 2025..2029)), [NESTS], "it ends before the issuer");
-        assert_eq!(under(dated(NEW, UNKNOWN, 2025..2040)), [NESTS], "no root has signed it");
+        assert_eq!(under(dated(NEW, FORMER, 2026..2040)), [VALIDITY_NESTS], "the cross-cert could start earlier");
+        assert_eq!(under(dated(NEW, FORMER, 2025..2029)), [VALIDITY_NESTS], "the cross-cert expires before the issuer");
+        assert_eq!(under(dated(NEW, UNKNOWN, 2025..2040)), [VALIDITY_NESTS], "no known root signed the cross-cert");
     }
 
     #[test]
-    fn a_leaf_may_not_begin_before_an_issuer_that_begins_with_its_root() {
+    fn a_leaf_may_not_predate_an_issuer_that_starts_with_its_root() {
         let issuer = dated(ISSUER, NEW, 2020..2030);
-        assert_eq!(broken_by(2020..2028, vec![issuer.clone()]), Vec::<String>::new());
-        assert_eq!(broken_by(2019..2028, vec![issuer]), [NESTS]);
+        assert_eq!(violations_of(2020..2028, vec![issuer.clone()]), Vec::<String>::new());
+        assert_eq!(violations_of(2019..2028, vec![issuer]), [VALIDITY_NESTS]);
     }
 }

@@ -14,45 +14,44 @@ use carrack_authority::{
     x509::{CertificateFacts, dns_name::DnsName},
 };
 
+use crate::coverage::CoveragePoint;
 use crate::invariants::{
     Invariant, InvariantContext,
     observations::{AppliedEntry, ClientEvent},
 };
-use crate::coverage::CoveragePoint;
 
-/// The invariant's name.
 const NAME: &str = "dns_names_exclusive";
 
 #[derive(Default)]
 pub(crate) struct DnsNamesExclusive {
-    /// The names of the recorded leaves that have some, by the digests of their certificates.
+    /// The DNS names in the issuance record of each leaf that has any, by certificate digest.
     recorded: BTreeMap<Digest, BTreeSet<DnsName>>,
 }
 
 impl Invariant for DnsNamesExclusive {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let now = scene.shared.clock.now().max(applied.after.now());
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
+        let now = context.shared.clock.now().max(applied.after.now());
         let mut is_changed = false;
-        // Whoever asks a second time for a name that was taken over in the same entry has it.
+        // After a forced transfer of a name, a repeated request for it in the same entry is allowed.
         let mut taken_over = BTreeSet::new();
-        // Within an entry a service may get a name, have a leaf with it, and lose it again.
-        let mut given: BTreeSet<(&Name, &DnsName)> = BTreeSet::new();
+        // Within one entry, a service may gain a name, get a leaf with it, and lose the name again.
+        let mut assigned: BTreeSet<(&Name, &DnsName)> = BTreeSet::new();
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             if let (Command::PutServiceNames { service, names, .. }, Outcome::Done) = (&proposal.command, outcome) {
-                given.extend(names.iter().map(|name| (service, name)));
+                assigned.extend(names.iter().map(|name| (service, name)));
             }
-            let judged = match (&proposal.command, outcome) {
+            let result = match (&proposal.command, outcome) {
                 (Command::RecordNamedIssuance { issuance, names }, Outcome::Recorded { .. }) => {
-                    // One that is proposed again was decided on before, and its name may be another's now.
+                    // A retried proposal was already checked, and its name may since have moved to another service.
                     if self.recorded.insert(issuance.certificate, names.clone()).is_some() {
                         continue;
                     }
-                    scene.shared.mark(CoveragePoint::NamedLeafIssued);
-                    is_own(&[&applied.before, &applied.after], &given, issuance, names)
+                    context.shared.mark(CoveragePoint::NamedLeafIssued);
+                    check_names_owned(&[&applied.before, &applied.after], &assigned, issuance, names)
                 }
                 (Command::PutServiceNames { service, names, takes_over: false, .. }, Outcome::Done) => {
                     is_changed = true;
-                    is_free(&applied.before, service, &(names - &taken_over), now)
+                    check_names_unused(&applied.before, service, &(names - &taken_over), now)
                 }
                 (Command::PutServiceNames { names, .. }, Outcome::Done) => {
                     is_changed = true;
@@ -65,20 +64,21 @@ impl Invariant for DnsNamesExclusive {
                 }
                 _ => Ok(()),
             };
-            if let Err(text) = judged {
-                scene.shared.violate(NAME, format!("entry {}: {text}", applied.index));
+            if let Err(text) = result {
+                context.shared.violate(NAME, format!("entry {}: {text}", applied.index));
             }
         }
         if is_changed
-            && scene.datacenter == 0
-            && let Some(name) = in_two(&applied.after)
+            && context.datacenter == 0
+            && let Some(name) = find_shared_name(&applied.after)
         {
-            scene.shared.violate(NAME, format!("entry {}: {name} is two services'", applied.index));
+            context.shared.violate(NAME, format!("entry {}: DNS name {name} belongs to two services", applied.index));
         }
     }
 
-    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
-        let (ClientEvent::LeafReceived { certificate, .. } | ClientEvent::LeafOfAgent { certificate, .. }) = told
+    fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
+        let (ClientEvent::LeafReceived { certificate, .. } | ClientEvent::AgentLeafReceived { certificate, .. }) =
+            event
         else {
             return;
         };
@@ -88,12 +88,15 @@ impl Invariant for DnsNamesExclusive {
             return;
         }
         let recorded: Vec<&str> = recorded.collect();
-        let text = format!("the leaf {} has {:?}, and its record {recorded:?}", facts.serial, facts.dns_names);
-        scene.shared.violate(NAME, text);
+        let text = format!(
+            "leaf {} has the DNS names {:?}, expected {recorded:?} as in its issuance record",
+            facts.serial, facts.dns_names
+        );
+        context.shared.violate(NAME, text);
     }
 }
 
-/// The service that a leaf is for.
+/// Returns the service that a leaf identifies, if any.
 pub(crate) fn service_of(issuance: &Issuance) -> Option<&Name> {
     match &*issuance.identity {
         Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => Some(service),
@@ -101,24 +104,25 @@ pub(crate) fn service_of(issuance: &Issuance) -> Option<&Name> {
     }
 }
 
-fn is_own(
+fn check_names_owned(
     states: &[&State],
-    given: &BTreeSet<(&Name, &DnsName)>,
+    assigned: &BTreeSet<(&Name, &DnsName)>,
     issuance: &Issuance,
     names: &BTreeSet<DnsName>,
 ) -> Result<(), String> {
-    let service = service_of(issuance).ok_or("a leaf of no service has DNS names")?;
+    let service = service_of(issuance).ok_or("a leaf has DNS names although its identity is not a service")?;
     let records: Vec<_> = states.iter().filter_map(|state| state.named_services().for_service(service)).collect();
-    let has =
-        |name: &DnsName| records.iter().any(|record| record.names.contains(name)) || given.contains(&(service, name));
+    let has = |name: &DnsName| {
+        records.iter().any(|record| record.names.contains(name)) || assigned.contains(&(service, name))
+    };
     match names.iter().find(|name| !has(name)) {
-        Some(name) => Err(format!("a leaf of {service} has the DNS name {name}, which is not that service's")),
+        Some(name) => Err(format!("a leaf for {service} has DNS name {name}, which is not assigned to that service")),
         None => Ok(()),
     }
 }
 
-/// Whether no leaf of another service lives with one of these names that the service did not have.
-fn is_free(before: &State, service: &Name, names: &BTreeSet<DnsName>, now: Timestamp) -> Result<(), String> {
+/// Checks that no name that is new to `service` is in an unexpired, unrevoked leaf of another service.
+fn check_names_unused(before: &State, service: &Name, names: &BTreeSet<DnsName>, now: Timestamp) -> Result<(), String> {
     let had = before.named_services().for_service(service).map(|record| record.names.clone()).unwrap_or_default();
     let names: BTreeSet<DnsName> = names.difference(&had).cloned().collect();
     for (sequence, others) in before.issuances().named() {
@@ -127,14 +131,18 @@ fn is_free(before: &State, service: &Name, names: &BTreeSet<DnsName>, now: Times
         let issuance = &record.issuance;
         let is_used = issuance.not_after > now && before.revocations().find_by_serial(&issuance.serial).is_none();
         if let Some(other) = service_of(issuance).filter(|other| *other != service && is_used) {
-            return Err(format!("{service} gets {name}, which a leaf of {other} has until {}", issuance.not_after));
+            return Err(format!(
+                "DNS name {name} was assigned to {service} without force, although it is in a leaf for {other} that \
+                 is valid until {}",
+                issuance.not_after
+            ));
         }
     }
     Ok(())
 }
 
-/// A name that two services have.
-fn in_two(state: &State) -> Option<&DnsName> {
+/// Returns a DNS name that is assigned to two services.
+fn find_shared_name(state: &State) -> Option<&DnsName> {
     let mut seen = BTreeSet::new();
     state.named_services().all().flat_map(|record| &record.names).find(|name| !seen.insert(*name))
 }

@@ -1,7 +1,7 @@
-//! Invariant: the issuance log is complete. Every certificate that a client received has exactly one record, and no
-//! record covers two certificates. Sequence numbers have no gaps, and the hash chain matches the one computed from the
-//! committed commands. The format is defined in `carrack_authority::issuance`, and the idea comes from Certificate
-//! Transparency (RFC 9162 section 2).
+//! Invariant: every certificate that a client received has exactly one record in the issuance log. No record covers two
+//! certificates. Sequence numbers have no gaps, and the hash chain matches the one computed from the committed
+//! commands. The format is defined in `carrack_authority::issuance`, and the idea comes from Certificate Transparency
+//! (RFC 9162 section 2).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,6 @@ use crate::invariants::{
     observations::{AppliedEntry, ClientEvent, InstalledSnapshot},
 };
 
-/// The invariant's name.
 const NAME: &str = "issuance_log_complete";
 
 /// The fields of an issuance log record that this invariant checks.
@@ -32,12 +31,12 @@ struct Record {
 pub(crate) struct IssuanceLogComplete {
     records: BTreeMap<Serial, Record>,
     received: BTreeMap<Serial, Digest>,
-    /// The head of the chain and its length after each entry that recorded something.
+    /// The expected head and length of the hash chain after each entry, by log index.
     heads: BTreeMap<u64, (Digest, u64)>,
     head: Digest,
     length: u64,
-    /// The latest time that the log has shown: what had ended by then is gone, also if an operator has set that back
-    /// since.
+    /// The highest cluster time so far. Records that had expired by then stay deleted, even if an operator has since
+    /// set the time back.
     latest: Timestamp,
 }
 
@@ -49,7 +48,7 @@ impl Default for IssuanceLogComplete {
 }
 
 impl Invariant for IssuanceLogComplete {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let mut now = applied.before.clock().to_cluster_time(applied.commands.stamp).max(applied.before.now());
         self.latest = self.latest.max(now);
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
@@ -59,37 +58,38 @@ impl Invariant for IssuanceLogComplete {
             if let (Some(leaf), Outcome::Recorded { sequence }) = (proposal.command.leaf(), outcome)
                 && let Err(text) = self.record((applied.index, now), leaf, *sequence)
             {
-                scene.shared.violate(NAME, format!("entry {}: {text}", applied.index));
+                context.shared.violate(NAME, format!("entry {}: {text}", applied.index));
             }
         }
         self.heads.insert(applied.index, (self.head, self.length));
     }
 
-    fn applied(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let log = applied.after.issuances();
-        self.compare(scene, applied.index, &applied.host, (log.head(), log.length()));
+        self.compare(context, applied.index, &applied.host, (log.head(), log.length()));
     }
 
-    fn installed(&mut self, scene: &InvariantContext<'_>, installed: &InstalledSnapshot) {
+    fn on_snapshot_install(&mut self, context: &InvariantContext<'_>, installed: &InstalledSnapshot) {
         let log = installed.state.issuances();
-        self.compare(scene, installed.index, &installed.host, (log.head(), log.length()));
+        self.compare(context, installed.index, &installed.host, (log.head(), log.length()));
     }
 
-    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
-        let (ClientEvent::LeafReceived { certificate, .. } | ClientEvent::LeafOfAgent { certificate, .. }) = told
+    fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
+        let (ClientEvent::LeafReceived { certificate, .. } | ClientEvent::AgentLeafReceived { certificate, .. }) =
+            event
         else {
             return;
         };
         let Ok(facts) = CertificateFacts::read(certificate.as_bytes()) else { return };
         if self.received.insert(facts.serial, certificate.digest()).is_some() {
-            scene.shared.violate(NAME, format!("two leaves with the serial {} were received", facts.serial));
+            context.shared.violate(NAME, format!("clients received two leaves with serial {}", facts.serial));
         }
-        self.find(scene, &facts.serial, certificate.digest());
+        self.check_recorded(context, &facts.serial, certificate.digest());
     }
 
-    fn finished(&mut self, scene: &InvariantContext<'_>) {
-        for (host, view) in scene.views {
-            let is_core = scene.shared.servers.get(host).is_some_and(|server| server.is_core());
+    fn on_run_end(&mut self, context: &InvariantContext<'_>) {
+        for (host, view) in context.views {
+            let is_core = context.shared.servers.get(host).is_some_and(|server| server.is_core());
             let is_behind = self.heads.keys().next_back() > Some(&view.applied);
             if !is_core || is_behind {
                 continue;
@@ -99,8 +99,11 @@ impl Invariant for IssuanceLogComplete {
                 let is_live = record.not_after >= view.state.now().max(self.latest);
                 let found = view.state.issuances().find(serial).map(|found| found.sequence);
                 if is_live && found != Some(record.sequence) {
-                    let text = format!("{host} has the record {found:?} of {serial}, which is {}", record.sequence);
-                    scene.shared.violate(NAME, text);
+                    let text = format!(
+                        "the issuance log of {host} has sequence number {found:?} for leaf {serial}, expected {}",
+                        record.sequence
+                    );
+                    context.shared.violate(NAME, text);
                 }
             }
         }
@@ -120,11 +123,14 @@ impl IssuanceLogComplete {
             return if is_same {
                 Ok(())
             } else {
-                Err(format!("{serial} has the records {} and {sequence}", former.sequence))
+                Err(format!(
+                    "serial {serial} has two records, with sequence numbers {} and {sequence}",
+                    former.sequence
+                ))
             };
         }
         if sequence != self.length + 1 {
-            return Err(format!("the record {sequence} follows the record {}", self.length));
+            return Err(format!("a record has sequence number {sequence}, expected {}", self.length + 1));
         }
         self.length = sequence;
         self.head = link(&self.head, sequence, index, now, issuance, names);
@@ -133,20 +139,27 @@ impl IssuanceLogComplete {
         Ok(())
     }
 
-    fn compare(&self, scene: &InvariantContext<'_>, index: u64, host: &str, found: (Digest, u64)) {
+    fn compare(&self, context: &InvariantContext<'_>, index: u64, host: &str, found: (Digest, u64)) {
         let expected = self.heads.range(..=index).next_back().map_or((EMPTY_HEAD, 0), |(_, head)| *head);
         if found != expected {
-            let text = format!("after entry {index} {host} has the head {found:?}, the commands give {expected:?}");
-            scene.shared.violate(NAME, text);
+            let text = format!(
+                "after entry {index}, the issuance log of {host} has (head, length) {found:?}, expected {expected:?} \
+                 from the committed commands"
+            );
+            context.shared.violate(NAME, text);
         }
     }
 
-    /// A leaf is released after its record is committed, so that its record is known before.
-    fn find(&self, scene: &InvariantContext<'_>, serial: &Serial, certificate: Digest) {
+    /// Checks that a received leaf is recorded. A server returns a leaf only after its record is committed.
+    fn check_recorded(&self, context: &InvariantContext<'_>, serial: &Serial, certificate: Digest) {
         match self.records.get(serial) {
             Some(record) if record.certificate == certificate => {}
-            Some(_) => scene.shared.violate(NAME, format!("the record of {serial} is of another certificate")),
-            None => scene.shared.violate(NAME, format!("the leaf {serial} was received and is not recorded")),
+            Some(_) => {
+                context.shared.violate(NAME, format!("the record of leaf {serial} is for a different certificate"))
+            }
+            None => {
+                context.shared.violate(NAME, format!("a client received leaf {serial}, which has no issuance record"))
+            }
         }
     }
 }
@@ -159,42 +172,42 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, applied, issuance, received};
 
     fn record(records: &[(u8, u64)]) -> InvariantFixture {
-        let (trial, mut invariant) = (InvariantFixture::new(), IssuanceLogComplete::default());
+        let (fixture, mut invariant) = (InvariantFixture::new(), IssuanceLogComplete::default());
         for (index, (serial, sequence)) in records.iter().enumerate() {
             let command = Command::RecordIssuance(issuance(*serial));
             let outcome = Outcome::Recorded { sequence: *sequence };
-            invariant.decided(&trial.scene(), &applied("a", index as u64 + 1, &[command], &[outcome]));
+            invariant.on_first_apply(&fixture.context(), &applied("a", index as u64 + 1, &[command], &[outcome]));
         }
-        trial
+        fixture
     }
 
     #[test]
-    fn sequences_without_a_gap_and_a_retry_are_good() {
-        record(&[(1, 1), (2, 2), (1, 1), (3, 3)]).expect_good();
+    fn allows_consecutive_sequence_numbers_and_a_retry() {
+        record(&[(1, 1), (2, 2), (1, 1), (3, 3)]).assert_holds();
     }
 
     #[test]
-    fn a_gap_and_a_second_record_are_found() {
-        record(&[(1, 1), (2, 3)]).expect_broken(NAME);
-        record(&[(1, 1), (1, 2)]).expect_broken(NAME);
+    fn detects_a_gap_and_a_duplicate_record() {
+        record(&[(1, 1), (2, 3)]).assert_violated(NAME);
+        record(&[(1, 1), (1, 2)]).assert_violated(NAME);
     }
 
     #[test]
-    fn a_head_that_the_commands_do_not_give_is_found() {
-        let (trial, mut invariant) = (InvariantFixture::new(), IssuanceLogComplete::default());
+    fn detects_a_hash_chain_that_does_not_match_the_commands() {
+        let (fixture, mut invariant) = (InvariantFixture::new(), IssuanceLogComplete::default());
         let command = Command::RecordIssuance(issuance(1));
         let entry = applied("a", 1, &[command], &[Outcome::Recorded { sequence: 1 }]);
-        invariant.applied(&trial.scene(), &entry);
-        trial.expect_good();
-        invariant.decided(&trial.scene(), &entry);
-        invariant.applied(&trial.scene(), &entry);
-        trial.expect_broken(NAME);
+        invariant.on_apply(&fixture.context(), &entry);
+        fixture.assert_holds();
+        invariant.on_first_apply(&fixture.context(), &entry);
+        invariant.on_apply(&fixture.context(), &entry);
+        fixture.assert_violated(NAME);
     }
 
     #[test]
-    fn a_leaf_without_a_record_is_found() {
-        let (trial, mut invariant) = (InvariantFixture::new(), IssuanceLogComplete::default());
-        invariant.told(&trial.scene(), &received(0));
-        trial.expect_broken(NAME);
+    fn detects_a_leaf_without_a_record() {
+        let (fixture, mut invariant) = (InvariantFixture::new(), IssuanceLogComplete::default());
+        invariant.on_client_event(&fixture.context(), &received(0));
+        fixture.assert_violated(NAME);
     }
 }

@@ -24,18 +24,17 @@ use crate::{
     world::{PRIMARY, datacenter_name},
 };
 
-/// The invariant's name.
 const NAME: &str = "no_issuance_while_halted";
-/// How old that may be which a secondary takes for the present state of the primary: it is held back on the way, and
-/// waits for what was heard before it to be committed.
+/// The maximum age of a primary's state that a secondary treats as current. An update may be delayed in the network,
+/// and then waits for earlier updates to be committed.
 const LATE_MICROS: u64 = 30_000_000;
-/// A secondary that hears of a halt so much later was cut off.
-const CUT_OFF_MICROS: u64 = 5_000_000;
+/// A halt that takes longer than this to replicate indicates that the secondary was partitioned.
+const PARTITIONED_MICROS: u64 = 5_000_000;
 
 #[derive(Default)]
 pub(crate) struct NoIssuanceWhileHalted {
     datacenters: BTreeMap<usize, DatacenterHaltState>,
-    /// The halts of the primary: at which revision, and when.
+    /// The time of each of the primary's halts, by revision.
     halts: BTreeMap<Revision, HaltTime>,
     recorded: BTreeSet<Serial>,
 }
@@ -44,13 +43,13 @@ pub(crate) struct NoIssuanceWhileHalted {
 #[derive(Default)]
 struct DatacenterHaltState {
     is_halted: bool,
-    /// In a secondary: whether it was told that the primary has halted it.
+    /// In a secondary: whether it has replicated a halt from the primary.
     is_primary_halted: bool,
-    /// In a secondary: up to which revision it was told of halts.
-    told: Revision,
-    /// In a secondary: the log's time at which the primary was heard last.
-    heard_at: Timestamp,
-    /// Since when a client that asks must get nothing.
+    /// In a secondary: the primary's revision up to which halts are replicated.
+    replicated_revision: Revision,
+    /// In a secondary: the cluster time of the last contact with the primary.
+    last_contact_at: Timestamp,
+    /// When the current halt was acknowledged. Later requests must not get a certificate.
     acknowledged_at: Option<u64>,
 }
 
@@ -62,34 +61,42 @@ struct HaltTime {
 }
 
 impl Invariant for NoIssuanceWhileHalted {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
-            if let Err(text) = self.judge(scene, applied, &proposal.command, outcome) {
-                let name = datacenter_name(scene.datacenter);
-                scene.shared.violate(NAME, format!("{name}, entry {}: {text}", applied.index));
+            if let Err(text) = self.check(context, applied, &proposal.command, outcome) {
+                let name = datacenter_name(context.datacenter);
+                context.shared.violate(NAME, format!("{name}, entry {}: {text}", applied.index));
             }
         }
         let Some(cluster) = applied.after.cluster() else { return };
-        let decided = self.datacenters.entry(scene.datacenter).or_default();
-        let is_other =
-            cluster.is_halted != decided.is_halted || applied.after.is_primary_halted() != decided.is_primary_halted;
-        if is_other {
-            scene.shared.violate(NAME, format!("after entry {} the state is not as halted as decided", applied.index));
+        let expected = self.datacenters.entry(context.datacenter).or_default();
+        let is_mismatch =
+            cluster.is_halted != expected.is_halted || applied.after.is_primary_halted() != expected.is_primary_halted;
+        if is_mismatch {
+            let text = format!(
+                "after entry {}, the state has (halted, primary halted) {:?}, expected {:?} from the committed \
+                 commands",
+                applied.index,
+                (cluster.is_halted, applied.after.is_primary_halted()),
+                (expected.is_halted, expected.is_primary_halted)
+            );
+            context.shared.violate(NAME, text);
         }
     }
 
-    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
-        let datacenter = self.datacenters.entry(scene.datacenter).or_default();
-        match told {
+    fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
+        let datacenter = self.datacenters.entry(context.datacenter).or_default();
+        match event {
             ClientEvent::HaltAcknowledged { is_halted, .. } => {
-                datacenter.acknowledged_at = is_halted.then(|| scene.shared.clock.micros());
+                datacenter.acknowledged_at = is_halted.then(|| context.shared.clock.micros());
             }
-            ClientEvent::ResumeAsked { .. } => datacenter.acknowledged_at = None,
+            ClientEvent::ResumeRequested { .. } => datacenter.acknowledged_at = None,
             ClientEvent::LeafReceived { identity, asked_at, .. }
                 if datacenter.acknowledged_at.is_some_and(|at| at < *asked_at) =>
             {
-                let text = format!("a leaf of {identity} was received that was asked for during a halt");
-                scene.shared.violate(NAME, text);
+                let text =
+                    format!("a client got a leaf for {identity} that it requested after a halt was acknowledged");
+                context.shared.violate(NAME, text);
             }
             _ => {}
         }
@@ -97,99 +104,111 @@ impl Invariant for NoIssuanceWhileHalted {
 }
 
 impl NoIssuanceWhileHalted {
-    fn judge(
+    fn check(
         &mut self,
-        scene: &InvariantContext<'_>,
+        context: &InvariantContext<'_>,
         applied: &AppliedEntry,
         command: &Command,
         outcome: &Outcome,
     ) -> Result<(), String> {
-        let decided = self.datacenters.entry(scene.datacenter).or_default();
-        let is_halted = decided.is_halted || decided.is_primary_halted;
+        let expected = self.datacenters.entry(context.datacenter).or_default();
+        let is_halted = expected.is_halted || expected.is_primary_halted;
         match (command, outcome) {
             (Command::SetHalt { halted }, Outcome::Done) => {
-                if scene.datacenter == PRIMARY && *halted && !decided.is_halted {
-                    let moment = HaltTime { micros: scene.shared.clock.micros(), time: scene.shared.clock.now() };
+                if context.datacenter == PRIMARY && *halted && !expected.is_halted {
+                    let moment = HaltTime { micros: context.shared.clock.micros(), time: context.shared.clock.now() };
                     self.halts.insert(Revision(applied.index), moment);
                 }
-                decided.is_halted = *halted;
+                expected.is_halted = *halted;
                 Ok(())
             }
-            (Command::ReplicateFromPrimary(followed), Outcome::Done) if followed.table == Table::Ca => {
-                self.follow(scene, applied, followed)
+            (Command::ReplicateFromPrimary(update), Outcome::Done) if update.table == Table::Ca => {
+                self.check_replication(context, applied, update)
             }
             (
                 Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
                 Outcome::Recorded { .. },
             ) if self.recorded.insert(issuance.serial) => {
                 if is_halted {
-                    return Err(format!("the leaf {} is recorded in a halt", issuance.serial));
+                    return Err(format!("leaf {} was recorded during a halt", issuance.serial));
                 }
-                may_record(scene, applied, decided, issuance)
+                check_staleness(context, applied, expected, issuance)
             }
             (Command::RecordIssuer(signed), Outcome::Done) if is_halted => {
                 let known = applied.before.issuers().any(|issuer| issuer.certificate == signed.certificate);
-                if known { Ok(()) } else { Err(format!("an issuer of server {} is recorded in a halt", signed.node)) }
+                if known {
+                    Ok(())
+                } else {
+                    Err(format!("an issuer for server {} was recorded during a halt", signed.node))
+                }
             }
             (Command::RecordRemoteIssuer(issuer), Outcome::Done) if is_halted => {
                 let known = applied.before.remote_issuer(&issuer.id).is_some();
-                if known { Ok(()) } else { Err(format!("an issuer of {} is recorded in a halt", issuer.datacenter)) }
+                if known {
+                    Ok(())
+                } else {
+                    Err(format!("an issuer for {} was recorded during a halt", issuer.datacenter))
+                }
             }
             _ => Ok(()),
         }
     }
 
-    /// Takes over what was heard of the primary, which is judged by both clocks: an entry may be committed long after
-    /// it was stamped, and stamps may be ahead of the time.
-    fn follow(
+    /// Applies an update from the primary, and checks that it includes all old halts. A halt must be old by both
+    /// clocks, because an entry may be committed long after its timestamp, and timestamps may be ahead of the true
+    /// time.
+    fn check_replication(
         &mut self,
-        scene: &InvariantContext<'_>,
+        context: &InvariantContext<'_>,
         applied: &AppliedEntry,
-        followed: &ReplicationUpdate,
+        update: &ReplicationUpdate,
     ) -> Result<(), String> {
-        let (micros, heard_at) = (scene.shared.clock.micros(), applied.after.now());
-        let decided = self.datacenters.entry(scene.datacenter).or_default();
-        if let Change::CaAndSwitches(_, switches) = &followed.change {
-            decided.is_primary_halted = switches.is_halted;
-            let mut heard = self.halts.range(..=followed.to.revision).filter(|(at, _)| **at > decided.told);
-            if heard.any(|(_, halt)| halt.micros + CUT_OFF_MICROS < micros) {
-                scene.shared.mark(CoveragePoint::HaltHeardLate);
+        let (micros, heard_at) = (context.shared.clock.micros(), applied.after.now());
+        let expected = self.datacenters.entry(context.datacenter).or_default();
+        if let Change::CaAndSwitches(_, switches) = &update.change {
+            expected.is_primary_halted = switches.is_halted;
+            let mut newly_replicated =
+                self.halts.range(..=update.to.revision).filter(|(at, _)| **at > expected.replicated_revision);
+            if newly_replicated.any(|(_, halt)| halt.micros + PARTITIONED_MICROS < micros) {
+                context.shared.mark(CoveragePoint::HaltHeardLate);
             }
         }
-        decided.told = followed.to.revision;
-        if !followed.is_all {
+        expected.replicated_revision = update.to.revision;
+        if !update.is_all {
             return Ok(());
         }
-        decided.heard_at = heard_at;
+        expected.last_contact_at = heard_at;
         let late = |halt: &HaltTime| {
             let by = std::time::Duration::from_micros(LATE_MICROS);
             halt.micros + LATE_MICROS < micros && halt.time.plus(by) < heard_at
         };
-        let unheard = self.halts.iter().find(|(at, halt)| **at > followed.to.revision && late(halt));
-        match unheard {
+        let missed = self.halts.iter().find(|(at, halt)| **at > update.to.revision && late(halt));
+        match missed {
             None => Ok(()),
             Some((at, halt)) => Err(format!(
-                "what is heard of the primary at {heard_at} is of {}, before its halt at {at}, which was at {}",
-                followed.to.revision, halt.time
+                "the update applied at {heard_at} ends at the primary's revision {}; expected it to include the halt \
+                 at revision {at}, which began at {}",
+                update.to.revision, halt.time
             )),
         }
     }
 }
 
-/// Whether a secondary has heard the primary recently enough to record a leaf that it may have forbidden.
-fn may_record(
-    scene: &InvariantContext<'_>,
+/// Checks that a secondary has contacted the primary recently enough to record a leaf.
+fn check_staleness(
+    context: &InvariantContext<'_>,
     applied: &AppliedEntry,
-    decided: &DatacenterHaltState,
+    expected: &DatacenterHaltState,
     issuance: &Issuance,
 ) -> Result<(), String> {
-    let Some(most) = scene.shared.scenario.federation.halt_staleness_max else { return Ok(()) };
-    let (now, heard_at) = (applied.after.now(), decided.heard_at);
-    if scene.datacenter == PRIMARY || now <= heard_at.plus(most).plus(ISSUE_TIMEOUT) {
+    let Some(staleness_max) = context.shared.scenario.federation.halt_staleness_max else { return Ok(()) };
+    let (now, heard_at) = (applied.after.now(), expected.last_contact_at);
+    if context.datacenter == PRIMARY || now <= heard_at.plus(staleness_max).plus(ISSUE_TIMEOUT) {
         return Ok(());
     }
     Err(format!(
-        "the leaf {} is recorded at {now}, and whether that is halted was heard last at {heard_at}",
+        "leaf {} was recorded at {now}, but the halt state was last replicated at {heard_at}; expected a staleness of \
+         at most {staleness_max:?} plus the issuance timeout",
         issuance.serial
     ))
 }

@@ -1,5 +1,5 @@
 //! Invariant: certificates are not reissued in a loop. An identity has no more issuance records than client requests. A
-//! server has at most [`LIVING_MAX`] issuers per root, and as many server certificates, that are in the first third of
+//! server has at most [`FRESH_MAX`] issuers per root, and as many server certificates, that are in the first third of
 //! their lifetime. An agent gets at most three leaves per identity and token within one leaf lifetime. It may get one
 //! more for each restart, lost server connection (the response may have been lost), issuer being phased out, root
 //! rotation, and change to the service's DNS names.
@@ -22,47 +22,46 @@ use crate::invariants::{
     observations::{AppliedEntry, ClientEvent},
 };
 
-/// The invariant's name.
 const NAME: &str = "no_reissue_storm";
-/// The certificates of one server that may begin while another one lives: its renewals, and one after a start.
-const LIVING_MAX: usize = 4;
-/// The leaves of one identity that an agent may have recorded in the life of one.
+/// The maximum number of a server's certificates in the first third of their lifetime. It allows for renewals and for a
+/// new certificate after a restart.
+const FRESH_MAX: usize = 4;
+/// The maximum number of leaves that an agent may get for one identity within one leaf lifetime.
 const AGENT_LEAVES_MAX: usize = 3;
-/// An agent whose clock is behind by more takes every leaf for one of the future, and keeps none.
+/// An agent whose clock is further behind than this sees every new leaf as not yet valid, and caches none.
 const BEHIND_MS: i64 = 30_000;
 
 /// A server and the root that signed its issuers. A root of `None` stands for the server's own TLS certificates.
-type Whose = (NodeId, Option<KeyId>);
+type CertificateOwner = (NodeId, Option<KeyId>);
 
 #[derive(Default)]
 pub(crate) struct NoReissueStorm {
-    asked: BTreeMap<String, u64>,
+    requested: BTreeMap<String, u64>,
     recorded: BTreeMap<String, u64>,
     serials: BTreeSet<Serial>,
-    /// When an agent's leaves were recorded.
-    of_agents: BTreeMap<(String, Holder), Vec<Timestamp>>,
-    /// How often the DNS names of a service were changed.
+    /// The times at which agents' leaves were recorded, by identity and holder.
+    agent_leaves: BTreeMap<(String, Holder), Vec<Timestamp>>,
+    /// The number of changes to each service's DNS names.
     renamed: BTreeMap<Name, usize>,
-    /// Agents whose clocks were too far from the servers' once: a new leaf was of the future for them, or had ended.
-    apart: BTreeSet<Name>,
-    /// When the certificates of a server that were recorded last began and end, the oldest first: its issuers under a
-    /// root, or its server certificates.
-    servers: BTreeMap<Whose, Vec<(Timestamp, Timestamp)>>,
+    /// The agents whose clock skew has ever made a new leaf appear not yet valid or expired.
+    skewed_agents: BTreeSet<Name>,
+    /// The recording time and expiry of each server's unexpired issuers or server certificates, oldest first.
+    servers: BTreeMap<CertificateOwner, Vec<(Timestamp, Timestamp)>>,
 }
 
 impl Invariant for NoReissueStorm {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let now = applied.after.now();
         let latest = applied.after.named_services().latest();
         for record in latest.take_while(|record| record.modified.0 == applied.index) {
             *self.renamed.entry(record.service.clone()).or_default() += 1;
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
-            let judged = match (&proposal.command, outcome) {
+            let result = match (&proposal.command, outcome) {
                 (
                     Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
                     Outcome::Recorded { .. },
-                ) => self.count(scene, issuance, &applied.after),
+                ) => self.count(context, issuance, &applied.after),
                 (Command::RecordIssuer(signed), Outcome::Done) => {
                     let issuer = applied.after.issuers().find(|issuer| issuer.certificate == signed.certificate);
                     self.add((signed.node, issuer.map(|issuer| issuer.root)), now, signed.not_after)
@@ -72,87 +71,91 @@ impl Invariant for NoReissueStorm {
                 }
                 _ => Ok(()),
             };
-            if let Err(text) = judged {
-                scene.shared.violate(NAME, format!("entry {}: {text}", applied.index));
+            if let Err(text) = result {
+                context.shared.violate(NAME, format!("entry {}: {text}", applied.index));
             }
         }
     }
 
-    fn told(&mut self, _scene: &InvariantContext<'_>, told: &ClientEvent) {
-        if let ClientEvent::LeafAsked { identity } = told {
-            *self.asked.entry(identity.clone()).or_default() += 1;
+    fn on_client_event(&mut self, _context: &InvariantContext<'_>, event: &ClientEvent) {
+        if let ClientEvent::LeafRequested { identity } = event {
+            *self.requested.entry(identity.clone()).or_default() += 1;
         }
     }
 }
 
 impl NoReissueStorm {
-    fn count(&mut self, scene: &InvariantContext<'_>, issuance: &Issuance, after: &State) -> Result<(), String> {
+    fn count(&mut self, context: &InvariantContext<'_>, issuance: &Issuance, after: &State) -> Result<(), String> {
         if !self.serials.insert(issuance.serial) {
             return Ok(());
         }
         let identity = issuance.identity.to_string();
         if let Keeper::Agent(node) = &issuance.holder.keeper {
-            return self.count_of_agent(scene, node, issuance, after);
+            return self.count_agent_leaf(context, node, issuance, after);
         }
-        let asked = self.asked.get(&identity).copied().unwrap_or(0);
+        let requested = self.requested.get(&identity).copied().unwrap_or(0);
         let recorded = self.recorded.entry(identity.clone()).or_default();
         *recorded += 1;
-        if *recorded <= asked {
+        if *recorded <= requested {
             return Ok(());
         }
-        Err(format!("{recorded} leaves of {identity} were recorded, {asked} were asked for"))
+        Err(format!("{recorded} leaves were recorded for {identity}, but clients requested only {requested}"))
     }
 
-    fn count_of_agent(
+    fn count_agent_leaf(
         &mut self,
-        scene: &InvariantContext<'_>,
+        context: &InvariantContext<'_>,
         node: &Name,
         issuance: &Issuance,
         after: &State,
     ) -> Result<(), String> {
         let now = after.now();
-        let agent = scene.shared.agents_of(scene.datacenter).find(|agent| agent.name == node.as_str());
-        let Some(agent) = agent else { return Err(format!("a leaf is recorded for {node}, which is no agent")) };
+        let agent = context.shared.agents_of(context.datacenter).find(|agent| agent.name == node.as_str());
+        let Some(agent) = agent else { return Err(format!("a leaf was recorded for the unknown agent {node}")) };
         if agent.clock.ahead() < -BEHIND_MS || agent.clock.now() >= issuance.not_after {
-            self.apart.insert(node.clone());
+            self.skewed_agents.insert(node.clone());
         }
-        let life = issuance.not_after.since(issuance.not_before);
+        let lifetime = issuance.not_after.since(issuance.not_before);
         let key = (issuance.identity.to_string(), Holder::clone(&issuance.holder));
-        let recorded = self.of_agents.entry(key).or_default();
-        recorded.retain(|at| at.plus(life) > now);
+        let recorded = self.agent_leaves.entry(key).or_default();
+        recorded.retain(|at| at.plus(lifetime) > now);
         recorded.push(now);
         let bundle = agent.knows().and_then(|knows| knows.followed.bundle());
-        // Those under a root that was left are among the rotations.
+        // Issuers under a retired root are already counted as rotations.
         let is_under_active = |id: &KeyId| {
             let root = after.issuer(id).and_then(|issuer| after.roots(Ca::Mesh).find(&issuer.root));
             root.is_some_and(|root| root.phase == RootPhase::Active)
         };
-        let left = bundle.map_or(0, |bundle| bundle.told.leaving.keys().filter(|id| is_under_active(id)).count());
+        let phased_out = bundle.map_or(0, |bundle| bundle.told.leaving.keys().filter(|id| is_under_active(id)).count());
         let lost = usize::try_from(agent.starts() + agent.all_connections()).unwrap_or(usize::MAX);
         let rotations = usize::try_from(after.roots(Ca::Mesh).activation()).unwrap_or(usize::MAX).saturating_sub(1);
         let renamed = service_of(issuance).and_then(|service| self.renamed.get(service)).copied().unwrap_or_default();
-        let (count, excused) = (recorded.len(), lost.saturating_add(left + renamed).saturating_add(rotations));
-        if self.apart.contains(node) || count <= AGENT_LEAVES_MAX.saturating_add(excused) {
+        let (count, excused) = (recorded.len(), lost.saturating_add(phased_out + renamed).saturating_add(rotations));
+        if self.skewed_agents.contains(node) || count <= AGENT_LEAVES_MAX.saturating_add(excused) {
             return Ok(());
         }
         Err(format!(
-            "{} has had {count} leaves of {} recorded in the life of one, and has started, lost its server or been told to leave an issuer, a root or DNS names {excused} times",
+            "{} got {count} leaves for {} within one leaf lifetime; expected at most {AGENT_LEAVES_MAX}, plus \
+             {excused} for restarts, reconnections, phased-out issuers, rotations and DNS name changes",
             agent.host, issuance.identity
         ))
     }
 
-    fn add(&mut self, whose: Whose, now: Timestamp, not_after: Timestamp) -> Result<(), String> {
-        let living = self.servers.entry(whose).or_default();
-        living.retain(|(_, end)| *end > now);
-        living.push((now, not_after));
-        // Counted from the first that lives: in a third of its life there may be one more.
+    fn add(&mut self, owner: CertificateOwner, now: Timestamp, not_after: Timestamp) -> Result<(), String> {
+        let unexpired = self.servers.entry(owner).or_default();
+        unexpired.retain(|(_, end)| *end > now);
+        unexpired.push((now, not_after));
+        // Only certificates in the first third of their lifetime count, because none of them is due for renewal.
         let first_third = |(begin, end): (Timestamp, Timestamp)| begin.plus(end.since(begin) / 3);
-        let young = living.iter().filter(|life| first_third(**life) > now).count();
-        if young <= LIVING_MAX {
+        let fresh = unexpired.iter().filter(|lifetime| first_third(**lifetime) > now).count();
+        if fresh <= FRESH_MAX {
             return Ok(());
         }
-        let what = whose.1.map_or_else(|| "server certificates".into(), |root| format!("issuers under root {root}"));
-        Err(format!("server {} has {young} {what} in the first third of their lives", whose.0))
+        let what = owner.1.map_or_else(|| "server certificates".into(), |root| format!("issuers under root {root}"));
+        Err(format!(
+            "server {} has {fresh} {what} in the first third of their lifetime, expected at most {FRESH_MAX}",
+            owner.0
+        ))
     }
 }
 
@@ -162,32 +165,32 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, applied, issuance};
 
     #[test]
-    fn a_leaf_that_was_asked_for_and_its_retry_are_good_and_another_one_is_not() {
-        let (trial, mut invariant) = (InvariantFixture::new(), NoReissueStorm::default());
+    fn allows_a_requested_leaf_and_its_retry_but_no_unrequested_leaf() {
+        let (fixture, mut invariant) = (InvariantFixture::new(), NoReissueStorm::default());
         let mut record = |serial: u8| {
             let entry =
                 applied("a", 1, &[Command::RecordIssuance(issuance(serial))], &[Outcome::Recorded { sequence: 1 }]);
-            invariant.decided(&trial.scene(), &entry);
+            invariant.on_first_apply(&fixture.context(), &entry);
         };
         record(1);
-        trial.expect_broken(NAME);
-        let (trial, mut invariant) = (InvariantFixture::new(), NoReissueStorm::default());
+        fixture.assert_violated(NAME);
+        let (fixture, mut invariant) = (InvariantFixture::new(), NoReissueStorm::default());
         let identity = issuance(1).identity.to_string();
-        invariant.told(&trial.scene(), &ClientEvent::LeafAsked { identity });
+        invariant.on_client_event(&fixture.context(), &ClientEvent::LeafRequested { identity });
         for serial in [1, 1] {
             let entry =
                 applied("a", 1, &[Command::RecordIssuance(issuance(serial))], &[Outcome::Recorded { sequence: 1 }]);
-            invariant.decided(&trial.scene(), &entry);
+            invariant.on_first_apply(&fixture.context(), &entry);
         }
-        trial.expect_good();
+        fixture.assert_holds();
     }
 
     #[test]
-    fn a_server_that_renews_in_its_time_is_good_and_one_that_renews_all_the_time_is_not() {
+    fn allows_scheduled_renewals_and_detects_a_renewal_loop() {
         let renew = |pause: u64| {
             let mut invariant = NoReissueStorm::default();
-            let whose = (NodeId(1), Some(KeyId([1; 20])));
-            (0..20).try_for_each(|turn| invariant.add(whose, Timestamp(turn * pause), Timestamp(turn * pause + 1000)))
+            let owner = (NodeId(1), Some(KeyId([1; 20])));
+            (0..20).try_for_each(|turn| invariant.add(owner, Timestamp(turn * pause), Timestamp(turn * pause + 1000)))
         };
         renew(500).unwrap();
         renew(10).unwrap_err();

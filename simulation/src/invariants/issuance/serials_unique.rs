@@ -14,21 +14,20 @@ use carrack_authority::{
 
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
-/// The invariant's name.
 const NAME: &str = "serials_unique";
-/// Two random serials of a run of some ten thousand have this many leading bits in common once in a hundred thousand
+/// Among the tens of thousands of random serials in a run, two share a prefix of this length in about one of 100,000
 /// runs.
-const ALIKE_BITS: u32 = 48;
+const SIMILAR_BITS: u32 = 48;
 
 #[derive(Default)]
 pub(crate) struct SerialsUnique {
     certificates: BTreeMap<Serial, Digest>,
-    /// The serials read backwards: those with alike ends are neighbours.
+    /// The serials with their bytes reversed, so that serials with a common suffix are adjacent.
     reversed: BTreeSet<[u8; 20]>,
 }
 
 impl Invariant for SerialsUnique {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             let certificate = match (&proposal.command, outcome) {
                 (
@@ -49,7 +48,7 @@ impl Invariant for SerialsUnique {
             if let Some((serial, certificate)) = certificate
                 && let Err(text) = self.add(serial, certificate)
             {
-                scene.shared.violate(NAME, format!("entry {}: {text}", applied.index));
+                context.shared.violate(NAME, format!("entry {}: {text}", applied.index));
             }
         }
     }
@@ -78,10 +77,13 @@ impl SerialsUnique {
         let before = self.reversed.range(..reversed).next_back().copied();
         let after = self.reversed.range(reversed..).nth(1).copied();
         let alike = |one: [u8; 20], others: [Option<[u8; 20]>; 2]| {
-            others.into_iter().flatten().any(|other| common_bits(&one, &other) >= ALIKE_BITS)
+            others.into_iter().flatten().any(|other| common_bits(&one, &other) >= SIMILAR_BITS)
         };
         if alike(serial.0, [near, next]) || alike(reversed, [before, after]) {
-            return Err(format!("the serial {serial} is like another one in more than {ALIKE_BITS} bits"));
+            return Err(format!(
+                "serial {serial} shares a prefix or suffix of at least {SIMILAR_BITS} bits with another serial, \
+                 expected random serials"
+            ));
         }
         Ok(())
     }
@@ -126,12 +128,12 @@ mod tests {
     }
 
     #[test]
-    fn random_serials_are_good() {
+    fn allows_random_serials() {
         add_all(random(5000)).unwrap();
     }
 
     #[test]
-    fn serials_that_count_or_repeat_or_are_negative_are_found() {
+    fn detects_sequential_duplicate_and_non_positive_serials() {
         let first = random(1)[0];
         let changed = |at: usize| {
             let mut serial = first;

@@ -11,7 +11,6 @@ use crate::invariants::{
     observations::{AppliedEntry, ClientEvent, InstalledSnapshot},
 };
 
-/// The invariant's name.
 const NAME: &str = "trust_domain_constant";
 
 #[derive(Default)]
@@ -20,9 +19,9 @@ pub(crate) struct TrustDomainConstant {
 }
 
 impl Invariant for TrustDomainConstant {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         if let Some(cluster) = applied.after.cluster() {
-            self.compare(scene, &cluster.trust_domain, &format!("entry {}", applied.index));
+            self.compare(context, &cluster.trust_domain, &format!("entry {}", applied.index));
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             if let (
@@ -31,36 +30,38 @@ impl Invariant for TrustDomainConstant {
             ) = (&proposal.command, outcome)
                 && let Identity::Spiffe(id) = &*issuance.identity
             {
-                self.compare(scene, &id.trust_domain, &format!("the leaf {}", issuance.serial));
+                self.compare(context, &id.trust_domain, &format!("the leaf {}", issuance.serial));
             }
         }
     }
 
-    fn installed(&mut self, scene: &InvariantContext<'_>, installed: &InstalledSnapshot) {
+    fn on_snapshot_install(&mut self, context: &InvariantContext<'_>, installed: &InstalledSnapshot) {
         if let Some(cluster) = installed.state.cluster() {
-            self.compare(scene, &cluster.trust_domain, &format!("a snapshot of {}", installed.host));
+            self.compare(context, &cluster.trust_domain, &format!("a snapshot of {}", installed.host));
         }
     }
 
-    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
+    fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
         let (
-            ClientEvent::LeafReceived { identity, .. } | ClientEvent::LeafOfAgent { identity, .. },
+            ClientEvent::LeafReceived { identity, .. } | ClientEvent::AgentLeafReceived { identity, .. },
             Some(trust_domain),
-        ) = (told, &self.trust_domain)
+        ) = (event, &self.trust_domain)
         else {
             return;
         };
         if !identity.starts_with(&format!("spiffe://{trust_domain}/")) {
-            scene.shared.violate(NAME, format!("a leaf of {identity} was released, we are {trust_domain}"));
+            context
+                .shared
+                .violate(NAME, format!("a client got a leaf for {identity}, expected trust domain {trust_domain}"));
         }
     }
 }
 
 impl TrustDomainConstant {
-    fn compare(&mut self, scene: &InvariantContext<'_>, found: &TrustDomain, what: &str) {
-        let ours = self.trust_domain.get_or_insert_with(|| found.clone());
-        if ours != found {
-            scene.shared.violate(NAME, format!("{what} is of {found}, we are {ours}"));
+    fn compare(&mut self, context: &InvariantContext<'_>, found: &TrustDomain, what: &str) {
+        let expected = self.trust_domain.get_or_insert_with(|| found.clone());
+        if expected != found {
+            context.shared.violate(NAME, format!("{what} has trust domain {found}, expected {expected}"));
         }
     }
 }
@@ -71,19 +72,19 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, applied, issuance_of};
 
     fn record(trust_domains: &[&str]) -> InvariantFixture {
-        let (trial, mut invariant) = (InvariantFixture::new(), TrustDomainConstant::default());
+        let (fixture, mut invariant) = (InvariantFixture::new(), TrustDomainConstant::default());
         for (index, trust_domain) in trust_domains.iter().enumerate() {
             let identity = format!("spiffe://{trust_domain}/ns/default/dc/dc1/svc/web");
             let command = Command::RecordIssuance(issuance_of(1, &identity));
             let entry = applied("a", index as u64, &[command], &[Outcome::Recorded { sequence: 1 }]);
-            invariant.decided(&trial.scene(), &entry);
+            invariant.on_first_apply(&fixture.context(), &entry);
         }
-        trial
+        fixture
     }
 
     #[test]
-    fn leaves_of_one_trust_domain_are_good_and_of_two_are_not() {
-        record(&["one.example", "one.example"]).expect_good();
-        record(&["one.example", "two.example"]).expect_broken(NAME);
+    fn detects_a_leaf_of_a_second_trust_domain() {
+        record(&["one.example", "one.example"]).assert_holds();
+        record(&["one.example", "two.example"]).assert_violated(NAME);
     }
 }

@@ -4,34 +4,36 @@
 
 use std::collections::BTreeMap;
 
+use crate::disk::DiskEvent;
 use crate::invariants::{
     Invariant, InvariantContext,
     stores::{LeaderTerm, LogModel},
     view::ServerView,
 };
-use crate::disk::DiskEvent;
 
-/// The invariant's name.
 const NAME: &str = "committed_immutable";
 
 #[derive(Default)]
 pub(crate) struct CommittedImmutable {
-    /// What was committed, by index.
+    /// The term and leader of each committed entry, and the first host that was seen to commit it, by log index.
     committed: BTreeMap<u64, (LeaderTerm, String)>,
-    /// How far each process of a server was compared.
+    /// The next index to compare, by host and incarnation.
     compared: BTreeMap<(String, u32), u64>,
-    /// What each log holds of what is committed: the last index that was compared and is still there.
+    /// The highest committed index that is known to be in each host's log.
     held: BTreeMap<String, u64>,
 }
 
 impl Invariant for CommittedImmutable {
-    fn disk(&mut self, scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
+    fn on_disk_event(&mut self, context: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         match event {
             DiskEvent::TruncatedAfter { last } => {
                 let held = self.held.get(host).copied();
-                if held > *last && scene.stores.for_host(host).is_some_and(|store| !store.is_damaged) {
-                    let text = format!("{host} deletes its log after {last:?}, entry {held:?} in it was committed");
-                    scene.shared.violate(NAME, text);
+                if held > *last && context.stores.for_host(host).is_some_and(|store| !store.is_damaged) {
+                    let text = format!(
+                        "{host} truncated its log after index {last:?}, expected it to keep the committed entries up \
+                         to {held:?}"
+                    );
+                    context.shared.violate(NAME, text);
                 }
             }
             DiskEvent::Crashed { .. } | DiskEvent::Wiped { .. } | DiskEvent::Restored => drop(self.held.remove(host)),
@@ -39,22 +41,22 @@ impl Invariant for CommittedImmutable {
         }
     }
 
-    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
-        let Some(store) = scene.stores.for_host(host).filter(|store| !store.is_damaged) else { return };
+    fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
+        let Some(store) = context.stores.for_host(host).filter(|store| !store.is_damaged) else { return };
         let compared = self.compared.entry((host.to_owned(), view.start)).or_default();
         let Some(end) = view.committed.min(store.entries.keys().next_back().copied()) else { return };
-        let begin = (*compared).max(first_of(store));
+        let begin = (*compared).max(first_index(store));
         if end < begin {
             return;
         }
         for (index, entry) in store.entries.range(begin..=end) {
-            let first = self.committed.entry(*index).or_insert_with(|| (entry.reign, host.to_owned()));
-            if first.0 != entry.reign {
+            let first = self.committed.entry(*index).or_insert_with(|| (entry.leader_term, host.to_owned()));
+            if first.0 != entry.leader_term {
                 let text = format!(
-                    "entry {index} was committed as {:?} by {}, {host} commits {:?}",
-                    first.0, first.1, entry.reign
+                    "{host} committed entry {index} from {:?}, expected the entry from {:?} that {} committed",
+                    entry.leader_term, first.0, first.1
                 );
-                scene.shared.violate(NAME, text);
+                context.shared.violate(NAME, text);
             }
         }
         *compared = end + 1;
@@ -62,47 +64,47 @@ impl Invariant for CommittedImmutable {
     }
 }
 
-fn first_of(store: &LogModel) -> u64 {
+fn first_index(store: &LogModel) -> u64 {
     store.entries.keys().next().copied().unwrap_or(0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{InvariantFixture, append, follower, reign};
+    use crate::invariants::testing::{InvariantFixture, append, follower, leader_term};
 
     fn committed() -> (InvariantFixture, CommittedImmutable) {
-        let (mut trial, mut invariant) = (InvariantFixture::new(), CommittedImmutable::default());
+        let (mut fixture, mut invariant) = (InvariantFixture::new(), CommittedImmutable::default());
         for index in 0..3 {
-            trial.disk(&mut invariant, "a", &append(index, reign(1, 1), index));
+            fixture.send_disk_event(&mut invariant, "a", &append(index, leader_term(1, 1), index));
         }
-        trial.look(&mut invariant, "a", follower(1, 1, 1));
-        (trial, invariant)
+        fixture.send_view(&mut invariant, "a", follower(1, 1, 1));
+        (fixture, invariant)
     }
 
     #[test]
-    fn what_is_not_committed_may_go() {
-        let (mut trial, mut invariant) = committed();
-        trial.disk(&mut invariant, "a", &DiskEvent::TruncatedAfter { last: Some(1) });
-        trial.disk(&mut invariant, "a", &append(2, reign(2, 2), 9));
-        trial.look(&mut invariant, "a", follower(1, 2, 2));
-        trial.expect_good();
+    fn allows_truncating_uncommitted_entries() {
+        let (mut fixture, mut invariant) = committed();
+        fixture.send_disk_event(&mut invariant, "a", &DiskEvent::TruncatedAfter { last: Some(1) });
+        fixture.send_disk_event(&mut invariant, "a", &append(2, leader_term(2, 2), 9));
+        fixture.send_view(&mut invariant, "a", follower(1, 2, 2));
+        fixture.assert_holds();
     }
 
     #[test]
-    fn what_is_committed_may_not_go() {
-        let (mut trial, mut invariant) = committed();
-        trial.disk(&mut invariant, "a", &DiskEvent::TruncatedAfter { last: Some(0) });
-        trial.expect_broken(NAME);
+    fn detects_truncation_of_a_committed_entry() {
+        let (mut fixture, mut invariant) = committed();
+        fixture.send_disk_event(&mut invariant, "a", &DiskEvent::TruncatedAfter { last: Some(0) });
+        fixture.assert_violated(NAME);
     }
 
     #[test]
-    fn two_servers_never_commit_different_entries_at_one_place() {
-        let (mut trial, mut invariant) = committed();
+    fn detects_different_committed_entries_at_one_index() {
+        let (mut fixture, mut invariant) = committed();
         for index in 0..2 {
-            trial.disk(&mut invariant, "b", &append(index, reign(1, 2), index));
+            fixture.send_disk_event(&mut invariant, "b", &append(index, leader_term(1, 2), index));
         }
-        trial.look(&mut invariant, "b", follower(2, 1, 1));
-        trial.expect_broken(NAME);
+        fixture.send_view(&mut invariant, "b", follower(2, 1, 1));
+        fixture.assert_violated(NAME);
     }
 }

@@ -10,37 +10,40 @@ use crate::invariants::{
     view::ServerView,
 };
 
-/// The invariant's name.
 const NAME: &str = "committed_on_quorum";
 
 #[derive(Default)]
 pub(crate) struct CommittedOnQuorum {
-    /// How far the commits of each reign were checked.
+    /// The last commit index that was checked for each leader.
     checked: BTreeMap<LeaderTerm, u64>,
 }
 
 impl Invariant for CommittedOnQuorum {
-    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
-        if !view.leads() {
+    fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
+        if !view.is_leader() {
             return;
         }
-        let Some(store) = scene.stores.for_host(host) else { return };
-        let reign = LeaderTerm { term: view.term, leader: view.node };
+        let Some(store) = context.stores.for_host(host) else { return };
+        let leader_term = LeaderTerm { term: view.term, leader: view.node };
         let Some(committed) = view.committed.min(store.entries.keys().next_back().copied()) else { return };
-        let Some(of) = store.reign(committed) else { return };
-        if self.checked.insert(reign, committed) >= Some(committed) {
+        let Some(entry_term) = store.leader_term(committed) else { return };
+        if self.checked.insert(leader_term, committed) >= Some(committed) {
             return;
         }
-        let memberships = view.memberships(host, scene.stores);
-        if !memberships.iter().any(|voters| is_durable(scene.stores, voters, committed, of)) {
-            let text = format!("{host} has committed entry {committed} of {of:?}, which no quorum has durably");
-            scene.shared.violate(NAME, text);
+        let memberships = view.memberships(host, context.stores);
+        if !memberships.iter().any(|voters| is_durable(context.stores, voters, committed, entry_term)) {
+            let text = format!(
+                "{host} committed entry {committed} from {entry_term:?} before a quorum of {memberships:?} had synced \
+                 it"
+            );
+            context.shared.violate(NAME, text);
         }
     }
 }
 
-fn is_durable(stores: &LogModels, voters: &Voters, index: u64, reign: LeaderTerm) -> bool {
-    let holds = |node: &u64| stores.promise(*node).is_some_and(|promise| promise.holds(index, reign));
+fn is_durable(stores: &LogModels, voters: &Voters, index: u64, leader_term: LeaderTerm) -> bool {
+    let holds =
+        |node: &u64| stores.acknowledged(*node).is_some_and(|acknowledged| acknowledged.holds(index, leader_term));
     voters.iter().all(|set| set.iter().filter(|node| holds(node)).count() > set.len() / 2)
 }
 
@@ -49,48 +52,48 @@ mod tests {
     use super::*;
     use crate::{
         disk::DiskEvent,
-        invariants::testing::{InvariantFixture, append, identity, leader, reign, set_voters},
+        invariants::testing::{InvariantFixture, append, identity, leader, leader_term, set_voters},
     };
 
     fn logs(voters: &[&[u64]], synced: &[(u64, &str)]) -> (InvariantFixture, CommittedOnQuorum) {
-        let (mut trial, mut invariant) = (InvariantFixture::new(), CommittedOnQuorum::default());
+        let (mut fixture, mut invariant) = (InvariantFixture::new(), CommittedOnQuorum::default());
         for (node, host) in [(1, "a"), (2, "b"), (3, "c"), (4, "d")] {
-            trial.disk(&mut invariant, host, &identity(node));
-            trial.disk(&mut invariant, host, &set_voters(0, reign(1, 1), voters));
-            trial.disk(&mut invariant, host, &append(1, reign(1, 1), 1));
+            fixture.send_disk_event(&mut invariant, host, &identity(node));
+            fixture.send_disk_event(&mut invariant, host, &set_voters(0, leader_term(1, 1), voters));
+            fixture.send_disk_event(&mut invariant, host, &append(1, leader_term(1, 1), 1));
             if synced.contains(&(node, host)) {
-                trial.disk(&mut invariant, host, &DiskEvent::Synced);
+                fixture.send_disk_event(&mut invariant, host, &DiskEvent::Synced);
             }
         }
-        (trial, invariant)
+        (fixture, invariant)
     }
 
     #[test]
-    fn an_entry_on_two_of_three_disks_is_committed() {
-        let (mut trial, mut invariant) = logs(&[&[1, 2, 3]], &[(1, "a"), (3, "c")]);
-        trial.look(&mut invariant, "a", leader(1, 1, 1));
-        trial.expect_good();
+    fn allows_a_commit_that_is_synced_on_two_of_three_disks() {
+        let (mut fixture, mut invariant) = logs(&[&[1, 2, 3]], &[(1, "a"), (3, "c")]);
+        fixture.send_view(&mut invariant, "a", leader(1, 1, 1));
+        fixture.assert_holds();
     }
 
     #[test]
-    fn an_entry_that_is_written_and_not_synced_is_not_committed() {
-        let (mut trial, mut invariant) = logs(&[&[1, 2, 3]], &[(1, "a")]);
-        trial.look(&mut invariant, "a", leader(1, 1, 1));
-        trial.expect_broken(NAME);
+    fn detects_a_commit_that_is_written_but_not_synced_on_a_quorum() {
+        let (mut fixture, mut invariant) = logs(&[&[1, 2, 3]], &[(1, "a")]);
+        fixture.send_view(&mut invariant, "a", leader(1, 1, 1));
+        fixture.assert_violated(NAME);
     }
 
     #[test]
     fn a_joint_membership_needs_both_quorums() {
-        let (mut trial, mut invariant) = logs(&[&[1, 2, 3], &[3, 4]], &[(1, "a"), (2, "b"), (3, "c")]);
+        let (mut fixture, mut invariant) = logs(&[&[1, 2, 3], &[3, 4]], &[(1, "a"), (2, "b"), (3, "c")]);
         let voters = [1, 2, 3, 4].into();
-        trial.look(&mut invariant, "a", ServerView { is_joint: true, voters, ..leader(1, 1, 1) });
-        trial.expect_broken(NAME);
+        fixture.send_view(&mut invariant, "a", ServerView { is_joint: true, voters, ..leader(1, 1, 1) });
+        fixture.assert_violated(NAME);
     }
 
     #[test]
     fn a_membership_counts_before_the_leader_has_written_it() {
-        let (mut trial, mut invariant) = logs(&[&[1, 2]], &[(2, "b"), (3, "c")]);
-        trial.look(&mut invariant, "a", ServerView { voters: [1, 2, 3].into(), ..leader(1, 1, 1) });
-        trial.expect_good();
+        let (mut fixture, mut invariant) = logs(&[&[1, 2]], &[(2, "b"), (3, "c")]);
+        fixture.send_view(&mut invariant, "a", ServerView { voters: [1, 2, 3].into(), ..leader(1, 1, 1) });
+        fixture.assert_holds();
     }
 }

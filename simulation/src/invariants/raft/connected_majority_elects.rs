@@ -5,52 +5,52 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::invariants::{Invariant, InvariantContext, view::ServerView};
 use crate::coverage::CoveragePoint;
+use crate::invariants::{Invariant, InvariantContext, view::ServerView};
 
-/// The invariant's name.
 const NAME: &str = "connected_majority_elects";
-/// How often it is asked, in steps of the world.
-const ASKED_EVERY: u64 = 32;
-/// How many of the longest election timeouts it may take. A leader that no majority answers knows that after one, is
-/// silent for four and speaks for as long: the second silence is over after thirteen.
-const ELECTIONS: u32 = 16;
+/// The interval between checks, in simulation steps.
+const CHECK_INTERVAL_STEPS: u64 = 32;
+/// The time limit for an election, in maximum election timeouts. A leader detects the loss of its majority after one
+/// timeout. It then alternates between four timeouts without heartbeats and four with them, so its second pause ends
+/// after 13.
+const ELECTION_TIMEOUTS_MAX: u32 = 16;
 
 #[derive(Default)]
 pub(crate) struct ConnectedMajorityElects {
     steps: u64,
-    /// The start of each server that runs.
+    /// The incarnation of each running server.
     running: BTreeMap<String, u32>,
-    /// Since when the same servers run, in simulated microseconds.
+    /// When a server last started or stopped, in simulated microseconds.
     unchanged_since: u64,
-    /// Since when a majority without a leader could have one.
+    /// Since when a connected majority has had no leader, in simulated microseconds.
     waits_since: Option<u64>,
-    /// Whether it needs the vote of a server that an old leader still speaks to.
+    /// Whether the election needs the vote of a server that still receives heartbeats from an old leader.
     needs_held_vote: bool,
 }
 
 impl Invariant for ConnectedMajorityElects {
-    fn stepped(&mut self, scene: &InvariantContext<'_>) {
+    fn on_step_end(&mut self, context: &InvariantContext<'_>) {
         self.steps += 1;
-        if self.steps.is_multiple_of(ASKED_EVERY) {
-            self.ask(scene);
+        if self.steps.is_multiple_of(CHECK_INTERVAL_STEPS) {
+            self.check(context);
         }
     }
 }
 
 impl ConnectedMajorityElects {
-    fn ask(&mut self, scene: &InvariantContext<'_>) {
-        let now = scene.shared.clock.micros();
-        let running = scene.views.iter().map(|(host, view)| (host.clone(), view.start)).collect();
+    fn check(&mut self, context: &InvariantContext<'_>) {
+        let now = context.shared.clock.micros();
+        let running = context.views.iter().map(|(host, view)| (host.clone(), view.start)).collect();
         if self.running != running {
             (self.running, self.unchanged_since) = (running, now);
         }
-        let calm_since = self.unchanged_since.max(scene.shared.upset_at());
-        let voters = VoterConnectivity::from_context(scene);
-        if voters.are_led() {
-            let has_waited = self.waits_since.take().is_some_and(|since| since >= calm_since);
+        let stable_since = self.unchanged_since.max(context.shared.upset_at());
+        let voters = VoterConnectivity::from_context(context);
+        if voters.has_reachable_leader() {
+            let has_waited = self.waits_since.take().is_some_and(|since| since >= stable_since);
             if std::mem::take(&mut self.needs_held_vote) && has_waited {
-                scene.shared.mark(CoveragePoint::HeldVoteWon);
+                context.shared.mark(CoveragePoint::HeldVoteWon);
             }
             return;
         }
@@ -59,14 +59,15 @@ impl ConnectedMajorityElects {
             (self.waits_since, self.needs_held_vote) = (None, false);
             return;
         }
-        let since = self.waits_since.map_or(now, |since| if since < calm_since { now } else { since });
+        let since = self.waits_since.map_or(now, |since| if since < stable_since { now } else { since });
         self.waits_since = Some(since);
-        self.needs_held_vote = majorities.iter().all(|majority| voters.hear_a_leader(*majority));
-        let within = scene.shared.scenario.raft.election_timeout_max * ELECTIONS;
+        self.needs_held_vote = majorities.iter().all(|majority| voters.receives_from_a_leader(*majority));
+        let within = context.shared.scenario.raft.election_timeout_max * ELECTION_TIMEOUTS_MAX;
         if Duration::from_micros(now - since) > within {
             let names = voters.names(majorities[0]);
-            let text = format!("{names} reach each other and have had no leader for {} s", within.as_secs());
-            scene.shared.violate(NAME, text);
+            let text =
+                format!("{names} form a connected majority, but elected no leader within {} s", within.as_secs());
+            context.shared.violate(NAME, text);
         }
     }
 }
@@ -77,58 +78,61 @@ type Group = u32;
 /// The running voters and the network connectivity between them.
 struct VoterConnectivity<'a> {
     all: Vec<(&'a String, &'a ServerView)>,
-    /// Whom each reaches and is reached by, itself too.
+    /// For each voter, the voters that it can reach in both directions, including itself.
     reached: Vec<Group>,
-    /// Whom each speaks to, whether it hears an answer or not.
-    heard_by: Vec<Group>,
+    /// For each voter, the voters that receive its messages, whether or not they can reply.
+    receivers: Vec<Group>,
     majority: u32,
 }
 
 impl<'a> VoterConnectivity<'a> {
-    fn from_context(scene: &InvariantContext<'a>) -> Self {
-        let newest = scene.views.values().max_by_key(|view| (view.membership, view.applied));
-        // While two configurations are in force, a majority of one is not enough.
+    fn from_context(context: &InvariantContext<'a>) -> Self {
+        let newest = context.views.values().max_by_key(|view| (view.membership, view.applied));
+        // Joint consensus is not checked, because a majority of one voter set is not a quorum then.
         let voters = newest.filter(|newest| !newest.is_joint).map(|newest| &newest.voters);
         let is_voter = |view: &ServerView| voters.is_some_and(|voters| voters.contains(&view.node));
-        let all: Vec<_> = scene.views.iter().filter(|(_, view)| is_voter(view)).collect();
+        let all: Vec<_> = context.views.iter().filter(|(_, view)| is_voter(view)).collect();
         let group = |reaches: &dyn Fn(&String, &String) -> bool, one: &String| -> Group {
             let reached = all.iter().enumerate().filter(|(_, (other, _))| reaches(one, other));
-            reached.map(|(place, _)| 1 << place).sum()
+            reached.map(|(position, _)| 1 << position).sum()
         };
-        let speaks = |one: &String, other: &String| scene.shared.is_open(one, other);
-        let reaches = |one: &String, other: &String| speaks(one, other) && speaks(other, one);
+        let can_send = |one: &String, other: &String| context.shared.is_open(one, other);
+        let reaches = |one: &String, other: &String| can_send(one, other) && can_send(other, one);
         let reached = all.iter().map(|(host, _)| group(&reaches, host)).collect();
-        let heard_by = all.iter().map(|(host, _)| group(&speaks, host)).collect();
+        let receivers = all.iter().map(|(host, _)| group(&can_send, host)).collect();
         let majority = voters.map_or(0, |voters| voters.len() / 2 + 1);
-        Self { reached, heard_by, majority: u32::try_from(majority).unwrap_or(u32::MAX), all }
+        Self { reached, receivers, majority: u32::try_from(majority).unwrap_or(u32::MAX), all }
     }
 
     fn leaders(&self) -> impl Iterator<Item = usize> {
-        self.all.iter().enumerate().filter(|(_, (_, view))| view.leads()).map(|(place, _)| place)
+        self.all.iter().enumerate().filter(|(_, (_, view))| view.is_leader()).map(|(position, _)| position)
     }
 
-    /// Whether there is a leader whom a majority reaches, or nobody who could be one.
-    fn are_led(&self) -> bool {
+    /// Returns whether a leader is connected to a majority, or there are no voters to check.
+    fn has_reachable_leader(&self) -> bool {
         self.all.is_empty() || self.leaders().any(|leader| self.reached[leader].count_ones() >= self.majority)
     }
 
-    /// Every majority of which each reaches each.
+    /// Returns every majority whose members can all reach each other.
     fn connected_majorities(&self) -> Vec<Group> {
         let places = 0..self.all.len();
         let is_connected = |group: &Group| {
-            places.clone().filter(|place| group >> place & 1 == 1).all(|place| group & !self.reached[place] == 0)
+            places
+                .clone()
+                .filter(|position| group >> position & 1 == 1)
+                .all(|position| group & !self.reached[position] == 0)
         };
         let groups = 0..1u32 << self.all.len();
         groups.filter(|group| group.count_ones() >= self.majority).filter(is_connected).collect()
     }
 
-    /// Whether one of the group hears a leader whom no majority reaches.
-    fn hear_a_leader(&self, group: Group) -> bool {
-        self.leaders().any(|leader| self.heard_by[leader] & group != 0)
+    /// Returns whether a member of the group receives messages from a leader, which here has lost its majority.
+    fn receives_from_a_leader(&self, group: Group) -> bool {
+        self.leaders().any(|leader| self.receivers[leader] & group != 0)
     }
 
     fn names(&self, group: Group) -> String {
-        let members = self.all.iter().enumerate().filter(|(place, _)| group >> place & 1 == 1);
+        let members = self.all.iter().enumerate().filter(|(position, _)| group >> position & 1 == 1);
         members.map(|(_, (host, _))| host.as_str()).collect::<Vec<_>>().join(", ")
     }
 }
@@ -142,58 +146,58 @@ mod tests {
 
     const HOSTS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-    /// `a` leads five servers and reaches `b` alone; nobody reaches `e`.
+    /// Returns five servers, in which the leader `a` can reach only `b`, and `e` is isolated.
     fn partial_partition() -> InvariantFixture {
-        let mut trial = InvariantFixture::new();
+        let mut fixture = InvariantFixture::new();
         for (node, host) in (1..).zip(HOSTS) {
             let view = if node == 1 { leader(node, 4, 9) } else { follower(node, 4, 9) };
-            trial.views.insert(host.into(), ServerView { voters: BTreeSet::from([1, 2, 3, 4, 5]), ..view });
+            fixture.views.insert(host.into(), ServerView { voters: BTreeSet::from([1, 2, 3, 4, 5]), ..view });
         }
         for (one, other) in [("a", "c"), ("a", "d"), ("a", "e"), ("b", "e"), ("c", "e"), ("d", "e")] {
-            trial.shared.set_open(one, other, false);
-            trial.shared.set_open(other, one, false);
+            fixture.shared.set_open(one, other, false);
+            fixture.shared.set_open(other, one, false);
         }
-        trial
+        fixture
     }
 
-    fn pass(trial: &InvariantFixture, invariant: &mut ConnectedMajorityElects, elections: u32) {
-        let timeout = trial.shared.scenario.raft.election_timeout_max;
+    fn advance(fixture: &InvariantFixture, invariant: &mut ConnectedMajorityElects, elections: u32) {
+        let timeout = fixture.shared.scenario.raft.election_timeout_max;
         for _ in 0..elections {
-            trial.shared.clock.set(Duration::from_micros(trial.shared.clock.micros()) + timeout);
-            invariant.ask(&trial.scene());
+            fixture.shared.clock.set(Duration::from_micros(fixture.shared.clock.micros()) + timeout);
+            invariant.check(&fixture.context());
         }
     }
 
     #[test]
-    fn a_majority_that_elects_no_leader_is_found() {
-        let (trial, mut invariant) = (partial_partition(), ConnectedMajorityElects::default());
-        pass(&trial, &mut invariant, ELECTIONS);
-        trial.expect_good();
-        pass(&trial, &mut invariant, 2);
-        trial.expect_broken(NAME);
+    fn detects_a_connected_majority_without_a_leader() {
+        let (fixture, mut invariant) = (partial_partition(), ConnectedMajorityElects::default());
+        advance(&fixture, &mut invariant, ELECTION_TIMEOUTS_MAX);
+        fixture.assert_holds();
+        advance(&fixture, &mut invariant, 2);
+        fixture.assert_violated(NAME);
     }
 
     #[test]
-    fn one_that_elects_with_the_held_vote_is_good_and_noted() {
-        let (mut trial, mut invariant) = (partial_partition(), ConnectedMajorityElects::default());
-        pass(&trial, &mut invariant, 3);
-        trial.views.get_mut("c").unwrap().role = carrack_raft::Role::Leader;
-        pass(&trial, &mut invariant, ELECTIONS * 2);
-        trial.expect_good();
-        assert!(trial.shared.marks.all().contains(&CoveragePoint::HeldVoteWon));
+    fn an_election_that_needs_the_old_leaders_follower_is_a_coverage_point() {
+        let (mut fixture, mut invariant) = (partial_partition(), ConnectedMajorityElects::default());
+        advance(&fixture, &mut invariant, 3);
+        fixture.views.get_mut("c").unwrap().role = carrack_raft::Role::Leader;
+        advance(&fixture, &mut invariant, ELECTION_TIMEOUTS_MAX * 2);
+        fixture.assert_holds();
+        assert!(fixture.shared.marks.all().contains(&CoveragePoint::HeldVoteWon));
     }
 
     #[test]
-    fn nothing_is_asked_of_those_that_something_else_befalls_or_that_are_no_majority() {
-        let (trial, mut invariant) = (partial_partition(), ConnectedMajorityElects::default());
+    fn no_leader_is_required_during_other_faults_or_without_a_majority() {
+        let (fixture, mut invariant) = (partial_partition(), ConnectedMajorityElects::default());
         for _ in 0..3 {
-            pass(&trial, &mut invariant, ELECTIONS - 1);
-            trial.shared.upset();
+            advance(&fixture, &mut invariant, ELECTION_TIMEOUTS_MAX - 1);
+            fixture.shared.upset();
         }
-        trial.expect_good();
-        trial.shared.set_open("c", "d", false);
-        pass(&trial, &mut invariant, ELECTIONS * 2);
-        trial.expect_good();
-        assert!(trial.shared.marks.all().is_empty());
+        fixture.assert_holds();
+        fixture.shared.set_open("c", "d", false);
+        advance(&fixture, &mut invariant, ELECTION_TIMEOUTS_MAX * 2);
+        fixture.assert_holds();
+        assert!(fixture.shared.marks.all().is_empty());
     }
 }

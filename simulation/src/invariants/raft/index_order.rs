@@ -4,21 +4,21 @@
 
 use crate::invariants::{Invariant, InvariantContext, view::ServerView};
 
-/// The invariant's name.
 const NAME: &str = "index_order";
 
 pub(crate) struct IndexOrder;
 
 impl Invariant for IndexOrder {
-    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
+    fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
         let ServerView { purged, snapshot, committed, last_log, .. } = view;
         let applied = Some(view.applied).filter(|applied| *applied > 0);
         let is_ordered = purged <= snapshot && *snapshot <= applied && applied <= *committed && committed <= last_log;
         if !is_ordered {
             let text = format!(
-                "{host}: purged {purged:?}, snapshot {snapshot:?}, applied {applied:?}, committed {committed:?}, last {last_log:?}"
+                "{host}: expected purged <= snapshot <= applied <= committed <= last, got purged {purged:?}, snapshot \
+                 {snapshot:?}, applied {applied:?}, committed {committed:?}, last {last_log:?}"
             );
-            scene.shared.violate(NAME, text);
+            context.shared.violate(NAME, text);
         }
     }
 }
@@ -28,25 +28,25 @@ mod tests {
     use super::*;
     use crate::invariants::testing::{InvariantFixture, follower};
 
-    fn look(change: impl FnOnce(&mut ServerView)) -> InvariantFixture {
-        let mut trial = InvariantFixture::new();
+    fn observe(change: impl FnOnce(&mut ServerView)) -> InvariantFixture {
+        let mut fixture = InvariantFixture::new();
         let mut view =
             ServerView { purged: Some(2), snapshot: Some(3), applied: 4, committed: Some(5), ..follower(1, 1, 6) };
         change(&mut view);
-        trial.look(&mut IndexOrder, "a", view);
-        trial
+        fixture.send_view(&mut IndexOrder, "a", view);
+        fixture
     }
 
     #[test]
-    fn numbers_in_their_order_are_good() {
-        look(|_| {}).expect_good();
+    fn allows_ordered_indexes() {
+        observe(|_| {}).assert_holds();
     }
 
     #[test]
-    fn each_number_out_of_order_is_found() {
-        look(|view| view.purged = Some(4)).expect_broken(NAME);
-        look(|view| view.snapshot = Some(5)).expect_broken(NAME);
-        look(|view| view.applied = 6).expect_broken(NAME);
-        look(|view| view.committed = Some(7)).expect_broken(NAME);
+    fn detects_each_index_that_is_out_of_order() {
+        observe(|view| view.purged = Some(4)).assert_violated(NAME);
+        observe(|view| view.snapshot = Some(5)).assert_violated(NAME);
+        observe(|view| view.applied = 6).assert_violated(NAME);
+        observe(|view| view.committed = Some(7)).assert_violated(NAME);
     }
 }

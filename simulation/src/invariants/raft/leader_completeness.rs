@@ -1,39 +1,41 @@
-//! Invariant: leader completeness (Raft thesis, section 3.6). When a server becomes leader, its log or snapshot
-//! contains every entry that was committed under earlier leaders.
+//! Invariant: a new leader's log or snapshot contains every entry that was committed under earlier leaders. This is
+//! leader completeness (Raft thesis, section 3.6).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::invariants::{Invariant, InvariantContext, stores::LeaderTerm, view::ServerView};
 
-/// The invariant's name.
 const NAME: &str = "leader_completeness";
 
 #[derive(Default)]
 pub(crate) struct LeaderCompleteness {
-    /// The last entry that is known to be committed of each reign.
+    /// The highest index that is known to be committed among each leader's entries.
     committed: BTreeMap<LeaderTerm, u64>,
     seen: BTreeSet<(LeaderTerm, u32)>,
 }
 
 impl Invariant for LeaderCompleteness {
-    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
-        let Some(store) = scene.stores.for_host(host) else { return };
-        let reign = LeaderTerm { term: view.term, leader: view.node };
-        if view.leads() && self.seen.insert((reign, view.start)) && !store.is_damaged {
-            for (of, index) in self.committed.range(..reign) {
-                let has = store.reign(*index) == Some(*of)
+    fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
+        let Some(store) = context.stores.for_host(host) else { return };
+        let leader_term = LeaderTerm { term: view.term, leader: view.node };
+        if view.is_leader() && self.seen.insert((leader_term, view.start)) && !store.is_damaged {
+            for (entry_term, index) in self.committed.range(..leader_term) {
+                let has = store.leader_term(*index) == Some(*entry_term)
                     || store.purged.is_some_and(|(purged, _)| purged >= *index)
                     || store.snapshot.as_ref().is_some_and(|(last, _)| last >= index);
                 if !has {
-                    let text = format!("{host} leads {reign:?} without entry {index} of {of:?}, which was committed");
-                    scene.shared.violate(NAME, text);
+                    let text = format!(
+                        "{host} became leader as {leader_term:?}, but lacks the committed entry {index} from \
+                         {entry_term:?}"
+                    );
+                    context.shared.violate(NAME, text);
                 }
             }
         }
         if let Some(committed) = view.committed
-            && let Some(of) = store.reign(committed)
+            && let Some(entry_term) = store.leader_term(committed)
         {
-            let last = self.committed.entry(of).or_default();
+            let last = self.committed.entry(entry_term).or_default();
             *last = committed.max(*last);
         }
     }
@@ -42,31 +44,31 @@ impl Invariant for LeaderCompleteness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{InvariantFixture, append, follower, leader, reign};
+    use crate::invariants::testing::{InvariantFixture, append, follower, leader, leader_term};
 
     fn after_a_commit(own: &[u64]) -> (InvariantFixture, LeaderCompleteness) {
-        let (mut trial, mut invariant) = (InvariantFixture::new(), LeaderCompleteness::default());
+        let (mut fixture, mut invariant) = (InvariantFixture::new(), LeaderCompleteness::default());
         for index in 0..3 {
-            trial.disk(&mut invariant, "a", &append(index, reign(1, 1), index));
+            fixture.send_disk_event(&mut invariant, "a", &append(index, leader_term(1, 1), index));
         }
         for index in own {
-            trial.disk(&mut invariant, "b", &append(*index, reign(1, 1), *index));
+            fixture.send_disk_event(&mut invariant, "b", &append(*index, leader_term(1, 1), *index));
         }
-        trial.look(&mut invariant, "a", follower(1, 1, 1));
-        (trial, invariant)
+        fixture.send_view(&mut invariant, "a", follower(1, 1, 1));
+        (fixture, invariant)
     }
 
     #[test]
-    fn a_leader_with_everything_that_was_committed_is_complete() {
-        let (mut trial, mut invariant) = after_a_commit(&[0, 1]);
-        trial.look(&mut invariant, "b", leader(2, 2, 1));
-        trial.expect_good();
+    fn allows_a_leader_with_all_committed_entries() {
+        let (mut fixture, mut invariant) = after_a_commit(&[0, 1]);
+        fixture.send_view(&mut invariant, "b", leader(2, 2, 1));
+        fixture.assert_holds();
     }
 
     #[test]
-    fn a_leader_without_a_committed_entry_is_found() {
-        let (mut trial, mut invariant) = after_a_commit(&[0]);
-        trial.look(&mut invariant, "b", leader(2, 2, 0));
-        trial.expect_broken(NAME);
+    fn detects_a_leader_that_lacks_a_committed_entry() {
+        let (mut fixture, mut invariant) = after_a_commit(&[0]);
+        fixture.send_view(&mut invariant, "b", leader(2, 2, 0));
+        fixture.assert_violated(NAME);
     }
 }

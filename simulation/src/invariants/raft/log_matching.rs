@@ -1,13 +1,12 @@
-//! Invariant: log matching (Raft thesis, section 3.5). If two logs contain an entry with the same term, leader and
-//! index, then that entry and all earlier entries are identical. By induction, it is enough to check that the preceding
-//! entry has the same term and leader.
+//! Invariant: if two logs contain an entry with the same term, leader and index, then that entry and all earlier
+//! entries are identical. This is log matching (Raft thesis, section 3.5). By induction, it is enough to check that the
+//! preceding entry has the same term and leader.
 
 use std::collections::BTreeMap;
 
-use crate::invariants::{Invariant, InvariantContext, stores::LeaderTerm};
 use crate::disk::DiskEvent;
+use crate::invariants::{Invariant, InvariantContext, stores::LeaderTerm};
 
-/// The invariant's name.
 const NAME: &str = "log_matching";
 
 #[derive(Default)]
@@ -19,33 +18,37 @@ pub(crate) struct LogMatching {
 struct FirstSeenEntry {
     host: String,
     checksum: u32,
-    former: Option<LeaderTerm>,
+    previous: Option<LeaderTerm>,
 }
 
 impl Invariant for LogMatching {
-    fn disk(&mut self, scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
+    fn on_disk_event(&mut self, context: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         let DiskEvent::Appended { index, .. } = event else { return };
-        let Some(store) = scene.stores.for_host(host) else { return };
+        let Some(store) = context.stores.for_host(host) else { return };
         let Some(entry) = store.entries.get(index) else { return };
-        let former = index.checked_sub(1).and_then(|former| store.reign(former));
-        let Some(first) = self.entries.get_mut(&(*index, entry.reign)) else {
-            let first = FirstSeenEntry { host: host.to_owned(), checksum: entry.checksum, former };
-            self.entries.insert((*index, entry.reign), first);
+        let previous = index.checked_sub(1).and_then(|previous| store.leader_term(previous));
+        let Some(first) = self.entries.get_mut(&(*index, entry.leader_term)) else {
+            let first = FirstSeenEntry { host: host.to_owned(), checksum: entry.checksum, previous };
+            self.entries.insert((*index, entry.leader_term), first);
             return;
         };
         if first.checksum != entry.checksum {
-            let text = format!("entry {index} of {:?} differs between {} and {host}", entry.reign, first.host);
-            scene.shared.violate(NAME, text);
+            let text = format!(
+                "entry {index} from {:?} has checksum {:08x} on {host}, expected {:08x} as on {}",
+                entry.leader_term, entry.checksum, first.checksum, first.host
+            );
+            context.shared.violate(NAME, text);
         }
-        match (first.former, former) {
+        match (first.previous, previous) {
             (Some(one), Some(other)) if one != other => {
                 let text = format!(
-                    "entry {index} of {:?} follows one of {one:?} on {} and one of {other:?} on {host}",
-                    entry.reign, first.host
+                    "entry {index} from {:?} follows an entry from {other:?} on {host}, expected one from {one:?} as \
+                     on {}",
+                    entry.leader_term, first.host
                 );
-                scene.shared.violate(NAME, text);
+                context.shared.violate(NAME, text);
             }
-            (None, Some(_)) => first.former = former,
+            (None, Some(_)) => first.previous = previous,
             _ => {}
         }
     }
@@ -54,36 +57,36 @@ impl Invariant for LogMatching {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{InvariantFixture, append, reign};
+    use crate::invariants::testing::{InvariantFixture, append, leader_term};
 
     type Content = (u64, LeaderTerm, u64);
 
     fn logs(logs: &[(&str, &[Content])]) -> InvariantFixture {
-        let (mut trial, mut invariant) = (InvariantFixture::new(), LogMatching::default());
+        let (mut fixture, mut invariant) = (InvariantFixture::new(), LogMatching::default());
         for (host, entries) in logs {
-            for (index, reign, content) in *entries {
-                trial.disk(&mut invariant, host, &append(*index, *reign, *content));
+            for (index, leader_term, content) in *entries {
+                fixture.send_disk_event(&mut invariant, host, &append(*index, *leader_term, *content));
             }
         }
-        trial
+        fixture
     }
 
     #[test]
-    fn equal_entries_and_entries_of_different_leaders_match() {
-        let one = [(0, reign(1, 1), 7), (1, reign(2, 1), 8)];
-        let other = [(0, reign(1, 1), 7), (1, reign(2, 2), 9)];
-        logs(&[("a", &one), ("b", &one), ("c", &other)]).expect_good();
+    fn allows_equal_entries_and_entries_from_different_leaders() {
+        let one = [(0, leader_term(1, 1), 7), (1, leader_term(2, 1), 8)];
+        let other = [(0, leader_term(1, 1), 7), (1, leader_term(2, 2), 9)];
+        logs(&[("a", &one), ("b", &one), ("c", &other)]).assert_holds();
     }
 
     #[test]
-    fn an_entry_with_another_content_is_found() {
-        logs(&[("a", &[(0, reign(1, 1), 7)]), ("b", &[(0, reign(1, 1), 8)])]).expect_broken(NAME);
+    fn detects_an_entry_with_different_content() {
+        logs(&[("a", &[(0, leader_term(1, 1), 7)]), ("b", &[(0, leader_term(1, 1), 8)])]).assert_violated(NAME);
     }
 
     #[test]
-    fn an_entry_after_another_one_is_found() {
-        let one = [(0, reign(1, 1), 7), (1, reign(2, 1), 8)];
-        let other = [(0, reign(1, 2), 7), (1, reign(2, 1), 8)];
-        logs(&[("a", &one), ("b", &other)]).expect_broken(NAME);
+    fn detects_an_entry_with_a_different_predecessor() {
+        let one = [(0, leader_term(1, 1), 7), (1, leader_term(2, 1), 8)];
+        let other = [(0, leader_term(1, 2), 7), (1, leader_term(2, 1), 8)];
+        logs(&[("a", &one), ("b", &other)]).assert_violated(NAME);
     }
 }

@@ -4,10 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::invariants::{Invariant, InvariantContext, view::ServerView};
 use crate::disk::{DiskEvent, DiskFault};
+use crate::invariants::{Invariant, InvariantContext, view::ServerView};
 
-/// The invariant's name.
 const NAME: &str = "progress_monotonic";
 
 #[derive(Default)]
@@ -16,10 +15,10 @@ pub(crate) struct ProgressMonotonic {
 }
 
 impl Invariant for ProgressMonotonic {
-    fn disk(&mut self, _scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
+    fn on_disk_event(&mut self, _context: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         match event {
             DiskEvent::Wiped { .. } | DiskEvent::Restored => drop(self.last.remove(host)),
-            // A fault has taken the newest one: an older one will do, if the log has everything since.
+            // The fault removed the newest snapshot. The server may use an older one if its log has all later entries.
             DiskEvent::FaultInjected { what: DiskFault::RestoreOldSnapshotFile } => {
                 if let Some(last) = self.last.get_mut(host) {
                     last.snapshot = None;
@@ -29,22 +28,22 @@ impl Invariant for ProgressMonotonic {
         }
     }
 
-    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
+    fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
         let Some(former) = self.last.insert(host.to_owned(), view.clone()) else { return };
         if former.node != view.node {
             return;
         }
         let durable = [("term", Some(former.term), Some(view.term)), ("snapshot", former.snapshot, view.snapshot)];
-        let living = [
+        let volatile = [
             ("purged", former.purged, view.purged),
             ("committed", former.committed, view.committed),
             ("applied", Some(former.applied), Some(view.applied)),
             ("start", Some(former.start.into()), Some(view.start.into())),
         ];
-        let is_same_life = former.start == view.start;
-        for (what, before, now) in durable.iter().chain(living.iter().filter(|_| is_same_life)) {
+        let is_same_incarnation = former.start == view.start;
+        for (what, before, now) in durable.iter().chain(volatile.iter().filter(|_| is_same_incarnation)) {
             if now < before {
-                scene.shared.violate(NAME, format!("{host}: {what} goes from {before:?} back to {now:?}"));
+                context.shared.violate(NAME, format!("{host}: `{what}` decreased from {before:?} to {now:?}"));
             }
         }
     }
@@ -55,26 +54,26 @@ mod tests {
     use super::*;
     use crate::invariants::testing::{InvariantFixture, follower};
 
-    fn look_twice(first: ServerView, second: ServerView) -> InvariantFixture {
-        let (mut trial, mut invariant) = (InvariantFixture::new(), ProgressMonotonic::default());
-        trial.look(&mut invariant, "a", first);
-        trial.look(&mut invariant, "a", second);
-        trial
+    fn observe_twice(first: ServerView, second: ServerView) -> InvariantFixture {
+        let (mut fixture, mut invariant) = (InvariantFixture::new(), ProgressMonotonic::default());
+        fixture.send_view(&mut invariant, "a", first);
+        fixture.send_view(&mut invariant, "a", second);
+        fixture
     }
 
     #[test]
-    fn what_grows_is_good_and_what_is_not_durable_may_begin_again() {
-        look_twice(follower(1, 1, 5), follower(1, 2, 6)).expect_good();
-        look_twice(follower(1, 1, 5), ServerView { start: 2, ..follower(1, 1, 3) }).expect_good();
+    fn allows_increases_and_a_reset_of_volatile_indexes_at_restart() {
+        observe_twice(follower(1, 1, 5), follower(1, 2, 6)).assert_holds();
+        observe_twice(follower(1, 1, 5), ServerView { start: 2, ..follower(1, 1, 3) }).assert_holds();
     }
 
     #[test]
-    fn what_shrinks_is_found() {
-        look_twice(follower(1, 1, 5), follower(1, 1, 4)).expect_broken(NAME);
-        look_twice(follower(1, 2, 5), ServerView { start: 2, ..follower(1, 1, 5) }).expect_broken(NAME);
+    fn detects_a_decrease() {
+        observe_twice(follower(1, 1, 5), follower(1, 1, 4)).assert_violated(NAME);
+        observe_twice(follower(1, 2, 5), ServerView { start: 2, ..follower(1, 1, 5) }).assert_violated(NAME);
         let purged = ServerView { purged: Some(3), snapshot: Some(3), ..follower(1, 1, 5) };
-        look_twice(purged.clone(), ServerView { purged: None, ..purged.clone() }).expect_broken(NAME);
-        look_twice(purged.clone(), ServerView { start: 2, purged: None, ..purged.clone() }).expect_good();
-        look_twice(purged, ServerView { start: 2, ..follower(1, 1, 5) }).expect_broken(NAME);
+        observe_twice(purged.clone(), ServerView { purged: None, ..purged.clone() }).assert_violated(NAME);
+        observe_twice(purged.clone(), ServerView { start: 2, purged: None, ..purged.clone() }).assert_holds();
+        observe_twice(purged, ServerView { start: 2, ..follower(1, 1, 5) }).assert_violated(NAME);
     }
 }

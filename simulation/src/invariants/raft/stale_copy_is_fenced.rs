@@ -3,27 +3,32 @@
 
 use crate::invariants::{Invariant, InvariantContext, view::ServerView};
 
-/// The invariant's name.
 const NAME: &str = "stale_copy_is_fenced";
 
 pub(crate) struct StaleCopyIsFenced;
 
 impl Invariant for StaleCopyIsFenced {
-    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
-        let Some(server) = scene.shared.servers.get(host) else { return };
+    fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
+        let Some(server) = context.shared.servers.get(host) else { return };
         let Some(end) = server.copy_ends_at() else { return };
-        if let Some(text) = part_taken(view, end) {
-            scene.shared.violate(NAME, format!("{host} runs from an old copy, which ends at entry {end}, and {text}"));
+        if let Some(text) = find_participation(view, end) {
+            context.shared.violate(
+                NAME,
+                format!(
+                    "{host} started from a stale disk copy that ends at entry {end} and should be fenced, but it \
+                     {text}"
+                ),
+            );
         }
     }
 }
 
-/// What a server does that its old copy must not, if that ends at entry `end`.
-fn part_taken(view: &ServerView, end: u64) -> Option<String> {
-    if view.leads() {
-        return Some(format!("leads in term {}", view.term));
+/// Describes how a server takes part in Raft although it runs from a stale copy that ends at entry `end`.
+fn find_participation(view: &ServerView, end: u64) -> Option<String> {
+    if view.is_leader() {
+        return Some(format!("is leader in term {}", view.term));
     }
-    (view.last_log > Some(end)).then(|| format!("has taken entry {}", view.last_log.unwrap_or_default()))
+    (view.last_log > Some(end)).then(|| format!("accepted entry {}", view.last_log.unwrap_or_default()))
 }
 
 #[cfg(test)]
@@ -32,10 +37,10 @@ mod tests {
     use crate::invariants::testing::{follower, leader};
 
     #[test]
-    fn a_copy_that_leads_or_follows_is_found() {
+    fn detects_a_stale_copy_that_leads_or_accepts_entries() {
         let waits = ServerView { last_log: Some(5), ..follower(1, 2, 4) };
-        assert_eq!(part_taken(&waits, 5), None);
-        assert!(part_taken(&ServerView { last_log: Some(6), ..waits }, 5).is_some());
-        assert!(part_taken(&ServerView { last_log: Some(5), ..leader(1, 2, 4) }, 5).is_some());
+        assert_eq!(find_participation(&waits, 5), None);
+        assert!(find_participation(&ServerView { last_log: Some(6), ..waits }, 5).is_some());
+        assert!(find_participation(&ServerView { last_log: Some(5), ..leader(1, 2, 4) }, 5).is_some());
     }
 }

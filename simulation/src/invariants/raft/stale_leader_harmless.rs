@@ -6,46 +6,52 @@ use carrack_authority::{Command, Outcome, State, id::Revision};
 
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
-/// The invariant's name.
 const NAME: &str = "stale_leader_harmless";
 
 pub(crate) struct StaleLeaderHarmless;
 
 impl Invariant for StaleLeaderHarmless {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let reign = scene.stores.for_host(&applied.host).and_then(|store| store.reign(applied.index));
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
+        let leader_term = context.stores.for_host(&applied.host).and_then(|store| store.leader_term(applied.index));
         let mut is_untouched = true;
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             let command = &proposal.command;
             if matches!(outcome, Outcome::Rejected(_)) {
                 continue;
             }
-            if let Some(reign) = reign.filter(|reign| reign.leader != proposal.proposer.0)
+            if let Some(leader_term) = leader_term.filter(|leader_term| leader_term.leader != proposal.proposer.0)
                 && !command.is_forwardable()
             {
-                let (by, leader) = (proposal.proposer, reign.leader);
-                let text = format!("entry {}: server {by} decided what server {leader} leads", applied.index);
-                scene.shared.violate(NAME, text);
+                let (by, leader) = (proposal.proposer, leader_term.leader);
+                let text = format!(
+                    "entry {}: a leader-only command from server {by} was accepted, but the entry's leader is server \
+                     {leader}",
+                    applied.index
+                );
+                context.shared.violate(NAME, text);
             }
             if is_untouched && let Some((expected, read)) = derived_from(command) {
                 let (before, after) = (read(command, &applied.before), read(command, &applied.after));
                 if before != Some(expected) && before != after {
-                    let text = format!("entry {}: derived from {expected}, and {before:?} was there", applied.index);
-                    scene.shared.violate(NAME, text);
+                    let text = format!(
+                        "entry {}: a command that expects revision {expected} changed a record at revision {before:?}",
+                        applied.index
+                    );
+                    context.shared.violate(NAME, text);
                 }
             }
-            // What else an entry changed before is not seen from outside of it.
+            // States within an entry are not visible, so stop comparing after a command that may change a revision.
             is_untouched &= command.leaf().is_some();
         }
     }
 }
 
 /// A function that returns the current revision of the record that a command modifies.
-type Read = fn(&Command, &State) -> Option<Revision>;
+type RevisionReader = fn(&Command, &State) -> Option<Revision>;
 
-/// What a leader's command was derived from, and how that is found in a state.
-fn derived_from(command: &Command) -> Option<(Revision, Read)> {
-    let root: Read = |command, state| match command {
+/// Returns the revision that a leader-only command expects, and a function that reads the current revision.
+fn derived_from(command: &Command) -> Option<(Revision, RevisionReader)> {
+    let root: RevisionReader = |command, state| match command {
         Command::ActivateRoot { ca, root, .. } | Command::ResealRoot { ca, root, .. } => {
             state.roots(*ca).find(root).map(|root| root.modified)
         }
@@ -54,8 +60,8 @@ fn derived_from(command: &Command) -> Option<(Revision, Read)> {
         }
         _ => None,
     };
-    let rotation: Read = |_, state| state.rotation().map(|rotation| rotation.modified);
-    let removed: Read = |command, state| match command {
+    let rotation: RevisionReader = |_, state| state.rotation().map(|rotation| rotation.modified);
+    let removed: RevisionReader = |command, state| match command {
         Command::RemoveServer { node, .. } => state.member(*node).map(|member| member.modified),
         _ => None,
     };
@@ -81,18 +87,18 @@ mod tests {
 
     use super::*;
     use crate::invariants::testing::{
-        InvariantFixture, append, applied, identity, reign,
+        InvariantFixture, append, applied, identity, leader_term,
         roots::{root, state},
     };
 
     const ONE: KeyId = KeyId([1; 20]);
     const TWO: KeyId = KeyId([2; 20]);
 
-    /// A root that was read at a revision is pruned by the entry 7, of the term that server 1 leads.
+    /// Applies entry 7, appended by leader 1, in which `proposer` prunes a root that it read at revision `expected`.
     fn pruned(expected: u64, proposer: u64, outcome: Outcome) -> InvariantFixture {
-        let (mut trial, mut invariant) = (InvariantFixture::new(), StaleLeaderHarmless);
-        trial.disk(&mut invariant, "a", &identity(1));
-        trial.disk(&mut invariant, "a", &append(7, reign(3, 1), 7));
+        let (mut fixture, mut invariant) = (InvariantFixture::new(), StaleLeaderHarmless);
+        fixture.send_disk_event(&mut invariant, "a", &identity(1));
+        fixture.send_disk_event(&mut invariant, "a", &append(7, leader_term(3, 1), 7));
         let command = Command::PruneRoot { root: ONE, expected: Revision(expected) };
         let mut entry = applied("a", 7, &[command], &[outcome]);
         let mut commands = (*entry.commands).clone();
@@ -101,20 +107,20 @@ mod tests {
         let active = || root(TWO, RootPhase::Active, 2, 4);
         entry.before = state([root(ONE, RootPhase::Retired, 1, 3), active()], Vec::new());
         entry.after = state([root(KeyId([3; 20]), RootPhase::Retired, 1, 3), active()], Vec::new());
-        invariant.decided(&trial.scene(), &entry);
-        trial
+        invariant.on_first_apply(&fixture.context(), &entry);
+        fixture
     }
 
     #[test]
-    fn what_the_leader_decides_from_what_is_there_is_good_and_so_is_a_refusal() {
-        pruned(3, 1, Outcome::Done).expect_good();
+    fn allows_a_leaders_current_command_and_any_rejected_command() {
+        pruned(3, 1, Outcome::Done).assert_holds();
         let refused = carrack_authority::Rejection::Halted;
-        pruned(2, 2, Outcome::Rejected(refused)).expect_good();
+        pruned(2, 2, Outcome::Rejected(refused)).assert_holds();
     }
 
     #[test]
-    fn a_decision_from_what_was_there_before_and_one_of_another_server_are_found() {
-        pruned(2, 1, Outcome::Done).expect_broken(NAME);
-        pruned(3, 2, Outcome::Done).expect_broken(NAME);
+    fn detects_a_stale_revision_and_a_command_from_a_non_leader() {
+        pruned(2, 1, Outcome::Done).assert_violated(NAME);
+        pruned(3, 2, Outcome::Done).assert_violated(NAME);
     }
 }

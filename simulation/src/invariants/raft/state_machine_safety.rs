@@ -1,13 +1,12 @@
-//! Invariant: state machine safety (Raft thesis, section 3.6.3). No two servers apply different entries at the same
-//! index, and an entry has the same outcomes on every server. The first server to apply an entry provides the reference
-//! for the others.
+//! Invariant: no two servers apply different entries at the same index, and an entry has the same outcomes on every
+//! server. This is state machine safety (Raft thesis, section 3.6.3). The first server to apply an entry provides the
+//! reference for the others.
 
 use std::collections::BTreeMap;
 
 use crate::invariants::observations::{AppliedEntry, DIGEST_BYTES};
 use crate::world::shared::RunContext;
 
-/// The invariant's name.
 const NAME: &str = "state_machine_safety";
 
 /// The digest of every applied entry, by log index.
@@ -17,13 +16,17 @@ pub(crate) struct AppliedDigests {
 }
 
 impl AppliedDigests {
-    /// Compares an entry with what others have applied there; whether nobody has.
-    pub(crate) fn judge(&mut self, shared: &RunContext, applied: &AppliedEntry) -> bool {
+    /// Compares an entry with the first one that was applied at its index. Returns whether this is the first.
+    pub(crate) fn check(&mut self, shared: &RunContext, applied: &AppliedEntry) -> bool {
         match self.entries.get(&applied.index) {
             Some(digest) => {
                 if *digest != applied.digest {
-                    let text =
-                        format!("{} applies another entry {} than others, or otherwise", applied.host, applied.index);
+                    let (expected, observed) = (u128::from_be_bytes(*digest), u128::from_be_bytes(applied.digest));
+                    let text = format!(
+                        "{} applied entry {} with different commands or outcomes than the first server to apply it: \
+                         expected digest {expected:032x}, got {observed:032x} with the outcomes {:?}",
+                        applied.host, applied.index, applied.outcomes
+                    );
                     shared.violate(NAME, text);
                 }
                 false
@@ -31,7 +34,7 @@ impl AppliedDigests {
             None => {
                 if let Some((last, _)) = self.entries.last_key_value().filter(|(last, _)| **last > applied.index) {
                     let text = format!(
-                        "{} applies entry {}, which nobody had when {last} was applied",
+                        "{} applied commands at index {}, which another server skipped before it applied entry {last}",
                         applied.host, applied.index
                     );
                     shared.violate(NAME, text);
@@ -49,27 +52,27 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, applied};
 
     #[test]
-    fn equal_entries_are_decided_once() {
-        let (trial, mut ledger) = (InvariantFixture::new(), AppliedDigests::default());
-        assert!(ledger.judge(&trial.shared, &applied("a", 1, &[], &[])));
-        assert!(!ledger.judge(&trial.shared, &applied("b", 1, &[], &[])));
-        assert!(ledger.judge(&trial.shared, &applied("b", 3, &[], &[])));
-        trial.expect_good();
+    fn only_the_first_application_of_an_entry_is_new() {
+        let (fixture, mut digests) = (InvariantFixture::new(), AppliedDigests::default());
+        assert!(digests.check(&fixture.shared, &applied("a", 1, &[], &[])));
+        assert!(!digests.check(&fixture.shared, &applied("b", 1, &[], &[])));
+        assert!(digests.check(&fixture.shared, &applied("b", 3, &[], &[])));
+        fixture.assert_holds();
     }
 
     #[test]
-    fn an_entry_that_is_decided_otherwise_is_found() {
-        let (trial, mut ledger) = (InvariantFixture::new(), AppliedDigests::default());
-        ledger.judge(&trial.shared, &applied("a", 1, &[], &[]));
-        ledger.judge(&trial.shared, &applied("b", 1, &[], &[carrack_authority::Outcome::Done]));
-        trial.expect_broken(NAME);
+    fn detects_different_outcomes_at_one_index() {
+        let (fixture, mut digests) = (InvariantFixture::new(), AppliedDigests::default());
+        digests.check(&fixture.shared, &applied("a", 1, &[], &[]));
+        digests.check(&fixture.shared, &applied("b", 1, &[], &[carrack_authority::Outcome::Done]));
+        fixture.assert_violated(NAME);
     }
 
     #[test]
-    fn an_entry_that_comes_late_is_found() {
-        let (trial, mut ledger) = (InvariantFixture::new(), AppliedDigests::default());
-        ledger.judge(&trial.shared, &applied("a", 5, &[], &[]));
-        ledger.judge(&trial.shared, &applied("a", 4, &[], &[]));
-        trial.expect_broken(NAME);
+    fn detects_an_entry_that_other_servers_skipped() {
+        let (fixture, mut digests) = (InvariantFixture::new(), AppliedDigests::default());
+        digests.check(&fixture.shared, &applied("a", 5, &[], &[]));
+        digests.check(&fixture.shared, &applied("a", 4, &[], &[]));
+        fixture.assert_violated(NAME);
     }
 }

@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 
 use carrack_proto::stored::v1::Vote;
 
-use crate::invariants::{Invariant, InvariantContext, view::ServerView};
 use crate::disk::DiskEvent;
+use crate::invariants::{Invariant, InvariantContext, view::ServerView};
 
-/// The invariant's name.
 const NAME: &str = "vote_monotonic";
 
 #[derive(Default)]
@@ -18,31 +17,33 @@ pub(crate) struct VoteMonotonic {
 }
 
 impl Invariant for VoteMonotonic {
-    fn disk(&mut self, scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
+    fn on_disk_event(&mut self, context: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         if !matches!(event, DiskEvent::FileReplaced { name, is_told: true, .. } if name == "high-water") {
             return;
         }
-        let Some(node) = scene.stores.for_host(host).and_then(|store| store.node) else { return };
-        let vote = scene.stores.promise(node).and_then(|promise| promise.vote);
+        let Some(node) = context.stores.for_host(host).and_then(|store| store.node) else { return };
+        let vote = context.stores.acknowledged(node).and_then(|acknowledged| acknowledged.vote);
         let former = self.votes.get(&node).copied();
         if vote.map(order) < former.map(order) {
-            let text = format!("{host}, server {node}, had voted {former:?} and votes {vote:?}");
-            scene.shared.violate(NAME, text);
+            let text = format!(
+                "{host} (server {node}) persisted the vote {vote:?}, expected at least its previous {former:?}"
+            );
+            context.shared.violate(NAME, text);
         }
         if let Some(vote) = vote {
             self.votes.insert(node, vote);
         }
     }
 
-    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
-        // An old copy has forgotten its votes, and gives no other.
-        if scene.shared.servers.get(host).is_some_and(|server| server.copy_ends_at().is_some()) {
+    fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
+        // A server that runs from a stale copy has lost its votes, but is fenced and casts no new ones.
+        if context.shared.servers.get(host).is_some_and(|server| server.copy_ends_at().is_some()) {
             return;
         }
         let voted = self.votes.get(&view.node).map_or(0, |vote| vote.term);
         if view.term < voted {
-            let text = format!("{host} is in term {} after it has voted in term {voted}", view.term);
-            scene.shared.violate(NAME, text);
+            let text = format!("{host} is in term {}, expected at least term {voted}, in which it voted", view.term);
+            context.shared.violate(NAME, text);
         }
     }
 }
@@ -57,30 +58,30 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, follower, identity, vote};
 
     fn votes(votes: &[(u64, u64, bool)]) -> (InvariantFixture, VoteMonotonic) {
-        let (mut trial, mut invariant) = (InvariantFixture::new(), VoteMonotonic::default());
-        trial.disk(&mut invariant, "a", &identity(1));
+        let (mut fixture, mut invariant) = (InvariantFixture::new(), VoteMonotonic::default());
+        fixture.send_disk_event(&mut invariant, "a", &identity(1));
         for (term, candidate, is_committed) in votes {
-            trial.disk(&mut invariant, "a", &vote(*term, *candidate, *is_committed));
+            fixture.send_disk_event(&mut invariant, "a", &vote(*term, *candidate, *is_committed));
         }
-        (trial, invariant)
+        (fixture, invariant)
     }
 
     #[test]
-    fn later_votes_and_a_vote_that_is_committed_are_good() {
-        votes(&[(1, 2, false), (1, 2, true), (2, 1, false), (2, 3, false)]).0.expect_good();
+    fn allows_higher_votes_and_committing_a_vote() {
+        votes(&[(1, 2, false), (1, 2, true), (2, 1, false), (2, 3, false)]).0.assert_holds();
     }
 
     #[test]
-    fn a_vote_that_is_taken_back_is_found() {
-        votes(&[(2, 2, false), (1, 3, false)]).0.expect_broken(NAME);
-        votes(&[(2, 3, false), (2, 1, false)]).0.expect_broken(NAME);
-        votes(&[(2, 3, true), (2, 3, false)]).0.expect_broken(NAME);
+    fn detects_a_retracted_vote() {
+        votes(&[(2, 2, false), (1, 3, false)]).0.assert_violated(NAME);
+        votes(&[(2, 3, false), (2, 1, false)]).0.assert_violated(NAME);
+        votes(&[(2, 3, true), (2, 3, false)]).0.assert_violated(NAME);
     }
 
     #[test]
-    fn a_server_in_a_term_before_its_vote_is_found() {
-        let (mut trial, mut invariant) = votes(&[(5, 2, true)]);
-        trial.look(&mut invariant, "a", follower(1, 4, 1));
-        trial.expect_broken(NAME);
+    fn detects_a_term_that_is_lower_than_the_servers_vote() {
+        let (mut fixture, mut invariant) = votes(&[(5, 2, true)]);
+        fixture.send_view(&mut invariant, "a", follower(1, 4, 1));
+        fixture.assert_violated(NAME);
     }
 }

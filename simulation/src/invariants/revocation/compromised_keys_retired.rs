@@ -15,33 +15,36 @@ use carrack_authority::{
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 use crate::{coverage::CoveragePoint, world::datacenter_name};
 
-/// The invariant's name.
 const NAME: &str = "compromised_keys_retired";
 
 #[derive(Default)]
 pub(crate) struct CompromisedKeysRetired {
-    /// Of a removal at the first feature level the product knows less, and the manual says so.
-    taken_along: BTreeMap<NodeId, BTreeSet<KeyId>>,
+    /// The root keys that were in use at each server's removal. Removals at the first feature level are skipped,
+    /// because carrack records less about them, as the manual documents.
+    exposed_keys: BTreeMap<NodeId, BTreeSet<KeyId>>,
 }
 
 impl Invariant for CompromisedKeysRetired {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {
                 (Command::RemoveServer { node, .. }, Outcome::Done)
                     if applied.before.supports(COMPROMISE) && applied.before.member(*node).is_some() =>
                 {
-                    self.taken_along.insert(*node, relied_on(&applied.before));
+                    self.exposed_keys.insert(*node, keys_in_use(&applied.before));
                 }
                 (Command::CloseCompromise { datacenter, node }, Outcome::Done)
-                    if datacenter.as_str() == datacenter_name(scene.datacenter) =>
+                    if datacenter.as_str() == datacenter_name(context.datacenter) =>
                 {
-                    let Some(keys) = self.taken_along.get(node) else { continue };
-                    scene.shared.mark(CoveragePoint::ServerRevoked);
-                    if let Some(key) = relied_on(&applied.after).intersection(keys).next() {
-                        let text =
-                            format!("entry {} is done with server {node}, which had the key {key}", applied.index);
-                        scene.shared.violate(NAME, text);
+                    let Some(keys) = self.exposed_keys.get(node) else { continue };
+                    context.shared.mark(CoveragePoint::ServerRevoked);
+                    if let Some(key) = keys_in_use(&applied.after).intersection(keys).next() {
+                        let text = format!(
+                            "entry {} closed the compromise of server {node}, but the root key {key} from before its \
+                             removal is still in use",
+                            applied.index
+                        );
+                        context.shared.violate(NAME, text);
                     }
                 }
                 _ => {}
@@ -50,8 +53,8 @@ impl Invariant for CompromisedKeysRetired {
     }
 }
 
-/// The keys of roots that nobody has given up.
-fn relied_on(state: &State) -> BTreeSet<KeyId> {
+/// Returns the root keys that are in use. A mesh root counts until it is both retired and marked as compromised.
+fn keys_in_use(state: &State) -> BTreeSet<KeyId> {
     let mut mesh = state.roots(Ca::Mesh).bundle();
     mesh.retain(|root| {
         root.phase != RootPhase::Retired || !state.tainted(&root.made.id).is_some_and(|it| it.is_compromised)
@@ -72,25 +75,27 @@ mod tests {
         roots::{NODE, root, state},
     };
 
-    /// The server is removed under the roots 1 and 2; the leader is done with it under 2, which is tainted so, and 3.
+    /// Removes the server while roots 1 and 2 exist. Then closes the compromise with root 2 tainted and root 3 active.
     fn closed(is_compromised: bool) -> InvariantFixture {
         let roots = |retired: u8, active: u8| {
             [root(KeyId([retired; 20]), RootPhase::Retired, 1, 1), root(KeyId([active; 20]), RootPhase::Active, 2, 3)]
         };
-        let (trial, mut invariant) = (InvariantFixture::new(), CompromisedKeysRetired::default());
+        let (fixture, mut invariant) = (InvariantFixture::new(), CompromisedKeysRetired::default());
         let remove = applied("a", 1, &[Command::RemoveServer { node: NODE, expected: Revision(1) }], &[Outcome::Done]);
-        invariant.decided(&trial.scene(), &AppliedEntry { before: state(roots(1, 2), Vec::new()), ..remove });
+        invariant
+            .on_first_apply(&fixture.context(), &AppliedEntry { before: state(roots(1, 2), Vec::new()), ..remove });
         let tainted =
             TaintedRoot { root: KeyId([2; 20]), reason: String::new(), tainted_at: Timestamp(0), is_compromised };
         let after = state(roots(2, 3), vec![StateRecord::TaintedRoot(tainted)]);
         let close = Command::CloseCompromise { datacenter: Name::parse("datacenter", "dc1").unwrap(), node: NODE };
-        invariant.decided(&trial.scene(), &AppliedEntry { after, ..applied("a", 2, &[close], &[Outcome::Done]) });
-        trial
+        invariant
+            .on_first_apply(&fixture.context(), &AppliedEntry { after, ..applied("a", 2, &[close], &[Outcome::Done]) });
+        fixture
     }
 
     #[test]
-    fn a_root_that_the_server_had_may_stay_only_as_a_compromised_one() {
-        closed(true).expect_good();
-        closed(false).expect_broken(NAME);
+    fn an_exposed_root_may_remain_only_if_marked_as_compromised() {
+        closed(true).assert_holds();
+        closed(false).assert_violated(NAME);
     }
 }

@@ -20,8 +20,8 @@ const NAME: &str = "revoked_root_stays_revoked";
 pub(crate) struct RevokedRootStaysRevoked(BTreeSet<KeyId>);
 
 impl Invariant for RevokedRootStaysRevoked {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
-        if scene.datacenter != PRIMARY {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
+        if context.datacenter != PRIMARY {
             return;
         }
         if applied.before.supports(BANNED_ROOT_KEYS) {
@@ -33,14 +33,14 @@ impl Invariant for RevokedRootStaysRevoked {
             }
             let has = |state: &State, root| state.roots(Ca::Mesh).find(root).is_some();
             let removed = self.0.iter().filter(|root| has(&applied.before, root) && !has(&applied.after, root));
-            scene.shared.book().revoked_roots.extend(removed);
+            context.shared.book().revoked_roots.extend(removed);
         }
         let bundle = applied.after.roots(Ca::Mesh).bundle();
         if let Some(root) =
             bundle.iter().find(|root| root.phase != RootPhase::Retired && self.0.contains(&root.made.id))
         {
             let (index, id, phase) = (applied.index, root.made.id, root.phase.as_str());
-            scene.shared.violate(NAME, format!("after entry {index}, the revoked or tainted root {id} is {phase}"));
+            context.shared.violate(NAME, format!("after entry {index}, the revoked or tainted root {id} is {phase}"));
         }
     }
 }
@@ -58,12 +58,12 @@ mod tests {
         let (banned, active) = (KeyId([1; 20]), KeyId([2; 20]));
         let check = |phase| {
             let after = state([root(banned, phase, 1, 1), root(active, RootPhase::Active, 2, 3)], Vec::new());
-            let trial = InvariantFixture::new();
+            let fixture = InvariantFixture::new();
             RevokedRootStaysRevoked([banned].into())
-                .decided(&trial.scene(), &AppliedEntry { after, ..applied("a", 6, &[], &[]) });
-            trial
+                .on_first_apply(&fixture.context(), &AppliedEntry { after, ..applied("a", 6, &[], &[]) });
+            fixture
         };
-        check(RootPhase::Retired).expect_good();
-        check(RootPhase::Prepared).expect_broken(NAME);
+        check(RootPhase::Retired).assert_holds();
+        check(RootPhase::Prepared).assert_violated(NAME);
     }
 }

@@ -21,18 +21,18 @@ pub(crate) struct RevokedStaysRejected {
 }
 
 impl Invariant for RevokedStaysRejected {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
-        scene.shared.book().stolen.observe(scene.datacenter, applied);
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
+        context.shared.book().stolen.observe(context.datacenter, applied);
     }
 
-    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
-        if let ClientEvent::StolenCredentialChecked { verifier, credential, verdict } = told {
-            self.record(scene, verifier, *credential, *verdict);
+    fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
+        if let ClientEvent::StolenCredentialChecked { verifier, credential, verdict } = event {
+            self.record(context, verifier, *credential, *verdict);
         }
     }
 
-    fn stepped(&mut self, scene: &InvariantContext<'_>) {
-        let (shared, now) = (scene.shared, scene.shared.clock.now());
+    fn on_step_end(&mut self, context: &InvariantContext<'_>) {
+        let (shared, now) = (context.shared, context.shared.clock.now());
         if shared.clock.micros() < self.next_check_at {
             return;
         }
@@ -44,10 +44,10 @@ impl Invariant for RevokedStaysRejected {
                 let Some(bundle) = agent.knows().and_then(|caches| caches.followed.bundle()) else { continue };
                 let verifier = format!("webpki with the bundle of {} (incarnation {})", agent.host, agent.starts());
                 if presentation.verifies(&bundle.anchors(), now) {
-                    self.record(scene, &verifier, credential, Verdict::Accepted);
+                    self.record(context, &verifier, credential, Verdict::Accepted);
                 } else if shared.book().generations.was_published(agent.datacenter, bundle.revision, &presentation.root)
                 {
-                    self.record(scene, &verifier, credential, Verdict::Revoked);
+                    self.record(context, &verifier, credential, Verdict::Revoked);
                 }
             }
         }
@@ -55,17 +55,17 @@ impl Invariant for RevokedStaysRejected {
 }
 
 impl RevokedStaysRejected {
-    fn record(&mut self, scene: &InvariantContext<'_>, verifier: &str, credential: Credential, verdict: Verdict) {
+    fn record(&mut self, context: &InvariantContext<'_>, verifier: &str, credential: Credential, verdict: Verdict) {
         let key = (verifier.to_owned(), credential);
         match verdict {
             Verdict::Revoked => {
                 if !matches!(credential, Credential::Leaf(_)) {
-                    scene.shared.mark(CoveragePoint::ForgedLeafRejected);
+                    context.shared.mark(CoveragePoint::ForgedLeafRejected);
                 }
                 self.rejected.insert(key);
             }
             Verdict::Accepted if self.rejected.contains(&key) => {
-                scene
+                context
                     .shared
                     .violate(NAME, format!("{verifier} accepts {credential}, which it had rejected as revoked"));
             }
@@ -84,14 +84,14 @@ mod tests {
     fn check(verdicts: &[(&str, Verdict)]) -> InvariantFixture {
         let (fixture, mut invariant) = (InvariantFixture::new(), RevokedStaysRejected::default());
         for (verifier, verdict) in verdicts {
-            invariant.record(&fixture.scene(), verifier, Credential::Issuer(KeyId([1; 20])), *verdict);
+            invariant.record(&fixture.context(), verifier, Credential::Issuer(KeyId([1; 20])), *verdict);
         }
         fixture
     }
 
     #[test]
     fn only_an_acceptance_after_the_same_verifiers_rejection_is_a_violation() {
-        check(&[("a", Verdict::Accepted), ("a", Verdict::Revoked), ("b", Verdict::Accepted)]).expect_good();
-        check(&[("a", Verdict::Revoked), ("a", Verdict::Accepted)]).expect_broken(NAME);
+        check(&[("a", Verdict::Accepted), ("a", Verdict::Revoked), ("b", Verdict::Accepted)]).assert_holds();
+        check(&[("a", Verdict::Revoked), ("a", Verdict::Accepted)]).assert_violated(NAME);
     }
 }

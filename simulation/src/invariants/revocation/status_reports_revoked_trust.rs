@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use carrack_authority::key::Der;
 use carrack_client::status::StatusResponse;
 
-use crate::invariants::{Invariant, InvariantContext, observations::ClientEvent};
 use crate::coverage::CoveragePoint;
+use crate::invariants::{Invariant, InvariantContext, observations::ClientEvent};
 
 const NAME: &str = "status_reports_revoked_trust";
-/// The problems that report remaining trust. The last two replace all other problems of a server.
+/// The problem codes that report that a revoked key is still trusted. The last two replace all other problems of a
+/// server.
 const PROBLEMS: [&str; 6] = [
     "root_compromised",
     "revoked_issuer_trusted",
@@ -24,27 +25,27 @@ const PROBLEMS: [&str; 6] = [
 pub(crate) struct StatusReportsRevokedTrust;
 
 impl Invariant for StatusReportsRevokedTrust {
-    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
-        let ClientEvent::StatusRead { index, status } = told else { return };
+    fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
+        let ClientEvent::StatusRead { index, status } = event else { return };
         let Some(roots) = roots_if_healthy(status) else { return };
-        for agent in scene.shared.agents.values() {
+        for agent in context.shared.agents.values() {
             let Some(bundle) = agent.knows().and_then(|caches| caches.followed.bundle()) else { continue };
             if BTreeSet::from_iter(bundle.roots().iter().map(|root| root.made.id.to_string())) == roots {
-                check_bundle(scene, *index, &agent.host, &bundle.anchors());
+                check_bundle(context, *index, &agent.host, &bundle.anchors());
             }
         }
     }
 }
 
-/// Returns the IDs of the roots in a leader's status, unless the status reports remaining trust.
+/// Returns the IDs of the roots in a leader's status, unless the status has one of the [`PROBLEMS`].
 fn roots_if_healthy(status: &StatusResponse) -> Option<BTreeSet<String>> {
     let has_problem = status.problem_details.iter().any(|problem| PROBLEMS.contains(&problem.code.as_str()));
     let ca = status.ca.as_ref().filter(|_| status.role == "leader" && !has_problem)?;
     Some(ca.roots.iter().map(|root| root.id.clone()).collect())
 }
 
-fn check_bundle(scene: &InvariantContext<'_>, index: u64, agent: &str, anchors: &[&Der]) {
-    let (shared, now) = (scene.shared, scene.shared.clock.now());
+fn check_bundle(context: &InvariantContext<'_>, index: u64, agent: &str, anchors: &[&Der]) {
+    let (shared, now) = (context.shared, context.shared.clock.now());
     let keys = shared.book().stolen.keys_revoked_at(index);
     for credential in keys {
         let Some(presentation) = shared.book().presentation(credential, now) else { continue };

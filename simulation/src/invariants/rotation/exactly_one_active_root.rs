@@ -11,13 +11,12 @@ use carrack_authority::{
 
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
-/// The invariant's name.
 const NAME: &str = "exactly_one_active_root";
 
 pub(crate) struct ExactlyOneActiveRoot;
 
 impl Invariant for ExactlyOneActiveRoot {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         for ca in [Ca::Mesh, Ca::Server] {
             if applied.after.modified(&WatchKey::Roots(ca)).0 != applied.index {
                 continue;
@@ -25,8 +24,8 @@ impl Invariant for ExactlyOneActiveRoot {
             let bundle = applied.after.roots(ca).bundle();
             let after = active(bundle.iter().map(|root| &**root));
             let before = applied.before.roots(ca).active().map(|root| root.made.id);
-            if let Err(text) = judge(before, &after, &activations(applied, ca)) {
-                scene.shared.violate(NAME, format!("entry {}, {ca:?}: {text}", applied.index));
+            if let Err(text) = check(before, &after, &activations(applied, ca)) {
+                context.shared.violate(NAME, format!("entry {}, {ca:?}: {text}", applied.index));
             }
         }
     }
@@ -39,13 +38,13 @@ fn active<'a>(roots: impl Iterator<Item = &'a Root>) -> Vec<KeyId> {
 /// The root that an activation command expects to replace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ExpectedActiveRoot {
-    /// As the command names it.
+    /// The command names the previous active root, or expects that there is none.
     Named(Option<KeyId>),
-    /// Whichever it was.
+    /// The command replaces any active root.
     Any,
 }
 
-/// The roots that this entry's accepted commands made active.
+/// Returns the roots that the entry's accepted commands activated.
 fn activations(applied: &AppliedEntry, ca: Ca) -> Vec<(KeyId, ExpectedActiveRoot)> {
     let after = applied.after.roots(ca).active().map(|root| root.made.id);
     let accepted = applied.commands.proposals.iter().zip(&*applied.outcomes);
@@ -62,7 +61,7 @@ fn activations(applied: &AppliedEntry, ca: Ca) -> Vec<(KeyId, ExpectedActiveRoot
         }
         Command::ReplicateFromPrimary(followed) if ca == Ca::Mesh => match &followed.change {
             Change::Ca(table) | Change::CaAndSwitches(table, _) => {
-                // It may have heard of an activation that it follows later, by a command of its own.
+                // A secondary may replicate an activation now and apply it later, with `FollowActivation`.
                 active(table.roots.iter())
                     .first()
                     .filter(|root| after == Some(**root))
@@ -76,9 +75,9 @@ fn activations(applied: &AppliedEntry, ca: Ca) -> Vec<(KeyId, ExpectedActiveRoot
     made.collect()
 }
 
-fn judge(before: Option<KeyId>, after: &[KeyId], made: &[(KeyId, ExpectedActiveRoot)]) -> Result<(), String> {
+fn check(before: Option<KeyId>, after: &[KeyId], made: &[(KeyId, ExpectedActiveRoot)]) -> Result<(), String> {
     if after.len() > 1 {
-        return Err(format!("the roots {after:?} are active together"));
+        return Err(format!("expected at most one active root, got {after:?}"));
     }
     let now = after.first().copied();
     let mut expected = before;
@@ -87,11 +86,20 @@ fn judge(before: Option<KeyId>, after: &[KeyId], made: &[(KeyId, ExpectedActiveR
             && expected != *former
             && expected != Some(*root)
         {
-            return Err(format!("root {root} takes the place of {former:?}, but {expected:?} was active"));
+            return Err(format!(
+                "root {root} was activated by a command that expects {former:?} to be active, but {expected:?} was \
+                 active"
+            ));
         }
         expected = Some(*root);
     }
-    if now == expected { Ok(()) } else { Err(format!("{before:?} was active, {now:?} is, without a command")) }
+    if now == expected {
+        Ok(())
+    } else {
+        Err(format!(
+            "the active root went from {before:?} to {now:?}, expected {expected:?} from the accepted commands"
+        ))
+    }
 }
 
 #[cfg(test)]
@@ -102,18 +110,18 @@ mod tests {
     const TWO: KeyId = KeyId([2; 20]);
 
     #[test]
-    fn a_command_that_names_the_former_root_may_change_the_active_one() {
-        judge(None, &[ONE], &[(ONE, ExpectedActiveRoot::Named(None))]).unwrap();
-        judge(Some(ONE), &[TWO], &[(TWO, ExpectedActiveRoot::Named(Some(ONE)))]).unwrap();
-        judge(Some(ONE), &[TWO], &[(TWO, ExpectedActiveRoot::Any)]).unwrap();
-        judge(Some(ONE), &[ONE], &[]).unwrap();
+    fn allows_an_activation_that_names_the_previous_root() {
+        check(None, &[ONE], &[(ONE, ExpectedActiveRoot::Named(None))]).unwrap();
+        check(Some(ONE), &[TWO], &[(TWO, ExpectedActiveRoot::Named(Some(ONE)))]).unwrap();
+        check(Some(ONE), &[TWO], &[(TWO, ExpectedActiveRoot::Any)]).unwrap();
+        check(Some(ONE), &[ONE], &[]).unwrap();
     }
 
     #[test]
-    fn two_active_roots_a_wrong_former_one_and_a_change_without_a_command_are_found() {
-        judge(Some(ONE), &[ONE, TWO], &[(TWO, ExpectedActiveRoot::Named(Some(ONE)))]).unwrap_err();
-        judge(Some(ONE), &[TWO], &[(TWO, ExpectedActiveRoot::Named(None))]).unwrap_err();
-        judge(Some(ONE), &[TWO], &[]).unwrap_err();
-        judge(Some(ONE), &[], &[]).unwrap_err();
+    fn detects_two_active_roots_a_wrong_previous_root_and_an_uncommanded_change() {
+        check(Some(ONE), &[ONE, TWO], &[(TWO, ExpectedActiveRoot::Named(Some(ONE)))]).unwrap_err();
+        check(Some(ONE), &[TWO], &[(TWO, ExpectedActiveRoot::Named(None))]).unwrap_err();
+        check(Some(ONE), &[TWO], &[]).unwrap_err();
+        check(Some(ONE), &[], &[]).unwrap_err();
     }
 }

@@ -31,10 +31,10 @@ struct Publication {
 }
 
 impl Invariant for PartnerWaitObserved {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let scenario = &scene.shared.scenario;
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
+        let scenario = &context.shared.scenario;
         let hint = scenario.polled_refresh_hint(scenario.datacenters() - 1);
-        let Some(hint) = hint.filter(|_| scene.datacenter == PRIMARY) else { return };
+        let Some(hint) = hint.filter(|_| context.datacenter == PRIMARY) else { return };
         let (wait, state, now) = (hint * 3, &applied.after, applied.after.now());
         let roots = state.roots(Ca::Mesh);
         let Some(prepared) = roots.bundle().into_iter().find(|root| root.phase == RootPhase::Prepared) else {
@@ -43,16 +43,22 @@ impl Invariant for PartnerWaitObserved {
             let published_for = now.since(activated.at);
             if published_for + ESTIMATE_ERROR_MAX < wait {
                 let (index, root, elapsed) = (applied.index, activated.root, published_for.as_millis());
-                scene.shared.violate(NAME, format!("entry {index} activates root {root} after only {elapsed} ms"));
+                context.shared.violate(
+                    NAME,
+                    format!(
+                        "entry {index} activated root {root} {elapsed} ms after its publication, expected at least \
+                         {wait:?}"
+                    ),
+                );
             } else {
-                scene.shared.mark(CoveragePoint::PartnerWaitElapsed);
+                context.shared.mark(CoveragePoint::PartnerWaitElapsed);
             }
             return;
         };
         let root = prepared.made.id;
         let mut publication =
             self.0.take().filter(|it| it.root == root).unwrap_or(Publication { root, at: now, is_exempt: false });
-        // The primary learns from an announcement that a secondary is polled.
+        // The primary learns that a secondary's bundle is polled only when the secondary announces it.
         let is_polled = scenario.datacenters() == 1 || state.longest_refresh_hint().is_some();
         let was_time_set_back = now < applied.before.now();
         publication.is_exempt |= !is_polled || was_time_set_back || is_exempt(state, wait);
@@ -109,17 +115,18 @@ mod tests {
             state([root(FORMER, RootPhase::Retired, 1, 1), root(NEW, RootPhase::Active, 2, 3)], Vec::new());
         activated.apply(6, &Entry { stamp: published.now().plus(delay), proposals: Vec::new() });
         let scenario = (0..).map(Scenario::derive).find(|scenario| scenario.polled_refresh_hint(PRIMARY).is_some());
-        let (trial, mut invariant) = (InvariantFixture::from_scenario(scenario.unwrap()), PartnerWaitObserved::default());
+        let (fixture, mut invariant) =
+            (InvariantFixture::from_scenario(scenario.unwrap()), PartnerWaitObserved::default());
         for after in [published, activated] {
-            invariant.decided(&trial.scene(), &AppliedEntry { after, ..applied("a", 6, &[], &[]) });
+            invariant.on_first_apply(&fixture.context(), &AppliedEntry { after, ..applied("a", 6, &[], &[]) });
         }
-        trial
+        fixture
     }
 
     #[test]
     fn early_activation_is_a_violation_unless_the_rotation_is_exempt() {
-        activate_after(RotationCause::Operator, Duration::from_secs(4)).expect_broken(NAME);
-        activate_after(RotationCause::Operator, Duration::from_secs(6)).expect_good();
-        activate_after(RotationCause::Compromise, Duration::ZERO).expect_good();
+        activate_after(RotationCause::Operator, Duration::from_secs(4)).assert_violated(NAME);
+        activate_after(RotationCause::Operator, Duration::from_secs(6)).assert_holds();
+        activate_after(RotationCause::Compromise, Duration::ZERO).assert_holds();
     }
 }

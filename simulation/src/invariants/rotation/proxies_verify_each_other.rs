@@ -29,7 +29,7 @@ pub(crate) struct ProxyState {
 #[derive(Default)]
 pub(crate) struct ProxyRecord {
     pub(crate) pods: BTreeMap<String, ProxyState>,
-    /// Whether the operator has accepted that proxies fail.
+    /// Whether the operator has forced a rotation or revoked a root, so that verification failures are expected.
     pub(crate) is_emergency: bool,
 }
 

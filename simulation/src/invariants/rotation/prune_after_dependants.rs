@@ -1,7 +1,7 @@
 //! Invariant: a root is removed from a trust bundle only when no unexpired leaf chains to it in any datacenter, unless
-//! an operator revoked the leaf or the root (docs/operations/rotation.md). This applies to every command that removes a root and to
-//! every holder of a leaf. The primary also never prunes a root under which another datacenter could still issue, that
-//! is, a root that is active there and has an unexpired issuer.
+//! an operator revoked the leaf or the root (docs/operations/rotation.md). This applies to every command that removes a
+//! root and to every holder of a leaf. The primary also never prunes a root under which another datacenter could still
+//! issue, that is, a root that is active there and has an unexpired issuer.
 
 use std::collections::BTreeMap;
 
@@ -17,39 +17,41 @@ use carrack_authority::{
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 use crate::world::PRIMARY;
 
-/// The invariant's name.
 const NAME: &str = "prune_after_dependants";
 
 #[derive(Default)]
 pub(crate) struct PruneAfterDependants {
-    /// The newest state of each datacenter that was decided.
+    /// The latest committed state of each datacenter.
     newest: BTreeMap<usize, State>,
 }
 
 impl Invariant for PruneAfterDependants {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
-        self.newest.insert(scene.datacenter, applied.after.clone());
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
+        self.newest.insert(context.datacenter, applied.after.clone());
         // Pruning ignores removed datacenters, and a run removes one only at its end.
         if self.newest.get(&PRIMARY).is_some_and(|primary| !primary.removed_datacenters().is_empty()) {
             return;
         }
-        let now = scene.shared.clock.now();
+        let now = context.shared.clock.now();
         for root in pruned(applied) {
-            let mut others = self.newest.iter().filter(|(at, _)| **at != scene.datacenter);
+            let mut others = self.newest.iter().filter(|(at, _)| **at != context.datacenter);
             if let Some((at, _)) = others.find(|(_, state)| may_issue_under(state, &root, now)) {
-                let text = format!("entry {} prunes root {root}, under which datacenter {at} may issue", applied.index);
-                scene.shared.violate(NAME, text);
+                let text =
+                    format!("entry {} pruned root {root}, but datacenter {at} can still issue under it", applied.index);
+                context.shared.violate(NAME, text);
             }
         }
-        let mut gone = applied.before.roots(Ca::Mesh).bundle();
-        gone.retain(|root| applied.after.roots(Ca::Mesh).find(&root.made.id).is_none());
-        // The other datacenters follow the primary's revocation.
-        gone.retain(|root| !scene.shared.book().generations.is_given_up(&root.made.id));
+        let mut removed = applied.before.roots(Ca::Mesh).bundle();
+        removed.retain(|root| applied.after.roots(Ca::Mesh).find(&root.made.id).is_none());
+        // A secondary also removes a root when it replicates the primary's revocation of it.
+        removed.retain(|root| !context.shared.book().generations.is_given_up(&root.made.id));
         let is_revoked_leaf =
             |serial: &Serial| self.newest.values().any(|it| it.revocations().find_by_serial(serial).is_some());
-        for root in gone.iter().filter(|root| !is_revoked(applied, &root.made.id)) {
-            if let Some(text) = living_leaf(scene, &root.made.id, &is_revoked_leaf) {
-                scene.shared.violate(NAME, format!("entry {} drops root {}: {text}", applied.index, root.made.id));
+        for root in removed.iter().filter(|root| !is_revoked(applied, &root.made.id)) {
+            if let Some(text) = find_unexpired_leaf(context, &root.made.id, &is_revoked_leaf) {
+                context
+                    .shared
+                    .violate(NAME, format!("entry {} removed root {}, but {text}", applied.index, root.made.id));
             }
         }
     }
@@ -66,7 +68,7 @@ fn pruned(applied: &AppliedEntry) -> Vec<KeyId> {
     pruned.collect()
 }
 
-/// Whether a datacenter goes on under a root: it has flipped to no other one, and has an issuer that signs.
+/// Returns whether the root is still active in a datacenter and has a live, unexpired issuer there.
 fn may_issue_under(state: &State, root: &KeyId, now: Timestamp) -> bool {
     let is_active = state.roots(Ca::Mesh).active().is_some_and(|active| active.made.id == *root);
     let signs = |phase: IssuerPhase, not_after: Timestamp| phase == IssuerPhase::Live && not_after > now;
@@ -79,25 +81,29 @@ fn is_revoked(applied: &AppliedEntry, id: &KeyId) -> bool {
     accepted.any(|(proposal, _)| matches!(&proposal.command, Command::RevokeRoot { root, .. } if root == id))
 }
 
-/// A leaf under the root that a client holds and that lives, or that a log has and that lives by that log's time.
-fn living_leaf(scene: &InvariantContext<'_>, root: &KeyId, is_revoked: &dyn Fn(&Serial) -> bool) -> Option<String> {
-    let now = scene.shared.clock.now();
-    let book = scene.shared.book();
+/// Describes an unexpired, unrevoked leaf under the root that a client holds or that a server's issuance log lists.
+fn find_unexpired_leaf(
+    context: &InvariantContext<'_>,
+    root: &KeyId,
+    is_revoked: &dyn Fn(&Serial) -> bool,
+) -> Option<String> {
+    let now = context.shared.clock.now();
+    let book = context.shared.book();
     let is_under =
         |issuer: &[u8]| CertificateFacts::read(issuer).is_ok_and(|facts| facts.authority_key_id.as_ref() == Some(root));
     let held =
         book.leaves.iter().filter(|(serial, leaf)| leaf.not_after >= now && !is_revoked(serial)).map(|(_, leaf)| leaf);
     let held = held.into_iter().find(|leaf| leaf.chain.first().is_some_and(|issuer| is_under(issuer.as_bytes())));
     if let Some(leaf) = held {
-        return Some(format!("a leaf of {} under it ends at {}", leaf.identity, leaf.not_after));
+        return Some(format!("a client's leaf for {} under it is valid until {}", leaf.identity, leaf.not_after));
     }
-    scene.views.iter().find_map(|(host, view)| {
+    context.views.iter().find_map(|(host, view)| {
         let state = &view.state;
         let issuers = state.issuers().filter(|issuer| issuer.root == *root);
         let mut records = issuers.flat_map(|issuer| state.issuances().for_issuer(issuer.id));
         let record = records
             .find(|record| record.issuance.not_after >= state.now().max(now) && !is_revoked(&record.issuance.serial))?;
-        Some(format!("the log of {host} has a leaf of {} under it", record.issuance.identity))
+        Some(format!("the issuance log of {host} has an unexpired leaf for {} under it", record.issuance.identity))
     })
 }
 
@@ -118,7 +124,7 @@ mod tests {
     const OTHER: KeyId = KeyId([2; 20]);
 
     #[test]
-    fn only_an_accepted_revocation_excuses() {
+    fn only_an_accepted_revocation_exempts_a_root() {
         let revoke = Command::RevokeRoot { root: ROOT, reason: String::new(), is_forced: true };
         assert!(is_revoked(&applied("a", 1, std::slice::from_ref(&revoke), &[Outcome::Done]), &ROOT));
         let refused = carrack_authority::Rejection::Halted;
@@ -130,24 +136,24 @@ mod tests {
         Command::PruneRoot { root: ROOT, expected: Revision(1) }
     }
 
-    /// The primary prunes a root, while another datacenter has this one active, and an issuer under the pruned one
-    /// until then.
-    fn pruned_while(active: KeyId, issuer_ends: Timestamp) -> InvariantFixture {
+    /// The primary prunes `ROOT` while a secondary has the root `active`, and an issuer under `ROOT` that expires at
+    /// `issuer_expiry`.
+    fn pruned_while(active: KeyId, issuer_expiry: Timestamp) -> InvariantFixture {
         let phase = |id| if id == active { Active } else { Retired };
         let roots = [root(ROOT, phase(ROOT), 1, 1), root(OTHER, phase(OTHER), 2, 3)];
-        let there = state(roots, vec![issuer(ROOT, issuer_ends)]);
-        let (trial, mut invariant) = (InvariantFixture::new(), PruneAfterDependants::default());
+        let there = state(roots, vec![issuer(ROOT, issuer_expiry)]);
+        let (fixture, mut invariant) = (InvariantFixture::new(), PruneAfterDependants::default());
         let entry = AppliedEntry { after: there, ..applied("b", 1, &[], &[]) };
-        invariant.decided(&trial.scene_of(1), &entry);
-        invariant.decided(&trial.scene(), &applied("a", 1, &[prune()], &[Outcome::Done]));
-        trial
+        invariant.on_first_apply(&fixture.context_for(1), &entry);
+        invariant.on_first_apply(&fixture.context(), &applied("a", 1, &[prune()], &[Outcome::Done]));
+        fixture
     }
 
     #[test]
     fn a_root_under_which_another_datacenter_may_issue_is_not_pruned() {
         let ends = Timestamp(u64::MAX);
-        pruned_while(ROOT, ends).expect_broken(NAME);
-        pruned_while(OTHER, ends).expect_good();
-        pruned_while(ROOT, Timestamp(1)).expect_good();
+        pruned_while(ROOT, ends).assert_violated(NAME);
+        pruned_while(OTHER, ends).assert_holds();
+        pruned_while(ROOT, Timestamp(1)).assert_holds();
     }
 }

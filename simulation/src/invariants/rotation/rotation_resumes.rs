@@ -13,44 +13,48 @@ use carrack_authority::{
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 use crate::world::PRIMARY;
 
-/// The invariant's name.
 const NAME: &str = "rotation_resumes";
 
 pub(crate) struct RotationResumes;
 
 impl Invariant for RotationResumes {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let (before, after) = (&applied.before, &applied.after);
-        // Of several such commands in one entry the state between them is not seen.
+        // The states between several rotation commands in one entry are not visible.
         if accepted(applied) > 1 {
             return;
         }
-        let text = match scene.datacenter {
+        let text = match context.datacenter {
             PRIMARY
-                if is_said_again(applied) && before.rotation().map(|it| it.id) != after.rotation().map(|it| it.id) =>
+                if is_repeated_rollback(applied)
+                    && before.rotation().map(|it| it.id) != after.rotation().map(|it| it.id) =>
             {
-                Some("a rotation that was taken back already is taken back, and another one changes".to_owned())
+                Some("a repeated rollback of an earlier rotation changed the current rotation".to_owned())
             }
-            PRIMARY => judge(&RotationSnapshot::from_state(before), &RotationSnapshot::from_state(after)).err(),
-            _ => after.rotation().map(|rotation| format!("a secondary has the rotation {} of its own", rotation.id)),
+            PRIMARY => check(&RotationSnapshot::from_state(before), &RotationSnapshot::from_state(after)).err(),
+            _ => after.rotation().map(|rotation| format!("a secondary runs its own rotation {}", rotation.id)),
         };
         if let Some(text) = text {
-            scene.shared.violate(NAME, format!("entry {}: {text}", applied.index));
+            context.shared.violate(NAME, format!("entry {}: {text}", applied.index));
         }
     }
 }
 
-/// Whether an entry holds the wish to take back a rotation that was taken back before, and is neither under way nor the
-/// last one.
-fn is_said_again(applied: &AppliedEntry) -> bool {
+/// Returns whether the entry requests a rollback of a rotation that is already rolled back and is no longer the current
+/// or latest rotation.
+fn is_repeated_rollback(applied: &AppliedEntry) -> bool {
     let before = &applied.before;
     let current = before.rotation().map(|it| it.id).or(before.last_rotation().map(|last| last.rotation.id));
-    let taken = before.last_rolled_back().map(|taken| taken.rotation.id).filter(|taken| current != Some(*taken));
-    let says = |command: &Command| matches!(command, Command::RollBack { rotation } if Some(*rotation) == taken);
-    applied.commands.proposals.iter().any(|proposal| says(&proposal.command))
+    let rolled_back = before
+        .last_rolled_back()
+        .map(|rolled_back| rolled_back.rotation.id)
+        .filter(|rolled_back| current != Some(*rolled_back));
+    let is_rollback =
+        |command: &Command| matches!(command, Command::RollBack { rotation } if Some(*rotation) == rolled_back);
+    applied.commands.proposals.iter().any(|proposal| is_rollback(&proposal.command))
 }
 
-/// How many commands about rotations an entry carried out.
+/// Returns the number of rotation commands that the entry executed.
 fn accepted(applied: &AppliedEntry) -> usize {
     let all = applied.commands.proposals.iter().zip(&*applied.outcomes);
     all.filter(|(proposal, outcome)| {
@@ -85,8 +89,8 @@ struct RotationSnapshot {
     last: Option<LastRotation>,
     active: Option<KeyId>,
     bundle: Vec<KeyId>,
-    /// Of these, those that the root before has signed a bridge to.
-    bridged: Vec<KeyId>,
+    /// The roots in `bundle` that have a certificate cross-signed by the previous root.
+    cross_signed: Vec<KeyId>,
 }
 
 impl RotationSnapshot {
@@ -97,60 +101,70 @@ impl RotationSnapshot {
             last: state.last_rotation().map(|last| LastRotation::clone(last)),
             active: roots.active().map(|root| root.made.id),
             bundle: roots.bundle().iter().map(|root| root.made.id).collect(),
-            bridged: roots.bundle().iter().filter(|root| root.bridge.is_some()).map(|root| root.made.id).collect(),
+            cross_signed: roots.bundle().iter().filter(|root| root.bridge.is_some()).map(|root| root.made.id).collect(),
         }
     }
 }
 
-fn judge(before: &RotationSnapshot, after: &RotationSnapshot) -> Result<(), String> {
+fn check(before: &RotationSnapshot, after: &RotationSnapshot) -> Result<(), String> {
     match (&before.rotation, &after.rotation) {
         (None, None) => Ok(()),
-        (None, Some(begun)) => begins(begun, before),
-        (Some(one), Some(same)) if one.id == same.id => goes_on(one, same, after),
-        (Some(one), Some(other)) => is_taken_back(one, other),
-        (Some(ended), None) => ends(ended, before, after),
+        (None, Some(begun)) => check_start(begun, before),
+        (Some(one), Some(same)) if one.id == same.id => check_progress(one, same, after),
+        (Some(one), Some(other)) => check_rollback(one, other),
+        (Some(ended), None) => check_end(ended, before, after),
     }
 }
 
-/// It leads away from the root that was active.
-fn begins(rotation: &Rotation, before: &RotationSnapshot) -> Result<(), String> {
+/// Checks that a new rotation starts from the active root.
+fn check_start(rotation: &Rotation, before: &RotationSnapshot) -> Result<(), String> {
     let id = rotation.id;
     match before.active {
         Some(active) if active == rotation.former => Ok(()),
-        active => Err(format!("rotation {id} leads away from {}, and {active:?} was active", rotation.former)),
+        active => {
+            Err(format!("rotation {id} starts from root {}, expected the active root {active:?}", rotation.former))
+        }
     }
 }
 
-/// Its root is put into the bundle once, and activated once.
-fn goes_on(before: &Rotation, after: &Rotation, seen: &RotationSnapshot) -> Result<(), String> {
+/// Checks that a rotation in progress publishes its root once and activates it once.
+fn check_progress(before: &Rotation, after: &Rotation, snapshot: &RotationSnapshot) -> Result<(), String> {
     let id = before.id;
     let is_same = (before.former, before.cause) == (after.former, after.cause);
     let has_its_root = before.root.is_none_or(|root| after.root == Some(root));
     let was_activated = before.activated_at.is_none_or(|at| after.activated_at == Some(at));
-    let is_active = after.activated_at.is_none() || after.root == seen.active;
-    let is_published = after.root.is_none_or(|root| seen.bundle.contains(&root));
+    let is_active = after.activated_at.is_none() || after.root == snapshot.active;
+    let is_published = after.root.is_none_or(|root| snapshot.bundle.contains(&root));
     let is_new = before.activated_at.is_none() && after.activated_at.is_some();
-    let has_bridge = || after.root.is_some_and(|root| seen.bridged.contains(&root));
-    if is_new && after.is_cross_signed && !has_bridge() {
-        return Err(format!("rotation {id} has activated {:?} without its bridge", after.root));
+    let has_cross_cert = || after.root.is_some_and(|root| snapshot.cross_signed.contains(&root));
+    if is_new && after.is_cross_signed && !has_cross_cert() {
+        return Err(format!("rotation {id} activated root {:?} without its cross-signed certificate", after.root));
     }
     match (is_same && has_its_root, was_activated && is_active, is_published) {
         (true, true, true) => Ok(()),
-        (false, _, _) => Err(format!("rotation {id} has become another one")),
-        (_, false, _) => Err(format!("rotation {id} has activated {:?}, and {:?} is active", after.root, seen.active)),
-        (_, _, false) => Err(format!("the root {:?} of rotation {id} is in no bundle", after.root)),
+        (false, _, _) => Err(format!("rotation {id} changed its cause or roots from {before:?} to {after:?}")),
+        (_, false, _) => Err(format!(
+            "rotation {id} to root {:?} has the activation time {:?} (previously {:?}), and the active root is {:?}; \
+             expected one activation of its own root",
+            after.root, after.activated_at, before.activated_at, snapshot.active
+        )),
+        (_, _, false) => Err(format!("root {:?} of rotation {id} is missing from the trust bundle", after.root)),
     }
 }
 
-/// The one that follows another without an end between them leads back.
-fn is_taken_back(one: &Rotation, other: &Rotation) -> Result<(), String> {
-    let leads_back = other.cause == RotationCause::RollBack
+/// Checks that a rotation that replaces an unfinished one is its rollback.
+fn check_rollback(one: &Rotation, other: &Rotation) -> Result<(), String> {
+    let is_reverse = other.cause == RotationCause::RollBack
         && one.activated_at.is_some()
         && (other.root, Some(other.former)) == (Some(one.former), one.root);
-    if leads_back { Ok(()) } else { Err(format!("rotation {} begins while {} is under way", other.id, one.id)) }
+    if is_reverse {
+        Ok(())
+    } else {
+        Err(format!("rotation {} started while rotation {} was in progress", other.id, one.id))
+    }
 }
 
-fn ends(rotation: &Rotation, before: &RotationSnapshot, after: &RotationSnapshot) -> Result<(), String> {
+fn check_end(rotation: &Rotation, before: &RotationSnapshot, after: &RotationSnapshot) -> Result<(), String> {
     let (id, active) = (rotation.id, after.active);
     let last = after.last.as_ref().filter(|last| last.rotation.id == id);
     match last.map(|last| last.end) {
@@ -159,11 +173,11 @@ fn ends(rotation: &Rotation, before: &RotationSnapshot, after: &RotationSnapshot
         {
             Ok(())
         }
-        // The one before stays the last one where it can still be taken back.
+        // An abandoned rotation may have no record, because the previous one is kept while it can be rolled back.
         Some(RotationEnd::Abandoned) | None
             if rotation.activated_at.is_none()
                 && active == before.active
-                // Leaves may be in use under a root that was active before.
+                // The target of an abandoned rollback stays in the bundle, because leaves under it may be in use.
                 && rotation.root.is_none_or(|root| {
                     after.bundle.contains(&root) == (rotation.cause == RotationCause::RollBack)
                 }) =>
@@ -171,7 +185,8 @@ fn ends(rotation: &Rotation, before: &RotationSnapshot, after: &RotationSnapshot
             Ok(())
         }
         end => Err(format!(
-            "rotation {id} to {:?} has ended as {end:?}, {active:?} is active, {:?} known",
+            "rotation {id} to root {:?} ended as {end:?}, which contradicts the active root {active:?} or the trust \
+             bundle {:?}",
             rotation.root,
             { &after.bundle }
         )),
@@ -206,51 +221,51 @@ mod tests {
         }
     }
 
-    fn seen(rotation: Option<Rotation>, active: KeyId, bundle: &[KeyId]) -> RotationSnapshot {
+    fn snapshot(rotation: Option<Rotation>, active: KeyId, bundle: &[KeyId]) -> RotationSnapshot {
         RotationSnapshot {
             rotation,
             last: None,
             active: Some(active),
             bundle: bundle.to_vec(),
-            bridged: bundle.to_vec(),
+            cross_signed: bundle.to_vec(),
         }
     }
 
-    fn ended(mut seen: RotationSnapshot, rotation: Rotation, end: RotationEnd) -> RotationSnapshot {
-        seen.last = Some(LastRotation { rotation, end, ended_at: Timestamp(9) });
-        seen
+    fn ended(mut snapshot: RotationSnapshot, rotation: Rotation, end: RotationEnd) -> RotationSnapshot {
+        snapshot.last = Some(LastRotation { rotation, end, ended_at: Timestamp(9) });
+        snapshot
     }
 
     #[test]
-    fn every_step_in_its_order_is_good() {
-        let none = seen(None, ONE, &[ONE]);
-        let begun = seen(Some(rotation(5, None, None)), ONE, &[ONE]);
-        let published = seen(Some(rotation(5, Some(TWO), None)), ONE, &[ONE, TWO]);
-        let active = seen(Some(rotation(5, Some(TWO), Some(7))), TWO, &[ONE, TWO]);
-        let finished = ended(seen(None, TWO, &[ONE, TWO]), rotation(5, Some(TWO), Some(7)), RotationEnd::Finished);
+    fn allows_all_steps_in_order() {
+        let none = snapshot(None, ONE, &[ONE]);
+        let begun = snapshot(Some(rotation(5, None, None)), ONE, &[ONE]);
+        let published = snapshot(Some(rotation(5, Some(TWO), None)), ONE, &[ONE, TWO]);
+        let active = snapshot(Some(rotation(5, Some(TWO), Some(7))), TWO, &[ONE, TWO]);
+        let finished = ended(snapshot(None, TWO, &[ONE, TWO]), rotation(5, Some(TWO), Some(7)), RotationEnd::Finished);
         let steps = [&none, &begun, &published, &active, &finished];
         for pair in steps.windows(2) {
-            judge(pair[0], pair[1]).unwrap();
+            check(pair[0], pair[1]).unwrap();
         }
-        judge(&published, &none).unwrap();
+        check(&published, &none).unwrap();
         let back = Rotation { former: TWO, cause: RotationCause::RollBack, ..rotation(8, Some(ONE), None) };
-        judge(&active, &seen(Some(back), TWO, &[ONE, TWO])).unwrap();
+        check(&active, &snapshot(Some(back), TWO, &[ONE, TWO])).unwrap();
     }
 
     #[test]
-    fn a_second_one_a_step_back_and_an_end_that_the_roots_do_not_show_are_found() {
-        let published = seen(Some(rotation(5, Some(TWO), None)), ONE, &[ONE, TWO]);
-        let active = seen(Some(rotation(5, Some(TWO), Some(7))), TWO, &[ONE, TWO]);
-        judge(&seen(None, TWO, &[ONE, TWO]), &published).unwrap_err();
-        judge(&published, &seen(Some(rotation(6, None, None)), ONE, &[ONE, TWO])).unwrap_err();
-        judge(&active, &published).unwrap_err();
-        judge(&published, &RotationSnapshot { bridged: vec![ONE], ..active.clone() }).unwrap_err();
-        judge(&published, &seen(Some(rotation(5, Some(TWO), None)), ONE, &[ONE])).unwrap_err();
-        judge(&published, &seen(Some(rotation(5, Some(TWO), Some(7))), ONE, &[ONE, TWO])).unwrap_err();
-        judge(&published, &seen(None, ONE, &[ONE, TWO])).unwrap_err();
-        let of = |end| ended(seen(None, ONE, &[ONE, TWO]), rotation(5, Some(TWO), Some(7)), end);
-        judge(&active, &of(RotationEnd::Finished)).unwrap_err();
-        judge(&active, &of(RotationEnd::Abandoned)).unwrap_err();
-        judge(&active, &seen(None, TWO, &[ONE, TWO])).unwrap_err();
+    fn detects_a_concurrent_rotation_a_reverted_step_and_a_wrong_result() {
+        let published = snapshot(Some(rotation(5, Some(TWO), None)), ONE, &[ONE, TWO]);
+        let active = snapshot(Some(rotation(5, Some(TWO), Some(7))), TWO, &[ONE, TWO]);
+        check(&snapshot(None, TWO, &[ONE, TWO]), &published).unwrap_err();
+        check(&published, &snapshot(Some(rotation(6, None, None)), ONE, &[ONE, TWO])).unwrap_err();
+        check(&active, &published).unwrap_err();
+        check(&published, &RotationSnapshot { cross_signed: vec![ONE], ..active.clone() }).unwrap_err();
+        check(&published, &snapshot(Some(rotation(5, Some(TWO), None)), ONE, &[ONE])).unwrap_err();
+        check(&published, &snapshot(Some(rotation(5, Some(TWO), Some(7))), ONE, &[ONE, TWO])).unwrap_err();
+        check(&published, &snapshot(None, ONE, &[ONE, TWO])).unwrap_err();
+        let of = |end| ended(snapshot(None, ONE, &[ONE, TWO]), rotation(5, Some(TWO), Some(7)), end);
+        check(&active, &of(RotationEnd::Finished)).unwrap_err();
+        check(&active, &of(RotationEnd::Abandoned)).unwrap_err();
+        check(&active, &snapshot(None, TWO, &[ONE, TWO])).unwrap_err();
     }
 }

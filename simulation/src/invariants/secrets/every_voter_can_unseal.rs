@@ -13,21 +13,20 @@ use carrack_authority::{
 
 use crate::invariants::{Invariant, InvariantContext, view::ServerView};
 
-/// The invariant's name.
 const NAME: &str = "every_voter_can_unseal";
 
 #[derive(Default)]
 pub(crate) struct EveryVoterCanUnseal {
-    /// What was checked last on each host: the voters and the revisions of what has something sealed.
+    /// The voters, and the revisions of the tables with sealed secrets, at each host's last check.
     checked: BTreeMap<String, (BTreeSet<u64>, [u64; 4])>,
 }
 
 impl Invariant for EveryVoterCanUnseal {
-    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
-        // A server follows the membership of its log at once, and its state comes to it later: a new leader catches up
-        // first.
+    fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
+        // A membership takes effect when it is appended, before the state has caught up. Wait until a new leader has
+        // applied it.
         let is_behind = view.membership.and_then(|id| id.index()).is_some_and(|set| view.applied < set);
-        if !view.leads() || is_behind {
+        if !view.is_leader() || is_behind {
             return;
         }
         let watched = [WatchKey::Roots(Ca::Mesh), WatchKey::Roots(Ca::Server), WatchKey::CaConfig, WatchKey::Rotation];
@@ -38,7 +37,7 @@ impl Invariant for EveryVoterCanUnseal {
         for sealed in sealed_records(&view.state) {
             let lacking = sealed.key().map(|key| lacking(&view.voters, key)).unwrap_or_default();
             if !lacking.is_empty() {
-                scene.shared.violate(NAME, format!("{sealed} is not sealed to the voters {lacking:?} of {host}"));
+                context.shared.violate(NAME, format!("{sealed} on leader {host} is not sealed to voters {lacking:?}"));
             }
         }
         self.checked.insert(host.to_owned(), now);
@@ -56,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voter_without_a_slot_is_found_and_a_slot_without_a_voter_is_none() {
+    fn detects_a_voter_without_a_key_slot_and_allows_extra_slots() {
         let slots = [1, 2, 3].map(|node| (NodeId(node), String::new()));
         let key = SealedKey { ciphertext: Der::from(&b"key"[..]), slots: slots.to_vec(), recovery: None };
         assert!(lacking(&BTreeSet::from([1, 2]), &key).is_empty());

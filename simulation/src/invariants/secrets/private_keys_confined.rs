@@ -16,17 +16,16 @@ use crate::{
     world::shared::RunContext,
 };
 
-/// The invariant's name.
 const NAME: &str = "private_keys_confined";
 
 pub(crate) struct PrivateKeysConfined {
     keys: KeyRegistry,
-    /// The checksums and lengths of what was searched: servers write the same entries.
+    /// The checksum and length of all data searched so far. Servers write identical entries, which are searched once.
     searched: BTreeSet<(u32, usize)>,
 }
 
 impl PrivateKeysConfined {
-    /// Searches for the keys of a registry.
+    /// Creates the invariant, which searches for the keys in `keys`.
     pub(crate) fn new(keys: KeyRegistry) -> Self {
         Self { keys, searched: BTreeSet::new() }
     }
@@ -36,7 +35,7 @@ impl PrivateKeysConfined {
             return;
         }
         for finding in self.keys.search(bytes).into_iter().filter(is_key) {
-            shared.violate(NAME, format!("{what} has {finding}"));
+            shared.violate(NAME, format!("{what} contains a private key: {finding}"));
         }
     }
 }
@@ -46,37 +45,37 @@ fn is_key(finding: &SecretOccurrence) -> bool {
 }
 
 impl Invariant for PrivateKeysConfined {
-    fn disk(&mut self, scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
+    fn on_disk_event(&mut self, context: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         if let Some(WrittenBytes { what, bytes }) = written(host, event) {
             let bytes: Arc<[u8]> = bytes;
-            self.search(scene.shared, &what, &bytes);
+            self.search(context.shared, &what, &bytes);
         }
     }
 
-    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
-        if let ClientEvent::Answered { what, body } = told {
-            self.search(scene.shared, what, body);
+    fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
+        if let ClientEvent::ResponseReceived { what, body } = event {
+            self.search(context.shared, what, body);
         }
     }
 
-    fn said(&mut self, scene: &InvariantContext<'_>, said: &PeerTraffic) {
-        for finding in self.keys.search(&said.bytes).into_iter().filter(is_key) {
-            let text = format!("what {} says on the port {} has {finding}", said.host, said.port);
-            scene.shared.violate(NAME, text);
+    fn on_peer_traffic(&mut self, context: &InvariantContext<'_>, traffic: &PeerTraffic) {
+        for finding in self.keys.search(&traffic.bytes).into_iter().filter(is_key) {
+            let text = format!("{} sent a private key on the {} port: {finding}", traffic.host, traffic.port);
+            context.shared.violate(NAME, text);
         }
     }
 
-    fn finished(&mut self, scene: &InvariantContext<'_>) {
-        // Keys that were made after something was written: everything that still lies on a disk is searched again.
+    fn on_run_end(&mut self, context: &InvariantContext<'_>) {
+        // Search all disks again, because a key may have been registered after the write that contains it.
         self.searched.clear();
-        let servers = scene.shared.servers.values().map(|server| (&server.host, &server.disk));
-        let agents = scene.shared.agents.values().map(|agent| (&agent.host, &agent.disk));
+        let servers = context.shared.servers.values().map(|server| (&server.host, &server.disk));
+        let agents = context.shared.agents.values().map(|agent| (&agent.host, &agent.disk));
         for (host, disk) in servers.chain(agents) {
             let view = disk.view();
             let files = view.written.files.values().flat_map(|files| files.values());
             let all = view.written.log.values().chain(view.written.torn.values()).chain(view.written.slots.values());
             for bytes in all.chain(files) {
-                self.search(scene.shared, &format!("the disk of {host}"), bytes);
+                self.search(context.shared, &format!("the disk of {host}"), bytes);
             }
         }
     }
@@ -108,27 +107,27 @@ mod tests {
     }
 
     #[test]
-    fn files_and_answers_without_keys_are_good() {
-        let (mut trial, mut invariant) = (InvariantFixture::new(), invariant());
-        trial.disk(&mut invariant, "a", &file(b"no key is in here, as far as anybody can see"));
-        trial.expect_good();
+    fn allows_a_file_without_keys() {
+        let (mut fixture, mut invariant) = (InvariantFixture::new(), invariant());
+        fixture.send_disk_event(&mut invariant, "a", &file(b"no key is in here, as far as anybody can see"));
+        fixture.assert_holds();
     }
 
     #[test]
-    fn a_key_in_a_file_or_in_an_answer_is_found() {
-        let (mut trial, mut one) = (InvariantFixture::new(), invariant());
-        trial.disk(&mut one, "a", &file(&[b"before ", KEY, b" behind"].concat()));
-        trial.expect_broken(NAME);
-        let (trial, mut other) = (InvariantFixture::new(), invariant());
-        let told = ClientEvent::Answered { what: "an answer".into(), body: Bytes::from(KEY) };
-        other.told(&trial.scene(), &told);
-        trial.expect_broken(NAME);
-        let (trial, mut third) = (InvariantFixture::new(), invariant());
-        let said =
+    fn detects_a_key_in_a_file_a_response_or_peer_traffic() {
+        let (mut fixture, mut one) = (InvariantFixture::new(), invariant());
+        fixture.send_disk_event(&mut one, "a", &file(&[b"before ", KEY, b" behind"].concat()));
+        fixture.assert_violated(NAME);
+        let (fixture, mut other) = (InvariantFixture::new(), invariant());
+        let event = ClientEvent::ResponseReceived { what: "an answer".into(), body: Bytes::from(KEY) };
+        other.on_client_event(&fixture.context(), &event);
+        fixture.assert_violated(NAME);
+        let (fixture, mut third) = (InvariantFixture::new(), invariant());
+        let traffic =
             |bytes: &[u8]| PeerTraffic { host: "a".into(), port: Port::Wan, bytes: Bytes::copy_from_slice(bytes) };
-        third.said(&trial.scene(), &said(b"what is no key"));
-        trial.expect_good();
-        third.said(&trial.scene(), &said(KEY));
-        trial.expect_broken(NAME);
+        third.on_peer_traffic(&fixture.context(), &traffic(b"what is no key"));
+        fixture.assert_holds();
+        third.on_peer_traffic(&fixture.context(), &traffic(KEY));
+        fixture.assert_violated(NAME);
     }
 }

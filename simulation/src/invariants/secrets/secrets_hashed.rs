@@ -16,9 +16,8 @@ use crate::{
     world::shared::RunContext,
 };
 
-/// The invariant's name.
 const NAME: &str = "secrets_hashed";
-/// How long after it was written something is searched: longer than any client waits for the answer with the secret.
+/// The delay before a write is searched. It exceeds the time that any client waits for a response with a secret.
 const SEARCHED_AFTER_MICROS: u64 = 30 * 1_000_000;
 
 #[derive(Default)]
@@ -29,30 +28,30 @@ pub(crate) struct SecretsHashed {
 }
 
 impl Invariant for SecretsHashed {
-    fn disk(&mut self, scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
+    fn on_disk_event(&mut self, context: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         let Some(written) = written(host, event) else { return };
         if self.known.insert((crc32c::crc32c(&written.bytes), written.bytes.len())) {
-            self.waiting.push_back((scene.shared.clock.micros(), written));
+            self.waiting.push_back((context.shared.clock.micros(), written));
         }
     }
 
-    fn told(&mut self, _scene: &InvariantContext<'_>, told: &ClientEvent) {
-        if let ClientEvent::SecretLearnt { what, bytes, text } = told {
+    fn on_client_event(&mut self, _context: &InvariantContext<'_>, event: &ClientEvent) {
+        if let ClientEvent::SecretReceived { what, bytes, text } = event {
             let secret = Secret::new("secret", bytes).with_text(text);
             self.secrets.note(&SecretOwner::Host("a client".into()), what, [secret]);
         }
     }
 
-    fn stepped(&mut self, scene: &InvariantContext<'_>) {
-        let now = scene.shared.clock.micros();
+    fn on_step_end(&mut self, context: &InvariantContext<'_>) {
+        let now = context.shared.clock.micros();
         while let Some((_, written)) = self.waiting.pop_front_if(|(at, _)| *at + SEARCHED_AFTER_MICROS < now) {
-            self.search(scene.shared, &written);
+            self.search(context.shared, &written);
         }
     }
 
-    fn finished(&mut self, scene: &InvariantContext<'_>) {
+    fn on_run_end(&mut self, context: &InvariantContext<'_>) {
         for (_, written) in std::mem::take(&mut self.waiting) {
-            self.search(scene.shared, &written);
+            self.search(context.shared, &written);
         }
     }
 }
@@ -60,7 +59,7 @@ impl Invariant for SecretsHashed {
 impl SecretsHashed {
     fn search(&self, shared: &RunContext, written: &WrittenBytes) {
         for finding in self.secrets.search(&written.bytes) {
-            shared.violate(NAME, format!("{} has {finding}", written.what));
+            shared.violate(NAME, format!("{} contains a plaintext secret: {finding}", written.what));
         }
     }
 }
@@ -68,26 +67,29 @@ impl SecretsHashed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{InvariantFixture, append, reign};
+    use crate::invariants::testing::{InvariantFixture, append, leader_term};
 
     const TEXT: &str = "8f246b77-f3e1-ff88-5b48-8ec93abf3e05";
 
     fn log(text: &str) -> InvariantFixture {
-        let (mut trial, mut invariant) = (InvariantFixture::new(), SecretsHashed::default());
+        let (mut fixture, mut invariant) = (InvariantFixture::new(), SecretsHashed::default());
         let event = DiskEvent::Appended { index: 1, bytes: format!("an entry with {text}").into_bytes().into() };
-        trial.disk(&mut invariant, "a", &event);
-        trial.disk(&mut invariant, "a", &append(2, reign(1, 1), 5));
+        fixture.send_disk_event(&mut invariant, "a", &event);
+        fixture.send_disk_event(&mut invariant, "a", &append(2, leader_term(1, 1), 5));
         let bytes = uuid::Uuid::parse_str(TEXT).unwrap().as_bytes().to_vec();
-        invariant.told(&trial.scene(), &ClientEvent::SecretLearnt { what: "token".into(), bytes, text: TEXT.into() });
-        invariant.stepped(&trial.scene());
-        trial.expect_good();
-        invariant.finished(&trial.scene());
-        trial
+        invariant.on_client_event(
+            &fixture.context(),
+            &ClientEvent::SecretReceived { what: "token".into(), bytes, text: TEXT.into() },
+        );
+        invariant.on_step_end(&fixture.context());
+        fixture.assert_holds();
+        invariant.on_run_end(&fixture.context());
+        fixture
     }
 
     #[test]
-    fn a_secret_that_is_learnt_after_it_was_logged_is_found() {
-        log(TEXT).expect_broken(NAME);
-        log("8f246b77-0000-ff88-5b48-8ec93abf3e05").expect_good();
+    fn detects_a_secret_that_was_logged_before_the_client_received_it() {
+        log(TEXT).assert_violated(NAME);
+        log("8f246b77-0000-ff88-5b48-8ec93abf3e05").assert_holds();
     }
 }

@@ -14,29 +14,29 @@ use crate::{
 
 const NAME: &str = "secrets_stay_in_primary";
 
-/// Holds the registry whose secrets the servers' connections are searched for.
+/// The invariant's state: the registry of secrets to search for in the traffic between servers.
 pub(crate) struct SecretsStayInPrimary(pub(crate) KeyRegistry);
 
 impl Invariant for SecretsStayInPrimary {
-    fn told(&mut self, _scene: &InvariantContext<'_>, event: &ClientEvent) {
+    fn on_client_event(&mut self, _context: &InvariantContext<'_>, event: &ClientEvent) {
         if let ClientEvent::PrimarySecretChosen(secret) = event {
             let secret = Secret::new("secret", secret.as_bytes()).with_text(&secret.to_string());
             self.0.note(&SecretOwner::Client, "a token", [secret]);
         }
     }
 
-    fn said(&mut self, scene: &InvariantContext<'_>, traffic: &PeerTraffic) {
+    fn on_peer_traffic(&mut self, context: &InvariantContext<'_>, traffic: &PeerTraffic) {
         let PeerTraffic { host, port, bytes } = traffic;
         // A server that is replaying its log may still see the secondaries at an older level.
-        let has_older_secondary = scene.views.get(&**host).is_none_or(|view| {
+        let has_older_secondary = context.views.get(&**host).is_none_or(|view| {
             let mut readers = view.state.datacenters().map(|it| Reader::Datacenter(it.name.clone(), it.cluster));
             readers.any(|reader| view.state.level_of(&reader) < TOKEN_DIGESTS)
         });
-        if has_older_secondary || scene.shared.datacenter_of(host) != Some(PRIMARY) {
+        if has_older_secondary || context.shared.datacenter_of(host) != Some(PRIMARY) {
             return;
         }
         for finding in self.0.search(bytes).into_iter().filter(|finding| finding.owner == SecretOwner::Client) {
-            scene
+            context
                 .shared
                 .violate(NAME, format!("expected no token secret on the {port} port, but {host} sent {finding}"));
         }

@@ -10,8 +10,8 @@ use carrack_daemon::audit::{
     verify::Verifier,
 };
 
-use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 use crate::disk::DiskEvent;
+use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
 const NAME: &str = "audit_log_complete";
 /// A change that was applied this recently may still be waiting for the periodic flush.
@@ -29,7 +29,7 @@ pub(crate) struct AuditLogComplete {
 }
 
 impl Invariant for AuditLogComplete {
-    fn disk(&mut self, _scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
+    fn on_disk_event(&mut self, _context: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         let has_lost_files = matches!(event, DiskEvent::Crashed { files, .. } if !files.is_empty());
         if has_lost_files
             || matches!(event, DiskEvent::FaultInjected { .. } | DiskEvent::Wiped { .. } | DiskEvent::Restored)
@@ -38,9 +38,9 @@ impl Invariant for AuditLogComplete {
         }
     }
 
-    fn applied(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (position, (proposal, outcome)) in applied.commands.proposals.iter().zip(&*applied.outcomes).enumerate() {
-            // Only commands that certainly change an object, because a server's own no-op has no record.
+            // Count only commands that certainly change an object, because a no-op has no audit record.
             let is_change = match &proposal.command {
                 command if let Some(token) = command.token() => {
                     applied.before.acl().token(token.accessor, applied.before.now()).is_none()
@@ -54,20 +54,20 @@ impl Invariant for AuditLogComplete {
             };
             if is_change && *outcome == Outcome::Done {
                 let changes = self.applied.entry(applied.host.to_string()).or_default();
-                changes.insert((applied.index, position), scene.shared.clock.micros());
+                changes.insert((applied.index, position), context.shared.clock.micros());
             }
         }
     }
 
-    fn finished(&mut self, scene: &InvariantContext<'_>) {
-        let settled = scene.shared.clock.micros().saturating_sub(FLUSHED_WITHIN_MICROS);
-        for (host, changes) in self.applied.iter().filter(|(host, _)| scene.views.contains_key(*host)) {
-            let files = scene.shared.servers[host].disk.view().written.files.remove(AUDIT).unwrap_or_default();
+    fn on_run_end(&mut self, context: &InvariantContext<'_>) {
+        let settled = context.shared.clock.micros().saturating_sub(FLUSHED_WITHIN_MICROS);
+        for (host, changes) in self.applied.iter().filter(|(host, _)| context.views.contains_key(*host)) {
+            let files = context.shared.servers[host].disk.view().written.files.remove(AUDIT).unwrap_or_default();
             let text: String = files.values().map(|bytes| String::from_utf8_lossy(bytes)).collect();
             let is_faulty = self.faulty.contains(host);
             let expected = changes.iter().filter(|(_, at)| **at < settled && !is_faulty).map(|(id, _)| *id);
             for problem in problems(&text, expected, is_faulty) {
-                scene.shared.violate(NAME, format!("the audit log of {host}: {problem}"));
+                context.shared.violate(NAME, format!("the audit log of {host}: {problem}"));
             }
         }
     }

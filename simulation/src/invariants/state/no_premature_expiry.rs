@@ -8,17 +8,16 @@ use carrack_authority::{Command, State, levels::CLOCKS};
 
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
-/// The invariant's name.
 const NAME: &str = "no_premature_expiry";
-/// What clocks may be wrong by without more than a warning; and what lies between two clocks that agree.
-const WRONG_MIN: Duration = Duration::from_secs(86_400 + 60);
+/// The largest clock error that causes only a warning (one day), plus a margin for the skew between agreeing clocks.
+const AHEAD_MIN: Duration = Duration::from_secs(86_400 + 60);
 
 pub(crate) struct NoPrematureExpiry;
 
 impl Invariant for NoPrematureExpiry {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let ahead = applied.after.now().since(scene.shared.clock.now());
-        // With an auth method go its logins, and with a namespace its tokens.
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
+        let ahead = applied.after.now().since(context.shared.clock.now());
+        // Deleting an auth method deletes its login tokens, and deleting a namespace (`PutRole`) deletes its tokens.
         let deletes = |command: &Command| {
             matches!(
                 command,
@@ -29,22 +28,25 @@ impl Invariant for NoPrematureExpiry {
             )
         };
         if !applied.before.supports(CLOCKS)
-            || ahead < WRONG_MIN
+            || ahead < AHEAD_MIN
             || applied.commands.proposals.iter().any(|proposal| deletes(&proposal.command))
         {
             return;
         }
-        let (before, after) = (kept(&applied.before), kept(&applied.after));
+        let (before, after) = (count_records(&applied.before), count_records(&applied.after));
         if after.0 < before.0 || after.1 < before.1 {
             let index = applied.index;
-            let text = format!("entry {index}, {ahead:?} ahead, leaves {after:?} leaves and tokens of {before:?}");
-            scene.shared.violate(NAME, text);
+            let text = format!(
+                "entry {index} reduced (unexpired leaves, tokens) from {before:?} to {after:?}; expected no expiry \
+                 while cluster time is {ahead:?} ahead"
+            );
+            context.shared.violate(NAME, text);
         }
     }
 }
 
-/// How many leaves have not ended, and how many tokens there are.
-fn kept(state: &State) -> (usize, usize) {
+/// Returns the number of unexpired leaves and the number of tokens.
+fn count_records(state: &State) -> (usize, usize) {
     (state.issuances().unexpired(), state.acl().tokens().count())
 }
 
@@ -64,8 +66,8 @@ mod tests {
         world::clock::BEGIN,
     };
 
-    fn decide(ahead: Duration, is_deleted: bool) -> InvariantFixture {
-        let trial = InvariantFixture::new();
+    fn apply(ahead: Duration, is_deleted: bool) -> InvariantFixture {
+        let fixture = InvariantFixture::new();
         let mut entry = applied("a", 7, &[Command::SetHalt { halted: true }], &[Outcome::Done]);
         let now = BEGIN.plus(ahead).0;
         let token = StateRecord::Token(Arc::new(token_for("web")));
@@ -77,14 +79,14 @@ mod tests {
             state
         };
         (entry.before, entry.after) = (at(vec![token.clone()]), at(if is_deleted { Vec::new() } else { vec![token] }));
-        NoPrematureExpiry.decided(&trial.scene(), &entry);
-        trial
+        NoPrematureExpiry.on_first_apply(&fixture.context(), &entry);
+        fixture
     }
 
     #[test]
-    fn what_goes_by_a_time_that_is_days_ahead_is_found() {
-        decide(WRONG_MIN, true).expect_broken(NAME);
-        decide(WRONG_MIN, false).expect_good();
-        decide(Duration::ZERO, true).expect_good();
+    fn detects_expiry_while_cluster_time_is_over_a_day_ahead() {
+        apply(AHEAD_MIN, true).assert_violated(NAME);
+        apply(AHEAD_MIN, false).assert_holds();
+        apply(Duration::ZERO, true).assert_holds();
     }
 }

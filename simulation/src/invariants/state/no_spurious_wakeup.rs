@@ -11,29 +11,28 @@ use crate::invariants::{
     observations::{AppliedEntry, ClientEvent},
 };
 
-/// The invariant's name.
 const NAME: &str = "no_spurious_wakeup";
 const ANY: &str = "*";
 
 #[derive(Default)]
 pub(crate) struct NoSpuriousWakeup {
-    /// The destinations that an entry wrote, and whether it left one without any.
+    /// By log index: the destinations that the entry changed, and whether one of them lost its last intention.
     written: BTreeMap<u64, (BTreeSet<String>, bool)>,
 }
 
 impl Invariant for NoSpuriousWakeup {
-    fn decided(&mut self, _scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, _context: &InvariantContext<'_>, applied: &AppliedEntry) {
         if applied.before.modified(&WatchKey::Intentions) == applied.after.modified(&WatchKey::Intentions) {
             return;
         }
         let (written, is_one_empty) = self.written.entry(applied.index).or_default();
-        // Command by command: one may take the last intention of a destination, and the next one give it another.
+        // Replay each command, because one may delete a destination's last intention and the next may add another.
         let mut before = applied.before.clone();
         for count in 1..=applied.commands.proposals.len() {
             let mut after = applied.before.clone();
             let proposals = applied.commands.proposals[..count].to_vec();
             after.apply(applied.index, &Entry { stamp: applied.commands.stamp, proposals });
-            for name in differing(&before, &after) {
+            for name in changed_destinations(&before, &after) {
                 *is_one_empty |=
                     !Party::parse("destination", &name).is_ok_and(|it| after.intentions().has_destination(&it));
                 written.insert(name);
@@ -42,26 +41,27 @@ impl Invariant for NoSpuriousWakeup {
         }
     }
 
-    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
-        let ClientEvent::Woken { host, destination, after, index, .. } = told else { return };
+    fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
+        let ClientEvent::BlockingQueryReturned { host, destination, after, index, .. } = event else { return };
         if *after == 0 || index <= after {
             return;
         }
         let mut since = self.written.range(after + 1..=*index);
-        let is_about = |(_, (written, is_one_empty)): (&u64, &(BTreeSet<String>, bool))| {
+        let is_relevant = |(_, (written, is_one_empty)): (&u64, &(BTreeSet<String>, bool))| {
             *is_one_empty || written.contains(destination) || written.contains(ANY)
         };
-        if !since.any(is_about) {
+        if !since.any(is_relevant) {
             let text = format!(
-                "a query about the intentions of {destination} on {host} came back with index {index} after {after}: nothing of it was written"
+                "a blocking query on {host} for the intentions of {destination} advanced from index {after} to \
+                 {index}, but no entry in that range changed them"
             );
-            scene.shared.violate(NAME, text);
+            context.shared.violate(NAME, text);
         }
     }
 }
 
-/// The destinations of which a row is not the same in both.
-fn differing(before: &State, after: &State) -> BTreeSet<String> {
+/// Returns the destinations whose intentions differ between the two states.
+fn changed_destinations(before: &State, after: &State) -> BTreeSet<String> {
     let rows =
         |state: &State| -> BTreeMap<_, _> { state.intentions().all().map(|row| (row.key(), row.clone())).collect() };
     let (before, after) = (rows(before), rows(after));
@@ -76,19 +76,23 @@ mod tests {
     use crate::invariants::testing::InvariantFixture;
 
     fn woken(invariant: &mut NoSpuriousWakeup, after: u64, index: u64) -> InvariantFixture {
-        let trial = InvariantFixture::new();
+        let fixture = InvariantFixture::new();
         let (host, destination) = ("a".into(), "db".into());
-        invariant.told(&trial.scene(), &ClientEvent::Woken { datacenter: 0, host, destination, after, index });
-        trial
+        invariant.on_client_event(
+            &fixture.context(),
+            &ClientEvent::BlockingQueryReturned { datacenter: 0, host, destination, after, index },
+        );
+        fixture
     }
 
     #[test]
-    fn a_query_that_comes_back_for_a_write_of_another_destination_is_found() {
+    fn detects_a_wakeup_by_a_write_to_another_destination() {
         let own = |name: &str| (BTreeSet::from([name.to_owned()]), false);
-        let mut invariant = NoSpuriousWakeup { written: BTreeMap::from([(5, own("db")), (6, own("web")), (7, own("*"))]) };
-        woken(&mut invariant, 4, 5).expect_good();
-        woken(&mut invariant, 6, 7).expect_good();
-        woken(&mut invariant, 6, 6).expect_good();
-        woken(&mut invariant, 5, 6).expect_broken(NAME);
+        let mut invariant =
+            NoSpuriousWakeup { written: BTreeMap::from([(5, own("db")), (6, own("web")), (7, own("*"))]) };
+        woken(&mut invariant, 4, 5).assert_holds();
+        woken(&mut invariant, 6, 7).assert_holds();
+        woken(&mut invariant, 6, 6).assert_holds();
+        woken(&mut invariant, 5, 6).assert_violated(NAME);
     }
 }

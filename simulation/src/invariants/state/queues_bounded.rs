@@ -1,36 +1,38 @@
-//! Invariant: nothing has accumulated once the system is idle at the end of a run. The only remaining watchers belong
-//! to queries that clients left open, and the in-memory log is within the size that the snapshot settings allow.
+//! Invariant: watchers and the in-memory Raft log are within fixed bounds once the system is idle at the end of a run.
+//! The only remaining watchers belong to background tasks and to queries that clients left open. The log is within the
+//! size that the snapshot settings allow.
 
 use crate::invariants::{Invariant, InvariantContext, view::ServerView};
 use crate::scenario::Scenario;
 
-/// The invariant's name.
 const NAME: &str = "queues_bounded";
-/// The readers of a server that its own tasks and the clients' last blocking queries make at most: 64, and one for each
-/// table that a background task waits for, with room for 64 of those.
+/// The maximum number of watchers on an idle server: 64 for the clients' last blocking queries, and 64 for the tables
+/// that background tasks watch.
 const WATCHERS_MAX: usize = 128;
-/// The entries after a snapshot beyond its threshold: what is appended while it is written.
+/// The allowance above the snapshot threshold, for entries that are appended while a snapshot is written.
 const SLACK_ENTRIES: u64 = 2000;
 
 pub(crate) struct QueuesBounded;
 
 impl Invariant for QueuesBounded {
-    fn finished(&mut self, scene: &InvariantContext<'_>) {
-        for (host, view) in scene.views {
-            if let Some(text) = piled_up(view, &scene.shared.scenario) {
-                scene.shared.violate(NAME, format!("{host} has {text}"));
+    fn on_run_end(&mut self, context: &InvariantContext<'_>) {
+        for (host, view) in context.views {
+            if let Some(text) = find_excess(view, &context.shared.scenario) {
+                context.shared.violate(NAME, format!("{host} has {text}"));
             }
         }
     }
 }
 
-fn piled_up(view: &ServerView, scenario: &Scenario) -> Option<String> {
+fn find_excess(view: &ServerView, scenario: &Scenario) -> Option<String> {
     if view.watchers > WATCHERS_MAX {
-        return Some(format!("{} readers that wait", view.watchers));
+        return Some(format!("{} watchers, expected at most {WATCHERS_MAX}", view.watchers));
     }
     let entries = view.last_log.unwrap_or(0).saturating_sub(view.purged.unwrap_or(0));
     let entries_max = scenario.raft.snapshot_threshold + scenario.raft.trailing_logs + SLACK_ENTRIES;
-    (entries > entries_max).then(|| format!("{entries} entries in {} bytes of memory", view.log_bytes_in_memory))
+    (entries > entries_max).then(|| {
+        format!("{entries} log entries ({} bytes in memory), expected at most {entries_max}", view.log_bytes_in_memory)
+    })
 }
 
 #[cfg(test)]
@@ -39,10 +41,10 @@ mod tests {
     use crate::invariants::testing::follower;
 
     #[test]
-    fn a_long_log_and_many_readers_are_found() {
+    fn detects_a_long_log_and_too_many_watchers() {
         let scenario = Scenario::derive(1);
-        assert_eq!(piled_up(&follower(1, 1, 100), &scenario), None);
-        assert!(piled_up(&follower(1, 1, 10_000), &scenario).is_some());
-        assert!(piled_up(&ServerView { watchers: 1000, ..follower(1, 1, 1) }, &scenario).is_some());
+        assert_eq!(find_excess(&follower(1, 1, 100), &scenario), None);
+        assert!(find_excess(&follower(1, 1, 10_000), &scenario).is_some());
+        assert!(find_excess(&ServerView { watchers: 1000, ..follower(1, 1, 1) }, &scenario).is_some());
     }
 }

@@ -5,10 +5,9 @@ use carrack_authority::{Entry, Outcome, State};
 
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
-/// The invariant's name.
 const NAME: &str = "rejected_changes_nothing";
-/// Of the entries that are rejected as a whole, one in so many is checked: a herd of them must not slow the run.
-const EVERY: u64 = 3;
+/// Only one in this many fully rejected entries is checked, so that a burst of them does not slow down the run.
+const SAMPLE_INTERVAL: u64 = 3;
 
 #[derive(Default)]
 pub(crate) struct RejectedChangesNothing {
@@ -16,16 +15,18 @@ pub(crate) struct RejectedChangesNothing {
 }
 
 impl Invariant for RejectedChangesNothing {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let is_rejected = applied.outcomes.iter().all(|outcome| matches!(outcome, Outcome::Rejected(_)));
         if applied.outcomes.is_empty() || !is_rejected {
             return;
         }
         self.rejected += 1;
-        if self.rejected % EVERY == 1 && !is_unchanged(applied) {
-            let text =
-                format!("entry {} was rejected as {:?}, and the state is another", applied.index, applied.outcomes);
-            scene.shared.violate(NAME, text);
+        if self.rejected % SAMPLE_INTERVAL == 1 && !is_unchanged(applied) {
+            let text = format!(
+                "entry {} changed the state although all its commands were rejected: {:?}",
+                applied.index, applied.outcomes
+            );
+            context.shared.violate(NAME, text);
         }
     }
 }
@@ -43,18 +44,18 @@ mod tests {
     use super::*;
     use crate::invariants::testing::{InvariantFixture, applied, stamped};
 
-    fn decide(after: State) -> InvariantFixture {
-        let (trial, mut invariant) = (InvariantFixture::new(), RejectedChangesNothing::default());
+    fn apply_rejected(after: State) -> InvariantFixture {
+        let (fixture, mut invariant) = (InvariantFixture::new(), RejectedChangesNothing::default());
         let rejected = Outcome::Rejected(Rejection::NotBootstrapped);
         let mut entry = applied("a", 7, &[Command::SetHalt { halted: true }], &[rejected]);
         entry.after = after;
-        invariant.decided(&trial.scene(), &entry);
-        trial
+        invariant.on_first_apply(&fixture.context(), &entry);
+        fixture
     }
 
     #[test]
-    fn time_may_move_on_and_nothing_else() {
-        decide(stamped(7, 7000)).expect_good();
-        decide(stamped(7, 7001)).expect_broken(NAME);
+    fn a_rejected_entry_may_only_advance_time() {
+        apply_rejected(stamped(7, 7000)).assert_holds();
+        apply_rejected(stamped(7, 7001)).assert_violated(NAME);
     }
 }

@@ -14,79 +14,80 @@ use crate::invariants::{
 };
 use crate::random::Seed;
 
-/// The invariant's name.
 const NAME: &str = "same_index_same_state";
-/// The states that are kept to be compared with a snapshot of the same index: a snapshot is rarely older. Versions of a
-/// state share almost all of their memory.
+/// The number of recent states that are kept for comparison with snapshots, which are rarely older. This is cheap,
+/// because versions of a state share almost all of their memory.
 const STATES_KEPT: usize = 4096;
 
 pub(crate) struct SameIndexSameState {
-    /// Every so many entries.
-    every: u64,
+    /// The number of entries between comparisons.
+    interval: u64,
     states: BTreeMap<u64, State>,
-    /// Those of `states` that a server was compared with: they leave a digest when they go.
+    /// The indexes in `states` that were used in a comparison. Their digests are kept when the states are evicted.
     compared: BTreeSet<u64>,
     digests: BTreeMap<u64, Digest>,
 }
 
 impl SameIndexSameState {
-    /// Compares at the entries that the seed decides.
+    /// Creates the invariant, with a comparison interval that is derived from the seed.
     pub(crate) fn new(seed: Seed) -> Self {
-        let every = seed.stream("compared states").random_range(40..=160);
-        Self { every, states: BTreeMap::new(), compared: BTreeSet::new(), digests: BTreeMap::new() }
+        let interval = seed.stream("compared states").random_range(40..=160);
+        Self { interval, states: BTreeMap::new(), compared: BTreeSet::new(), digests: BTreeMap::new() }
     }
 
-    fn compare(&mut self, scene: &InvariantContext<'_>, host: &str, index: u64, state: &State) {
+    fn compare(&mut self, context: &InvariantContext<'_>, host: &str, index: u64, state: &State) {
         if self.states.get(&index).is_some_and(|kept| kept.to_records().eq(state.to_records())) {
             self.compared.insert(index);
         } else {
-            self.compare_digest(scene, host, index, state);
+            self.compare_digest(context, host, index, state);
         }
     }
 
-    fn compare_digest(&mut self, scene: &InvariantContext<'_>, host: &str, index: u64, state: &State) {
+    fn compare_digest(&mut self, context: &InvariantContext<'_>, host: &str, index: u64, state: &State) {
         let Ok(found) = state_digest(state) else {
-            return scene.shared.violate(NAME, format!("the state of {host} at {index} cannot be encoded"));
+            return context.shared.violate(NAME, format!("the state of {host} at {index} cannot be encoded"));
         };
         let kept = || self.states.get(&index).and_then(|state| state_digest(state).ok());
         let expected = self.digests.get(&index).copied().or_else(kept).unwrap_or(found);
         self.digests.insert(index, expected);
         if expected != found {
-            let text = format!("{host} has the state {found} at {index}, where another server has {expected}");
-            scene.shared.violate(NAME, text);
+            let text =
+                format!("{host} has state digest {found} at index {index}, expected {expected} as on another server");
+            context.shared.violate(NAME, text);
         }
     }
 }
 
 impl Invariant for SameIndexSameState {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         self.states.insert(applied.index, applied.after.clone());
         if self.states.len() > STATES_KEPT
             && let Some((index, state)) = self.states.pop_first()
             && self.compared.remove(&index)
         {
-            self.compare_digest(scene, "the first server to apply it", index, &state);
+            self.compare_digest(context, "the first server to apply it", index, &state);
         }
     }
 
-    fn applied(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
-        if applied.index.is_multiple_of(self.every) {
-            self.compare(scene, &applied.host, applied.index, &applied.after);
+    fn on_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
+        if applied.index.is_multiple_of(self.interval) {
+            self.compare(context, &applied.host, applied.index, &applied.after);
         }
     }
 
-    fn installed(&mut self, scene: &InvariantContext<'_>, installed: &InstalledSnapshot) {
-        // A snapshot may end at an entry without commands: its state is that of the last one with some.
+    fn on_snapshot_install(&mut self, context: &InvariantContext<'_>, installed: &InstalledSnapshot) {
+        // A snapshot may end at an entry without commands. Its state then has the index of the last entry with
+        // commands.
         let index = installed.state.index();
         if index > 0 {
-            self.compare(scene, &installed.host, index, &installed.state);
+            self.compare(context, &installed.host, index, &installed.state);
         }
     }
 
-    fn finished(&mut self, scene: &InvariantContext<'_>) {
-        // By digests, so that each world also shows that its last states can be encoded.
-        for (host, view) in scene.views {
-            self.compare_digest(scene, host, view.state.index(), &view.state);
+    fn on_run_end(&mut self, context: &InvariantContext<'_>) {
+        // Compare digests, so that each run also checks that its final states can be encoded.
+        for (host, view) in context.views {
+            self.compare_digest(context, host, view.state.index(), &view.state);
         }
     }
 }
@@ -97,38 +98,40 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, applied, stamped};
 
     fn compare(one: &State, other: &State) -> InvariantFixture {
-        let (trial, mut invariant) = (InvariantFixture::new(), SameIndexSameState::new(Seed(1)));
+        let (fixture, mut invariant) = (InvariantFixture::new(), SameIndexSameState::new(Seed(1)));
         for (host, state) in [("a", one), ("b", other)] {
             let installed = InstalledSnapshot { host: host.into(), index: 9, state: state.clone(), is_start: true };
-            invariant.installed(&trial.scene(), &installed);
+            invariant.on_snapshot_install(&fixture.context(), &installed);
         }
-        trial
+        fixture
     }
 
     #[test]
-    fn equal_states_are_good_and_others_at_one_index_are_found() {
-        compare(&stamped(7, 5), &stamped(7, 5)).expect_good();
-        compare(&stamped(7, 5), &stamped(8, 6)).expect_good();
-        compare(&stamped(7, 5), &stamped(7, 6)).expect_broken(NAME);
+    fn detects_different_states_at_one_index() {
+        compare(&stamped(7, 5), &stamped(7, 5)).assert_holds();
+        compare(&stamped(7, 5), &stamped(8, 6)).assert_holds();
+        compare(&stamped(7, 5), &stamped(7, 6)).assert_violated(NAME);
     }
 
-    /// One server decides entry 7 and is compared, `later` entries follow, and then another server has `other` at 7.
+    /// One server applies entry 7 and `later` more entries. Then a second server reaches the state `other` at entry 7.
     fn compare_late(later: usize, other: State) -> InvariantFixture {
-        let (trial, mut invariant) = (InvariantFixture::new(), SameIndexSameState::new(Seed(1)));
-        invariant.every = 7;
+        let (fixture, mut invariant) = (InvariantFixture::new(), SameIndexSameState::new(Seed(1)));
+        invariant.interval = 7;
         let first = AppliedEntry { after: stamped(7, 5), ..applied("a", 7, &[], &[]) };
-        invariant.decided(&trial.scene(), &first);
-        invariant.applied(&trial.scene(), &first);
-        (8..).take(later).for_each(|index| invariant.decided(&trial.scene(), &applied("a", index, &[], &[])));
-        invariant.applied(&trial.scene(), &AppliedEntry { after: other, ..applied("b", 7, &[], &[]) });
-        trial
+        invariant.on_first_apply(&fixture.context(), &first);
+        invariant.on_apply(&fixture.context(), &first);
+        (8..)
+            .take(later)
+            .for_each(|index| invariant.on_first_apply(&fixture.context(), &applied("a", index, &[], &[])));
+        invariant.on_apply(&fixture.context(), &AppliedEntry { after: other, ..applied("b", 7, &[], &[]) });
+        fixture
     }
 
     #[test]
     fn a_late_server_is_compared_whether_the_state_is_still_kept_or_not() {
         for later in [0, STATES_KEPT] {
-            compare_late(later, stamped(7, 5)).expect_good();
-            compare_late(later, stamped(7, 6)).expect_broken(NAME);
+            compare_late(later, stamped(7, 5)).assert_holds();
+            compare_late(later, stamped(7, 6)).assert_violated(NAME);
         }
     }
 }

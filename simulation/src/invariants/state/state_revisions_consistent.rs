@@ -10,9 +10,8 @@ use crate::invariants::{
     view::ServerView,
 };
 
-/// The invariant's name.
 const NAME: &str = "state_revisions_consistent";
-/// The tables of a state.
+/// The tables whose revisions are checked.
 const TABLES: [WatchKey; 20] = [
     WatchKey::Cluster,
     WatchKey::Members,
@@ -39,35 +38,49 @@ const TABLES: [WatchKey; 20] = [
 pub(crate) struct StateRevisionsConsistent;
 
 impl Invariant for StateRevisionsConsistent {
-    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+    fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let (index, before, after) = (applied.index, &applied.before, &applied.after);
         if after.index() != index || before.index() >= index {
-            let text = format!("entry {index} leads from the state of {} to that of {}", before.index(), after.index());
-            scene.shared.violate(NAME, text);
+            let text = format!(
+                "entry {index} moved the state's index from {} to {}, expected an increase to {index}",
+                before.index(),
+                after.index()
+            );
+            context.shared.violate(NAME, text);
         }
         for key in TABLES {
             let (was, is) = (before.modified(&key).0, after.modified(&key).0);
             if is != was && is != index {
-                scene.shared.violate(NAME, format!("entry {index}: {key:?} was changed at {was}, and now at {is}"));
+                context.shared.violate(
+                    NAME,
+                    format!(
+                        "entry {index} moved the revision of {key:?} from {was} to {is}, expected {was} or {index}"
+                    ),
+                );
             }
         }
         if applied.outcomes.len() != applied.commands.proposals.len() {
-            scene.shared.violate(NAME, format!("entry {index}: {} outcomes", applied.outcomes.len()));
+            let (outcomes, commands) = (applied.outcomes.len(), applied.commands.proposals.len());
+            context.shared.violate(NAME, format!("entry {index} has {outcomes} outcomes for {commands} commands"));
         }
     }
 
-    fn installed(&mut self, scene: &InvariantContext<'_>, installed: &InstalledSnapshot) {
+    fn on_snapshot_install(&mut self, context: &InvariantContext<'_>, installed: &InstalledSnapshot) {
         let (index, state) = (installed.index, &installed.state);
         if state.index() > index || TABLES.iter().any(|key| state.modified(key).0 > index) {
-            let text = format!("{} installs a snapshot of {index} with later changes", installed.host);
-            scene.shared.violate(NAME, text);
+            let text = format!("{} installed a snapshot at index {index} that has later changes", installed.host);
+            context.shared.violate(NAME, text);
         }
     }
 
-    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
+    fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
         if view.state.index() > view.applied {
-            let text = format!("{host} shows the state of {} as that of {}", view.state.index(), view.applied);
-            scene.shared.violate(NAME, text);
+            let text = format!(
+                "{host} has a state at index {}, expected at most its applied index {}",
+                view.state.index(),
+                view.applied
+            );
+            context.shared.violate(NAME, text);
         }
     }
 }
@@ -78,28 +91,28 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, applied, stamped};
 
     #[test]
-    fn a_state_that_follows_its_entries_is_good() {
-        let trial = InvariantFixture::new();
+    fn allows_a_state_at_the_entrys_index() {
+        let fixture = InvariantFixture::new();
         let mut entry = applied("a", 7, &[], &[]);
         entry.after = stamped(7, 1);
-        StateRevisionsConsistent.decided(&trial.scene(), &entry);
-        trial.expect_good();
+        StateRevisionsConsistent.on_first_apply(&fixture.context(), &entry);
+        fixture.assert_holds();
     }
 
     #[test]
-    fn a_state_of_another_entry_is_found() {
-        let trial = InvariantFixture::new();
+    fn detects_a_state_at_another_index() {
+        let fixture = InvariantFixture::new();
         let mut entry = applied("a", 7, &[], &[]);
         entry.after = stamped(6, 1);
-        StateRevisionsConsistent.decided(&trial.scene(), &entry);
-        trial.expect_broken(NAME);
+        StateRevisionsConsistent.on_first_apply(&fixture.context(), &entry);
+        fixture.assert_violated(NAME);
     }
 
     #[test]
-    fn a_snapshot_with_later_changes_is_found() {
-        let trial = InvariantFixture::new();
+    fn detects_a_snapshot_with_later_changes() {
+        let fixture = InvariantFixture::new();
         let installed = InstalledSnapshot { host: "a".into(), index: 6, state: stamped(7, 1), is_start: false };
-        StateRevisionsConsistent.installed(&trial.scene(), &installed);
-        trial.expect_broken(NAME);
+        StateRevisionsConsistent.on_snapshot_install(&fixture.context(), &installed);
+        fixture.assert_violated(NAME);
     }
 }

@@ -94,7 +94,9 @@ impl Verifiers {
 
 fn root_of(chain: &[Der]) -> KeyId {
     let issuer = chain.get(1).and_then(|issuer| CertificateFacts::read(issuer.as_bytes()).ok());
-    issuer.and_then(|issuer| issuer.authority_key_id).expect("a leaf comes with its issuer, which names its root")
+    issuer
+        .and_then(|issuer| issuer.authority_key_id)
+        .expect("the chain includes an issuer with an authority key identifier")
 }
 
 fn verify(shared: &RunContext, chain: &[Der], bundle: &CachedBundle) -> Result<(), String> {

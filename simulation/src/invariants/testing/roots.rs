@@ -16,7 +16,7 @@ use carrack_authority::{
 
 use super::stamped;
 
-/// The server.
+/// The node ID of the only server.
 pub(in crate::invariants) const NODE: NodeId = NodeId(1);
 
 pub(in crate::invariants) fn root(id: KeyId, phase: RootPhase, activation: u64, created: u64) -> StateRecord {
@@ -55,7 +55,7 @@ fn member() -> StateRecord {
     }))
 }
 
-/// An issuer of that server under a root.
+/// Returns the record of the server's issuer under `root`.
 pub(in crate::invariants) fn issuer(root: KeyId, not_after: Timestamp) -> StateRecord {
     StateRecord::Issuer(Arc::new(Issuer {
         id: KeyId([3; 20]),
@@ -71,9 +71,11 @@ pub(in crate::invariants) fn issuer(root: KeyId, not_after: Timestamp) -> StateR
     }))
 }
 
-/// A state of that server with these roots, and what else is recorded.
+/// Returns a single-server state with the given roots and other records.
 pub(in crate::invariants) fn state(roots: [StateRecord; 2], others: Vec<StateRecord>) -> State {
-    let Some(StateRecord::Head(mut head)) = stamped(5, 1).to_records().next() else { panic!("no head") };
+    let Some(StateRecord::Head(mut head)) = stamped(5, 1).to_records().next() else {
+        panic!("the first record is not the head")
+    };
     (head.mesh_activation, head.next_node) = (2, NodeId(2));
     let cluster = Cluster {
         id: uuid::Uuid::nil(),

@@ -21,41 +21,41 @@ use crate::invariants::testing::{
 
 /// The secondary `dc2`.
 const SECONDARY: usize = 1;
-/// The bound of the worlds here.
-const MOST: Duration = Duration::from_secs(60);
-/// The time of the entry with an index here.
-const EACH: Duration = Duration::from_secs(1);
+/// The value of `ca.halt_staleness_max` in these tests.
+const STALENESS_MAX: Duration = Duration::from_secs(60);
+/// The time between consecutive log indexes in these tests.
+const SECOND: Duration = Duration::from_secs(1);
 
 /// A test fixture that applies entries in several datacenters, one at a time.
-struct Story {
-    trial: InvariantFixture,
+struct Federation {
+    fixture: InvariantFixture,
     invariant: NoIssuanceWhileHalted,
 }
 
-impl Story {
+impl Federation {
     fn new(halt_staleness_max: Option<Duration>) -> Self {
-        let mut trial = InvariantFixture::new();
-        trial.shared.scenario.federation.halt_staleness_max = halt_staleness_max;
-        Self { trial, invariant: NoIssuanceWhileHalted::default() }
+        let mut fixture = InvariantFixture::new();
+        fixture.shared.scenario.federation.halt_staleness_max = halt_staleness_max;
+        Self { fixture, invariant: NoIssuanceWhileHalted::default() }
     }
 
-    /// An entry so many seconds after the beginning, by every clock.
-    fn decide(&mut self, datacenter: usize, second: u64, (command, outcome): (Command, Outcome)) -> &mut Self {
-        self.trial.shared.clock.set(EACH * u32::try_from(second).unwrap());
-        let stamp = self.trial.shared.clock.now();
+    /// Applies an entry `second` seconds after the start, in both true time and cluster time.
+    fn apply(&mut self, datacenter: usize, second: u64, (command, outcome): (Command, Outcome)) -> &mut Self {
+        self.fixture.shared.clock.set(SECOND * u32::try_from(second).unwrap());
+        let stamp = self.fixture.shared.clock.now();
         let mut entry = applied("a", second, std::slice::from_ref(&command), std::slice::from_ref(&outcome));
         entry.after = stamped(second, stamp.0);
-        self.invariant.decided(&self.trial.scene_of(datacenter), &entry);
+        self.invariant.on_first_apply(&self.fixture.context_for(datacenter), &entry);
         self
     }
 }
 
-fn decide(entries: &[(Command, Outcome)]) -> Story {
-    let mut story = Story::new(None);
+fn apply(entries: &[(Command, Outcome)]) -> Federation {
+    let mut federation = Federation::new(None);
     for (index, entry) in entries.iter().enumerate() {
-        story.decide(PRIMARY, index as u64, entry.clone());
+        federation.apply(PRIMARY, index as u64, entry.clone());
     }
-    story
+    federation
 }
 
 fn record(serial: u8) -> (Command, Outcome) {
@@ -66,7 +66,7 @@ fn halt(halted: bool) -> (Command, Outcome) {
     (Command::SetHalt { halted }, Outcome::Done)
 }
 
-fn sign_for_another() -> (Command, Outcome) {
+fn record_remote_issuer() -> (Command, Outcome) {
     let issuer = RemoteIssuer {
         id: KeyId([5; 20]),
         datacenter: Name::parse("datacenter", "dc2").unwrap(),
@@ -80,8 +80,8 @@ fn sign_for_another() -> (Command, Outcome) {
     (Command::RecordRemoteIssuer(Box::new(issuer)), Outcome::Done)
 }
 
-/// A secondary hears everything up to a revision of the primary; `halted`: and what it has switched.
-fn hear(revision: u64, halted: Option<bool>) -> (Command, Outcome) {
+/// Returns an update that replicates up to the primary's `revision`, with the halt flag if `halted` is set.
+fn replicate(revision: u64, halted: Option<bool>) -> (Command, Outcome) {
     let change = halted.map_or(Change::Nothing, |is_halted| {
         let trust_domain = "x.example".parse().unwrap();
         let ca = CaTable { trust_domain, config: CaConfig::default(), roots: Vec::new(), activation: 0 };
@@ -94,88 +94,92 @@ fn hear(revision: u64, halted: Option<bool>) -> (Command, Outcome) {
 }
 
 #[test]
-fn a_record_before_and_after_a_halt_and_a_retry_in_it_are_good() {
-    decide(&[record(1), halt(true), record(1), halt(false), record(2)]).trial.expect_good();
+fn allows_records_outside_a_halt_and_a_retry_during_it() {
+    apply(&[record(1), halt(true), record(1), halt(false), record(2)]).fixture.assert_holds();
 }
 
 #[test]
-fn a_record_in_a_halt_is_found() {
-    decide(&[record(1), halt(true), record(2)]).trial.expect_broken(NAME);
+fn detects_a_record_during_a_halt() {
+    apply(&[record(1), halt(true), record(2)]).fixture.assert_violated(NAME);
 }
 
 #[test]
-fn an_issuer_for_another_datacenter_in_a_halt_is_found() {
-    decide(&[sign_for_another(), halt(true), halt(false)]).trial.expect_good();
-    decide(&[halt(true), sign_for_another()]).trial.expect_broken(NAME);
+fn detects_a_remote_issuer_during_a_halt() {
+    apply(&[record_remote_issuer(), halt(true), halt(false)]).fixture.assert_holds();
+    apply(&[halt(true), record_remote_issuer()]).fixture.assert_violated(NAME);
 }
 
 #[test]
-fn a_leaf_that_was_asked_for_in_a_halt_is_found() {
-    let Story { trial, mut invariant } = decide(&[halt(true)]);
-    invariant.told(&trial.scene(), &ClientEvent::HaltAcknowledged { datacenter: 0, is_halted: true });
-    invariant.told(&trial.scene(), &received(0));
-    trial.expect_good();
-    invariant.told(&trial.scene(), &received(1));
-    trial.expect_broken(NAME);
+fn detects_a_leaf_requested_during_a_halt() {
+    let Federation { fixture, mut invariant } = apply(&[halt(true)]);
+    invariant.on_client_event(&fixture.context(), &ClientEvent::HaltAcknowledged { datacenter: 0, is_halted: true });
+    invariant.on_client_event(&fixture.context(), &received(0));
+    fixture.assert_holds();
+    invariant.on_client_event(&fixture.context(), &received(1));
+    fixture.assert_violated(NAME);
 }
 
 #[test]
-fn a_secondary_records_nothing_from_the_entry_on_that_tells_it_of_a_halt_until_one_tells_of_its_end() {
-    let told = |last| {
-        let mut story = Story::new(None);
-        story.decide(PRIMARY, 1, halt(true)).decide(SECONDARY, 2, record(1)).decide(SECONDARY, 3, hear(1, Some(true)));
+fn a_secondary_records_nothing_between_a_replicated_halt_and_resume() {
+    let record_after_halt = |last| {
+        let mut federation = Federation::new(None);
+        federation.apply(PRIMARY, 1, halt(true)).apply(SECONDARY, 2, record(1)).apply(
+            SECONDARY,
+            3,
+            replicate(1, Some(true)),
+        );
         if last == 2 {
-            story.decide(PRIMARY, 4, halt(false)).decide(SECONDARY, 5, hear(4, Some(false)));
+            federation.apply(PRIMARY, 4, halt(false)).apply(SECONDARY, 5, replicate(4, Some(false)));
         }
-        story.decide(SECONDARY, 6, record(last));
-        story
+        federation.apply(SECONDARY, 6, record(last));
+        federation
     };
-    told(1).trial.expect_good();
-    told(2).trial.expect_good();
-    told(3).trial.expect_broken(NAME);
+    record_after_halt(1).fixture.assert_holds();
+    record_after_halt(2).fixture.assert_holds();
+    record_after_halt(3).fixture.assert_violated(NAME);
 }
 
 #[test]
-fn a_secondary_records_within_the_bound_after_it_has_heard_the_primary_and_not_beyond() {
-    let bound = (MOST + ISSUE_TIMEOUT).as_secs();
-    let cut_off = |most, recorded_at| {
-        let mut story = Story::new(most);
-        story.decide(SECONDARY, 1, hear(0, Some(false))).decide(PRIMARY, 2, halt(true));
-        story.decide(SECONDARY, recorded_at, record(1));
-        story
+fn a_secondary_records_only_within_the_staleness_bound() {
+    let bound = (STALENESS_MAX + ISSUE_TIMEOUT).as_secs();
+    let partitioned = |staleness_max, recorded_at| {
+        let mut federation = Federation::new(staleness_max);
+        federation.apply(SECONDARY, 1, replicate(0, Some(false))).apply(PRIMARY, 2, halt(true));
+        federation.apply(SECONDARY, recorded_at, record(1));
+        federation
     };
-    cut_off(Some(MOST), 1 + bound).trial.expect_good();
-    cut_off(Some(MOST), 2 + bound).trial.expect_broken(NAME);
-    cut_off(None, 2 + bound).trial.expect_good();
-    // The primary itself hears nobody.
-    Story::new(Some(MOST)).decide(PRIMARY, 2 + bound, record(1)).trial.expect_good();
-    let mut heard_again = cut_off(Some(MOST), 1 + bound);
-    heard_again.decide(PRIMARY, 80, halt(false)).decide(SECONDARY, 90, hear(80, Some(false)));
-    heard_again.decide(SECONDARY, 91, record(2)).trial.expect_good();
+    partitioned(Some(STALENESS_MAX), 1 + bound).fixture.assert_holds();
+    partitioned(Some(STALENESS_MAX), 2 + bound).fixture.assert_violated(NAME);
+    partitioned(None, 2 + bound).fixture.assert_holds();
+    // The staleness bound does not apply to the primary.
+    Federation::new(Some(STALENESS_MAX)).apply(PRIMARY, 2 + bound, record(1)).fixture.assert_holds();
+    let mut reconnected = partitioned(Some(STALENESS_MAX), 1 + bound);
+    reconnected.apply(PRIMARY, 80, halt(false)).apply(SECONDARY, 90, replicate(80, Some(false)));
+    reconnected.apply(SECONDARY, 91, record(2)).fixture.assert_holds();
 }
 
 #[test]
-fn what_a_secondary_hears_long_after_a_halt_is_not_of_before_it() {
-    let heard = |second, revision| {
-        let mut story = Story::new(Some(MOST));
-        story.decide(SECONDARY, 1, hear(0, Some(false))).decide(PRIMARY, 2, halt(true));
-        story.decide(SECONDARY, second, hear(revision, None));
-        story
+fn an_update_long_after_a_halt_must_include_it() {
+    let replicate_at = |second, revision| {
+        let mut federation = Federation::new(Some(STALENESS_MAX));
+        federation.apply(SECONDARY, 1, replicate(0, Some(false))).apply(PRIMARY, 2, halt(true));
+        federation.apply(SECONDARY, second, replicate(revision, None));
+        federation
     };
-    heard(30, 0).trial.expect_good();
-    heard(40, 2).trial.expect_good();
-    heard(40, 0).trial.expect_broken(NAME);
+    replicate_at(30, 0).fixture.assert_holds();
+    replicate_at(40, 2).fixture.assert_holds();
+    replicate_at(40, 0).fixture.assert_violated(NAME);
 }
 
 #[test]
-fn a_state_that_is_not_as_halted_as_decided_is_found() {
-    let Story { trial, mut invariant } = decide(&[]);
+fn detects_a_halt_flag_that_does_not_match_the_commands() {
+    let Federation { fixture, mut invariant } = apply(&[]);
     let mut entry = applied("a", 1, &[Command::SetHalt { halted: true }], &[Outcome::Done]);
     entry.after = State::default();
-    invariant.decided(&trial.scene(), &entry);
-    trial.expect_good();
+    invariant.on_first_apply(&fixture.context(), &entry);
+    fixture.assert_holds();
     let roots = [root(KeyId([1; 20]), RootPhase::Active, 1, 1), root(KeyId([2; 20]), RootPhase::Retired, 0, 2)];
     entry.after = state(roots, Vec::new());
-    invariant.decided(&trial.scene(), &entry);
-    trial.expect_broken(NAME);
+    invariant.on_first_apply(&fixture.context(), &entry);
+    fixture.assert_violated(NAME);
 }
