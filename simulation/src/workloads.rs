@@ -31,8 +31,8 @@ use tokio::time::sleep;
 #[cfg(test)]
 pub(crate) use self::handshake::LeafKey;
 pub(crate) use self::{
-    agent::beside_agent, attacker::stolen::StolenMaterial, book::WorkloadRecord, convergence::what_differs,
-    large_records::ENVELOPE_BYTES,
+    agent::start_agent_workloads, attacker::stolen::StolenMaterial, book::WorkloadRecord,
+    convergence::first_difference, large_records::ENVELOPE_BYTES,
 };
 pub use self::{
     attacker::stolen::Credential,
@@ -48,15 +48,15 @@ use crate::{
     },
 };
 
-/// How long a client waits for an answer.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// How often a client checks whether the world is ready for it.
-const LOOK: Duration = Duration::from_millis(50);
+/// How long a client waits for a response.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval at which a workload polls the state of the simulation run.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const OPERATOR: &str = "operator";
 const ATTACKER: &str = "attacker";
 
-/// The hosts of the operator, the attacker and the clients.
+/// Returns the host names of the operator, the attacker and the clients.
 pub fn client_hosts(shared: &RunContext) -> Vec<String> {
     let clients = (0..shared.scenario.clients).map(client_host);
     let attacker = (!shared.scenario.is_scripted()).then_some(ATTACKER);
@@ -69,15 +69,15 @@ fn client_host(number: usize) -> String {
 
 /// Adds the hosts of the operator, the attacker and every client.
 pub fn hosts(sim: &mut turmoil::Sim<'static>, shared: &Arc<RunContext>) {
-    let world = shared.clone();
-    sim.host(OPERATOR, move || operator::run(world.clone()));
+    let context = shared.clone();
+    sim.host(OPERATOR, move || operator::run(context.clone()));
     if !shared.scenario.is_scripted() {
-        let world = shared.clone();
-        sim.host(ATTACKER, move || attacker::run(world.clone()));
+        let context = shared.clone();
+        sim.host(ATTACKER, move || attacker::run(context.clone()));
     }
     for number in 0..shared.scenario.clients {
-        let world = shared.clone();
-        sim.host(client_host(number), move || run_client(world.clone(), number));
+        let context = shared.clone();
+        sim.host(client_host(number), move || run_client(context.clone(), number));
     }
 }
 
@@ -85,9 +85,9 @@ async fn run_client(shared: Arc<RunContext>, number: usize) -> turmoil::Result {
     let (host, datacenter) = (client_host(number), shared.scenario.datacenter_of_client(number));
     let worker = |what| Worker::new(&shared, datacenter, &host, what);
     while !is_formed(&shared) {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
-    let works = [
+    let tasks = [
         tokio::task::spawn_local(issue::run(worker("issue"))),
         tokio::task::spawn_local(registers::run(worker("registers"))),
         tokio::task::spawn_local(tokens::run(worker("tokens"))),
@@ -103,12 +103,12 @@ async fn run_client(shared: Arc<RunContext>, number: usize) -> turmoil::Result {
         (is_first && shared.scenario.is_upgraded()).then(|| tokio::task::spawn_local(upgrade::run(worker("upgrade"))));
     let names = shared.scenario.has_dns_names().then(|| tokio::task::spawn_local(names::run(worker("names"))));
     let svids = shared.scenario.has_jwts().then(|| tokio::task::spawn_local(svids::run(worker("svids"))));
-    let binds = is_first && shared.scenario.has_programs();
-    let programs = binds.then(|| tokio::task::spawn_local(agent::programs::bind(worker("programs"))));
-    let fills = number == 0 && shared.scenario.has_large_records();
-    let large = fills.then(|| tokio::task::spawn_local(large_records::run(worker("large records"))));
-    for work in works.into_iter().chain(upgrade).chain(names).chain(svids).chain(programs).chain(large) {
-        work.await?;
+    let creates_binding_rules = is_first && shared.scenario.has_programs();
+    let programs = creates_binding_rules.then(|| tokio::task::spawn_local(agent::programs::bind(worker("programs"))));
+    let writes_large_records = number == 0 && shared.scenario.has_large_records();
+    let large = writes_large_records.then(|| tokio::task::spawn_local(large_records::run(worker("large records"))));
+    for task in tasks.into_iter().chain(upgrade).chain(names).chain(svids).chain(programs).chain(large) {
+        task.await?;
     }
     Ok(())
 }
@@ -125,19 +125,20 @@ pub(crate) struct Worker {
 impl Worker {
     fn new(shared: &Arc<RunContext>, datacenter: usize, host: &str, what: &str) -> Self {
         let random = shared.seed.stream(&format!("{what} of {host}"));
-        let server_ca = shared.server_ca(datacenter).expect("a formed datacenter has told its server CA");
+        let server_ca =
+            shared.server_ca(datacenter).expect("the operator records the server CA when a datacenter forms");
         let client = Client::new(shared, &server_ca, shared.operator_token());
         Self { shared: shared.clone(), datacenter, host: host.to_owned(), random, client }
     }
 
-    /// Pauses as the scenario says, and returns whether the workload continues.
-    pub(crate) async fn goes_on(&mut self) -> bool {
+    /// Sleeps for a random think time, and returns whether the workload should continue.
+    pub(crate) async fn should_continue(&mut self) -> bool {
         let think = self.shared.scenario.think;
         sleep(think.mul_f64(self.random.random_range(0.2..2.0))).await;
         self.shared.stage() == Stage::Living
     }
 
-    /// A running server; sometimes one that does not run.
+    /// Picks a random running server. One call in 20 picks from all members, including those that are down.
     pub(crate) fn any_server(&mut self) -> String {
         any_server(&self.shared, self.datacenter, &mut self.random)
     }

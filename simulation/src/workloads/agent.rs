@@ -16,8 +16,8 @@ use std::{sync::Arc, time::Duration};
 use rand::RngExt;
 use tokio::time::sleep;
 
-pub(crate) use self::rest::has_come_back;
-use super::{LOOK, attacker::replay, is_formed, questions};
+pub(crate) use self::rest::has_reconnected;
+use super::{POLL_INTERVAL, attacker::replay, is_formed, questions};
 use crate::{
     client::{ApiRequest, ApiResponse, Client, RequestFailure},
     invariants::observations::{ClientEvent, Observation},
@@ -29,31 +29,31 @@ use crate::{
     },
 };
 
-/// How long a workload waits for its agent: longer than that waits for a server.
-const ANSWER_WITHIN: Duration = Duration::from_secs(12);
-/// How long workloads ask without pause when the agent has found a server after a start or a sleep.
+/// How long a workload waits for its agent's response. It is longer than the agent's own timeout for a server.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long workloads skip their think time after the agent's first connection following a start or a suspend.
 const EAGER_MICROS: u64 = 300_000;
-/// How long after a start or a sleep workloads wait eagerly for their agent.
-const BACK_WITHIN_MICROS: u64 = 6_000_000;
+/// How long after a start or a suspend workloads poll rapidly while they wait for the agent to connect.
+const RECONNECT_MICROS: u64 = 6_000_000;
 
 /// Starts the workloads of an agent's host.
-pub(crate) async fn beside_agent(shared: &Arc<RunContext>, agent: &Arc<AgentHost>) {
+pub(crate) async fn start_agent_workloads(shared: &Arc<RunContext>, agent: &Arc<AgentHost>) {
     while !is_formed(shared) {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
-    let beside = |what| AgentWorker::new(shared, agent, what);
+    let worker = |what| AgentWorker::new(shared, agent, what);
     if shared.scenario.has_takeover {
-        return takeover::keep_certificate(beside("certificate")).await;
+        return takeover::keep_certificate(worker("certificate")).await;
     }
-    tokio::task::spawn_local(leaves::run(beside("leaves")));
-    tokio::task::spawn_local(roots::run(beside("roots")));
-    tokio::task::spawn_local(questions::query_agent(beside("questions")));
-    tokio::task::spawn_local(tokens::run(beside("tokens")));
-    tokio::task::spawn_local(rest::run(beside("rest")));
-    tokio::task::spawn_local(replay::present_to_agent(beside("stolen credentials")));
+    tokio::task::spawn_local(leaves::run(worker("leaves")));
+    tokio::task::spawn_local(roots::run(worker("roots")));
+    tokio::task::spawn_local(questions::query_agent(worker("questions")));
+    tokio::task::spawn_local(tokens::run(worker("tokens")));
+    tokio::task::spawn_local(rest::run(worker("rest")));
+    tokio::task::spawn_local(replay::present_to_agent(worker("stolen credentials")));
     if shared.scenario.has_programs() {
-        tokio::task::spawn_local(programs::run(beside("programs")));
-        tokio::task::spawn_local(proxies::run(beside("proxies")));
+        tokio::task::spawn_local(programs::run(worker("programs")));
+        tokio::task::spawn_local(proxies::run(worker("proxies")));
     }
 }
 
@@ -72,36 +72,37 @@ impl AgentWorker {
         Self { shared: shared.clone(), agent: agent.clone(), random, client }
     }
 
-    /// Whether there is still work to do, after the workload has thought about it. While its machine sleeps, so does
-    /// it.
-    pub(crate) async fn goes_on(&mut self) -> bool {
+    /// Sleeps for a random think time, and returns whether the workload should continue. Blocks while the host is
+    /// suspended.
+    pub(crate) async fn should_continue(&mut self) -> bool {
         sleep(self.shared.scenario.think.mul_f64(self.random.random_range(0.2..2.0))).await;
         self.is_awake().await
     }
 
-    /// The same without thinking while the agent has just started or woken: what it answers first is looked at most.
-    pub(crate) async fn goes_on_eagerly(&mut self) -> bool {
-        if !self.has_just_come_back() {
-            return self.goes_on().await;
+    /// Like `should_continue`, but skips the think time just after the agent has started or resumed. This tests the
+    /// agent's first responses most heavily.
+    pub(crate) async fn should_continue_eagerly(&mut self) -> bool {
+        if !self.has_just_resumed() {
+            return self.should_continue().await;
         }
         sleep(self.shared.scenario.tick).await;
         self.is_awake().await
     }
 
-    fn has_just_come_back(&self) -> bool {
+    fn has_just_resumed(&self) -> bool {
         let (agent, now) = (&self.agent, self.shared.clock.micros());
         let is_first = agent.is_first_connection_since_it_woke();
         match agent.connection() {
             Some(connection) => is_first && now < connection.since + EAGER_MICROS,
-            None => !agent.has_heard_since_it_woke() && now < agent.woke_at() + BACK_WITHIN_MICROS,
+            None => !agent.has_heard_since_it_woke() && now < agent.woke_at() + RECONNECT_MICROS,
         }
     }
 
-    /// Waits until the agent serves, for a while.
-    async fn is_ready(&mut self) {
-        let deadline = self.shared.clock.micros() + BACK_WITHIN_MICROS;
+    /// Waits until the agent's `/readyz` succeeds, for at most `RECONNECT_MICROS`.
+    async fn wait_until_ready(&mut self) {
+        let deadline = self.shared.clock.micros() + RECONNECT_MICROS;
         while self.shared.clock.micros() < deadline && self.is_awake().await {
-            if self.ask("/readyz").await.is_ok_and(|answer| answer.is_success()) {
+            if self.fetch("/readyz").await.is_ok_and(|response| response.is_success()) {
                 return;
             }
             sleep(self.shared.scenario.tick).await;
@@ -110,47 +111,47 @@ impl AgentWorker {
 
     async fn is_awake(&self) -> bool {
         while self.agent.is_asleep() {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         self.shared.stage() < Stage::Proving
     }
 
-    /// Asks with this line's own connection and its token.
-    pub(crate) async fn ask(&mut self, path: &str) -> Result<ApiResponse, RequestFailure> {
+    /// Sends a GET request to the agent with this workload's connection and token.
+    pub(crate) async fn fetch(&mut self, path: &str) -> Result<ApiResponse, RequestFailure> {
         get(&mut self.client, &self.agent, path).await
     }
 
-    /// Notes what came of a question, and tells of a good answer.
+    /// Counts and traces the outcome of a request, and reports a successful response to the invariants.
     pub(crate) fn note(
         &self,
         kind: &'static str,
         what: &str,
         asked_at: u64,
-        answer: &Result<ApiResponse, RequestFailure>,
+        response: &Result<ApiResponse, RequestFailure>,
     ) {
-        let is_success = answer.as_ref().is_ok_and(ApiResponse::is_success);
+        let is_success = response.as_ref().is_ok_and(ApiResponse::is_success);
         self.shared.count_operation(kind, is_success);
-        let text = match answer {
-            Ok(answer) if is_success => format!("{what}: {} at index {:?}", answer.status, answer.index),
-            Ok(answer) => format!("{what}: {} {}", answer.status, answer.text()),
+        let text = match response {
+            Ok(response) if is_success => format!("{what}: {} at index {:?}", response.status, response.index),
+            Ok(response) => format!("{what}: {} {}", response.status, response.text()),
             Err(lost) => format!("{what}: {lost}"),
         };
         let detail = if is_success { EventDetail::None } else { EventDetail::Failed };
         self.shared.note_detail(&self.agent.host, Kind::Client, detail, text);
         if is_success {
-            self.tell_served(what, None, asked_at);
+            self.report_served(what, None, asked_at);
         }
     }
 
-    /// Tells that the agent has given a good answer.
-    pub(crate) fn tell_served(&self, what: &str, token: Option<carrack_authority::acl::AccessorId>, asked_at: u64) {
+    /// Reports to the invariants that the agent has served a request successfully.
+    pub(crate) fn report_served(&self, what: &str, token: Option<carrack_authority::acl::AccessorId>, asked_at: u64) {
         let (datacenter, agent) = (self.agent.datacenter, self.agent.host.clone());
         let what = what.to_owned();
         self.shared.saw(Observation::Told(ClientEvent::Served { datacenter, agent, what, token, asked_at }));
     }
 }
 
-/// Asks an agent from its own host.
+/// Sends a GET request to an agent from its own host.
 pub(crate) async fn get(client: &mut Client, agent: &AgentHost, path: &str) -> Result<ApiResponse, RequestFailure> {
-    client.call(&agent.host, ApiRequest { method: "GET", path, body: None, within: ANSWER_WITHIN }).await
+    client.call(&agent.host, ApiRequest { method: "GET", path, body: None, within: RESPONSE_TIMEOUT }).await
 }

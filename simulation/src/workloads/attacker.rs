@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use self::server_ports::StolenRoot;
-use super::{ANSWER_WITHIN, ATTACKER, LOOK, Worker, is_formed, issue::identity};
+use super::{ATTACKER, POLL_INTERVAL, RESPONSE_TIMEOUT, Worker, is_formed, issue::identity};
 use crate::{
     client::{ApiRequest, ApiResponse, RequestFailure},
     crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
@@ -33,14 +33,14 @@ use crate::{
     },
 };
 
-/// The attacks of a run: few enough to cost nothing, and each kind is met in every batch of seeds.
+/// The approximate number of attacks per run. It keeps runs fast, and every batch of seeds still covers each kind.
 const ATTACKS: u32 = 12;
-/// How long the attacker waits for one thing over gRPC.
-const TRY_WITHIN: Duration = Duration::from_secs(8);
+/// The timeout of each of the attacker's gRPC attempts.
+const GRPC_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
     while !is_formed(&shared) {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     for datacenter in 0..shared.scenario.datacenters() {
         tokio::task::spawn_local(replay::present_to_servers(shared.clone(), datacenter));
@@ -68,77 +68,77 @@ struct Attacker {
 
 impl Attacker {
     async fn attack(&mut self) {
-        let (what, came_of_it) = match self.worker.random.random_range(0..10) {
-            0..=2 => self.speak_as_server().await,
+        let (what, outcome) = match self.worker.random.random_range(0..10) {
+            0..=2 => self.impersonate_server().await,
             3..=5 => self.join().await,
             6 => self.use_forged_token().await,
             7 => self.use_deleted_token().await,
             _ => self.send_body().await,
         };
-        self.worker.shared.note(ATTACKER, Kind::Client, format!("{what}: {came_of_it}"));
+        self.worker.shared.note(ATTACKER, Kind::Client, format!("{what}: {outcome}"));
         self.worker.shared.count_operation("attack", true);
     }
 
     fn new_key(&self) -> Arc<dyn Signer> {
-        let key = self.keys.generate(KeyKind::EcP256).expect("the seeded key maker makes P-256");
-        self.keys.signer(&key).expect("a key that was just made can sign")
+        let key = self.keys.generate(KeyKind::EcP256).expect("the seeded key factory supports P-256");
+        self.keys.signer(&key).expect("a newly generated key can sign")
     }
 
-    /// Shows a secret that nobody has made.
+    /// Presents a random token secret that was never created.
     async fn use_forged_token(&mut self) -> (&'static str, String) {
         let secret = Uuid::from_u64_pair(self.worker.random.next_u64(), self.worker.random.next_u64()).to_string();
-        let answer = match self.worker.random.random_range(0..3) {
-            0 => self.ask(&secret, "GET", "/v1/acl/tokens?stale").await,
-            1 => self.ask(&secret, "PUT", "/v1/acl/policy").await,
+        let response = match self.worker.random.random_range(0..3) {
+            0 => self.send_with_token(&secret, "GET", "/v1/acl/tokens?stale").await,
+            1 => self.send_with_token(&secret, "PUT", "/v1/acl/policy").await,
             _ => self.sign(&secret, "service-0").await,
         };
-        ("a forged token", self.must_be_refused("default_deny", "a token that nobody has made", answer))
+        ("a forged token", self.must_be_refused("default_deny", "a forged token", response))
     }
 
-    /// Shows the secret of a token whose deletion was answered.
+    /// Presents the secret of a token whose deletion was acknowledged.
     async fn use_deleted_token(&mut self) -> (&'static str, String) {
         let count = self.worker.shared.book().deleted_tokens.len();
         if count == 0 {
-            return ("a deleted token", "there is none".into());
+            return ("a deleted token", "skipped: no token is available".into());
         }
         let number = self.worker.random.random_range(0..count);
         let (service, secret) = self.worker.shared.book().deleted_tokens[number].clone();
-        let answer = match self.worker.random.random_range(0..2) {
-            0 => self.ask(&secret, "GET", "/v1/acl/token/self?consistent").await,
+        let response = match self.worker.random.random_range(0..2) {
+            0 => self.send_with_token(&secret, "GET", "/v1/acl/token/self?consistent").await,
             _ => self.sign(&secret, &service).await,
         };
         (
             "a deleted token",
-            self.must_be_refused("no_issue_after_delete", &format!("the deleted token of {service}"), answer),
+            self.must_be_refused("no_issue_after_delete", &format!("the deleted token of {service}"), response),
         )
     }
 
-    async fn ask(&mut self, secret: &str, method: &str, path: &str) -> Result<ApiResponse, RequestFailure> {
+    async fn send_with_token(&mut self, secret: &str, method: &str, path: &str) -> Result<ApiResponse, RequestFailure> {
         self.worker.client.set_token(Some(secret.to_owned()));
         let body = (method == "PUT").then(|| json!({"Name": "attack", "Rules": ""}));
         let host = self.worker.any_server();
-        self.worker.client.call(&host, ApiRequest { method, path, body, within: ANSWER_WITHIN }).await
+        self.worker.client.call(&host, ApiRequest { method, path, body, within: RESPONSE_TIMEOUT }).await
     }
 
     async fn sign(&mut self, secret: &str, service: &str) -> Result<ApiResponse, RequestFailure> {
         self.worker.client.set_token(Some(secret.to_owned()));
         let identity = identity(&self.worker, service);
         let csr = build_csr(&*self.new_key(), &RequestedName::Leaf(&identity));
-        let csr = csr.expect("a request of a known identity is built");
+        let csr = csr.expect("a CSR can be built for a valid identity");
         let body = Some(json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr)}));
         let host = self.worker.any_server();
-        let call = ApiRequest { method: "PUT", path: "/v1/carrack/sign", body, within: ANSWER_WITHIN };
+        let call = ApiRequest { method: "PUT", path: "/v1/carrack/sign", body, within: RESPONSE_TIMEOUT };
         self.worker.client.call(&host, call).await
     }
 
-    /// What came of it, for the trace; that it succeeded is a violation.
-    fn must_be_refused(&self, invariant: &str, what: &str, answer: Result<ApiResponse, RequestFailure>) -> String {
-        match answer {
-            Ok(answer) if answer.is_success() => {
-                self.worker.shared.violate(invariant, format!("{what} is good for something: {}", answer.text()));
-                answer.status.to_string()
+    /// Reports a violation of `invariant` if the request succeeded. Returns the outcome as text for the trace.
+    fn must_be_refused(&self, invariant: &str, what: &str, response: Result<ApiResponse, RequestFailure>) -> String {
+        match response {
+            Ok(response) if response.is_success() => {
+                self.worker.shared.violate(invariant, format!("a server accepted {what}: {}", response.text()));
+                response.status.to_string()
             }
-            Ok(answer) => answer.status.to_string(),
+            Ok(response) => response.status.to_string(),
             Err(lost) => lost.to_string(),
         }
     }

@@ -6,7 +6,7 @@ use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{ANSWER_WITHIN, Worker, client_host};
+use super::{RESPONSE_TIMEOUT, Worker, client_host};
 use crate::{
     client::{ApiRequest, ApiResponse},
     coverage::CoveragePoint,
@@ -15,16 +15,16 @@ use crate::{
     world::{PRIMARY, datacenter_name},
 };
 
-/// The key that this workload changes: higher than what the simulator's clients reach.
+/// The key that this workload changes. Its values are higher than the concurrency that the simulated clients reach.
 const KEY: &str = "CSRMaxConcurrent";
 const NAME: &str = "no_lost_write";
 
 /// This workload's last confirmed write, and its writes with unknown outcomes.
 #[derive(Default)]
 struct ConfigWrites {
-    /// What it has read last or written since.
+    /// The value that this workload last read or successfully wrote.
     last: Option<u64>,
-    /// Writes of unknown outcome: the index that each is compared with, and its value.
+    /// The compare-and-set index and the value of each write with an unknown outcome.
     pending: Vec<(u64, u64)>,
 }
 
@@ -34,17 +34,20 @@ pub(super) async fn run(mut worker: Worker) {
     if worker.host != client_host(0) || worker.shared.scenario.plan.iter().any(is_forced) {
         return;
     }
-    // Every datacenter has the primary's: with its name both reads and writes are answered there.
+    // All datacenters share the primary's configuration. `?dc=` sends both reads and writes to the primary.
     let path = format!("/v1/connect/ca/configuration?dc={}", datacenter_name(PRIMARY));
     let mut written = ConfigWrites::default();
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         let before = worker.shared.book().configured.clone();
         let Some(mut configuration) = read(&mut worker, &path).await else { continue };
         let after = worker.shared.book().configured.clone();
         if before.changes == after.changes {
             for (key, value) in after.known() {
                 if configuration["Config"][key] != *value {
-                    let text = format!("the operator set {key} to {value}, and it is {}", configuration["Config"][key]);
+                    let text = format!(
+                        "the operator set {key} to {value}, but a read returned {}",
+                        configuration["Config"][key]
+                    );
                     worker.shared.violate(NAME, text);
                 }
             }
@@ -55,41 +58,43 @@ pub(super) async fn run(mut worker: Worker) {
             worker.shared.violate(NAME, text);
         }
         sleep(worker.shared.scenario.think * worker.random.random_range(0..4)).await;
-        let wanted = 1000 + worker.random.random_range(0..100_u64);
-        configuration["Config"][KEY] = json!(wanted);
+        let new_value = 1000 + worker.random.random_range(0..100_u64);
+        configuration["Config"][KEY] = json!(new_value);
         let host = worker.any_server();
-        let call = ApiRequest { method: "PUT", path: &path, body: Some(configuration), within: ANSWER_WITHIN };
-        let answered = worker.client.call(&host, call).await;
-        worker.shared.count_operation("configure", answered.as_ref().is_ok_and(ApiResponse::is_success));
-        match answered {
-            // A write that changes nothing leaves the index as it is, so those of unknown outcome may still come.
-            Ok(answer) if answer.is_success() && wanted == found => {}
-            Ok(answer) if answer.is_success() => written = ConfigWrites { last: Some(wanted), pending: Vec::new() },
-            // A write whose rotation was taken back leaves what else it changed.
-            Ok(answer) if answer.status == 409 && !says(&answer, "was rolled back") => {
+        let call = ApiRequest { method: "PUT", path: &path, body: Some(configuration), within: RESPONSE_TIMEOUT };
+        let outcome = worker.client.call(&host, call).await;
+        worker.shared.count_operation("configure", outcome.as_ref().is_ok_and(ApiResponse::is_success));
+        match outcome {
+            // A no-op write leaves the index unchanged, so pending writes may still commit.
+            Ok(response) if response.is_success() && new_value == found => {}
+            Ok(response) if response.is_success() => {
+                written = ConfigWrites { last: Some(new_value), pending: Vec::new() }
+            }
+            // If a write's rotation was rolled back, its other changes remain in effect, so that 409 counts as pending.
+            Ok(response) if response.status == 409 && !body_contains(&response, "was rolled back") => {
                 worker.shared.mark(CoveragePoint::ConfigurationContended);
             }
-            _ => written.pending.push((index, wanted)),
+            _ => written.pending.push((index, new_value)),
         }
-        worker.shared.note(&worker.host, Kind::Client, format!("{KEY} was {found}, and {wanted} was written"));
+        worker.shared.note(&worker.host, Kind::Client, format!("tried to change {KEY} from {found} to {new_value}"));
     }
 }
 
-fn says(answer: &ApiResponse, text: &str) -> bool {
-    String::from_utf8_lossy(&answer.body).contains(text)
+fn body_contains(response: &ApiResponse, text: &str) -> bool {
+    String::from_utf8_lossy(&response.body).contains(text)
 }
 
 impl ConfigWrites {
-    /// Compares what was read with what was written, and forgets the writes that cannot come any more.
+    /// Checks a read against the earlier writes, and discards the pending writes that can no longer commit.
     fn check(&mut self, index: u64, found: u64) -> Result<(), String> {
         let is_pending = self.pending.iter().any(|(_, value)| *value == found);
         let result = match self.last {
             Some(last) if last != found && !is_pending => {
-                Err(format!("{KEY} was set to {last} by its only writer, and is {found} at {index}"))
+                Err(format!("the only writer of {KEY} set it to {last}, but it is {found} at index {index}"))
             }
             _ => Ok(()),
         };
-        // One that is compared with an older index bounces.
+        // A compare-and-set with an older index will be rejected.
         self.pending.retain(|(expected, _)| *expected == index);
         self.last = Some(found);
         result
@@ -98,7 +103,7 @@ impl ConfigWrites {
 
 async fn read(worker: &mut Worker, path: &str) -> Option<Value> {
     let host = worker.any_server();
-    let call = ApiRequest { method: "GET", path, body: None, within: ANSWER_WITHIN };
-    let answer = worker.client.call(&host, call).await.ok()?;
-    answer.is_success().then(|| answer.json())
+    let call = ApiRequest { method: "GET", path, body: None, within: RESPONSE_TIMEOUT };
+    let response = worker.client.call(&host, call).await.ok()?;
+    response.is_success().then(|| response.json())
 }

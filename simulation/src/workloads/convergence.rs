@@ -21,64 +21,71 @@ use carrack_authority::{
 
 use crate::world::{PRIMARY, datacenter_name, shared::RunContext};
 
-/// Which secondaries have not received every table of the primary, and what differs.
+/// Returns a description of the first difference for each secondary that has not converged with the primary.
 pub(super) fn not_converged(shared: &RunContext) -> Vec<String> {
     let state = |datacenter| {
         let running =
             shared.servers_of(datacenter).filter(|server| server.is_core()).find_map(|server| server.context());
         running.map(|context| context.replica.state().state.clone())
     };
-    let Some(primary) = state(PRIMARY) else { return vec!["the primary does not run".into()] };
-    let lacks = |secondary| match state(secondary) {
-        None => Some("it does not run".into()),
-        Some(secondary) => not_followed(&primary, &secondary),
+    let Some(primary) = state(PRIMARY) else { return vec!["no server of the primary is running".into()] };
+    let difference = |secondary| match state(secondary) {
+        None => Some("no server is running".into()),
+        Some(secondary) => replication_difference(&primary, &secondary),
     };
     let secondaries = (0..shared.scenario.datacenters()).skip(1);
-    secondaries.filter_map(|it| Some(format!("{} differs: {}", datacenter_name(it), lacks(it)?))).collect()
+    secondaries
+        .filter_map(|it| Some(format!("{} differs from the primary: {}", datacenter_name(it), difference(it)?)))
+        .collect()
 }
 
-fn not_followed(primary: &State, secondary: &State) -> Option<String> {
-    let has_told = secondary.own_datacenter().is_some_and(|own| {
-        let known = primary.datacenter(&own.name).map(|known| told(known));
-        known == Some(told(&own)) && primary.servers_of(&own.name) == Some(&secondary.own_servers())
+fn replication_difference(primary: &State, secondary: &State) -> Option<String> {
+    let is_own_record_current = secondary.own_datacenter().is_some_and(|own| {
+        let known = primary.datacenter(&own.name).map(|known| without_local_fields(known));
+        known == Some(without_local_fields(&own)) && primary.servers_of(&own.name) == Some(&secondary.own_servers())
     });
-    if !has_told {
-        return Some("what it has said of itself".into());
+    if !is_own_record_current {
+        return Some("its own datacenter record or server list".into());
     }
-    // One whose upgrade was not finished in time reads less.
-    let reads = secondary.feature_level();
-    Table::ALL.into_iter().find_map(|table| what_differs(primary, secondary, table, reads))
+    // A secondary that has not finished its upgrade receives only the records that its feature level supports.
+    let level = secondary.feature_level();
+    Table::ALL.into_iter().find_map(|table| first_difference(primary, secondary, table, level))
 }
 
-/// A datacenter without the fields that each datacenter sets for itself.
-fn told(datacenter: &Datacenter) -> Datacenter {
+/// Returns a datacenter record with the fields cleared that each datacenter sets locally.
+fn without_local_fields(datacenter: &Datacenter) -> Datacenter {
     let (created, modified) = (Revision(0), Revision(0));
     Datacenter { joined_at: Timestamp::EPOCH, created, modified, ..datacenter.clone() }
 }
 
-/// The number of the last activation that a datacenter has received.
-fn followed_activation(state: &State) -> u64 {
-    state.pending_activation().map_or_else(|| state.roots(Ca::Mesh).activation(), |heard| heard.activation)
+/// Returns the number of the last root activation that a datacenter has replicated.
+fn replicated_activation(state: &State) -> u64 {
+    state.pending_activation().map_or_else(|| state.roots(Ca::Mesh).activation(), |pending| pending.activation)
 }
 
-/// The first difference between a table of the primary and a secondary's copy. Revisions and times of each log do not
-/// count. `reads`: the secondary's feature level. The primary sends it no record above that, so that such records count
-/// on neither side.
-pub(crate) fn what_differs(primary: &State, secondary: &State, table: Table, reads: FeatureLevel) -> Option<String> {
+/// Returns the first difference between a table in the primary and a secondary's replica. Revisions and timestamps that
+/// are local to each log are ignored. `level` is the secondary's feature level. Records that need a higher level are
+/// ignored on both sides, because the primary does not send them.
+pub(crate) fn first_difference(
+    primary: &State,
+    secondary: &State,
+    table: Table,
+    level: FeatureLevel,
+) -> Option<String> {
     let (created, modified) = (Revision(0), Revision(0));
     match table {
         Table::Ca if primary.ca_config().config != secondary.ca_config().config => Some("the configuration".into()),
-        Table::Ca if primary.roots(Ca::Mesh).activation() != followed_activation(secondary) => {
+        Table::Ca if primary.roots(Ca::Mesh).activation() != replicated_activation(secondary) => {
             Some("the number of the last activation".into())
         }
-        Table::Ca if primary.is_halted() != secondary.is_primary_halted() => Some("whether it is halted".into()),
+        Table::Ca if primary.is_halted() != secondary.is_primary_halted() => Some("the halt flag".into()),
         Table::Ca => {
             // A secondary that still issues under the previous root has the previous phases.
-            let has_flipped = secondary.pending_activation().is_none();
-            let bare = |root: &Root| {
+            let has_activated = secondary.pending_activation().is_none();
+            let normalize = |root: &Root| {
                 let mut root = Root { created, modified, phase_since: Timestamp::EPOCH, ..root.clone() };
                 root.made.sealed_key = None;
-                if !has_flipped {
+                if !has_activated {
                     (root.phase, root.activation) = (RootPhase::Prepared, 0);
                 }
                 // A secondary may have skipped activations: a root that it never activated has no number there.
@@ -88,55 +95,61 @@ pub(crate) fn what_differs(primary: &State, secondary: &State, table: Table, rea
                 root
             };
             let roots = |state: &State| -> BTreeMap<_, _> {
-                state.roots(Ca::Mesh).bundle().iter().map(|root| (root.made.id, bare(root))).collect()
+                state.roots(Ca::Mesh).bundle().iter().map(|root| (root.made.id, normalize(root))).collect()
             };
-            other_key(&roots(primary), &roots(secondary)).map(|root| format!("root {root}"))
+            first_differing_key(&roots(primary), &roots(secondary)).map(|root| format!("root {root}"))
         }
         Table::Datacenters => {
             let own = secondary.cluster().map(|cluster| cluster.id);
             let others = |state: &State| -> BTreeMap<_, _> {
-                let here = state.own_datacenter().map(|here| (told(&here), Some(state.own_servers())));
-                let all = state.datacenters().map(|other| (told(other), state.servers_of(&other.name).cloned()));
-                // The secondary's own entry reaches the primary by another way.
+                let here = state.own_datacenter().map(|here| (without_local_fields(&here), Some(state.own_servers())));
+                let all = state
+                    .datacenters()
+                    .map(|other| (without_local_fields(other), state.servers_of(&other.name).cloned()));
+                // Skip the secondary's own record, which the secondary reports to the primary instead of replicating
+                // it.
                 let all = all.chain(here).filter(|(other, _)| Some(other.cluster) != own);
                 all.map(|(other, servers)| (other.name.clone(), (other, servers))).collect()
             };
-            other_key(&others(primary), &others(secondary)).map(|name| format!("the datacenter {name}"))
+            first_differing_key(&others(primary), &others(secondary)).map(|name| format!("the datacenter {name}"))
         }
         Table::Policies => {
             let policies = |state: &State| -> BTreeMap<_, _> {
-                let policies = state.acl().policies().filter(|policy| is_readable(&***policy, reads));
+                let policies = state.acl().policies().filter(|policy| is_readable(&***policy, level));
                 policies.map(|policy| (policy.id, Policy { created, modified, ..Policy::clone(policy) })).collect()
             };
             let roles = |state: &State| -> BTreeMap<_, _> {
                 state
                     .acl()
                     .roles()
-                    .filter(|_| reads >= ROLES)
+                    .filter(|_| level >= ROLES)
                     .map(|role| (role.id, acl::Role { created, modified, ..acl::Role::clone(role) }))
                     .collect()
             };
-            let policy = other_key(&policies(primary), &policies(secondary)).map(|policy| format!("policy {policy}"));
+            let policy =
+                first_differing_key(&policies(primary), &policies(secondary)).map(|policy| format!("policy {policy}"));
             let names = |state: &State| -> BTreeMap<_, _> {
-                let named = state.named_services().all().filter(|_| reads >= SERVICE_NAMES);
+                let named = state.named_services().all().filter(|_| level >= SERVICE_NAMES);
                 named
                     .map(|it| (it.service.clone(), ServiceNames { created, modified, ..ServiceNames::clone(it) }))
                     .collect()
             };
             policy
-                .or_else(|| other_key(&roles(primary), &roles(secondary)).map(|role| format!("role {role}")))
-                .or_else(|| other_key(&names(primary), &names(secondary)).map(|of| format!("the DNS names of {of}")))
+                .or_else(|| first_differing_key(&roles(primary), &roles(secondary)).map(|role| format!("role {role}")))
+                .or_else(|| {
+                    first_differing_key(&names(primary), &names(secondary)).map(|of| format!("the DNS names of {of}"))
+                })
         }
         Table::Tokens => {
             let now = primary.now().max(secondary.now());
             let tokens = |state: &State| -> BTreeMap<_, _> {
                 // A local token with the same id hides one of the primary.
                 let tokens = state.acl().tokens().chain(state.shadowed_tokens());
-                let tokens = tokens.filter(|token| is_token_readable(token, reads));
+                let tokens = tokens.filter(|token| is_token_readable(token, level));
                 let tokens = tokens.filter(|token| !token.is_local && token.expires_at.is_none_or(|end| end > now));
                 tokens.map(|token| (token.accessor, Token { created, modified, ..Token::clone(token) })).collect()
             };
-            other_key(&tokens(primary), &tokens(secondary)).map(|token| format!("token {token}"))
+            first_differing_key(&tokens(primary), &tokens(secondary)).map(|token| format!("token {token}"))
         }
         Table::Revocations => {
             let now = primary.now().max(secondary.now());
@@ -145,7 +158,8 @@ pub(crate) fn what_differs(primary: &State, secondary: &State, table: Table, rea
                     state.revocations().all().filter(|it| it.until >= now && !secondary.is_unforwarded(&it.serial));
                 revoked.map(|it| (it.serial, Revocation { created, modified, ..Revocation::clone(it) })).collect()
             };
-            other_key(&revoked(primary), &revoked(secondary)).map(|serial| format!("the revocation of {serial}"))
+            first_differing_key(&revoked(primary), &revoked(secondary))
+                .map(|serial| format!("the revocation of {serial}"))
         }
         Table::RevokedIssuers => {
             // A revocation is deleted when its root is no longer trusted, and roots are replicated in another table.
@@ -159,19 +173,21 @@ pub(crate) fn what_differs(primary: &State, secondary: &State, table: Table, rea
                 let revoked = state.revoked_issuers().all().filter(|it| it.until >= now && !is_leaving(&it.root));
                 revoked.map(|it| (it.issuer, it.clone())).collect()
             };
-            other_key(&revoked(primary), &revoked(secondary)).map(|issuer| format!("the revoked issuer {issuer}"))
+            first_differing_key(&revoked(primary), &revoked(secondary))
+                .map(|issuer| format!("the revoked issuer {issuer}"))
         }
         Table::Intentions => {
             let intentions = |state: &State| -> BTreeMap<_, _> {
-                let intentions = state.intentions().all().filter(|it| is_readable(&***it, reads));
+                let intentions = state.intentions().all().filter(|it| is_readable(&***it, level));
                 intentions.map(|it| (it.key(), Intention { created, modified, ..Intention::clone(it) })).collect()
             };
-            other_key(&intentions(primary), &intentions(secondary)).map(|key| format!("the intention {}", key.0))
+            first_differing_key(&intentions(primary), &intentions(secondary))
+                .map(|key| format!("the intention {}", key.0))
         }
     }
 }
 
-/// The first key with another value, or with none, in one of the two.
-fn other_key<K: Ord + Clone, V: PartialEq>(one: &BTreeMap<K, V>, other: &BTreeMap<K, V>) -> Option<K> {
+/// Returns the first key that has different values in the two maps, or that is missing from one of them.
+fn first_differing_key<K: Ord + Clone, V: PartialEq>(one: &BTreeMap<K, V>, other: &BTreeMap<K, V>) -> Option<K> {
     one.keys().chain(other.keys()).find(|key| one.get(*key) != other.get(*key)).cloned()
 }

@@ -27,7 +27,7 @@ use rustls::{
 
 use crate::crypto::verifiers::provider;
 
-/// The most flights that a handshake takes: TLS 1.3 needs three, a retry of the key share two more.
+/// The limit on flights in a handshake. TLS 1.3 needs three, and a `HelloRetryRequest` adds two.
 const FLIGHTS_MAX: usize = 8;
 
 /// The private key of a leaf certificate. Its `Debug` output contains no key material.
@@ -42,88 +42,88 @@ impl fmt::Debug for LeafKey {
 
 /// The key, certificate chain and trust bundle of one side of a handshake.
 pub(crate) struct HandshakePeer<'a> {
-    /// Its key.
+    /// The private key of the leaf.
     pub(crate) key: &'a LeafKey,
-    /// Its leaf, and what it is served with.
+    /// The leaf, followed by its intermediate certificates.
     pub(crate) chain: Vec<&'a Der>,
-    /// The roots by which it verifies the other.
+    /// The roots with which this side verifies its peer.
     pub(crate) bundle: Arc<[Der]>,
 }
 
 /// A handshake failure: which side aborted, and the reason.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeAbort {
-    /// The opening end.
-    #[error("the client gave up: {0}")]
+    /// The client aborted the handshake.
+    #[error("the client aborted the handshake: {0}")]
     Client(#[source] Error),
-    /// The accepting end.
-    #[error("the server gave up: {0}")]
+    /// The server aborted the handshake.
+    #[error("the server aborted the handshake: {0}")]
     Server(#[source] Error),
-    /// Neither has anything left to say.
-    #[error("it did not end within {FLIGHTS_MAX} flights")]
+    /// The handshake did not complete, and neither side reported an error.
+    #[error("the handshake did not complete within {FLIGHTS_MAX} flights")]
     Stuck,
 }
 
-/// Lets `client` open a connection to `server` at this time.
-pub(crate) fn shake(
+/// Performs an mTLS handshake from `client` to `server`, validating certificates at the time `now`.
+pub(crate) fn perform_handshake(
     client: &HandshakePeer<'_>,
     server: &HandshakePeer<'_>,
     trust_domain: &TrustDomain,
     now: Timestamp,
 ) -> Result<(), HandshakeAbort> {
-    let mut opening = Connection::Client(open(client, trust_domain, now).map_err(HandshakeAbort::Client)?);
-    let mut accepting = Connection::Server(accept(server, trust_domain, now).map_err(HandshakeAbort::Server)?);
+    let mut client_side = Connection::Client(open(client, trust_domain, now).map_err(HandshakeAbort::Client)?);
+    let mut server_side = Connection::Server(accept(server, trust_domain, now).map_err(HandshakeAbort::Server)?);
     for _ in 0..FLIGHTS_MAX {
-        deliver(&mut opening, &mut accepting).map_err(HandshakeAbort::Server)?;
-        deliver(&mut accepting, &mut opening).map_err(HandshakeAbort::Client)?;
-        if ![&opening, &accepting].iter().any(|end| end.is_handshaking() || end.wants_write()) {
+        deliver(&mut client_side, &mut server_side).map_err(HandshakeAbort::Server)?;
+        deliver(&mut server_side, &mut client_side).map_err(HandshakeAbort::Client)?;
+        if ![&client_side, &server_side].iter().any(|peer| peer.is_handshaking() || peer.wants_write()) {
             return Ok(());
         }
     }
     Err(HandshakeAbort::Stuck)
 }
 
-/// Hands over what one end has to say; the error is the other's.
+/// Delivers the pending TLS records of `from` to `to`. An error means that `to` rejected them.
 fn deliver(from: &mut Connection, to: &mut Connection) -> Result<(), Error> {
-    let mut said = Vec::new();
+    let mut records = Vec::new();
     while from.wants_write() {
-        from.write_tls(&mut said).expect("a vector takes every byte");
+        from.write_tls(&mut records).expect("writing to a Vec cannot fail");
     }
-    let mut heard = said.as_slice();
-    while !heard.is_empty() {
-        to.read_tls(&mut heard).expect("a handshake fits the buffer, and a slice has no error");
+    let mut unread = records.as_slice();
+    while !unread.is_empty() {
+        to.read_tls(&mut unread).expect("a handshake fits the buffer, and reading a slice cannot fail");
         to.process_new_packets()?;
     }
     Ok(())
 }
 
-fn open(end: &HandshakePeer<'_>, trust_domain: &TrustDomain, now: Timestamp) -> Result<ClientConnection, Error> {
+fn open(peer: &HandshakePeer<'_>, trust_domain: &TrustDomain, now: Timestamp) -> Result<ClientConnection, Error> {
     let mut config = ClientConfig::builder_with_details(provider(), Arc::new(TlsClock::new(move || now)))
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Verifier::new(end, trust_domain))
-        .with_client_cert_resolver(shown(end));
+        .with_custom_certificate_verifier(Verifier::new(peer, trust_domain))
+        .with_client_cert_resolver(cert_resolver(peer));
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
-    let name = ServerName::try_from("workload.invalid").expect("it is a DNS name");
+    let name = ServerName::try_from("workload.invalid").expect("the literal is a valid DNS name");
     ClientConnection::new(Arc::new(config), name)
 }
 
-fn accept(end: &HandshakePeer<'_>, trust_domain: &TrustDomain, now: Timestamp) -> Result<ServerConnection, Error> {
+fn accept(peer: &HandshakePeer<'_>, trust_domain: &TrustDomain, now: Timestamp) -> Result<ServerConnection, Error> {
     let mut config = ServerConfig::builder_with_details(provider(), Arc::new(TlsClock::new(move || now)))
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(Verifier::new(end, trust_domain))
-        .with_cert_resolver(shown(end));
+        .with_client_cert_verifier(Verifier::new(peer, trust_domain))
+        .with_cert_resolver(cert_resolver(peer));
     config.send_tls13_tickets = 0;
     ServerConnection::new(Arc::new(config))
 }
 
-fn shown(end: &HandshakePeer<'_>) -> Arc<SingleCertAndKey> {
-    Arc::new(certified(end.chain.iter().copied(), end.key))
+fn cert_resolver(peer: &HandshakePeer<'_>) -> Arc<SingleCertAndKey> {
+    Arc::new(certified_key(peer.chain.iter().copied(), peer.key))
 }
 
-/// A chain with its key, as rustls shows it.
-pub(super) fn certified<'a>(chain: impl IntoIterator<Item = &'a Der>, key: &LeafKey) -> SingleCertAndKey {
+/// Converts a chain and its key to a rustls certificate resolver.
+pub(super) fn certified_key<'a>(chain: impl IntoIterator<Item = &'a Der>, key: &LeafKey) -> SingleCertAndKey {
     let chain = chain.into_iter().map(|der| CertificateDer::from(der.as_bytes().to_vec())).collect();
     SingleCertAndKey::from(CertifiedKey::new(chain, Arc::new(key.clone())))
 }
@@ -187,8 +187,8 @@ enum PeerCertificateError {
 }
 
 impl Verifier {
-    fn new(end: &HandshakePeer<'_>, trust_domain: &TrustDomain) -> Arc<Self> {
-        Arc::new(Self { bundle: end.bundle.clone(), trust_domain: trust_domain.clone() })
+    fn new(peer: &HandshakePeer<'_>, trust_domain: &TrustDomain) -> Arc<Self> {
+        Arc::new(Self { bundle: peer.bundle.clone(), trust_domain: trust_domain.clone() })
     }
 
     fn verify(
@@ -201,10 +201,13 @@ impl Verifier {
         let others: Vec<&[u8]> = others.iter().map(|der| der.as_ref()).collect();
         let anchors: Vec<&[u8]> = self.bundle.iter().map(Der::as_bytes).collect();
         let now = Timestamp::from_seconds(now.as_secs());
-        let id = verify_chain(leaf, &others, &anchors, now, usage).map_err(|error| other(error.into()))?;
+        let id = verify_chain(leaf, &others, &anchors, now, usage).map_err(|error| certificate_error(error.into()))?;
         match id.trust_domain == self.trust_domain {
             true => Ok(()),
-            false => Err(other(PeerCertificateError::OtherTrustDomain { id, trust_domain: self.trust_domain.clone() })),
+            false => Err(certificate_error(PeerCertificateError::OtherTrustDomain {
+                id,
+                trust_domain: self.trust_domain.clone(),
+            })),
         }
     }
 
@@ -217,7 +220,7 @@ impl Verifier {
     }
 }
 
-fn other(refused: PeerCertificateError) -> Error {
+fn certificate_error(refused: PeerCertificateError) -> Error {
     Error::InvalidCertificate(rustls::CertificateError::Other(OtherError(Arc::new(refused))))
 }
 

@@ -8,7 +8,7 @@ use carrack_client::error_reason::ErrorReason;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::json;
 
-use super::{ANSWER_WITHIN, Worker, agent::programs::PROGRAMS_MAX};
+use super::{RESPONSE_TIMEOUT, Worker, agent::programs::PROGRAMS_MAX};
 use crate::{
     client::{ApiRequest, ApiResponse, RequestFailure},
     invariants::observations::{ClientEvent, Observation},
@@ -19,9 +19,9 @@ use crate::{
 /// A source service and a destination service.
 type Pair = (String, String);
 
-/// The pairs that questions are about most.
+/// How many recently written pairs are kept. The authorization workload queries these pairs most often.
 const WRITTEN_PAIRS_MAX: usize = 8;
-/// The leaves that one client revokes: the others are to be used.
+/// The maximum number of leaves that one client revokes, so that most leaves stay usable.
 const REVOKED_MAX: usize = 3;
 const ANY: &str = "*";
 
@@ -29,23 +29,22 @@ pub(super) async fn write(mut worker: Worker) {
     let own = own_pairs(&worker);
     let mut writer = Writer::default();
     worker.client.set_token(worker.shared.operator_token());
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         match worker.random.random_range(0..20) {
             0 => revoke(&mut worker, &mut writer).await,
             1..=3 => writer.read(&mut worker, &own).await,
-            _ => writer.flip(&mut worker, &own).await,
+            _ => writer.write_random(&mut worker, &own).await,
         }
     }
 }
 
-/// The pairs that this client alone writes. Those with `*` are few: they are about everybody.
+/// Returns the pairs that only this client writes. Few pairs have a wildcard, because those affect every service.
 fn own_pairs(worker: &Worker) -> Vec<Pair> {
     let clients = worker.shared.scenario.clients;
     let own = (0..clients).find(|number| super::client_host(*number) == worker.host).unwrap_or(0);
-    // Where programs talk through proxies, their services are written about alone, so that open connections live to see
-    // it.
-    let most = if worker.shared.scenario.has_programs() { PROGRAMS_MAX } else { usize::MAX };
-    let services: Vec<String> = worker.shared.book().service_tokens.keys().take(most).cloned().collect();
+    // In runs with proxies, write intentions only for the proxied services, so that changes hit open connections.
+    let services_max = if worker.shared.scenario.has_programs() { PROGRAMS_MAX } else { usize::MAX };
+    let services: Vec<String> = worker.shared.book().service_tokens.keys().take(services_max).cloned().collect();
     let named = services.iter().flat_map(|from| services.iter().map(move |to| (from.clone(), to.clone())));
     let mut pairs: Vec<Pair> = named.collect();
     pairs.extend(services.first().map(|service| (ANY.to_owned(), service.clone())));
@@ -67,8 +66,8 @@ struct Writer {
 }
 
 impl Writer {
-    /// Allows, denies, or takes the intention away.
-    async fn flip(&mut self, worker: &mut Worker, own: &[Pair]) {
+    /// Sets the intention of a random pair to allow or deny, or deletes it.
+    async fn write_random(&mut self, worker: &mut Worker, own: &[Pair]) {
         let Some(pair) = own.choose(&mut worker.random).cloned() else { return };
         self.number += 1;
         let (host, description) = (worker.any_server(), format!("flip {} of {}", self.number, worker.host));
@@ -78,17 +77,17 @@ impl Writer {
             "" => ("DELETE", None),
             action => ("PUT", Some(json!({"Action": action, "Description": description}))),
         };
-        let call = ApiRequest { method, path: &path, body, within: ANSWER_WITHIN };
-        let answer = worker.client.call(&host, call).await;
+        let call = ApiRequest { method, path: &path, body, within: RESPONSE_TIMEOUT };
+        let response = worker.client.call(&host, call).await;
         let written = (!action.is_empty()).then_some(description);
-        let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
+        let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
         worker.shared.count_operation("write an intention", is_done);
         let what = format!("{} to {}: {}", pair.0, pair.1, if action.is_empty() { "deleted" } else { action });
-        note(worker, &what, &answer);
+        note(worker, &what, &response);
         let possible =
             self.possible.entry(pair.clone()).or_insert_with(|| PossibleDescriptions(BTreeSet::from([None])));
-        match &answer {
-            Ok(answer) if answer.is_success() => {
+        match &response {
+            Ok(response) if response.is_success() => {
                 possible.set(written);
                 let mut book = worker.shared.book();
                 if pair.0 != ANY && pair.1 != ANY {
@@ -98,30 +97,30 @@ impl Writer {
                     book.written_pairs.pop_front();
                 }
             }
-            Ok(answer) if answer.status < 500 && answer.status != 409 => {}
+            Ok(response) if response.status < 500 && response.status != 409 => {}
             Err(RequestFailure::NotSent(_)) => {}
             Ok(_) | Err(RequestFailure::NoAnswer(_)) => possible.may_become(written),
         }
     }
 
-    /// Reads one of the pairs where it is written.
+    /// Reads the intention of a random pair consistently from the primary, and checks it against this client's writes.
     async fn read(&mut self, worker: &mut Worker, own: &[Pair]) {
         let Some(pair) = own.choose(&mut worker.random).cloned() else { return };
         let host = worker.any_server();
         let path = format!("{}&consistent&dc={}", path(&pair), datacenter_name(PRIMARY));
-        let call = ApiRequest { method: "GET", path: &path, body: None, within: ANSWER_WITHIN };
-        let Ok(answer) = worker.client.call(&host, call).await else { return };
-        worker.shared.count_operation("read an intention", answer.is_success() || answer.status == 404);
-        let found = match answer.status {
-            200 => answer.json()["Description"].as_str().map(str::to_owned),
-            404 if answer.reason == Some(ErrorReason::IntentionNotFound) => None,
+        let call = ApiRequest { method: "GET", path: &path, body: None, within: RESPONSE_TIMEOUT };
+        let Ok(response) = worker.client.call(&host, call).await else { return };
+        worker.shared.count_operation("read an intention", response.is_success() || response.status == 404);
+        let found = match response.status {
+            200 => response.json()["Description"].as_str().map(str::to_owned),
+            404 if response.reason == Some(ErrorReason::IntentionNotFound) => None,
             _ => return,
         };
         let possible =
             self.possible.entry(pair.clone()).or_insert_with(|| PossibleDescriptions(BTreeSet::from([None])));
         if !possible.0.contains(&found) {
             let text = format!(
-                "the intention of {} to {} is {found:?} by a consistent read on {host}, it may be one of {:?}",
+                "a consistent read of the intention {} to {} on {host} returned {found:?}; expected one of {:?}",
                 pair.0, pair.1, possible.0
             );
             worker.shared.violate("no_lost_write", text);
@@ -130,7 +129,8 @@ impl Writer {
 }
 
 impl PossibleDescriptions {
-    /// It was written for certain. What is unknown may still come.
+    /// Records an acknowledged write. Earlier writes with an unknown outcome stay possible, because they may commit
+    /// later.
     fn set(&mut self, row: Option<String>) {
         let certain = self.0.len() == 1;
         if certain {
@@ -148,42 +148,42 @@ fn path((source, destination): &Pair) -> String {
     format!("/v1/connect/intentions/exact?source={source}&destination={destination}")
 }
 
-/// Revokes a leaf that somebody holds, in the primary.
+/// Revokes a random leaf that a client holds.
 async fn revoke(worker: &mut Worker, writer: &mut Writer) {
     if writer.revoked >= REVOKED_MAX {
         return;
     }
     let held: Vec<_> = worker.shared.book().newest.values().copied().collect();
     let Some(serial) = held.choose(&mut worker.random).copied() else { return };
-    let ends = worker.shared.book().leaves.get(&serial).map(|leaf| leaf.not_after);
-    let Some(ends) = ends else { return };
-    let (host, ends): (String, Timestamp) = (worker.any_server(), ends);
-    let body = json!({"SerialNumber": serial.to_string(), "NotAfter": ends.to_string(), "Reason": "a test"});
+    let not_after = worker.shared.book().leaves.get(&serial).map(|leaf| leaf.not_after);
+    let Some(not_after) = not_after else { return };
+    let (host, not_after): (String, Timestamp) = (worker.any_server(), not_after);
+    let body = json!({"SerialNumber": serial.to_string(), "NotAfter": not_after.to_string(), "Reason": "a test"});
     let path = "/v1/carrack/revocation";
-    let call = ApiRequest { method: "PUT", path, body: Some(body), within: ANSWER_WITHIN };
-    let answer = worker.client.call(&host, call).await;
-    let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
+    let call = ApiRequest { method: "PUT", path, body: Some(body), within: RESPONSE_TIMEOUT };
+    let response = worker.client.call(&host, call).await;
+    let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
     worker.shared.count_operation("revoke a leaf", is_done);
-    note(worker, &format!("the leaf {serial} is revoked"), &answer);
+    note(worker, &format!("revoke the leaf {serial}"), &response);
     writer.revoked += usize::from(is_done);
 }
 
-fn note(worker: &Worker, what: &str, answer: &Result<ApiResponse, RequestFailure>) {
-    let (detail, text) = match answer {
-        Ok(answer) if answer.is_success() => (EventDetail::None, "done".into()),
-        Ok(answer) => (EventDetail::Failed, format!("{} {}", answer.status, answer.text())),
+fn note(worker: &Worker, what: &str, response: &Result<ApiResponse, RequestFailure>) {
+    let (detail, text) = match response {
+        Ok(response) if response.is_success() => (EventDetail::None, "done".into()),
+        Ok(response) => (EventDetail::Failed, format!("{} {}", response.status, response.text())),
         Err(lost) => (EventDetail::Failed, lost.to_string()),
     };
     worker.shared.note_detail(&worker.host, Kind::Client, detail, format!("{what}: {text}"));
 }
 
-/// A watcher of a destination on one server after the other: its index never goes back, and it is woken by its own
-/// destination alone.
+/// Watches a destination's intentions with blocking queries on random servers. A server's index must never decrease,
+/// and only a change to that destination may wake the query.
 pub(super) async fn watch(mut worker: Worker) {
     worker.client.set_token(worker.shared.operator_token());
     let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();
     let mut newest: BTreeMap<(String, u32, String), u64> = BTreeMap::new();
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         let Some(destination) = services.choose(&mut worker.random).cloned() else { return };
         let host = worker.any_server();
         for _ in 0..worker.random.random_range(2..6) {
@@ -192,17 +192,17 @@ pub(super) async fn watch(mut worker: Worker) {
             let after = *known;
             let path =
                 format!("/v1/connect/intentions/match?by=destination&name={destination}&index={after}&wait=2s&stale");
-            let call = ApiRequest { method: "GET", path: &path, body: None, within: ANSWER_WITHIN };
-            let answer = worker.client.call(&host, call).await;
-            let is_success = answer.as_ref().is_ok_and(ApiResponse::is_success);
+            let call = ApiRequest { method: "GET", path: &path, body: None, within: RESPONSE_TIMEOUT };
+            let response = worker.client.call(&host, call).await;
+            let is_success = response.as_ref().is_ok_and(ApiResponse::is_success);
             worker.shared.count_operation("watch intentions", is_success);
-            let Some(answer) = answer.ok().filter(|_| is_success) else { break };
-            let index = answer.index.unwrap_or(0);
+            let Some(response) = response.ok().filter(|_| is_success) else { break };
+            let index = response.index.unwrap_or(0);
             if starts != worker.shared.servers[&host].starts() {
                 break;
             }
             if index < after {
-                let text = format!("{host} answered index {index} for the intentions of {destination} after {after}");
+                let text = format!("{host} returned index {index} after {after} for the intentions of {destination}");
                 worker.shared.violate("watch_monotone", text);
             }
             *known = index;

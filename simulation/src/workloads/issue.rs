@@ -14,7 +14,7 @@ use carrack_base::keys::secret::KeyFactory;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::json;
 
-use super::{ANSWER_WITHIN, Leaf, Worker, handshake::LeafKey};
+use super::{Leaf, RESPONSE_TIMEOUT, Worker, handshake::LeafKey};
 use crate::{
     client::{ApiRequest, ApiResponse, RequestFailure},
     coverage::CoveragePoint,
@@ -30,8 +30,8 @@ use crate::{
     },
 };
 
-/// How many of a hundred requests are such as must never be signed.
-const BAD_IN_100: u32 = 8;
+/// The percentage of requests that are invalid and must never be signed.
+const INVALID_PERCENT: u32 = 8;
 
 pub(super) async fn run(mut worker: Worker) {
     let keys = SeededKeyFactory::new(
@@ -40,13 +40,13 @@ pub(super) async fn run(mut worker: Worker) {
         KeyRegistry::default(),
     );
     let mut holder = ClientKeys { keys, signers: BTreeMap::new() };
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();
         let Some(service) = services.choose(&mut worker.random).cloned() else { continue };
-        if worker.random.random_ratio(BAD_IN_100, 100) {
-            holder.ask_badly(&mut worker, &service).await;
+        if worker.random.random_ratio(INVALID_PERCENT, 100) {
+            holder.send_invalid_csr(&mut worker, &service).await;
         } else {
-            holder.ask(&mut worker, &service).await;
+            holder.request_leaf(&mut worker, &service).await;
         }
     }
 }
@@ -59,63 +59,64 @@ struct ClientKeys {
 
 impl ClientKeys {
     fn signer(&mut self, service: &str, kind: KeyKind) -> Arc<dyn Signer> {
-        let make = || {
-            let key = self.keys.generate(kind).expect("the seeded key maker makes every kind");
-            self.keys.signer(&key).expect("a key that was just made can sign")
+        let generate = || {
+            let key = self.keys.generate(kind).expect("the seeded key factory supports every key type");
+            self.keys.signer(&key).expect("a newly generated key can sign")
         };
-        self.signers.entry(service.to_owned()).or_insert_with(make).clone()
+        self.signers.entry(service.to_owned()).or_insert_with(generate).clone()
     }
 
-    async fn ask(&mut self, worker: &mut Worker, service: &str) {
+    async fn request_leaf(&mut self, worker: &mut Worker, service: &str) {
         if worker.random.random_ratio(1, 10) {
             self.signers.remove(service);
         }
-        let kind =
-            *[KeyKind::EcP256, KeyKind::EcP256, KeyKind::Ed25519].choose(&mut worker.random).expect("it is not empty");
+        let kind = *[KeyKind::EcP256, KeyKind::EcP256, KeyKind::Ed25519]
+            .choose(&mut worker.random)
+            .expect("the array is not empty");
         let signer = self.signer(service, kind);
-        let asked = PendingLeafRequest::new(&worker.shared, worker.datacenter, service, signer);
-        let answer = sign(worker, service, &asked.csr()).await;
+        let pending = PendingLeafRequest::new(&worker.shared, worker.datacenter, service, signer);
+        let response = sign(worker, service, &pending.csr()).await;
         let what = format!("leaf of {service}");
-        match answer {
-            // The world slept while the answer was on its way: it may have come too late to be of use.
-            Ok(_) if asked.is_overslept(&worker.shared) => {}
-            Ok(answer) if answer.is_success() => {
-                let Some((serial, leaf)) = asked.receive(&worker.shared, &worker.host, &answer) else { return };
-                worker.shared.note(&worker.host, Kind::Issued, format!("{what}: {serial} until {}", leaf.not_after));
+        match response {
+            // The simulation skipped time while the response was in flight, so the leaf may have expired.
+            Ok(_) if pending.spans_time_skip(&worker.shared) => {}
+            Ok(response) if response.is_success() => {
+                let Some((serial, leaf)) = pending.receive(&worker.shared, &worker.host, &response) else { return };
+                worker.shared.note(&worker.host, Kind::Issued, format!("{what}: {serial}, expires {}", leaf.not_after));
                 worker.shared.book().receive(serial, leaf);
                 worker.shared.count_operation("issue", true);
             }
-            Ok(answer) => {
-                if answer.status == 429 {
+            Ok(response) => {
+                if response.status == 429 {
                     worker.shared.mark(CoveragePoint::RateLimited);
                 }
-                failed(worker, format!("{what}: {} {}", answer.status, answer.text()));
+                trace_failure(worker, format!("{what}: {} {}", response.status, response.text()));
                 worker.shared.count_operation("issue", false);
             }
             Err(lost) => {
                 worker.shared.mark(CoveragePoint::OutcomeUnknown);
-                failed(worker, format!("{what}: {lost}"));
+                trace_failure(worker, format!("{what}: {lost}"));
                 worker.shared.count_operation("issue", false);
             }
         }
     }
 
-    /// Asks for what must be refused; that it is signed is a violation.
-    async fn ask_badly(&mut self, worker: &mut Worker, service: &str) {
+    /// Sends an invalid CSR. Reports a violation if a server signs it.
+    async fn send_invalid_csr(&mut self, worker: &mut Worker, service: &str) {
         let signer = self.signer(service, KeyKind::EcP256);
         let number = worker.random.random_range(0..bad::KINDS);
         let (what, csr) = bad::request(number, &*signer, worker.shared.scenario.identities, &identity(worker, service));
-        let answer = sign(worker, service, &csr).await;
-        match &answer {
-            Ok(answer) if answer.is_success() => {
+        let response = sign(worker, service, &csr).await;
+        match &response {
+            Ok(response) if response.is_success() => {
                 worker
                     .shared
-                    .violate("exactly_one_identity", format!("a leaf was signed for {what}: {}", answer.text()));
+                    .violate("exactly_one_identity", format!("a leaf was signed for {what}: {}", response.text()));
             }
-            Ok(answer) if answer.status < 500 => worker.shared.mark(CoveragePoint::BadCsrRefused),
+            Ok(response) if response.status < 500 => worker.shared.mark(CoveragePoint::BadCsrRefused),
             _ => {}
         }
-        let text = answer.map_or_else(|lost| lost.to_string(), |answer| answer.status.to_string());
+        let text = response.map_or_else(|lost| lost.to_string(), |response| response.status.to_string());
         worker.shared.note(&worker.host, Kind::Client, format!("{what}: {text}"));
         worker.shared.count_operation("bad request", true);
     }
@@ -132,7 +133,7 @@ pub(super) struct PendingLeafRequest {
 }
 
 impl PendingLeafRequest {
-    /// A service of a datacenter asks now, with this key.
+    /// Starts a request for a service's leaf with the given key, and reports the request to the invariants.
     pub(super) fn new(shared: &RunContext, datacenter: usize, service: &str, signer: Arc<dyn Signer>) -> Self {
         let identity = identity_of(shared, datacenter, service);
         shared.saw(Observation::Told(ClientEvent::LeafAsked { identity: identity.to_string() }));
@@ -140,41 +141,41 @@ impl PendingLeafRequest {
         Self { datacenter, signer, identity, at, when, skipped: shared.clock.skipped() }
     }
 
-    /// One of many asks now, each with a key of its own.
-    pub(super) fn one_of_a_herd(shared: &RunContext, datacenter: usize, service: &str, number: u32) -> Self {
+    /// Starts a request with a key that is derived from `number`, so that each request in a burst has its own key.
+    pub(super) fn with_numbered_key(shared: &RunContext, datacenter: usize, service: &str, number: u32) -> Self {
         let keys =
             SeededKeyFactory::new(shared.seed, &ProcessIncarnation::new("herd", number.into()), KeyRegistry::default());
-        let key = keys.generate(KeyKind::Ed25519).expect("the seeded key maker makes every kind");
-        Self::new(shared, datacenter, service, keys.signer(&key).expect("a key that was just made can sign"))
+        let key = keys.generate(KeyKind::Ed25519).expect("the seeded key factory supports every key type");
+        Self::new(shared, datacenter, service, keys.signer(&key).expect("a newly generated key can sign"))
     }
 
-    /// The request.
+    /// Builds the CSR for this request.
     pub(super) fn csr(&self) -> Der {
-        build_csr(&*self.signer, &RequestedName::Leaf(&self.identity)).expect("a request of a known identity is built")
+        build_csr(&*self.signer, &RequestedName::Leaf(&self.identity)).expect("a CSR can be built for a valid identity")
     }
 
-    /// Whether the world has slept since.
-    pub(super) fn is_overslept(&self, shared: &RunContext) -> bool {
+    /// Returns whether the simulation has skipped time since this request started.
+    pub(super) fn spans_time_skip(&self, shared: &RunContext) -> bool {
         shared.clock.skipped() != self.skipped
     }
 
-    /// Examines the leaf of a good answer, and tells of it.
-    pub(super) fn receive(&self, shared: &RunContext, holder: &str, answer: &ApiResponse) -> Option<(Serial, Leaf)> {
-        let Some(leaf) = read_answer(answer, holder, &self.signer) else {
-            let text = format!("the answer to {} cannot be read: {}", self.identity, answer.text());
+    /// Validates the leaf in a successful response, and reports it to the invariants.
+    pub(super) fn receive(&self, shared: &RunContext, holder: &str, response: &ApiResponse) -> Option<(Serial, Leaf)> {
+        let Some(leaf) = parse_leaf(response, holder, &self.signer) else {
+            let text = format!("cannot parse the signing response for {}: {}", self.identity, response.text());
             shared.violate("served_chain_minimal", text);
             return None;
         };
         let serial = CertificateFacts::read(leaf.certificate.as_bytes()).map(|facts| facts.serial);
-        received::examine(shared, &leaf, &self.identity, self.signer.public_key(), answer, self.when);
+        received::examine(shared, &leaf, &self.identity, self.signer.public_key(), response, self.when);
         let (identity, certificate) = (self.identity.to_string(), leaf.certificate.clone());
         let (datacenter, asked_at) = (self.datacenter, self.at);
         shared.saw(Observation::Told(ClientEvent::LeafReceived { datacenter, identity, certificate, asked_at }));
-        Some((serial.expect("it was read when the answer was"), leaf))
+        Some((serial.expect("parse_leaf has already parsed the certificate"), leaf))
     }
 }
 
-fn failed(worker: &Worker, text: String) {
+fn trace_failure(worker: &Worker, text: String) {
     worker.shared.note_detail(&worker.host, Kind::Client, EventDetail::Failed, text);
 }
 
@@ -183,9 +184,9 @@ pub(super) fn identity(worker: &Worker, service: &str) -> Identity {
 }
 
 pub(super) fn identity_of(shared: &RunContext, datacenter: usize, service: &str) -> Identity {
-    let trust_domain = shared.book().trust_domain.clone().expect("the operator has told it");
-    let datacenter = Name::parse("datacenter", &datacenter_name(datacenter)).expect("it is a name");
-    let service = Name::parse_service("service", service).expect("services of a world have names");
+    let trust_domain = shared.book().trust_domain.clone().expect("the operator has recorded the trust domain");
+    let datacenter = Name::parse("datacenter", &datacenter_name(datacenter)).expect("datacenter names are valid");
+    let service = Name::parse_service("service", service).expect("simulated service names are valid");
     Identity::Spiffe(SpiffeId::service(trust_domain, datacenter, service))
 }
 
@@ -195,12 +196,12 @@ pub(super) async fn sign(worker: &mut Worker, service: &str, csr: &Der) -> Resul
     let host = worker.any_server();
     let body = json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, csr), "Slot": worker.host});
     let is_late = worker.shared.stage() != Stage::Living;
-    let within = if is_late { ANSWER_WITHIN / 2 } else { ANSWER_WITHIN };
+    let within = if is_late { RESPONSE_TIMEOUT / 2 } else { RESPONSE_TIMEOUT };
     worker.client.call(&host, ApiRequest { method: "PUT", path: "/v1/carrack/sign", body: Some(body), within }).await
 }
 
-fn read_answer(answer: &ApiResponse, holder: &str, signer: &Arc<dyn Signer>) -> Option<Leaf> {
-    let json = answer.json();
+fn parse_leaf(response: &ApiResponse, holder: &str, signer: &Arc<dyn Signer>) -> Option<Leaf> {
+    let json = response.json();
     let certificate = pem::decode_one(json["CertPEM"].as_str()?, pem::CERTIFICATE, 1 << 16).ok()?;
     let facts = CertificateFacts::read(certificate.as_bytes()).ok()?;
     let chain_pem = json["ChainPEM"].as_str()?;
@@ -210,7 +211,7 @@ fn read_answer(answer: &ApiResponse, holder: &str, signer: &Arc<dyn Signer>) -> 
     Some(Leaf { identity, holder, key, certificate, chain, not_after: facts.not_after })
 }
 
-/// Requests that must never be signed.
+/// CSRs that must never be signed.
 mod bad;
 
 pub(super) use bad::with_names;

@@ -5,40 +5,40 @@
 use carrack_authority::acl::policy::RULES_BYTES_MAX;
 use serde_json::{Value, json};
 
-use super::{ANSWER_WITHIN, Worker};
+use super::{RESPONSE_TIMEOUT, Worker};
 use crate::{
     client::{ApiRequest, ApiResponse},
     trace::Kind,
 };
 
-/// What an envelope holds in these worlds: the largest command, and little more. To fill a real one would take a seed
-/// minutes.
+/// The envelope size in runs with large records: slightly more than the largest command. Filling a production-size
+/// envelope would take minutes per seed.
 pub(crate) const ENVELOPE_BYTES: usize = 576 << 10;
-/// So many of the largest policies are more than an envelope.
+/// The number of maximum-size policies that overflows one envelope.
 const POLICIES: usize = ENVELOPE_BYTES / RULES_BYTES_MAX + 1;
-/// A request without an answer may have been done.
+/// Limits retries, because a request that gets no response may still have created its record.
 const ATTEMPTS_MAX: usize = 3 * POLICIES;
 
 pub(super) async fn run(mut worker: Worker) {
     let mut written = 0;
     for attempt in 0..ATTEMPTS_MAX {
         let Some((path, body)) = record(written, &format!("large-{attempt}")) else { return };
-        if !worker.goes_on().await {
+        if !worker.should_continue().await {
             return;
         }
         worker.client.set_token(worker.shared.operator_token());
         let (host, call) =
-            (worker.any_server(), ApiRequest { method: "PUT", path, body: Some(body), within: ANSWER_WITHIN });
-        let answer = worker.client.call(&host, call).await;
-        let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
+            (worker.any_server(), ApiRequest { method: "PUT", path, body: Some(body), within: RESPONSE_TIMEOUT });
+        let response = worker.client.call(&host, call).await;
+        let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
         written += usize::from(is_done);
         worker.shared.count_operation("large record", is_done);
-        let text = answer.map_or_else(|lost| lost.to_string(), |answer| answer.status.to_string());
+        let text = response.map_or_else(|lost| lost.to_string(), |response| response.status.to_string());
         worker.shared.note(&worker.host, Kind::Client, format!("a large record for {path}: {text}"));
     }
 }
 
-/// Where the record of this number goes, and what it is. `None`: there are enough.
+/// Returns the API path and body of the record with this number, or `None` once all records are written.
 fn record(number: usize, name: &str) -> Option<(&'static str, Value)> {
     let identities = || {
         let datacenters: Vec<String> = (0..100).map(|number| format!("{number:d>60}")).collect();

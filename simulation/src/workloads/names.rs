@@ -9,7 +9,7 @@ use rand::{RngExt, seq::IndexedRandom};
 use serde_json::json;
 
 use super::{
-    ANSWER_WITHIN, Worker,
+    RESPONSE_TIMEOUT, Worker,
     issue::{PendingLeafRequest, identity, sign, with_names},
 };
 use crate::{
@@ -19,31 +19,31 @@ use crate::{
     trace::Kind,
 };
 
-/// Few, so that services compete for them.
+/// There are only a few DNS names, so that services compete for them.
 const NAMES: [&str; 3] = ["a.internal", "b.internal", "c.internal"];
 
 pub(super) async fn run(mut worker: Worker) {
-    let start = ProcessIncarnation::new(format!("names of {}", worker.host), 1);
-    let keys = SeededKeyFactory::new(worker.shared.seed, &start, KeyRegistry::default());
+    let incarnation = ProcessIncarnation::new(format!("names of {}", worker.host), 1);
+    let keys = SeededKeyFactory::new(worker.shared.seed, &incarnation, KeyRegistry::default());
     let mut signers: BTreeMap<String, Arc<dyn Signer>> = BTreeMap::new();
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();
         let Some(service) = services.choose(&mut worker.random).cloned() else { continue };
-        let name = *NAMES.choose(&mut worker.random).expect("there are some");
+        let name = *NAMES.choose(&mut worker.random).expect("NAMES is not empty");
         if worker.random.random_ratio(1, 3) {
             change(&mut worker, &service, name).await;
             continue;
         }
-        let make = || {
-            let key = keys.generate(KeyKind::EcP256).expect("the seeded key maker makes every kind");
-            keys.signer(&key).expect("a key that was just made can sign")
+        let generate = || {
+            let key = keys.generate(KeyKind::EcP256).expect("the seeded key factory supports every key type");
+            keys.signer(&key).expect("a newly generated key can sign")
         };
-        let signer = signers.entry(service.clone()).or_insert_with(make).clone();
-        ask(&mut worker, &service, name, signer).await;
+        let signer = signers.entry(service.clone()).or_insert_with(generate).clone();
+        request_leaf(&mut worker, &service, name, signer).await;
     }
 }
 
-/// Gives a name to a service, or takes it away.
+/// Assigns a DNS name to a service, or removes it.
 async fn change(worker: &mut Worker, service: &str, name: &str) {
     worker.client.set_token(worker.shared.operator_token());
     let takes_over = worker.random.random_ratio(1, 4);
@@ -52,29 +52,30 @@ async fn change(worker: &mut Worker, service: &str, name: &str) {
         false => json!({ "Service": service, "Remove": [name] }),
     };
     let (host, path) = (worker.any_server(), "/v1/carrack/service-names");
-    let call = ApiRequest { method: "PUT", path, body: Some(body.clone()), within: ANSWER_WITHIN };
-    let answer = worker.client.call(&host, call).await;
-    let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
-    if answer.as_ref().is_ok_and(|answer| answer.status == 400) {
+    let call = ApiRequest { method: "PUT", path, body: Some(body.clone()), within: RESPONSE_TIMEOUT };
+    let response = worker.client.call(&host, call).await;
+    let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
+    if response.as_ref().is_ok_and(|response| response.status == 400) {
         worker.shared.mark(CoveragePoint::NameRefused);
     }
     worker.shared.count_operation("change DNS names", is_done);
-    let text = answer.map_or_else(|lost| lost.to_string(), |answer| format!("{} {}", answer.status, answer.text()));
+    let text =
+        response.map_or_else(|lost| lost.to_string(), |response| format!("{} {}", response.status, response.text()));
     worker.shared.note(&worker.host, Kind::Client, format!("{body}: {text}"));
 }
 
-/// Asks for a leaf with a name. Whether it may have it, `dns_names_are_own` judges.
-async fn ask(worker: &mut Worker, service: &str, name: &str, signer: Arc<dyn Signer>) {
+/// Requests a leaf with a DNS name. The invariant `dns_names_are_own` checks whether the service owns that name.
+async fn request_leaf(worker: &mut Worker, service: &str, name: &str, signer: Arc<dyn Signer>) {
     let uri = identity(worker, service).to_string();
     let csr = with_names(&*signer, &[uri], &[name], false);
-    let asked = PendingLeafRequest::new(&worker.shared, worker.datacenter, service, signer);
-    let answer = sign(worker, service, &csr).await;
-    let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
+    let pending = PendingLeafRequest::new(&worker.shared, worker.datacenter, service, signer);
+    let response = sign(worker, service, &csr).await;
+    let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
     worker.shared.count_operation("leaf with a DNS name", is_done);
-    if let Ok(answer) = answer
+    if let Ok(response) = response
         && is_done
-        && !asked.is_overslept(&worker.shared)
-        && let Some((serial, leaf)) = asked.receive(&worker.shared, &worker.host, &answer)
+        && !pending.spans_time_skip(&worker.shared)
+        && let Some((serial, leaf)) = pending.receive(&worker.shared, &worker.host, &response)
     {
         worker.shared.book().receive(serial, leaf);
     }

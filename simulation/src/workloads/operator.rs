@@ -20,7 +20,7 @@ use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{ANSWER_WITHIN, LOOK, OPERATOR, any_server, issue::PendingLeafRequest};
+use super::{OPERATOR, POLL_INTERVAL, RESPONSE_TIMEOUT, any_server, issue::PendingLeafRequest};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     coverage::CoveragePoint,
@@ -35,16 +35,16 @@ use crate::{
     },
 };
 
-/// How long the operator tries one thing before he gives it up.
-const JOB_WITHIN: Duration = Duration::from_secs(90);
+/// How long the operator retries a job before abandoning it.
+const JOB_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a server may take to become a voter.
-const JOINED_WITHIN: Duration = Duration::from_secs(60);
-/// How a server refuses what cannot be in the state that it is in: it is not asked again.
-const IS_REFUSED: [u16; 3] = [403, 404, 409];
-/// A leader has asked the others for their clocks within this.
-const RECORDED_WITHIN: Duration = Duration::from_secs(10);
-/// The pause between two tries.
-const PAUSE: Duration = Duration::from_millis(300);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The HTTP statuses with which a server refuses a request in its current state. The operator does not retry these.
+const REFUSAL_STATUSES: [u16; 3] = [403, 404, 409];
+/// The time within which a leader reads the other servers' clocks and records the result.
+const CLOCK_CHECK_DELAY: Duration = Duration::from_secs(10);
+/// The delay between two attempts of a request.
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
     let mut operator = Operator { clients: Vec::new(), random: shared.seed.stream(OPERATOR), shared };
@@ -60,43 +60,43 @@ pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
 
 struct Operator {
     shared: Arc<RunContext>,
-    /// One for each datacenter: it trusts the server CA there.
+    /// One client for each datacenter. Each trusts that datacenter's server CA.
     clients: Vec<Client>,
     random: Stream,
 }
 
 impl Operator {
-    /// Until when he tries a thing that he begins now.
-    fn until_given_up(&self) -> Instant {
-        Instant::now() + JOB_WITHIN * self.shared.scenario.slowness()
+    /// Returns the deadline for a job that starts now.
+    fn job_deadline(&self) -> Instant {
+        Instant::now() + JOB_TIMEOUT * self.shared.scenario.slowness()
     }
 
     async fn form(&mut self) -> turmoil::Result {
-        let first = self.begin(PRIMARY).await?;
-        // He is on another machine, and has read the file on the first server.
+        let first = self.wait_for_first_server(PRIMARY).await?;
+        // The operator is on another host, so it needs the bootstrap secret from the first server's data directory.
         let secret = first.disk.files("root").read(carrack_base::data_directory::BOOTSTRAP_SECRET)?;
         self.clients[PRIMARY].set_bootstrap_secret(secret);
-        let answer = self.clients[PRIMARY].call(&first.host, put("/v1/acl/bootstrap", None)).await?;
+        let response = self.clients[PRIMARY].call(&first.host, put("/v1/acl/bootstrap", None)).await?;
         self.clients[PRIMARY].set_bootstrap_secret(None);
         let secret =
-            answer.json()["SecretID"].as_str().ok_or_else(|| format!("bootstrap: {}", answer.text()))?.to_owned();
+            response.json()["SecretID"].as_str().ok_or_else(|| format!("bootstrap: {}", response.text()))?.to_owned();
         self.shared.saw(Observation::Told(ClientEvent::secret("the operator's token", &secret)));
         self.clients[PRIMARY].set_token(Some(secret.clone()));
         self.shared.set_operator_token(secret);
         self.shared.book().trust_domain = first.context().map(|context| context.identity.trust_domain.clone());
         self.join_others(PRIMARY).await?;
         for number in 0..self.shared.scenario.identities {
-            self.make_service_token(&format!("service-{number}")).await?;
+            self.create_service_token(&format!("service-{number}")).await?;
         }
         for secondary in 1..self.shared.scenario.datacenters() {
             self.attach(secondary).await?;
         }
         for datacenter in 0..self.shared.scenario.datacenters() {
-            while !self.all_issue(datacenter) {
-                sleep(LOOK).await;
+            while !self.can_all_issue(datacenter) {
+                sleep(POLL_INTERVAL).await;
             }
             if !self.shared.scenario.is_scripted() {
-                tokio::task::spawn_local(life::prove(self.shared.clone(), datacenter));
+                tokio::task::spawn_local(life::check(self.shared.clone(), datacenter));
             }
         }
         self.join_agents().await?;
@@ -105,13 +105,13 @@ impl Operator {
         Ok(())
     }
 
-    /// Waits until the first server of a datacenter has begun, and learns its server CA.
-    async fn begin(&mut self, datacenter: usize) -> Result<Arc<Server>, String> {
+    /// Waits until a datacenter's first server has an active root, and creates a client that trusts its server CA.
+    async fn wait_for_first_server(&mut self, datacenter: usize) -> Result<Arc<Server>, String> {
         let first = self.shared.servers_of(datacenter).next().ok_or("a datacenter has no server")?.clone();
         while first.context().is_none_or(|context| context.replica.state().state.roots(Ca::Mesh).active().is_none()) {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
-        let context = first.context().ok_or("the first server has gone while its datacenter forms")?;
+        let context = first.context().ok_or("the first server stopped while its datacenter was forming")?;
         let state = context.replica.state().state.clone();
         let roots = state.roots(Ca::Server).bundle();
         let roots: Vec<_> = roots.iter().map(|root| root.made.certificate.clone()).collect();
@@ -124,16 +124,16 @@ impl Operator {
     /// Creates a secondary with a federation token of the primary.
     async fn attach(&mut self, secondary: usize) -> turmoil::Result {
         let (path, body) = ("/v1/carrack/federation/token", json!({"Datacenter": datacenter_name(secondary)}));
-        let deadline = self.until_given_up();
-        let answer = self.until_done(PRIMARY, deadline, "PUT", path, Some(body)).await?;
-        let token: FederationTokenText = answer.json()["Token"].as_str().unwrap_or_default().parse()?;
+        let deadline = self.job_deadline();
+        let response = self.retry_until_success(PRIMARY, deadline, "PUT", path, Some(body)).await?;
+        let token: FederationTokenText = response.json()["Token"].as_str().unwrap_or_default().parse()?;
         let (what, bytes) = ("a federation token".to_owned(), token.secret.to_vec());
         let text = token.expose_text().to_string();
         self.shared.saw(Observation::Told(ClientEvent::SecretLearnt { what, bytes, text }));
         let first = self.shared.servers_of(secondary).next().ok_or("a datacenter has no server")?.clone();
         first.will_join_primary(token);
         self.shared.order(DriverRequest::Start(first.host.clone()));
-        self.begin(secondary).await?;
+        self.wait_for_first_server(secondary).await?;
         self.join_others(secondary).await?;
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Operator {
         let members = self.shared.scenario.servers_of(datacenter);
         let others: Vec<Arc<Server>> = self.shared.servers_of(datacenter).take(members).skip(1).cloned().collect();
         for server in others.iter().filter(|server| !server.belongs()) {
-            let deadline = self.until_given_up();
+            let deadline = self.job_deadline();
             self.join(server, deadline).await?;
         }
         Ok(())
@@ -152,23 +152,23 @@ impl Operator {
     async fn join_agents(&mut self) -> Result<(), String> {
         for agent in self.shared.agents.values().cloned().collect::<Vec<_>>() {
             let (path, body) = ("/v1/carrack/agent-token", json!({"NodeName": agent.name}));
-            let deadline = self.until_given_up();
-            let answer = self.until_done(agent.datacenter, deadline, "PUT", path, Some(body)).await?;
+            let deadline = self.job_deadline();
+            let response = self.retry_until_success(agent.datacenter, deadline, "PUT", path, Some(body)).await?;
             let token: AgentTokenText =
-                answer.json()["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
+                response.json()["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
             let (what, bytes) = ("an agent token".to_owned(), token.secret.to_vec());
             let text = token.expose_text().to_string();
             self.shared.saw(Observation::Told(ClientEvent::SecretLearnt { what, bytes, text }));
             agent.will_join(token);
             self.shared.order(DriverRequest::Start(agent.host.clone()));
             while agent.knows().is_none() {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 
-    fn all_issue(&self, datacenter: usize) -> bool {
+    fn can_all_issue(&self, datacenter: usize) -> bool {
         let servers = self.shared.members(datacenter);
         servers.iter().all(|server| {
             server.context().is_some_and(|context| {
@@ -180,11 +180,11 @@ impl Operator {
         })
     }
 
-    async fn make_service_token(&mut self, service: &str) -> Result<(), String> {
+    async fn create_service_token(&mut self, service: &str) -> Result<(), String> {
         let body = json!({"Description": service, "ServiceIdentities": [{"ServiceName": service}]});
-        let deadline = self.until_given_up();
-        let answer = self.until_done(PRIMARY, deadline, "PUT", "/v1/acl/token", Some(body)).await?;
-        let secret = answer.json()["SecretID"].as_str().ok_or("a token has no secret")?.to_owned();
+        let deadline = self.job_deadline();
+        let response = self.retry_until_success(PRIMARY, deadline, "PUT", "/v1/acl/token", Some(body)).await?;
+        let secret = response.json()["SecretID"].as_str().ok_or("the response has no SecretID")?.to_owned();
         self.shared.saw(Observation::Told(ClientEvent::secret("a service's token", &secret)));
         self.shared.book().service_tokens.insert(service.to_owned(), secret);
         Ok(())
@@ -192,13 +192,13 @@ impl Operator {
 
     async fn work(&mut self) -> turmoil::Result {
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             while let Some(job) = self.shared.next_job() {
                 let text = format!("{job:?}");
                 let done = self.execute(job).await;
                 let (detail, text) = match &done {
                     Ok(()) => (EventDetail::None, format!("{text}: done")),
-                    Err(reason) => (EventDetail::Failed, format!("{text}: given up: {reason}")),
+                    Err(reason) => (EventDetail::Failed, format!("{text}: abandoned: {reason}")),
                 };
                 self.shared.note_detail(OPERATOR, Kind::Client, detail, text);
                 self.shared.count_operation("operator", done.is_ok());
@@ -208,12 +208,12 @@ impl Operator {
     }
 
     async fn execute(&mut self, job: OperatorJob) -> Result<(), String> {
-        let deadline = self.until_given_up();
+        let deadline = self.job_deadline();
         let (is_late, is_ending) = (self.shared.stage() > Stage::Living, self.shared.stage() > Stage::Alone);
         match job {
-            OperatorJob::Do(..) if is_late => Err("the world is coming to rest".into()),
+            OperatorJob::Do(..) if is_late => Err("the workload stage of the run is over".into()),
             OperatorJob::Rejoin(host) if is_ending && !self.shared.servers[&host].is_core() => {
-                Err("it stays away for ever".into())
+                Err("the server stays down for the rest of the run".into())
             }
             OperatorJob::Do(at, OperatorAction::AddServer) => self.add_server(at, deadline).await,
             OperatorJob::Do(at, OperatorAction::RemoveServer(target)) => self.remove_server(at, target, deadline).await,
@@ -226,24 +226,25 @@ impl Operator {
                 self.limit_rate(at, self.shared.scenario.ca.csr_max_per_second, deadline).await
             }
             OperatorJob::Do(at, OperatorAction::LeafHours(hours)) => {
-                self.set_leaf_life(at, Duration::from_secs(3600) * hours, deadline).await
+                self.set_leaf_ttl(at, Duration::from_secs(3600) * hours, deadline).await
             }
             OperatorJob::Undo(at, OperatorAction::LeafHours(_)) => {
-                self.set_leaf_life(at, self.shared.scenario.ca.leaf_ttl, deadline).await
+                self.set_leaf_ttl(at, self.shared.scenario.ca.leaf_ttl, deadline).await
             }
-            OperatorJob::Do(at, OperatorAction::Herd(size)) => self.herd(at, size).await,
+            OperatorJob::Do(at, OperatorAction::Herd(size)) => self.send_burst(at, size).await,
             OperatorJob::Do(at, OperatorAction::Rotate(key)) => self.rotate(at, key, deadline).await,
             OperatorJob::Do(at, OperatorAction::RotateWithoutBridge(key)) => {
-                self.rotate_without_bridge(at, key, deadline).await
+                self.rotate_without_cross_signing(at, key, deadline).await
             }
             OperatorJob::Do(at, OperatorAction::RotateToOtherProvider(key)) => {
                 self.rotate_to_other_provider(at, key, deadline).await
             }
             OperatorJob::Do(at, OperatorAction::RotateServerCa) => {
                 let path = "/v1/carrack/ca/server-ca-rotation";
-                // It is refused while the clocks may be wrong.
-                let is_good = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
-                self.until_answered(at, deadline, "PUT", path, Some(json!({})), is_good).await.map(drop)
+                // The server refuses this rotation while the clocks may be wrong.
+                let is_acceptable =
+                    |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
+                self.retry_until(at, deadline, "PUT", path, Some(json!({})), is_acceptable).await.map(drop)
             }
             OperatorJob::Do(_, OperatorAction::RevokeServer) => self.revoke_server().await,
             OperatorJob::Do(_, OperatorAction::RespondTo(compromised)) => self.respond_to(compromised).await,
@@ -263,23 +264,25 @@ impl Operator {
 
     async fn add_server(&mut self, datacenter: usize, deadline: Instant) -> Result<(), String> {
         let spare = self.shared.servers_of(datacenter).find(|server| !server.belongs() && !server.is_up()).cloned();
-        let spare = spare.ok_or("no host is free")?;
+        let spare = spare.ok_or("no spare host is available")?;
         if datacenter == PRIMARY && self.random.random_ratio(1, 2) {
-            // A new server must be able to open this key too, which waits for its certificate.
+            // Create a root key that is waiting for its certificate. The new server must be able to unseal that key
+            // too.
             let (path, body) = ("/v1/carrack/ca/root-request", json!({"KeyType": "ec-p256"}));
-            let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
-            self.until_answered(datacenter, deadline, "PUT", path, Some(body), is_decided).await?;
+            let is_decided =
+                |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
+            self.retry_until(datacenter, deadline, "PUT", path, Some(body), is_decided).await?;
         }
         self.join(&spare, deadline).await?;
         self.shared.mark(CoveragePoint::MembersChanged);
         Ok(())
     }
 
-    /// Removes a server where at least three stay that are sound: anything else would be the operator's own outage.
+    /// Removes a server only if at least three healthy ones remain. Otherwise the operator would cause the outage.
     async fn remove_server(&mut self, datacenter: usize, target: FaultTarget, deadline: Instant) -> Result<(), String> {
         let members = self.shared.members(datacenter);
         if members.len() < 4 || members.iter().any(|server| server.is_damaged() || server.is_rejoining()) {
-            return Err("too few sound servers would stay".into());
+            return Err("too few healthy servers would remain".into());
         }
         let number = match target {
             FaultTarget::Leader => 0,
@@ -295,13 +298,13 @@ impl Operator {
     async fn remove(&mut self, server: &Server, deadline: Instant) -> Result<(), String> {
         let path = format!("/v1/carrack/members/{}", server.name);
         loop {
-            let is_good = |answer: &ApiResponse| answer.is_success() || answer.status == 404;
-            let answer = self.until_answered(server.datacenter, deadline, "DELETE", &path, None, is_good).await?;
-            if answer.status != 202 {
+            let is_acceptable = |response: &ApiResponse| response.is_success() || response.status == 404;
+            let response = self.retry_until(server.datacenter, deadline, "DELETE", &path, None, is_acceptable).await?;
+            if response.status != 202 {
                 break;
             }
             if Instant::now() > deadline {
-                return Err(format!("{} is not removed yet", server.host));
+                return Err(format!("timed out waiting for the removal of {}", server.host));
             }
         }
         server.leaves();
@@ -315,26 +318,26 @@ impl Operator {
         Ok(())
     }
 
-    /// Makes a join token and starts the server with it on an empty disk; done when it votes.
+    /// Creates a join token, starts the server with it on an empty disk, and waits until the server is a voter.
     async fn join(&mut self, server: &Arc<Server>, deadline: Instant) -> Result<(), String> {
         let body = json!({"NodeName": server.name});
         let path = "/v1/carrack/join-token";
-        let answer = self.until_done(server.datacenter, deadline, "PUT", path, Some(body)).await?;
+        let response = self.retry_until_success(server.datacenter, deadline, "PUT", path, Some(body)).await?;
         let token: JoinTokenText =
-            answer.json()["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
+            response.json()["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
         let (what, bytes, text) = ("a join token".to_owned(), token.secret.to_vec(), token.expose_text().to_string());
         self.shared.saw(Observation::Told(ClientEvent::SecretLearnt { what, bytes, text }));
         self.shared.order(DriverRequest::Wipe(server.host.clone()));
-        let ends_at = self.shared.log_time(server.datacenter).map(|now| now.plus(TOKEN_TTL_DEFAULT));
-        server.will_join(token.clone(), ends_at);
+        let expires_at = self.shared.log_time(server.datacenter).map(|now| now.plus(TOKEN_TTL_DEFAULT));
+        server.will_join(token.clone(), expires_at);
         self.shared.order(DriverRequest::Start(server.host.clone()));
-        let deadline = Instant::now() + JOINED_WITHIN * self.shared.scenario.slowness();
+        let deadline = Instant::now() + JOIN_TIMEOUT * self.shared.scenario.slowness();
         while !is_voter(&self.shared, server) {
             let is_lost = self.shared.stage() > Stage::Alone && !server.is_core();
             if Instant::now() > deadline || is_lost {
-                return Err(format!("{} does not become a voter", server.host));
+                return Err(format!("{} did not become a voter", server.host));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         if server.datacenter == PRIMARY {
             self.shared.book().used_join_tokens.push(token);
@@ -344,12 +347,12 @@ impl Operator {
 
     async fn transfer(&mut self, datacenter: usize, number: usize, deadline: Instant) -> Result<(), String> {
         let leader = self.shared.oldest_leader(datacenter).and_then(|host| self.shared.servers[&host].context());
-        let leader = leader.ok_or("nobody leads")?;
+        let leader = leader.ok_or("the datacenter has no leader")?;
         let voters: Vec<_> = leader.replica.subscribe().borrow().membership.voters.iter().copied().collect();
-        let to = *voters.get(number % voters.len().max(1)).ok_or("nobody votes")?;
+        let to = *voters.get(number % voters.len().max(1)).ok_or("the datacenter has no voters")?;
         leader
             .replica
-            .transfer_leadership(to, deadline.min(Instant::now() + ANSWER_WITHIN))
+            .transfer_leadership(to, deadline.min(Instant::now() + RESPONSE_TIMEOUT))
             .await
             .map_err(|error| error.to_string())?;
         self.shared.mark(CoveragePoint::LeadershipTransferred);
@@ -368,7 +371,8 @@ impl Operator {
         if !is_halted {
             self.shared.saw(Observation::Told(ClientEvent::ResumeAsked { datacenter }));
         }
-        self.until_done(datacenter, deadline, "PUT", "/v1/carrack/halt", Some(json!({"Halted": is_halted}))).await?;
+        self.retry_until_success(datacenter, deadline, "PUT", "/v1/carrack/halt", Some(json!({"Halted": is_halted})))
+            .await?;
         self.shared.saw(Observation::Told(ClientEvent::HaltAcknowledged { datacenter, is_halted }));
         if is_halted {
             self.shared.mark(CoveragePoint::Halted);
@@ -376,19 +380,21 @@ impl Operator {
         Ok(())
     }
 
-    /// Where nothing is issued until then he must; where leaves are dated by the clocks he may.
+    /// Sets cluster time back if it is ahead of the clocks. This is required if issuance has stopped. If certificates
+    /// are still issued, dated by the clocks, the operator does it half of the time.
     async fn set_time_back(&mut self, datacenter: usize, deadline: Instant) -> Result<(), String> {
-        sleep(RECORDED_WITHIN).await;
+        sleep(CLOCK_CHECK_DELAY).await;
         let path = "/v1/carrack/clock";
-        // While no majority can be asked nobody knows what time it is, and what follows from it comes with the leader's
-        // record.
-        let knows = |answer: &ApiResponse| {
-            let clock = if answer.is_success() { answer.json() } else { return false };
+        // The offset cannot be measured without a majority, and takes effect only once the leader has recorded it. Wait
+        // until the measured and the recorded offset agree on whether cluster time is ahead.
+        let is_offset_recorded = |response: &ApiResponse| {
+            let clock = if response.is_success() { response.json() } else { return false };
             let measured = clock["MeasuredAheadSeconds"].as_u64();
             measured.is_some_and(|measured| (measured == 0) == (clock["AheadSeconds"] == 0))
         };
-        let clock = self.until_answered(datacenter, deadline, "GET", path, None, knows).await?.json();
-        // A secondary says so, too, when the primary's issuers have ended by its log's time as they come, or nearly.
+        let clock = self.retry_until(datacenter, deadline, "GET", path, None, is_offset_recorded).await?.json();
+        // A secondary also needs the reset if, by its cluster time, new issuers from the primary arrive expired or
+        // nearly expired.
         let ahead = Duration::from_secs(clock["AheadSeconds"].as_u64().unwrap_or_default());
         let has_no_issuers = datacenter != PRIMARY && ahead > self.shared.scenario.ca.intermediate_ttl.mul_f64(0.9);
         if ahead.is_zero() || (clock["IsIssuingStopped"] == false && !has_no_issuers && self.random.random_ratio(1, 2))
@@ -396,7 +402,7 @@ impl Operator {
             return Ok(());
         }
         let path = &format!("{path}/set-back");
-        self.until_done(datacenter, deadline, "PUT", path, Some(json!({}))).await?;
+        self.retry_until_success(datacenter, deadline, "PUT", path, Some(json!({}))).await?;
         self.shared.mark(CoveragePoint::TimeSetBack);
         Ok(())
     }
@@ -405,31 +411,31 @@ impl Operator {
         self.configure(datacenter, "CSRMaxPerSecond", json!(rate), deadline).await
     }
 
-    async fn set_leaf_life(&mut self, datacenter: usize, life: Duration, deadline: Instant) -> Result<(), String> {
-        self.configure(datacenter, "LeafCertTTL", json!(format_go_duration(life)), deadline).await
+    async fn set_leaf_ttl(&mut self, datacenter: usize, ttl: Duration, deadline: Instant) -> Result<(), String> {
+        self.configure(datacenter, "LeafCertTTL", json!(format_go_duration(ttl)), deadline).await
     }
 
-    /// So many requests at once, each on a connection of its own; what is refused for its number says so.
-    async fn herd(&mut self, datacenter: usize, size: u32) -> Result<(), String> {
+    /// Sends `size` signing requests concurrently, each on its own connection. Some may hit the rate limit.
+    async fn send_burst(&mut self, datacenter: usize, size: u32) -> Result<(), String> {
         let shared = self.shared.clone();
         let tokens: Vec<(String, String)> = shared.book().service_tokens.clone().into_iter().collect();
-        let server_ca = shared.server_ca(datacenter).ok_or("the datacenter has not begun")?;
+        let server_ca = shared.server_ca(datacenter).ok_or("the datacenter has no server CA yet")?;
         let host = any_server(&shared, datacenter, &mut self.random);
         let requests = (0..size).zip(tokens.iter().cycle()).map(|(number, (service, token))| {
             let mut client = Client::new(&shared, &server_ca, Some(token.clone()));
             let (service, host) = (service.clone(), host.clone());
-            let asked = PendingLeafRequest::one_of_a_herd(&shared, datacenter, &service, number);
-            let csr = pem::encode(pem::CERTIFICATE_REQUEST, &asked.csr());
+            let pending = PendingLeafRequest::with_numbered_key(&shared, datacenter, &service, number);
+            let csr = pem::encode(pem::CERTIFICATE_REQUEST, &pending.csr());
             let body = json!({"Csr": csr, "Slot": format!("herd-{number}")});
-            async move { (asked, client.call(&host, put("/v1/carrack/sign", Some(body))).await) }
+            async move { (pending, client.call(&host, put("/v1/carrack/sign", Some(body))).await) }
         });
-        for (asked, answer) in join_all(requests).await {
-            let is_success = answer.as_ref().is_ok_and(ApiResponse::is_success);
-            match answer {
-                Ok(answer) if is_success && !asked.is_overslept(&shared) => {
-                    drop(asked.receive(&shared, OPERATOR, &answer));
+        for (pending, response) in join_all(requests).await {
+            let is_success = response.as_ref().is_ok_and(ApiResponse::is_success);
+            match response {
+                Ok(response) if is_success && !pending.spans_time_skip(&shared) => {
+                    drop(pending.receive(&shared, OPERATOR, &response));
                 }
-                Ok(answer) if answer.status == 429 => shared.mark(CoveragePoint::RateLimited),
+                Ok(response) if response.status == 429 => shared.mark(CoveragePoint::RateLimited),
                 _ => {}
             }
             shared.count_operation("issue in a herd", is_success);
@@ -437,7 +443,7 @@ impl Operator {
         Ok(())
     }
 
-    /// The CA configuration is that of all datacenters, whichever of them is asked.
+    /// Sets one key of the CA configuration, which all datacenters share, through a server of `datacenter`.
     async fn configure(
         &mut self,
         datacenter: usize,
@@ -445,24 +451,24 @@ impl Operator {
         value: Value,
         deadline: Instant,
     ) -> Result<(), String> {
-        // A secondary's index is none of the primary's, which alone is compared.
+        // Read from the primary, because the compare-and-set uses the primary's index and a secondary's index differs.
         let path = &format!("/v1/connect/ca/configuration?dc={}", datacenter_name(PRIMARY));
         self.shared.book().configured.set(name, None);
         while Instant::now() < deadline {
-            let mut configuration = self.until_done(datacenter, deadline, "GET", path, None).await?.json();
+            let mut configuration = self.retry_until_success(datacenter, deadline, "GET", path, None).await?.json();
             configuration["Config"][name] = value.clone();
-            let is_decided = |answer: &ApiResponse| answer.is_success() || answer.status == 409;
+            let is_decided = |response: &ApiResponse| response.is_success() || response.status == 409;
             let body = Some(configuration);
-            let answer = self.until_answered(datacenter, deadline, "PUT", path, body, is_decided).await?;
-            if answer.is_success() {
+            let response = self.retry_until(datacenter, deadline, "PUT", path, body, is_decided).await?;
+            if response.is_success() {
                 self.shared.book().configured.set(name, Some(value));
                 return Ok(());
             }
         }
-        Err("the configuration is changed by others again and again".into())
+        Err("concurrent configuration writes caused conflicts until the deadline".into())
     }
 
-    async fn until_done(
+    async fn retry_until_success(
         &mut self,
         datacenter: usize,
         deadline: Instant,
@@ -470,30 +476,32 @@ impl Operator {
         path: &str,
         body: Option<Value>,
     ) -> Result<ApiResponse, String> {
-        self.until_answered(datacenter, deadline, method, path, body, ApiResponse::is_success).await
+        self.retry_until(datacenter, deadline, method, path, body, ApiResponse::is_success).await
     }
 
-    /// Asks one server after the other until one gives a good answer.
-    async fn until_answered(
+    /// Sends the request to random servers until a response is acceptable. Fails at the deadline or on status 400.
+    async fn retry_until(
         &mut self,
         datacenter: usize,
         deadline: Instant,
         method: &str,
         path: &str,
         body: Option<Value>,
-        is_good: impl Fn(&ApiResponse) -> bool,
+        is_acceptable: impl Fn(&ApiResponse) -> bool,
     ) -> Result<ApiResponse, String> {
         loop {
             let failure = match self.call(datacenter, method, path, body.clone()).await {
-                Ok(answer) if is_good(&answer) => return Ok(answer),
-                Ok(answer) if answer.status == 400 => return Err(format!("{method} {path}: 400 {}", answer.text())),
-                Ok(answer) => format!("{method} {path}: {} {}", answer.status, answer.text()),
+                Ok(response) if is_acceptable(&response) => return Ok(response),
+                Ok(response) if response.status == 400 => {
+                    return Err(format!("{method} {path}: 400 {}", response.text()));
+                }
+                Ok(response) => format!("{method} {path}: {} {}", response.status, response.text()),
                 Err(reason) => reason,
             };
             if Instant::now() > deadline {
                 return Err(failure);
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
@@ -505,13 +513,13 @@ impl Operator {
         body: Option<Value>,
     ) -> Result<ApiResponse, String> {
         let host = any_server(&self.shared, datacenter, &mut self.random);
-        let call = ApiRequest { method, path, body, within: ANSWER_WITHIN * 4 };
+        let call = ApiRequest { method, path, body, within: RESPONSE_TIMEOUT * 4 };
         self.clients[datacenter].call(&host, call).await.map_err(|error| format!("{host}: {error}"))
     }
 }
 
 fn put(path: &str, body: Option<Value>) -> ApiRequest<'_> {
-    ApiRequest { method: "PUT", path, body, within: ANSWER_WITHIN }
+    ApiRequest { method: "PUT", path, body, within: RESPONSE_TIMEOUT }
 }
 
 fn is_voter(shared: &RunContext, server: &Server) -> bool {

@@ -14,9 +14,9 @@ use rand::{RngExt, seq::SliceRandom};
 use tokio::time::sleep;
 
 use super::{
-    ANSWER_WITHIN, LOOK, Leaf, Worker,
+    Leaf, POLL_INTERVAL, RESPONSE_TIMEOUT, Worker,
     book::WorkloadRecord,
-    handshake::{HandshakePeer, shake},
+    handshake::{HandshakePeer, perform_handshake},
 };
 use crate::{
     client::ApiRequest,
@@ -24,32 +24,32 @@ use crate::{
     world::shared::Stage,
 };
 
-/// How often every pair of a long run is tried.
-const ROUND: Duration = Duration::from_secs(60);
-/// The rounds of a run that is too short for so many minutes.
-const ROUNDS_LEAST: u32 = 6;
-/// The handshakes of one host in one round: each takes some milliseconds of the real processor.
+/// The interval between probe rounds in a long run.
+const ROUND_INTERVAL: Duration = Duration::from_secs(60);
+/// The minimum number of rounds. A short run reduces the interval to reach it.
+const ROUNDS_MIN: u32 = 6;
+/// The limit on handshakes per host and round. Each one costs a few milliseconds of real CPU time.
 const HANDSHAKES_MAX: usize = 8;
-/// How old a bundle may be that a workload uses: whoever was cut off for longer must fetch it first.
+/// The maximum age of a trust bundle in a handshake. A host with an older bundle must fetch a new one first.
 const BUNDLE_AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// The trust bundle that a client's host last fetched.
 #[derive(Clone, Debug)]
 pub(crate) struct Bundle {
-    /// The roots.
+    /// The root certificates.
     pub(crate) roots: Arc<[Der]>,
-    /// When they were fetched.
+    /// The time at which the request for the bundle started.
     pub(crate) fetched_at: Timestamp,
-    /// In which datacenter.
+    /// The datacenter that served the bundle.
     pub(crate) datacenter: usize,
-    /// The revision there that changed them last.
+    /// The revision at which the bundle last changed in that datacenter.
     pub(crate) revision: Revision,
 }
 
 pub(super) async fn run(mut worker: Worker) {
     worker.client.set_token(None);
     fetch(&mut worker).await;
-    while waits(&mut worker).await {
+    while wait_for_next_round(&mut worker).await {
         // A bundle is fetched in half of the rounds, so that its age varies.
         if !has_bundle(&worker) || worker.random.random_ratio(1, 2) {
             fetch(&mut worker).await;
@@ -59,15 +59,16 @@ pub(super) async fn run(mut worker: Worker) {
     probe(&mut worker);
 }
 
-/// Waits for the next round; false: the world comes to rest.
-async fn waits(worker: &mut Worker) -> bool {
-    let round = ROUND.min(worker.shared.scenario.chaos / ROUNDS_LEAST).mul_f64(worker.random.random_range(0.7..1.3));
-    let looks = round.as_millis() / LOOK.as_millis();
-    for _ in 0..looks {
+/// Waits for the next round. Returns false if the workload stage of the run has ended.
+async fn wait_for_next_round(worker: &mut Worker) -> bool {
+    let round =
+        ROUND_INTERVAL.min(worker.shared.scenario.chaos / ROUNDS_MIN).mul_f64(worker.random.random_range(0.7..1.3));
+    let polls = round.as_millis() / POLL_INTERVAL.as_millis();
+    for _ in 0..polls {
         if worker.shared.stage() != Stage::Living {
             return false;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     true
 }
@@ -85,29 +86,30 @@ async fn fetch(worker: &mut Worker) {
     let host = worker.any_server();
     let asked_at = worker.shared.clock.now();
     let path = "/v1/connect/ca/roots?pem=true&stale";
-    let answer = worker.client.call(&host, ApiRequest { method: "GET", path, body: None, within: ANSWER_WITHIN }).await;
-    let is_success = answer.as_ref().is_ok_and(|answer| answer.is_success());
+    let response =
+        worker.client.call(&host, ApiRequest { method: "GET", path, body: None, within: RESPONSE_TIMEOUT }).await;
+    let is_success = response.as_ref().is_ok_and(|response| response.is_success());
     worker.shared.count_operation("fetch bundle", is_success);
-    let Some(answer) = answer.ok().filter(|answer| answer.is_success()) else { return };
-    match pem::decode_certificates(&String::from_utf8_lossy(&answer.body)) {
+    let Some(response) = response.ok().filter(|response| response.is_success()) else { return };
+    match pem::decode_certificates(&String::from_utf8_lossy(&response.body)) {
         Ok(roots) if !roots.is_empty() => {
-            let revision = Revision(answer.index.unwrap_or(u64::MAX));
+            let revision = Revision(response.index.unwrap_or(u64::MAX));
             let bundle = Bundle { roots: roots.into(), fetched_at: asked_at, datacenter: worker.datacenter, revision };
             worker.shared.book().bundles.insert(worker.host.clone(), bundle);
         }
         _ => {
-            let text = format!("the bundle of {host} cannot be read: {}", answer.text());
+            let text = format!("cannot parse the trust bundle from {host}: {}", response.text());
             worker.shared.violate("no_failed_handshake", text);
         }
     }
 }
 
-/// Lets the leaves of this host open connections to others, up to a number of them.
+/// Performs up to `HANDSHAKES_MAX` handshakes between this host's leaves and random usable leaves.
 fn probe(worker: &mut Worker) {
     let now = worker.shared.clock.now();
     let live = live_leaves(worker, now);
     let mut pairs: Vec<(&ProbeCredentials, &ProbeCredentials)> = Vec::new();
-    for opening in live.iter().filter(|holding| holding.leaf.holder == worker.host) {
+    for opening in live.iter().filter(|credentials| credentials.leaf.holder == worker.host) {
         pairs.extend(live.iter().map(|accepting| (opening, accepting)));
     }
     let (chosen, _) = pairs.partial_shuffle(&mut worker.random, HANDSHAKES_MAX);
@@ -118,7 +120,7 @@ fn probe(worker: &mut Worker) {
             continue;
         }
         drop(book);
-        let shaken = shake(&opening.end(), &accepting.end(), &trust_domain, now);
+        let result = perform_handshake(&opening.peer(), &accepting.peer(), &trust_domain, now);
         let what = format!(
             "{} of {} to {} of {}",
             opening.name(),
@@ -127,13 +129,13 @@ fn probe(worker: &mut Worker) {
             accepting.leaf.holder
         );
         worker.shared.counts().handshakes += 1;
-        match shaken {
+        match result {
             Ok(()) => worker.shared.note(&worker.host, Kind::Handshake, format!("{what}: ok")),
             Err(failed) => {
                 let text = format!("{what}: {failed}");
                 worker.shared.note_detail(&worker.host, Kind::Handshake, EventDetail::Failed, text);
                 let text = format!(
-                    "{what} at {now}: {failed}; leaves until {} and {}, bundles of {} and {}",
+                    "{what} at {now}: {failed}; the leaves expire {} and {}, the bundles were fetched {} and {}",
                     opening.leaf.not_after,
                     accepting.leaf.not_after,
                     opening.bundle.fetched_at,
@@ -152,36 +154,37 @@ struct ProbeCredentials {
 }
 
 impl ProbeCredentials {
-    fn end(&self) -> HandshakePeer<'_> {
+    fn peer(&self) -> HandshakePeer<'_> {
         let chain = std::iter::once(&self.leaf.certificate).chain(self.leaf.chain.iter()).collect();
         HandshakePeer { key: &self.leaf.key, chain, bundle: self.bundle.roots.clone() }
     }
 
-    /// Whether the other's leaf is two rotations newer than the bundle here.
+    /// Returns whether this side's trust bundle is too old to verify the peer's leaf, for example after two rotations.
     fn is_too_old_for(&self, other: &Self, book: &WorkloadRecord) -> bool {
         book.generations.is_too_old_for(self.bundle.datacenter, self.bundle.revision, &other.leaf.chain)
     }
 
-    /// The service, without what is the same in every identity.
+    /// Returns the service name, which is the last segment of the SPIFFE ID.
     fn name(&self) -> &str {
         self.leaf.identity.rsplit('/').next().unwrap_or(&self.leaf.identity)
     }
 }
 
-/// Whether a leaf and those above it have begun. By clocks that were wrong alike a leaf begins later, and workloads
-/// keep the one before: that every other one is valid at once is looked at when it is received.
-fn has_begun(leaf: &Leaf, now: Timestamp) -> bool {
-    let begins = |der: &Der| CertificateFacts::read(der.as_bytes()).is_ok_and(|facts| facts.not_before <= now);
-    begins(&leaf.certificate) && leaf.chain.iter().all(begins)
+/// Returns whether a leaf and its chain have reached their `not_before` times. If all servers' clocks were ahead, a
+/// leaf becomes valid later and workloads keep their previous one. Every other leaf must be valid immediately, which is
+/// checked when it is received.
+fn has_become_valid(leaf: &Leaf, now: Timestamp) -> bool {
+    let is_started = |der: &Der| CertificateFacts::read(der.as_bytes()).is_ok_and(|facts| facts.not_before <= now);
+    is_started(&leaf.certificate) && leaf.chain.iter().all(is_started)
 }
 
-/// The newest leaf of each identity and host, of those that are valid and whose host has a bundle of our days.
+/// Returns the newest leaf of each identity and host, if it is currently valid and its host has a fresh trust bundle.
 fn live_leaves(worker: &Worker, now: Timestamp) -> Vec<ProbeCredentials> {
     let book = worker.shared.book();
     let live = book.newest.values().filter_map(|serial| {
         let leaf = book.leaves.get(serial)?;
         let bundle = book.bundles.get(&leaf.holder).filter(|bundle| is_fresh(bundle, now))?;
-        (leaf.not_after > now && has_begun(leaf, now))
+        (leaf.not_after > now && has_become_valid(leaf, now))
             .then(|| ProbeCredentials { leaf: leaf.clone(), bundle: bundle.clone() })
     });
     live.collect()

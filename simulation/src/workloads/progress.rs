@@ -12,7 +12,7 @@ use carrack_authority::{
 use carrack_daemon::server::context::ServerContext;
 use carrack_raft::Role;
 
-use super::{agent::has_come_back, book::WorkloadRecord, convergence::not_converged, tokens::pods::is_orphan};
+use super::{agent::has_reconnected, book::WorkloadRecord, convergence::not_converged, tokens::pods::is_orphan};
 use crate::world::{
     agent::AgentHost,
     datacenter_name,
@@ -24,7 +24,7 @@ fn datacenters(shared: &RunContext) -> std::ops::Range<usize> {
     0..shared.scenario.datacenters()
 }
 
-/// Whether the first servers of every datacenter vote and issue.
+/// Returns whether the initial servers of every datacenter are voters and can issue certificates.
 pub fn is_formed(shared: &RunContext) -> bool {
     shared.book().is_formed
 }
@@ -36,18 +36,21 @@ fn require(holds: bool, unmet: impl FnOnce() -> String) -> Result<(), String> {
 
 /// Checks that every secondary has issued without the primary, or has given the reason why it cannot.
 pub fn check_stands_alone(shared: &RunContext) -> Result<(), String> {
-    let lacking = datacenters(shared).skip(1).find(|secondary| !shared.book().stood_alone.contains(secondary));
-    lacking.map_or(Ok(()), |it| Err(format!("{} has neither issued nor given a valid reason", datacenter_name(it))))
+    let lacking =
+        datacenters(shared).skip(1).find(|secondary| !shared.book().checked_without_primary.contains(secondary));
+    lacking.map_or(Ok(()), |it| {
+        Err(format!("{} has neither issued a leaf nor refused for a valid reason", datacenter_name(it)))
+    })
 }
 
-/// Checks that the healed core of every datacenter has one leader, and that the operator has read and written there
-/// since.
+/// Checks that every datacenter has exactly one leader among its healed servers, and that the operator has written and
+/// read a policy there since the faults were healed.
 pub fn check_live(shared: &RunContext) -> Result<(), String> {
     datacenters(shared).try_for_each(|datacenter| {
         check_one_leader(shared, datacenter)?;
         let book = shared.book();
-        require(book.has_proved_life.contains(&datacenter), || {
-            let error = book.life_errors.get(&datacenter).map_or("no request has completed", String::as_str);
+        require(book.live_datacenters.contains(&datacenter), || {
+            let error = book.liveness_errors.get(&datacenter).map_or("no request has completed", String::as_str);
             format!("the operator has not written and read a policy in {}: {error}", datacenter_name(datacenter))
         })
     })
@@ -58,42 +61,43 @@ pub fn check_live(shared: &RunContext) -> Result<(), String> {
 pub fn check_at_rest(shared: &RunContext) -> Result<(), String> {
     require(shared.open_jobs() == 0, || "the operator has unfinished jobs".into())?;
     require(shared.book().has_read_registers, || "the clients have not read the registers".into())?;
-    datacenters(shared).try_for_each(|datacenter| check_datacenter_rests(shared, datacenter))?;
+    datacenters(shared).try_for_each(|datacenter| check_datacenter_is_idle(shared, datacenter))?;
     not_converged(shared).into_iter().next().map_or(Ok(()), Err)?;
-    let restless = agents(shared).find(|agent| !agent_rests(shared, agent));
-    restless.map_or(Ok(()), |agent| Err(format!("the agent {} has not reconnected and passed its checks", agent.host)))
+    let unconverged = agents(shared).find(|agent| !has_agent_converged(shared, agent));
+    unconverged
+        .map_or(Ok(()), |agent| Err(format!("the agent {} has not reconnected and passed its checks", agent.host)))
 }
 
 fn agents(shared: &RunContext) -> impl Iterator<Item = &Arc<AgentHost>> {
     shared.agents.values().filter(|agent| agent.belongs())
 }
 
-/// Whether an agent is connected again, and its workloads have checked its answers.
-fn agent_rests(shared: &RunContext, agent: &AgentHost) -> bool {
-    agent.phase() == Phase::Running && has_come_back(shared, agent) && agent_rests_by(&shared.book(), agent)
+/// Returns whether an agent has reconnected and passed its convergence check.
+fn has_agent_converged(shared: &RunContext, agent: &AgentHost) -> bool {
+    agent.phase() == Phase::Running && has_reconnected(shared, agent) && has_agent_passed_check(&shared.book(), agent)
 }
 
-fn agent_rests_by(book: &WorkloadRecord, agent: &AgentHost) -> bool {
-    book.rested_agents.contains(&(agent.host.clone(), agent.starts()))
+fn has_agent_passed_check(book: &WorkloadRecord, agent: &AgentHost) -> bool {
+    book.converged_agents.contains(&(agent.host.clone(), agent.starts()))
 }
 
-fn check_datacenter_rests(shared: &RunContext, datacenter: usize) -> Result<(), String> {
+fn check_datacenter_is_idle(shared: &RunContext, datacenter: usize) -> Result<(), String> {
     let require = |holds, unmet: &str| require(holds, || format!("in {}, {unmet}", datacenter_name(datacenter)));
     let expected: Vec<&Arc<Server>> =
         shared.servers_of(datacenter).filter(|server| server.belongs() && server.is_core()).collect();
     let running: Vec<_> = expected.iter().filter_map(|server| server.context()).collect();
     // Rotations take longest.
-    let are_rotated = running.iter().all(|context| is_rotated(&context.replica.state().state));
+    let are_rotated = running.iter().all(|context| are_rotations_done(&context.replica.state().state));
     require(running.len() == expected.len(), "a server is not running")?;
     require(are_rotated, "a rotation or the response to a compromise is unfinished")?;
     let has_forwarded =
         |context: &Arc<ServerContext>| context.replica.state().state.unforwarded_revocations().count() == 0;
     require(running.iter().all(has_forwarded), "a revocation has not been forwarded to the primary")?;
     check_one_leader(shared, datacenter)?;
-    // The leader deletes the tokens of pods whose service accounts are gone.
+    // The leader deletes the tokens of pods whose service accounts have been deleted.
     let has_orphan = |context: &Arc<ServerContext>| {
         let state = &context.replica.state().state;
-        // An expired token gives no rights; the next write of a token deletes it.
+        // An expired token grants no permissions, and the next token write deletes it.
         let mut tokens = state.acl().tokens().filter(|token| token.expires_at.is_none_or(|end| end > state.now()));
         tokens.any(|token| is_orphan(&shared.kubernetes, datacenter, &token.description))
     };
@@ -111,33 +115,35 @@ fn check_datacenter_rests(shared: &RunContext, datacenter: usize) -> Result<(), 
     )
 }
 
-/// Whether every rotation has come to its end (the liveness of `rotation_resumes`). One waits while nothing may be
-/// issued. The leader is done with each server in other hands too, unless it needs an operator, or the hour in which
-/// the clocks are doubted.
-fn is_rotated(state: &State) -> bool {
+/// Returns whether every rotation has finished, which is the liveness part of `rotation_resumes`. A halted datacenter
+/// is exempt, because rotations wait during a halt. The response to each compromised server must also be complete,
+/// unless it is waiting for an operator or for the hour during which the clocks are distrusted.
+fn are_rotations_done(state: &State) -> bool {
     let mut next = state.compromised_servers().map(|server| respond(state, server));
     let has_responded =
         next.all(|it| matches!(it, CompromiseStep::Wait(CompromiseBlocker::Clocks | CompromiseBlocker::BundleFull)));
     state.is_halted() || (state.rotation().is_none() && state.pending_activation().is_none() && has_responded)
 }
 
-/// Whether a server's issuer and its server certificate have more than a third of their lives left: both are renewed at
-/// half life.
+/// Returns whether a server's issuer and server certificate have more than a third of their lifetimes left. Both are
+/// renewed halfway through their lifetimes.
 fn has_renewed(shared: &RunContext, context: &ServerContext) -> bool {
     let (applied, now) = (context.replica.state(), shared.clock.now());
     let issuer = context.issuance_service.issuer().and_then(|id| applied.state.issuer(&id).cloned());
     let member = applied.state.member(context.identity.node);
     let certificate = member.and_then(|member| member.certificate.as_ref());
-    let is_young = |begins: Timestamp, ends: Timestamp| ends.since(now) > ends.since(begins) / 3;
+    let has_third_left =
+        |valid_from: Timestamp, expires_at: Timestamp| expires_at.since(now) > expires_at.since(valid_from) / 3;
     // An issuer that was signed while the clocks were behind cluster time is backdated by the difference, which does
     // not count as part of its lifetime.
     let signed_at = |issuer: &Issuer| issuer.not_after.minus(applied.state.ca_config().config.intermediate_ttl);
-    // A primary whose clocks are behind signs one that is old as it comes: the secondary renews it at half of what is
-    // left.
-    let came_at = |issuer: &Issuer| shared.book().issuers_came_at.get(&issuer.id).copied().unwrap_or(issuer.not_before);
-    let begins = |issuer: &Issuer| issuer.not_before.max(signed_at(issuer)).max(came_at(issuer));
-    issuer.is_some_and(|issuer| is_young(begins(&issuer), issuer.not_after))
-        && certificate.is_some_and(|certificate| is_young(certificate.not_before, certificate.not_after))
+    // If the primary's clocks are behind, an issuer has used part of its lifetime when it arrives. The secondary renews
+    // it after half of the remainder.
+    let received_at =
+        |issuer: &Issuer| shared.book().issuers_came_at.get(&issuer.id).copied().unwrap_or(issuer.not_before);
+    let valid_from = |issuer: &Issuer| issuer.not_before.max(signed_at(issuer)).max(received_at(issuer));
+    issuer.is_some_and(|issuer| has_third_left(valid_from(&issuer), issuer.not_after))
+        && certificate.is_some_and(|certificate| has_third_left(certificate.not_before, certificate.not_after))
 }
 
 fn check_one_leader(shared: &RunContext, datacenter: usize) -> Result<(), String> {
@@ -147,14 +153,15 @@ fn check_one_leader(shared: &RunContext, datacenter: usize) -> Result<(), String
     require(leaders == 1, || format!("{} has {leaders} leaders", datacenter_name(datacenter)))
 }
 
-/// The state of every server and agent, to find the cause of a violation.
+/// Describes the state of every server and agent, to help diagnose a violation.
 pub fn standing(shared: &RunContext) -> String {
     let lines = shared.servers.values().filter(|server| server.belongs()).map(|server| {
         let Some(context) = server.context() else { return format!("{} is {:?}", server.host, server.phase()) };
         let status = context.replica.status();
         let leadership = &status.leadership;
         format!(
-            "{} is {:?} of term {} (leader {:?}, voters {:?}, learners {:?}, log {:?}, committed {:?}, applied {}, issues {}, has renewed {}, is rotated {}, troubles {:?})",
+            "{} is {:?} of term {} (leader {:?}, voters {:?}, learners {:?}, log {:?}, committed {:?}, applied {}, \
+             has issuer {}, has renewed {}, rotations done {}, problems {:?})",
             server.host,
             leadership.role,
             leadership.term,
@@ -166,16 +173,16 @@ pub fn standing(shared: &RunContext) -> String {
             status.applied,
             context.issuance_service.issuer().is_some(),
             has_renewed(shared, &context),
-            is_rotated(&context.replica.state().state),
+            are_rotations_done(&context.replica.state().state),
             context.troubles.list(),
         )
     });
-    // Before the book is locked: `has_renewed` reads it.
+    // Collect the lines before locking the workload record, because `has_renewed` locks it too.
     let lines: Vec<String> = lines.collect();
     let book = shared.book();
-    let agents = agents(shared).filter(|agent| !agent_rests_by(&book, agent)).map(|agent| {
-        let reason = book.restless_agents.get(&(agent.host.clone(), agent.starts()));
-        format!("the agent {} is {:?} and follows {:?}: {reason:?}", agent.host, agent.phase(), agent.connection())
+    let agents = agents(shared).filter(|agent| !has_agent_passed_check(&book, agent)).map(|agent| {
+        let reason = book.agent_convergence_errors.get(&(agent.host.clone(), agent.starts()));
+        format!("the agent {} is {:?} with connection {:?}: {reason:?}", agent.host, agent.phase(), agent.connection())
     });
     let agents: Vec<String> = agents.chain(not_converged(shared)).collect();
     let open = format!("{} open jobs, registers read: {}", shared.open_jobs(), book.has_read_registers);

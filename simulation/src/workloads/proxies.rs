@@ -34,7 +34,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{ANSWER_WITHIN, any_server};
+use super::{RESPONSE_TIMEOUT, any_server};
 use crate::{
     client::channel,
     crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry, verifiers::provider},
@@ -116,7 +116,7 @@ impl Proxy {
                     MeshKind::Istio => self.create_certificate(server, &*generate()).await,
                 }
             };
-            let is_renewed = matches!(timeout(ANSWER_WITHIN * 4, renewal).await, Ok(Ok(())));
+            let is_renewed = matches!(timeout(RESPONSE_TIMEOUT * 4, renewal).await, Ok(Ok(())));
             self.shared.count_operation("renew a proxy's certificate", is_renewed);
             self.update(|state| state.is_renewing = !is_renewed);
             sleep(if is_renewed { Duration::from_secs(random.random_range(3..45)) } else { RETRY_DELAY }).await;

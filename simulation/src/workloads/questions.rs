@@ -7,7 +7,7 @@ use carrack_authority::{id::Serial, key::Der, time::Timestamp, x509::pem};
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
 
-use super::{ANSWER_WITHIN, Worker, agent::AgentWorker, issue::identity_of};
+use super::{RESPONSE_TIMEOUT, Worker, agent::AgentWorker, issue::identity_of};
 use crate::{
     client::{ApiRequest, ApiResponse, RequestFailure},
     coverage::CoveragePoint,
@@ -17,43 +17,45 @@ use crate::{
     world::{datacenter_name, shared::RunContext},
 };
 
-/// The invariant that is judged here.
+/// The name of the invariant that this module checks.
 const NAME: &str = "default_deny";
 const PATH: &str = "/v1/agent/connect/authorize";
-/// How many of a hundred questions must never be answered with yes.
-const BAD_IN_100: u32 = 15;
-/// A leaf that has ended this long ago has ended by every clock that is nearly right.
-const ENDED_FOR: std::time::Duration = std::time::Duration::from_secs(7200);
+/// The percentage of authorization requests that are invalid and must never be allowed.
+const INVALID_PERCENT: u32 = 15;
+/// A leaf that expired this long ago is expired on every clock with moderate skew.
+const EXPIRED_FOR: std::time::Duration = std::time::Duration::from_secs(7200);
 
-/// A client asks servers.
+/// Sends authorization requests from a client to random servers.
 pub(super) async fn query_servers(mut worker: Worker) {
-    while worker.goes_on().await {
-        let asked = AuthorizationProbe::draw(&worker.shared, worker.datacenter, &mut worker.random);
+    while worker.should_continue().await {
+        let probe = AuthorizationProbe::draw(&worker.shared, worker.datacenter, &mut worker.random);
         let host = worker.any_server();
-        worker.client.set_token(Some(asked.secret.clone()));
+        worker.client.set_token(Some(probe.secret.clone()));
         let asked_at = worker.shared.clock.micros();
-        let call = ApiRequest { method: "POST", path: PATH, body: Some(asked.body.clone()), within: ANSWER_WITHIN };
-        let answer = worker.client.call(&host, call).await;
-        asked.judge(&worker.shared, worker.datacenter, &host, asked_at, &answer);
+        let call = ApiRequest { method: "POST", path: PATH, body: Some(probe.body.clone()), within: RESPONSE_TIMEOUT };
+        let response = worker.client.call(&host, call).await;
+        probe.check_response(&worker.shared, worker.datacenter, &host, asked_at, &response);
     }
 }
 
-/// A workload asks its agent.
-pub(super) async fn query_agent(mut beside: AgentWorker) {
+/// Sends authorization requests from a workload to its local agent.
+pub(super) async fn query_agent(mut worker: AgentWorker) {
     let mut allowed: BTreeMap<ConnectionQuery, bool> = BTreeMap::new();
-    while beside.goes_on_eagerly().await {
-        let (shared, agent) = (beside.shared.clone(), beside.agent.clone());
-        let asked = AuthorizationProbe::draw(&shared, agent.datacenter, &mut beside.random);
-        beside.client.set_token(Some(asked.secret.clone()));
+    while worker.should_continue_eagerly().await {
+        let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
+        let probe = AuthorizationProbe::draw(&shared, agent.datacenter, &mut worker.random);
+        worker.client.set_token(Some(probe.secret.clone()));
         let asked_at = shared.clock.micros();
-        let call = ApiRequest { method: "POST", path: PATH, body: Some(asked.body.clone()), within: ANSWER_WITHIN };
-        let answer = beside.client.call(&agent.host, call).await;
-        if answer.as_ref().is_ok_and(ApiResponse::is_success) {
-            beside.tell_served("a decision", None, asked_at);
+        let call = ApiRequest { method: "POST", path: PATH, body: Some(probe.body.clone()), within: RESPONSE_TIMEOUT };
+        let response = worker.client.call(&agent.host, call).await;
+        if response.as_ref().is_ok_and(ApiResponse::is_success) {
+            worker.report_served("a decision", None, asked_at);
         }
-        let Some(is_allowed) = asked.judge(&shared, agent.datacenter, &agent.host, asked_at, &answer) else { continue };
-        let Some(question) = asked.question else { continue };
-        let was_revoked = answer.is_ok_and(|answer| answer.text().contains("is revoked"));
+        let Some(is_allowed) = probe.check_response(&shared, agent.datacenter, &agent.host, asked_at, &response) else {
+            continue;
+        };
+        let Some(question) = probe.question else { continue };
+        let was_revoked = response.is_ok_and(|response| response.text().contains("is revoked"));
         if was_revoked {
             shared.mark(CoveragePoint::RevokedAtAgent);
         }
@@ -65,31 +67,33 @@ pub(super) async fn query_agent(mut beside: AgentWorker) {
 
 /// An in-flight connection authorization request.
 pub(super) struct AuthorizationProbe {
-    /// What is asked, in words.
+    /// A description of the request, for the trace and for violations.
     what: String,
     secret: String,
     body: Value,
-    /// What intentions decide; none: it must never be allowed.
+    /// The connection that the intentions decide on. `None` means that the request must never be allowed.
     question: Option<ConnectionQuery>,
 }
 
 impl AuthorizationProbe {
     fn draw(shared: &RunContext, datacenter: usize, random: &mut Stream) -> Self {
         let services: Vec<(String, String)> = shared.book().service_tokens.clone().into_iter().collect();
-        let (mut source, (mut destination, mut secret)) =
-            (services.choose(random), services.choose(random).expect("a formed world has services").clone());
-        // What was written last is asked for most.
+        let (mut source, (mut destination, mut secret)) = (
+            services.choose(random),
+            services.choose(random).expect("the operator has created service tokens").clone(),
+        );
+        // Prefer the service pairs whose intentions were written recently.
         let written: Vec<(String, String)> = shared.book().written_pairs.iter().cloned().collect();
         if let Some((from, to)) = written.choose(random).filter(|_| random.random_ratio(1, 2)) {
             let find = |name: &String| services.iter().find(|(service, _)| service == name);
             (source, (destination, secret)) =
                 (find(from).or(source), find(to).cloned().unwrap_or((destination, secret)));
         }
-        let source = source.expect("a formed world has services").0.clone();
-        if random.random_ratio(BAD_IN_100, 100) {
+        let source = source.expect("the operator has created service tokens").0.clone();
+        if random.random_ratio(INVALID_PERCENT, 100) {
             return Self::bad(shared, datacenter, random, &source, &destination, secret);
         }
-        // Of any datacenter: an intention is about services, wherever they are.
+        // The source can be in any datacenter, because intentions match services regardless of datacenter.
         let home = random.random_range(0..shared.scenario.datacenters());
         let uri = identity_of(shared, home, &source).to_string();
         let serial = random.random_ratio(1, 3).then(|| held_leaf(shared, random, &uri)).flatten();
@@ -111,7 +115,7 @@ impl AuthorizationProbe {
         Self { what, secret, body, question: Some(ConnectionQuery { source, destination, serial }) }
     }
 
-    /// A question that nobody must answer with yes.
+    /// Builds an invalid request that must never be allowed.
     fn bad(
         shared: &RunContext,
         datacenter: usize,
@@ -122,7 +126,7 @@ impl AuthorizationProbe {
     ) -> Self {
         let good = identity_of(shared, datacenter, source).to_string();
         let (trust_domain, home) = (shared.book().trust_domain.clone(), datacenter_name(datacenter));
-        let trust_domain = trust_domain.expect("the operator has told it");
+        let trust_domain = trust_domain.expect("the operator has recorded the trust domain");
         let mut body = json!({"Target": destination, "ClientCertURI": good});
         let mut secret = secret;
         let what = match random.random_range(0..6) {
@@ -136,7 +140,7 @@ impl AuthorizationProbe {
             }
             2 => {
                 let wrong = [format!("spiffe://{trust_domain}"), format!("{good}/"), source.to_owned(), String::new()];
-                body["ClientCertURI"] = wrong.choose(random).expect("it is not empty").clone().into();
+                body["ClientCertURI"] = wrong.choose(random).expect("the array is not empty").clone().into();
                 "a malformed identity"
             }
             3 => {
@@ -147,42 +151,43 @@ impl AuthorizationProbe {
                 body["Unknown"] = "x".into();
                 "an unknown field"
             }
-            _ => match ended_leaf(shared, datacenter, random) {
+            _ => match expired_leaf(shared, datacenter, random) {
                 Some((uri, certificate)) => {
                     body["ClientCertURI"] = uri.into();
                     body["ClientCert"] = pem::encode_certificates([&certificate]).into();
-                    "an ended certificate"
+                    "an expired certificate"
                 }
                 None => {
                     body["ClientCertURI"] = good.replace("/svc/", "/svc/a/b/").into();
-                    "another path"
+                    "a SPIFFE ID with an invalid path"
                 }
             },
         };
         Self { what: format!("{what} to {destination}"), secret, body, question: None }
     }
 
-    /// Judges what must never be allowed, tells the invariants of the rest; whether it was allowed, if it was answered.
-    fn judge(
+    /// Reports a violation if an invalid request was allowed, and passes the decision on a valid request to the
+    /// invariants. Returns whether the connection was allowed, or `None` if the request failed.
+    fn check_response(
         &self,
         shared: &RunContext,
         datacenter: usize,
         host: &str,
         asked_at: u64,
-        answer: &Result<ApiResponse, RequestFailure>,
+        response: &Result<ApiResponse, RequestFailure>,
     ) -> Option<bool> {
-        let answered = answer.as_ref().ok().filter(|answer| answer.is_success());
+        let success = response.as_ref().ok().filter(|response| response.is_success());
         let kind = if shared.agents.contains_key(host) { "authorize at an agent" } else { "authorize at a server" };
-        // Asking wrongly is done well when it is refused.
-        shared.count_operation(kind, answered.is_some() || self.question.is_none());
-        let Some(answered) = answered else {
-            let text = answer
+        // A rejected invalid request counts as a successful operation.
+        shared.count_operation(kind, success.is_some() || self.question.is_none());
+        let Some(success) = success else {
+            let text = response
                 .as_ref()
-                .map_or_else(ToString::to_string, |answer| format!("{} {}", answer.status, answer.text()));
+                .map_or_else(ToString::to_string, |response| format!("{} {}", response.status, response.text()));
             shared.note_detail(host, Kind::Client, EventDetail::Failed, format!("{}: {text}", self.what));
             return None;
         };
-        let (is_allowed, reason) = (answered.json()["Authorized"] == true, answered.json()["Reason"].to_string());
+        let (is_allowed, reason) = (success.json()["Authorized"] == true, success.json()["Reason"].to_string());
         shared.note(host, Kind::Client, format!("{}: {is_allowed}, {reason}", self.what));
         match &self.question {
             Some(question) => {
@@ -203,24 +208,24 @@ impl AuthorizationProbe {
     }
 }
 
-/// The serial of the newest leaf of an identity that any host holds.
+/// Returns the serial number of a random host's newest leaf for an identity.
 fn held_leaf(shared: &RunContext, random: &mut Stream, uri: &str) -> Option<Serial> {
     let book = shared.book();
     let held: Vec<Serial> = book.newest.iter().filter(|((of, _), _)| of == uri).map(|(_, serial)| *serial).collect();
     held.choose(random).copied()
 }
 
-/// A leaf that has ended by the clocks of a datacenter, and by its log's time: where all of them are behind, or were
-/// until just now, nobody there can know better.
-fn ended_leaf(shared: &RunContext, datacenter: usize, random: &mut Stream) -> Option<(String, Der)> {
+/// Returns a leaf that has expired according to both the servers' clocks and cluster time. If all clocks of a
+/// datacenter are or recently were behind, its servers cannot know that a leaf has expired in true time.
+fn expired_leaf(shared: &RunContext, datacenter: usize, random: &mut Stream) -> Option<(String, Der)> {
     let behind =
         shared.servers_of(datacenter).filter(|server| server.belongs()).map(|server| server.clock.ahead().min(0));
     let behind = std::time::Duration::from_millis(behind.max().unwrap_or_default().unsigned_abs());
-    let by_log =
+    let cluster_times =
         shared.servers_of(datacenter).filter_map(|server| server.context()).map(|it| it.replica.cluster_time());
-    let now = shared.clock.now().minus(behind).min(by_log.min()?);
-    let has_ended = |end: Timestamp| end.plus(ENDED_FOR) < now;
+    let now = shared.clock.now().minus(behind).min(cluster_times.min()?);
+    let has_expired = |end: Timestamp| end.plus(EXPIRED_FOR) < now;
     let book = shared.book();
-    let ended: Vec<_> = book.leaves.values().filter(|leaf| has_ended(leaf.not_after)).collect();
-    ended.choose(random).map(|leaf| (leaf.identity.clone(), leaf.certificate.clone()))
+    let expired: Vec<_> = book.leaves.values().filter(|leaf| has_expired(leaf.not_after)).collect();
+    expired.choose(random).map(|leaf| (leaf.identity.clone(), leaf.certificate.clone()))
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::time::{Duration, Instant, sleep};
 use uuid::Uuid;
 
-use super::{ANSWER_WITHIN, LOOK, Worker, any_server};
+use super::{POLL_INTERVAL, RESPONSE_TIMEOUT, Worker, any_server};
 use crate::{
     client::{ApiRequest, ApiResponse as Http, RequestFailure},
     coverage::CoveragePoint,
@@ -24,22 +24,22 @@ use crate::{
     world::{PRIMARY, datacenter_name},
 };
 
-/// Where the ids of registers begin.
+/// The policy ID of register 0. The other registers have consecutive IDs.
 const FIRST_ID: u128 = 0x5e61_57e5_0000_4000_8000_0000_0000_0000;
-/// How long a proposal inside of a server may take.
-const PROPOSE_WITHIN: Duration = Duration::from_secs(4);
+/// The timeout of a Raft proposal that is submitted from inside a server process.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) async fn run(mut worker: Worker) {
     worker.client.set_token(worker.shared.operator_token());
     let client: Arc<str> = worker.host.as_str().into();
     // The newest revision of each register that this client has seen.
     let mut seen = vec![None; worker.shared.scenario.registers];
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         let register = worker.random.random_range(0..seen.len());
-        let action = draw(&mut worker, seen[register]);
+        let action = random_action(&mut worker, seen[register]);
         let key: Arc<str> = format!("register-{register}").into();
-        let begun = worker.shared.book().begin(&worker.shared, &client, &key, action);
-        let (how, outcome) = perform(&mut worker, register, action).await;
+        let invocation = worker.shared.book().begin(&worker.shared, &client, &key, action);
+        let (location, outcome) = perform(&mut worker, register, action).await;
         if let Outcome::Ok(RegisterResponse::Done { revision: Some(revision) })
         | Outcome::Ok(RegisterResponse::Read(Some(ObservedValue { revision: Some(revision), .. }))) = outcome
         {
@@ -51,10 +51,10 @@ pub(super) async fn run(mut worker: Worker) {
             _ => {}
         }
         let detail = if matches!(outcome, Outcome::Ok(_)) { EventDetail::None } else { EventDetail::Failed };
-        let text = format!("{action} of {key} {how}: {outcome}");
+        let text = format!("{action} of {key} {location}: {outcome}");
         worker.shared.note_detail(&worker.host, Kind::Client, detail, text);
         worker.shared.count_operation(name(action), matches!(outcome, Outcome::Ok(_)));
-        worker.shared.book().finish(&worker.shared, &begun, outcome);
+        worker.shared.book().finish(&worker.shared, &invocation, outcome);
     }
     if worker.host == super::client_host(0) {
         read_all(&mut worker, &client, seen.len()).await;
@@ -62,19 +62,19 @@ pub(super) async fn run(mut worker: Worker) {
     }
 }
 
-/// Reads every register when the world is healed: what the last restarts and elections have lost shows here.
+/// Reads every register after the faults are healed, to detect writes that the last restarts or elections have lost.
 async fn read_all(worker: &mut Worker, client: &Arc<str>, registers: usize) {
     for register in 0..registers {
         let key: Arc<str> = format!("register-{register}").into();
         loop {
-            let begun = worker.shared.book().begin(&worker.shared, client, &key, Action::Read);
-            let (how, outcome) = perform(worker, register, Action::Read).await;
-            worker.shared.note(&worker.host, Kind::Client, format!("last read of {key} {how}: {outcome}"));
-            worker.shared.book().finish(&worker.shared, &begun, outcome);
+            let invocation = worker.shared.book().begin(&worker.shared, client, &key, Action::Read);
+            let (location, outcome) = perform(worker, register, Action::Read).await;
+            worker.shared.note(&worker.host, Kind::Client, format!("last read of {key} {location}: {outcome}"));
+            worker.shared.book().finish(&worker.shared, &invocation, outcome);
             if matches!(outcome, Outcome::Ok(_)) {
                 break;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -89,7 +89,7 @@ fn name(action: Action) -> &'static str {
     }
 }
 
-fn draw(worker: &mut Worker, seen: Option<Revision>) -> Action {
+fn random_action(worker: &mut Worker, seen: Option<Revision>) -> Action {
     let value = worker.shared.book().new_value();
     match worker.random.random_range(0..20) {
         0..4 => Action::Write(value),
@@ -107,7 +107,7 @@ fn draw(worker: &mut Worker, seen: Option<Revision>) -> Action {
 async fn perform(worker: &mut Worker, register: usize, action: Action) -> (String, Outcome) {
     let host = worker.any_server();
     let id = Uuid::from_u128(FIRST_ID + register as u128);
-    // A register is the primary's, wherever it is asked for.
+    // Registers are stored in the primary, so a request to a secondary must be forwarded.
     let path = |query: &str| match worker.datacenter {
         PRIMARY => format!("/v1/acl/policy/{id}?{query}"),
         _ => format!("/v1/acl/policy/{id}?{query}&dc={}", datacenter_name(PRIMARY)),
@@ -118,11 +118,11 @@ async fn perform(worker: &mut Worker, register: usize, action: Action) -> (Strin
         Action::StaleRead => read(worker, &host, &stale_path).await,
         Action::Write(value) => {
             let body = json!({"Name": format!("register-{register}"), "Description": value.0.to_string()});
-            written(&ask(worker, &host, "PUT", &write_path, Some(body)).await)
+            write_outcome(&send(worker, &host, "PUT", &write_path, Some(body)).await)
         }
-        Action::Delete => written(&ask(worker, &host, "DELETE", &write_path, None).await),
+        Action::Delete => write_outcome(&send(worker, &host, "DELETE", &write_path, None).await),
         Action::CompareAndSet { expected, new } => {
-            // Inside of a server there is no way to another datacenter.
+            // An in-process proposal cannot be forwarded to another datacenter, so use a server of the primary.
             let host = any_server(&worker.shared, PRIMARY, &mut worker.random);
             compare_and_set(worker, &host, register, id, expected, new).await
         }
@@ -130,28 +130,28 @@ async fn perform(worker: &mut Worker, register: usize, action: Action) -> (Strin
     (format!("on {host}"), outcome)
 }
 
-async fn ask(
+async fn send(
     worker: &mut Worker,
     host: &str,
     method: &str,
     path: &str,
     body: Option<serde_json::Value>,
 ) -> Result<Http, RequestFailure> {
-    worker.client.call(host, ApiRequest { method, path, body, within: ANSWER_WITHIN }).await
+    worker.client.call(host, ApiRequest { method, path, body, within: RESPONSE_TIMEOUT }).await
 }
 
 async fn read(worker: &mut Worker, host: &str, path: &str) -> Outcome {
-    // A server that finds no leader says so after some seconds; some readers wait for that.
-    let within = if worker.random.random_ratio(1, 3) { ANSWER_WITHIN * 2 } else { ANSWER_WITHIN };
-    let answered = worker.client.call(host, ApiRequest { method: "GET", path, body: None, within }).await;
-    let Ok(answer) = answered else { return Outcome::Refused };
-    match answer.status {
+    // A server takes several seconds to report that it has no leader. Some reads wait long enough to get that error.
+    let within = if worker.random.random_ratio(1, 3) { RESPONSE_TIMEOUT * 2 } else { RESPONSE_TIMEOUT };
+    let result = worker.client.call(host, ApiRequest { method: "GET", path, body: None, within }).await;
+    let Ok(response) = result else { return Outcome::Refused };
+    match response.status {
         200 => {
-            let json = answer.json();
+            let json = response.json();
             let value = json["Description"].as_str().and_then(|text| text.parse().ok()).map(Value);
             let revision = json["ModifyIndex"].as_u64().map(Revision);
             let Some(value) = value else {
-                let text = format!("{host} answers {path} with what nobody wrote: {}", answer.text());
+                let text = format!("{host} returned a value for {path} that no client wrote: {}", response.text());
                 worker.shared.violate("no_phantom", text);
                 return Outcome::Unknown;
             };
@@ -166,14 +166,14 @@ async fn read(worker: &mut Worker, host: &str, path: &str) -> Outcome {
     }
 }
 
-/// What came of a write over HTTP. An answer below 500 says that nothing was done.
-fn written(answer: &Result<Http, RequestFailure>) -> Outcome {
-    match answer {
-        Ok(answer) if answer.is_success() => {
-            let revision = answer.json()["ModifyIndex"].as_u64().map(Revision);
+/// Classifies the result of an HTTP write. An error status below 500 guarantees that the write had no effect.
+fn write_outcome(response: &Result<Http, RequestFailure>) -> Outcome {
+    match response {
+        Ok(response) if response.is_success() => {
+            let revision = response.json()["ModifyIndex"].as_u64().map(Revision);
             Outcome::Ok(RegisterResponse::Done { revision })
         }
-        Ok(answer) if answer.status < 500 || answer.code == "no_leader" => Outcome::Refused,
+        Ok(response) if response.status < 500 || response.code == "no_leader" => Outcome::Refused,
         Err(RequestFailure::NotSent(_)) => Outcome::Refused,
         Ok(_) | Err(RequestFailure::NoAnswer(_)) => Outcome::Unknown,
     }
@@ -204,7 +204,7 @@ async fn compare_and_set(
     let command = Command::PutPolicy { expected: revision, policy };
     let server = worker.shared.servers[host].clone();
     let proposed = server.execute(move |context| {
-        Box::pin(async move { context.replica.propose(command, Instant::now() + PROPOSE_WITHIN).await })
+        Box::pin(async move { context.replica.propose(command, Instant::now() + PROPOSAL_TIMEOUT).await })
     });
     match proposed.await {
         None => Outcome::Unknown,

@@ -14,7 +14,7 @@ use rand::RngExt;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{ANSWER_WITHIN, Worker, issue::PendingLeafRequest};
+use super::{RESPONSE_TIMEOUT, Worker, issue::PendingLeafRequest};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     invariants::observations::{ClientEvent, Observation},
@@ -24,79 +24,80 @@ use crate::{
 
 pub(super) async fn run(mut worker: Worker) {
     let mut number = 0;
-    let server_ca = worker.shared.server_ca(worker.datacenter).expect("a formed datacenter has told its server CA");
+    let server_ca =
+        worker.shared.server_ca(worker.datacenter).expect("the operator records the server CA when a datacenter forms");
     let mut holder = Client::new(&worker.shared, &server_ca, None);
-    let mut travellers = local::travellers(&worker);
-    while worker.goes_on().await {
+    let mut remote_clients = local::remote_clients(&worker);
+    while worker.should_continue().await {
         number += 1;
-        if number % 8 == 4 && worker.datacenter == PRIMARY && !travellers.is_empty() {
-            remote::story(&mut worker, &mut holder).await;
+        if number % 8 == 4 && worker.datacenter == PRIMARY && !remote_clients.is_empty() {
+            remote::run_case(&mut worker, &mut holder).await;
             continue;
         }
-        if worker.random.random_ratio(1, 4) && !travellers.is_empty() {
-            local::story(&mut worker, &mut holder, &mut travellers, number).await;
+        if worker.random.random_ratio(1, 4) && !remote_clients.is_empty() {
+            local::run_case(&mut worker, &mut holder, &mut remote_clients, number).await;
             continue;
         }
         if worker.shared.scenario.has_logins() && worker.random.random_ratio(1, 5) {
-            logins::story(&mut worker, &mut holder, number).await;
+            logins::run_case(&mut worker, &mut holder, number).await;
             continue;
         }
         if worker.shared.scenario.has_pods() && worker.random.random_ratio(1, 3) {
-            pods::story(&mut worker, &mut holder, number).await;
+            pods::run_case(&mut worker, &mut holder, number).await;
             continue;
         }
         if worker.shared.scenario.has_namespaces() && worker.datacenter == PRIMARY && worker.random.random_ratio(1, 3) {
-            namespaces::story(&mut worker, &mut holder, number).await;
+            namespaces::run_case(&mut worker, &mut holder, number).await;
             continue;
         }
         if worker.random.random_ratio(1, 5) && worker.datacenter == PRIMARY {
-            roles::story(&mut worker, &mut holder, number).await;
+            roles::run_case(&mut worker, &mut holder, number).await;
             continue;
         }
         let service = format!("brief-{}-{number}", worker.host);
-        if let Some((accessor, secret)) = make(&mut worker, &service).await {
+        if let Some((accessor, secret)) = create_token(&mut worker, &service).await {
             use_and_delete(&mut worker, &mut holder, &service, &accessor, &secret).await;
         }
         sleep(worker.shared.scenario.think * worker.random.random_range(0..4)).await;
     }
 }
 
-async fn make(worker: &mut Worker, service: &str) -> Option<(String, String)> {
+async fn create_token(worker: &mut Worker, service: &str) -> Option<(String, String)> {
     worker.client.set_token(worker.shared.operator_token());
     let body = json!({"Description": service, "ServiceIdentities": [{"ServiceName": service}]});
     let host = worker.any_server();
-    let call = ApiRequest { method: "PUT", path: "/v1/acl/token", body: Some(body), within: ANSWER_WITHIN };
-    let answer = worker.client.call(&host, call).await;
-    let is_made = answer.as_ref().is_ok_and(|answer| answer.is_success());
-    worker.shared.count_operation("create token", is_made);
-    let json = answer.ok().filter(|answer| answer.is_success())?.json();
+    let call = ApiRequest { method: "PUT", path: "/v1/acl/token", body: Some(body), within: RESPONSE_TIMEOUT };
+    let response = worker.client.call(&host, call).await;
+    let is_created = response.as_ref().is_ok_and(|response| response.is_success());
+    worker.shared.count_operation("create token", is_created);
+    let json = response.ok().filter(|response| response.is_success())?.json();
     let (accessor, secret) = (json["AccessorID"].as_str()?, json["SecretID"].as_str()?);
-    worker.shared.saw(Observation::Told(ClientEvent::secret("a brief token", secret)));
+    worker.shared.saw(Observation::Told(ClientEvent::secret("a short-lived token", secret)));
     Some((accessor.to_owned(), secret.to_owned()))
 }
 
-/// Reads with the token on some server, deletes it, and reads again where the deletion was answered. Sometimes its
-/// holder asks for a leaf at the same time: that is recorded before the deletion, or never.
+/// Reads with the token, deletes it, and reads again if the deletion was acknowledged. Sometimes a leaf request races
+/// with the deletion. That leaf must be recorded before the deletion or not at all.
 async fn use_and_delete(worker: &mut Worker, holder: &mut Client, service: &str, accessor: &str, secret: &str) {
     let host = worker.any_server();
     holder.set_token(Some(secret.to_owned()));
-    let own =
+    let read_self =
         |within: Duration| ApiRequest { method: "GET", path: "/v1/acl/token/self?consistent", body: None, within };
-    let before = holder.call(&host, own(ANSWER_WITHIN)).await;
-    // A secondary hears of a token when it does: its answer to the write waits for that, but not for ever.
+    let before = holder.call(&host, read_self(RESPONSE_TIMEOUT)).await;
+    // A secondary may not have the token yet, because its response to the write waits only briefly for replication.
     let is_primary = worker.datacenter == PRIMARY;
-    if let Ok(answer) = &before
-        && answer.status == 403
+    if let Ok(response) = &before
+        && response.status == 403
         && is_primary
     {
         worker.shared.violate(
             "no_lost_write",
-            format!("token {accessor} was made, and a consistent read on {host} does not know it"),
+            format!("token {accessor} was created, but a consistent read on {host} rejects it"),
         );
     }
     worker.client.set_token(worker.shared.operator_token());
     let path = format!("/v1/acl/token/{accessor}");
-    let delete = ApiRequest { method: "DELETE", path: &path, body: None, within: ANSWER_WITHIN };
+    let delete = ApiRequest { method: "DELETE", path: &path, body: None, within: RESPONSE_TIMEOUT };
     let deleted = if worker.random.random_ratio(1, 3) {
         let (shared, delay) = (worker.shared.clone(), worker.shared.scenario.latency_max);
         let datacenter = worker.datacenter;
@@ -106,11 +107,11 @@ async fn use_and_delete(worker: &mut Worker, holder: &mut Client, service: &str,
             sleep(delay).await;
             worker.client.call(&deleter, delete).await
         };
-        tokio::join!(deleting, ask_for_leaf(&shared, datacenter, holder, &host, service)).0
+        tokio::join!(deleting, request_leaf_from(&shared, datacenter, holder, &host, service)).0
     } else {
         worker.client.call(&host, delete).await
     };
-    let is_deleted = deleted.as_ref().is_ok_and(|answer| answer.is_success());
+    let is_deleted = deleted.as_ref().is_ok_and(|response| response.is_success());
     worker.shared.count_operation("delete token", is_deleted);
     if !is_deleted {
         return;
@@ -119,23 +120,23 @@ async fn use_and_delete(worker: &mut Worker, holder: &mut Client, service: &str,
     worker.shared.note(&worker.host, Kind::Client, format!("token {accessor} is deleted"));
     worker.client.set_token(Some(secret.to_owned()));
     let host = worker.any_server();
-    if let Ok(answer) = worker.client.call(&host, own(ANSWER_WITHIN)).await
-        && answer.is_success()
+    if let Ok(response) = worker.client.call(&host, read_self(RESPONSE_TIMEOUT)).await
+        && response.is_success()
         && is_primary
     {
-        let text = format!("token {accessor} was deleted, and a consistent read on {host} with it succeeds");
+        let text = format!("token {accessor} was deleted, but a consistent read on {host} accepts it");
         worker.shared.violate("no_issue_after_delete", text);
     }
 }
 
-/// Asks for a leaf with a token that is being deleted.
-async fn ask_for_leaf(shared: &RunContext, datacenter: usize, holder: &mut Client, host: &str, service: &str) {
-    let asked = PendingLeafRequest::one_of_a_herd(shared, datacenter, service, 0);
-    let body = json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &asked.csr()), "Slot": service});
-    let call = ApiRequest { method: "PUT", path: "/v1/carrack/sign", body: Some(body), within: ANSWER_WITHIN };
-    let answer = holder.call(host, call).await.ok().filter(ApiResponse::is_success);
-    shared.count_operation("issue while the token is deleted", answer.is_some());
-    if let Some(answer) = answer.filter(|_| !asked.is_overslept(shared)) {
-        drop(asked.receive(shared, host, &answer));
+/// Requests a leaf from `host` with the holder's token, which may be deleted before or during the request.
+async fn request_leaf_from(shared: &RunContext, datacenter: usize, holder: &mut Client, host: &str, service: &str) {
+    let pending = PendingLeafRequest::with_numbered_key(shared, datacenter, service, 0);
+    let body = json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &pending.csr()), "Slot": service});
+    let call = ApiRequest { method: "PUT", path: "/v1/carrack/sign", body: Some(body), within: RESPONSE_TIMEOUT };
+    let response = holder.call(host, call).await.ok().filter(ApiResponse::is_success);
+    shared.count_operation("issue while the token is deleted", response.is_some());
+    if let Some(response) = response.filter(|_| !pending.spans_time_skip(shared)) {
+        drop(pending.receive(shared, host, &response));
     }
 }

@@ -3,38 +3,38 @@
 use carrack_authority::id::FeatureLevel;
 use tokio::time::sleep;
 
-use super::{ANSWER_WITHIN, LOOK, Worker};
+use super::{POLL_INTERVAL, RESPONSE_TIMEOUT, Worker};
 use crate::{
     client::ApiRequest,
     coverage::CoveragePoint,
     world::{server::Phase, shared::DriverRequest},
 };
 
-/// The part of its life in which a world works with the former release.
-const BEFORE: f64 = 0.3;
+/// The fraction of the fault period during which all servers run the older release.
+const OLD_RELEASE_FRACTION: f64 = 0.3;
 
 pub(super) async fn run(mut worker: Worker) {
     let shared = worker.shared.clone();
-    sleep(shared.scenario.chaos.mul_f64(BEFORE)).await;
+    sleep(shared.scenario.chaos.mul_f64(OLD_RELEASE_FRACTION)).await;
     for server in shared.servers_of(worker.datacenter) {
-        // Whatever starts it next: this, a fault, or the operator who joins it.
+        // The new release takes effect at the next start, whether this workload, a fault or the operator causes it.
         server.install(FeatureLevel::SUPPORTED);
-        if server.phase() != Phase::Running || !worker.goes_on().await {
+        if server.phase() != Phase::Running || !worker.should_continue().await {
             continue;
         }
         let starts = server.starts();
         shared.order(DriverRequest::Kill(server.host.clone()));
         shared.order(DriverRequest::Start(server.host.clone()));
-        while server.starts() == starts && worker.goes_on().await {
-            sleep(LOOK).await;
+        while server.starts() == starts && worker.should_continue().await {
+            sleep(POLL_INTERVAL).await;
         }
     }
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         worker.client.set_token(shared.operator_token());
         let (host, path) = (worker.any_server(), "/v1/carrack/upgrade/finish");
-        let call = ApiRequest { method: "PUT", path, body: None, within: ANSWER_WITHIN };
-        let answer = worker.client.call(&host, call).await;
-        let is_finished = answer.is_ok_and(|answer| answer.is_success());
+        let call = ApiRequest { method: "PUT", path, body: None, within: RESPONSE_TIMEOUT };
+        let response = worker.client.call(&host, call).await;
+        let is_finished = response.is_ok_and(|response| response.is_success());
         shared.count_operation("finish an upgrade", is_finished);
         if is_finished {
             return shared.mark(CoveragePoint::Upgraded);

@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 
 use rand::RngExt;
 
-use super::{ANSWER_WITHIN, Worker};
+use super::{RESPONSE_TIMEOUT, Worker};
 use crate::{client::ApiRequest, trace::Kind, world::shared::RunContext};
 
 pub(super) async fn run(mut worker: Worker) {
     worker.client.set_token(worker.shared.operator_token());
     let mut seen = LatestIndexes::default();
     let mut after = 0;
-    while worker.goes_on().await {
+    while worker.should_continue().await {
         let host = worker.any_server();
         if worker.random.random_ratio(1, 2) {
-            follow_roots(&mut worker, &host, &mut seen).await;
+            watch_roots(&mut worker, &host, &mut seen).await;
         } else {
-            after = follow_issuances(&mut worker, &host, after).await;
+            after = read_issuances(&mut worker, &host, after).await;
         }
     }
 }
@@ -34,13 +34,15 @@ impl LatestIndexes {
         let starts = shared.servers[host].starts();
         let newest = self.by_host.entry((host.to_owned(), starts)).or_default();
         if index < *newest {
-            shared.violate("watch_monotone", format!("{host} answered index {index} for the roots after {newest}"));
+            shared.violate("watch_monotone", format!("{host} returned index {index} after {newest} for the roots"));
         }
         *newest = index.max(*newest);
         if is_consistent {
             if index < self.consistent {
-                let text =
-                    format!("a consistent read on {host} has index {index} for the roots after {}", self.consistent);
+                let text = format!(
+                    "a consistent read of the roots on {host} returned index {index} after {}",
+                    self.consistent
+                );
                 shared.violate("watch_monotone", text);
             }
             self.consistent = index.max(self.consistent);
@@ -48,41 +50,41 @@ impl LatestIndexes {
     }
 }
 
-async fn follow_roots(worker: &mut Worker, host: &str, seen: &mut LatestIndexes) {
+async fn watch_roots(worker: &mut Worker, host: &str, seen: &mut LatestIndexes) {
     let starts = worker.shared.servers[host].starts();
     let newest = seen.by_host.get(&(host.to_owned(), starts)).copied().unwrap_or(0);
     let mode = ["", "&consistent", "&stale"][worker.random.random_range(0..3)];
     let is_consistent = mode == "&consistent";
-    // A watcher that blocks does so with the index of this server; a consistent read asks at once.
+    // A blocking query uses this server's last index. A consistent read does not block.
     let path = match is_consistent {
         true => "/v1/connect/ca/roots?consistent".to_owned(),
         false => format!("/v1/connect/ca/roots?index={newest}&wait=2s{mode}"),
     };
-    let answer =
-        worker.client.call(host, ApiRequest { method: "GET", path: &path, body: None, within: ANSWER_WITHIN }).await;
-    let is_success = answer.as_ref().is_ok_and(|answer| answer.is_success());
+    let response =
+        worker.client.call(host, ApiRequest { method: "GET", path: &path, body: None, within: RESPONSE_TIMEOUT }).await;
+    let is_success = response.as_ref().is_ok_and(|response| response.is_success());
     worker.shared.count_operation("watch roots", is_success);
-    let Ok(answer) = answer else { return };
-    if answer.is_success() && starts == worker.shared.servers[host].starts() {
-        seen.check(&worker.shared, host, answer.index.unwrap_or(0), is_consistent);
+    let Ok(response) = response else { return };
+    if response.is_success() && starts == worker.shared.servers[host].starts() {
+        seen.check(&worker.shared, host, response.index.unwrap_or(0), is_consistent);
     }
 }
 
-/// Reads the next page of the issuance log: sequences only ever grow.
-async fn follow_issuances(worker: &mut Worker, host: &str, after: u64) -> u64 {
+/// Reads the next page of the issuance log, and checks that its sequence numbers increase.
+async fn read_issuances(worker: &mut Worker, host: &str, after: u64) -> u64 {
     let path = format!("/v1/carrack/issuance?after={after}&limit=50&stale");
-    let answer =
-        worker.client.call(host, ApiRequest { method: "GET", path: &path, body: None, within: ANSWER_WITHIN }).await;
-    let is_success = answer.as_ref().is_ok_and(|answer| answer.is_success());
+    let response =
+        worker.client.call(host, ApiRequest { method: "GET", path: &path, body: None, within: RESPONSE_TIMEOUT }).await;
+    let is_success = response.as_ref().is_ok_and(|response| response.is_success());
     worker.shared.count_operation("read issuances", is_success);
-    let Some(answer) = answer.ok().filter(|answer| answer.is_success()) else { return after };
+    let Some(response) = response.ok().filter(|response| response.is_success()) else { return after };
     let mut expected = after;
-    for record in answer.json()["Records"].as_array().cloned().unwrap_or_default() {
+    for record in response.json()["Records"].as_array().cloned().unwrap_or_default() {
         let sequence = record["Sequence"].as_u64().unwrap_or(0);
-        // What has expired is pruned, and a leaf of a shorter life before an older one: there may be gaps, but no way
-        // back.
+        // Expired records are pruned, and a newer leaf with a shorter TTL can expire first. Sequence numbers may
+        // therefore have gaps, but must increase.
         if sequence <= expected {
-            let text = format!("a page of {host} has sequence {sequence} after {expected}");
+            let text = format!("the issuance log on {host} has sequence {sequence} after {expected}");
             worker.shared.violate("log_is_complete", text);
         }
         expected = sequence;

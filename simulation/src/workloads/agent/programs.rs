@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 use tonic::{Request, Status, metadata::MetadataValue};
 
 use super::{
-    super::{ANSWER_WITHIN as SERVERS_ANSWER_WITHIN, Worker},
-    AgentWorker, LOOK,
+    super::{RESPONSE_TIMEOUT as SERVER_RESPONSE_TIMEOUT, Worker},
+    AgentWorker, POLL_INTERVAL,
     leaves::{AgentLeafRequest, ServedLeaf},
 };
 use crate::{
@@ -27,22 +27,23 @@ use crate::{
     world::{agent::SOCKET, shared::RunContext},
 };
 
-/// The invariant that is judged here.
+/// The name of the invariant that this module checks.
 const NAME: &str = "key_for_its_program_alone";
-/// The services that have programs.
+/// The number of services that have a program.
 pub(crate) const PROGRAMS_MAX: usize = 2;
-/// The user that the program of the first service runs as; no machine that runs the simulator has a name for it.
+/// The UID of the first service's program. It is high enough to have no user name on any machine that runs the
+/// simulator.
 const FIRST_USER: u32 = 2_000_000_000;
-/// How long a program waits for its identity: its agent has to log in.
-const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+/// How long a program waits for its SVID. This includes the time that the agent needs to log in.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The services of programs, each with the user that its program runs as.
+/// Returns each service that has a program, with the UID of that program.
 pub(super) fn programs(shared: &RunContext) -> Vec<(String, u32)> {
     let services: Vec<String> = shared.book().service_tokens.keys().take(PROGRAMS_MAX).cloned().collect();
     services.into_iter().zip(FIRST_USER..).collect()
 }
 
-/// Writes the rules by which a datacenter knows the programs of its hosts.
+/// Creates the binding rules that map each program's UID to its service.
 pub(crate) async fn bind(mut worker: Worker) {
     for (service, user) in programs(&worker.shared) {
         let selector = format!("unix.uid == {user}");
@@ -50,57 +51,58 @@ pub(crate) async fn bind(mut worker: Worker) {
         loop {
             worker.client.set_token(worker.shared.operator_token());
             let (host, path) = (worker.any_server(), "/v1/acl/binding-rule");
-            let call = ApiRequest { method: "PUT", path, body: Some(rule.clone()), within: SERVERS_ANSWER_WITHIN };
+            let call = ApiRequest { method: "PUT", path, body: Some(rule.clone()), within: SERVER_RESPONSE_TIMEOUT };
             let is_done = worker.client.call(&host, call).await.as_ref().is_ok_and(ApiResponse::is_success);
             worker.shared.count_operation("write a rule for programs", is_done);
-            // A second rule that says the same does no harm: whether the first was written is unknown.
-            if is_done || !worker.goes_on().await {
+            // A failed write may have committed. Retrying is safe, because a duplicate rule is harmless.
+            if is_done || !worker.should_continue().await {
                 break;
             }
         }
     }
 }
 
-/// Programs of all services ask, one after the other.
-pub(super) async fn run(mut beside: AgentWorker) {
-    while beside.goes_on().await {
-        let (shared, agent) = (beside.shared.clone(), beside.agent.clone());
-        let Some((service, user)) = programs(&shared).into_iter().choose(&mut beside.random) else { continue };
-        let (asking, woke_at) = (AgentLeafRequest::begin(&shared, &agent), agent.woke_at());
-        let answer = timeout(ANSWER_WITHIN, ask(agent.sockets.for_user(user))).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it takes too long")));
-        shared.count_operation("identity at a socket", answer.is_ok());
+/// Repeatedly fetches and checks the SVID of a random program.
+pub(super) async fn run(mut worker: AgentWorker) {
+    while worker.should_continue().await {
+        let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
+        let Some((service, user)) = programs(&shared).into_iter().choose(&mut worker.random) else { continue };
+        let (pending, woke_at) = (AgentLeafRequest::begin(&shared, &agent), agent.woke_at());
+        let response = timeout(RESPONSE_TIMEOUT, fetch_svids(agent.sockets.for_user(user))).await;
+        let response =
+            response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the Workload API request timed out")));
+        shared.count_operation("identity at a socket", response.is_ok());
         if agent.is_asleep() || agent.woke_at() != woke_at {
-            // What had been answered before the machine slept is read after it.
+            // The response may have been sent before the host was suspended, so it may be stale.
             continue;
         }
-        match answer {
-            Ok(svids) => judge(&asking, &shared, agent.datacenter, &agent.host, &service, svids),
+        match response {
+            Ok(svids) => check_svids(&pending, &shared, agent.datacenter, &agent.host, &service, svids),
             Err(status) => {
-                let text = format!("the program of {service} has no identity: {status}");
+                let text = format!("the program of {service} received no SVID: {status}");
                 shared.note_detail(&agent.host, Kind::Client, EventDetail::Failed, text);
             }
         }
-        // Half of them come in a herd.
-        if beside.random.random_ratio(1, 2) {
-            sleep(LOOK).await;
+        // Half of the iterations add a short delay, to vary the timing of the requests.
+        if worker.random.random_ratio(1, 2) {
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// The identity of the program that connects so.
-pub(super) async fn ask(sockets: impl LocalSockets + 'static) -> Result<Vec<X509svid>, Status> {
+/// Fetches the X.509-SVIDs from the Workload API, as the user that `sockets` connects as.
+pub(super) async fn fetch_svids(sockets: impl LocalSockets + 'static) -> Result<Vec<X509svid>, Status> {
     let sockets = Arc::new(sockets);
     let channel = channel(move || sockets.connect(SOCKET.as_ref())).await?;
     let mut request = Request::new(X509svidRequest {});
     request.metadata_mut().insert("workload.spiffe.io", MetadataValue::from_static("true"));
-    let mut answers = SpiffeWorkloadApiClient::new(channel).fetch_x509svid(request).await?.into_inner();
-    let first = answers.message().await?;
-    first.map(|first| first.svids).ok_or_else(|| Status::unavailable("the stream has ended"))
+    let mut responses = SpiffeWorkloadApiClient::new(channel).fetch_x509svid(request).await?.into_inner();
+    let first = responses.message().await?;
+    first.map(|first| first.svids).ok_or_else(|| Status::unavailable("the stream closed before its first message"))
 }
 
-fn judge(
-    asking: &AgentLeafRequest,
+fn check_svids(
+    pending: &AgentLeafRequest,
     shared: &RunContext,
     datacenter: usize,
     host: &str,
@@ -113,13 +115,13 @@ fn judge(
         return shared.violate(NAME, format!("{host} gave the program of {service} the keys of {named:?}"));
     }
     for svid in svids {
-        if asking.take_found(service, found(&svid)).is_some() {
+        if pending.accept_leaf(service, parse_svid(&svid)).is_some() {
             shared.mark(CoveragePoint::ProgramKnown);
         }
     }
 }
 
-fn found(svid: &X509svid) -> Result<ServedLeaf, String> {
+fn parse_svid(svid: &X509svid) -> Result<ServedLeaf, String> {
     let chain = der::split(&svid.x509_svid).map_err(|error| error.to_string())?;
     let key = pem::encode("PRIVATE KEY", &Der::from(&*svid.x509_svid_key));
     ServedLeaf::new(chain, &key, svid.spiffe_id.clone())

@@ -28,16 +28,17 @@ use crate::{
     },
 };
 
-/// Where a proxy answers other hosts.
+/// The port on which a proxy accepts mTLS connections from other hosts.
 const MESH_PORT: u16 = 8443;
-/// Where the program behind it answers.
+/// The port of the echo server behind the proxy.
 const PROGRAM_PORT: u16 = 8080;
-/// Where programs reach the other service.
+/// The local port through which programs connect to the upstream service.
 const UPSTREAM_PORT: u16 = 5400;
-/// How long an answer through two proxies may take.
-const ANSWER_WITHIN: Duration = Duration::from_secs(12);
-/// A proxy asks its agent again within this after something has changed: the agent may have to log it in anew.
-pub(super) const ASKED_AGAIN_MICROS: u64 = 2_000_000;
+/// The timeout of a round trip through two proxies.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
+/// A proxy reauthorizes its connections within this time after a change. It includes time for the agent to log in
+/// again.
+pub(super) const REAUTHORIZE_MICROS: u64 = 2_000_000;
 
 /// The source and destination services of a proxied connection.
 struct ProxyRoute {
@@ -52,7 +53,7 @@ struct ProxyRoute {
 }
 
 impl ProxyRoute {
-    /// Each host's service reaches that of the next host; a host that is alone reaches itself.
+    /// Routes each host's service to the next host's service. If there is only one host, it connects to itself.
     fn for_agent(shared: &RunContext, agent: &AgentHost) -> Option<Self> {
         let (hosts, programs) = (shared.agents.values().cloned().collect::<Vec<_>>(), programs(shared));
         let own = hosts.iter().position(|host| host.host == agent.host)?;
@@ -65,7 +66,7 @@ impl ProxyRoute {
 
     fn options(&self, agent: &AgentHost) -> ProxyOptions {
         let remote = if self.other.host == agent.host { "127.0.0.1" } else { &self.other.host };
-        let name = |text: &str| Name::parse("service", text).expect("the names of services are in the grammar");
+        let name = |text: &str| Name::parse("service", text).expect("simulated service names are valid");
         let upstream = Upstream {
             target: UpstreamTarget::Service(name(&self.destination)),
             listen: ([127, 0, 0, 1], UPSTREAM_PORT).into(),
@@ -86,83 +87,83 @@ impl ProxyRoute {
     }
 }
 
-pub(super) async fn run(mut beside: AgentWorker) {
-    let (shared, agent) = (beside.shared.clone(), beside.agent.clone());
-    let Some(pair) = ProxyRoute::for_agent(&shared, &agent) else { return };
+pub(super) async fn run(mut worker: AgentWorker) {
+    let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
+    let Some(route) = ProxyRoute::for_agent(&shared, &agent) else { return };
     let ports = ProxyPorts {
         wall_clock: Arc::new(agent.clock.clone()),
         network: Arc::new(SimulatedRelayNetwork),
-        sockets: Arc::new(agent.sockets.for_user(pair.user)),
+        sockets: Arc::new(agent.sockets.for_user(route.user)),
     };
-    let options = pair.options(&agent);
+    let options = route.options(&agent);
     tokio::task::spawn_local(async move {
-        proxy::run(options, ports, Box::new(|_| ())).await.expect("nobody else listens there");
+        proxy::run(options, ports, Box::new(|_| ())).await.expect("the port is not in use");
     });
-    tokio::task::spawn_local(repeat());
+    tokio::task::spawn_local(run_echo_server());
     tokio::task::spawn_local(revoked_upstream::run(
         AgentWorker::new(&shared, &agent, "revoked upstream"),
-        pair.revoked.1,
+        route.revoked.1,
     ));
-    while beside.goes_on().await {
+    while worker.should_continue().await {
         let connected = SimulatedNetwork.connect(&format!("127.0.0.1:{UPSTREAM_PORT}")).await;
         let Ok(mut connection) = connected else { continue };
-        let heard = talk(&mut beside, &pair, &mut connection).await;
-        shared.count_operation("connection through proxies", heard > 0);
-        if heard > 0 && is_denied(&shared, &pair) {
+        let echoes = send_messages(&mut worker, &route, &mut connection).await;
+        shared.count_operation("connection through proxies", echoes > 0);
+        if echoes > 0 && is_denied(&shared, &route) {
             shared.mark(CoveragePoint::OpenConnectionDenied);
         }
     }
 }
 
-/// Says something again and again until nothing comes back; how often it did.
-async fn talk(beside: &mut AgentWorker, pair: &ProxyRoute, connection: &mut BoxedStream) -> u64 {
-    let (shared, hosts) = (beside.shared.clone(), [beside.agent.clone(), pair.other.clone()]);
-    let mut heard = 0;
+/// Sends messages until an echo fails or the workload stops. Returns the number of echoes received.
+async fn send_messages(worker: &mut AgentWorker, route: &ProxyRoute, connection: &mut BoxedStream) -> u64 {
+    let (shared, hosts) = (worker.shared.clone(), [worker.agent.clone(), route.other.clone()]);
+    let mut echoes = 0;
     loop {
         let (asked_at, woke_at) = (shared.clock.micros(), hosts.each_ref().map(|host| host.woke_at()));
-        let answered = timeout(ANSWER_WITHIN, exchange(connection, asked_at)).await;
-        if !matches!(answered, Ok(Ok(()))) {
-            return heard;
+        let result = timeout(RESPONSE_TIMEOUT, exchange(connection, asked_at)).await;
+        if !matches!(result, Ok(Ok(()))) {
+            return echoes;
         }
-        heard += 1;
+        echoes += 1;
         let has_slept =
             hosts.iter().any(|host| host.is_asleep()) || hosts.each_ref().map(|host| host.woke_at()) != woke_at;
         if !has_slept {
             let question =
-                ConnectionQuery { source: pair.source.clone(), destination: pair.destination.clone(), serial: None };
-            let text = format!("{} to {} through proxies: it is repeated", pair.source, pair.destination);
-            shared.note(&beside.agent.host, Kind::Client, text);
+                ConnectionQuery { source: route.source.clone(), destination: route.destination.clone(), serial: None };
+            let text = format!("{} to {} through proxies: echo received", route.source, route.destination);
+            shared.note(&worker.agent.host, Kind::Client, text);
             shared.saw(Observation::Told(ClientEvent::Authorized {
-                datacenter: pair.other.datacenter,
-                host: pair.other.host.clone(),
+                datacenter: route.other.datacenter,
+                host: route.other.host.clone(),
                 question,
                 is_allowed: true,
-                reason: "it lets an open connection be".into(),
-                asked_at: asked_at.saturating_sub(ASKED_AGAIN_MICROS),
+                reason: "the proxy kept the connection open".into(),
+                asked_at: asked_at.saturating_sub(REAUTHORIZE_MICROS),
             }));
         }
-        if !beside.goes_on().await {
-            return heard;
+        if !worker.should_continue().await {
+            return echoes;
         }
     }
 }
 
-async fn exchange(connection: &mut BoxedStream, said: u64) -> io::Result<()> {
-    connection.write_all(&said.to_be_bytes()).await?;
-    match connection.read_u64().await? == said {
+async fn exchange(connection: &mut BoxedStream, message: u64) -> io::Result<()> {
+    connection.write_all(&message.to_be_bytes()).await?;
+    match connection.read_u64().await? == message {
         true => Ok(()),
-        false => Err(io::Error::other("something else came back")),
+        false => Err(io::Error::other("the echo differs from the message that was sent")),
     }
 }
 
-/// The program behind a proxy.
-async fn repeat() {
+/// Runs the echo server behind a proxy.
+async fn run_echo_server() {
     let listening = SimulatedNetwork.listen(([127, 0, 0, 1], PROGRAM_PORT).into()).await;
-    let mut listener = listening.expect("nobody else listens there");
+    let mut listener = listening.expect("the port is not in use");
     while let Ok((mut connection, _)) = listener.accept().await {
         tokio::task::spawn_local(async move {
-            while let Ok(heard) = connection.read_u64().await {
-                if connection.write_u64(heard).await.is_err() {
+            while let Ok(message) = connection.read_u64().await {
+                if connection.write_u64(message).await.is_err() {
                     return;
                 }
             }
@@ -170,9 +171,9 @@ async fn repeat() {
     }
 }
 
-fn is_denied(shared: &RunContext, pair: &ProxyRoute) -> bool {
-    let context = shared.servers_of(pair.other.datacenter).find_map(|server| server.context());
+fn is_denied(shared: &RunContext, route: &ProxyRoute) -> bool {
+    let context = shared.servers_of(route.other.datacenter).find_map(|server| server.context());
     let state = context.map(|context| context.replica.state().state.clone());
     let by_default = shared.scenario.mesh.allows_by_default;
-    state.is_some_and(|state| !IntentionModel::from_state(&state).allows(&pair.source, &pair.destination, by_default))
+    state.is_some_and(|state| !IntentionModel::from_state(&state).allows(&route.source, &route.destination, by_default))
 }

@@ -14,7 +14,7 @@ use crate::{
     client::{ApiRequest, ApiResponse},
     invariants::decision::IntentionModel,
     trace::Kind,
-    workloads::{LOOK, issue::identity_of},
+    workloads::{POLL_INTERVAL, issue::identity_of},
     world::{
         PRIMARY,
         agent::AgentHost,
@@ -22,40 +22,40 @@ use crate::{
     },
 };
 
-/// The services that are looked at: each is a leaf, and each pair a question.
+/// The number of services to check. Each needs one leaf request, and each pair needs one authorization request.
 const SERVICES_MAX: usize = 3;
-/// The pause between two tries, in looks.
-const PAUSE: u32 = 4;
+/// The delay between two attempts, in multiples of `POLL_INTERVAL`.
+const RETRY_POLLS: u32 = 4;
 
-pub(super) async fn run(mut beside: AgentWorker) {
-    while beside.shared.stage() < Stage::Resting {
-        sleep(LOOK).await;
+pub(super) async fn run(mut worker: AgentWorker) {
+    while worker.shared.stage() < Stage::Resting {
+        sleep(POLL_INTERVAL).await;
     }
     loop {
-        match tries(&mut beside).await {
+        match check_converged(&mut worker).await {
             Ok(()) => {
-                let (host, start) = (beside.agent.host.clone(), beside.agent.starts());
-                beside.shared.note(&host, Kind::State, "has come to rest");
-                beside.shared.book().rested_agents.insert((host, start));
+                let (host, incarnation) = (worker.agent.host.clone(), worker.agent.starts());
+                worker.shared.note(&host, Kind::State, "has converged");
+                worker.shared.book().converged_agents.insert((host, incarnation));
                 return;
             }
             Err(reason) => {
-                let (host, start) = (beside.agent.host.clone(), beside.agent.starts());
-                beside.shared.book().restless_agents.insert((host, start), reason);
+                let (host, incarnation) = (worker.agent.host.clone(), worker.agent.starts());
+                worker.shared.book().agent_convergence_errors.insert((host, incarnation), reason);
             }
         }
-        sleep(LOOK * PAUSE).await;
+        sleep(POLL_INTERVAL * RETRY_POLLS).await;
     }
 }
 
-/// Whether an agent follows a server and has the bundle of the primary.
-pub(crate) fn has_come_back(shared: &RunContext, agent: &AgentHost) -> bool {
+/// Returns whether an agent is connected to a server and has the primary's trust bundle.
+pub(crate) fn has_reconnected(shared: &RunContext, agent: &AgentHost) -> bool {
     let primary = state_of(shared, PRIMARY);
-    let Some((knows, primary)) = agent.knows().zip(primary) else { return false };
-    let bundle = knows.followed.bundle();
+    let Some((caches, primary)) = agent.knows().zip(primary) else { return false };
+    let bundle = caches.followed.bundle();
     let held = bundle.map(|bundle| bundle.roots().iter().map(|root| (root.made.id, root.phase)).collect::<Vec<_>>());
-    let there: Vec<_> = primary.roots(Ca::Mesh).bundle().iter().map(|root| (root.made.id, root.phase)).collect();
-    agent.connection().is_some() && held == Some(there)
+    let in_primary: Vec<_> = primary.roots(Ca::Mesh).bundle().iter().map(|root| (root.made.id, root.phase)).collect();
+    agent.connection().is_some() && held == Some(in_primary)
 }
 
 fn state_of(shared: &RunContext, datacenter: usize) -> Option<State> {
@@ -63,65 +63,68 @@ fn state_of(shared: &RunContext, datacenter: usize) -> Option<State> {
     running.map(|context| context.replica.state().state.clone())
 }
 
-async fn tries(beside: &mut AgentWorker) -> Result<(), String> {
-    let (shared, agent) = (beside.shared.clone(), beside.agent.clone());
-    if !has_come_back(&shared, &agent) {
-        let trouble = agent.knows().and_then(|knows| knows.followed.last_contact().trouble);
-        return Err(format!("it has not the primary's bundle, or follows no server: {trouble:?}"));
+async fn check_converged(worker: &mut AgentWorker) -> Result<(), String> {
+    let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
+    if !has_reconnected(&shared, &agent) {
+        let error = agent.knows().and_then(|caches| caches.followed.last_contact().trouble);
+        return Err(format!("the agent is disconnected or lacks the primary's trust bundle: {error:?}"));
     }
-    let roots = beside.ask("/v1/agent/connect/ca/roots").await;
-    let roots = expect(&roots)?.json();
-    let state = state_of(&shared, PRIMARY).ok_or("nobody runs")?;
+    let roots = worker.fetch("/v1/agent/connect/ca/roots").await;
+    let roots = require_success(&roots)?.json();
+    let state = state_of(&shared, PRIMARY).ok_or("no server of the primary is running")?;
     let active = state.roots(Ca::Mesh).bundle().iter().filter(|root| root.phase == RootPhase::Active).count();
-    let shown = roots["Roots"].as_array().map_or(0, |roots| roots.iter().filter(|root| root["Active"] == true).count());
-    if shown != active {
-        return Err(format!("it shows {shown} active roots"));
+    let reported =
+        roots["Roots"].as_array().map_or(0, |roots| roots.iter().filter(|root| root["Active"] == true).count());
+    if reported != active {
+        return Err(format!("the agent reports {reported} active roots; expected {active}"));
     }
     let services: Vec<(String, String)> = shared.book().service_tokens.clone().into_iter().take(SERVICES_MAX).collect();
     for (service, secret) in &services {
-        beside.client.set_token(Some(secret.clone()));
-        let asking = leaves::AgentLeafRequest::begin(&shared, &agent);
-        let answer = beside.ask(&leaves::path(service)).await;
-        let facts = asking.take(service, expect(&answer)?).ok_or("its leaf cannot be used")?;
+        worker.client.set_token(Some(secret.clone()));
+        let pending = leaves::AgentLeafRequest::begin(&shared, &agent);
+        let response = worker.fetch(&leaves::path(service)).await;
+        let facts = pending.take(service, require_success(&response)?).ok_or("the agent's leaf is invalid")?;
         let now: Timestamp = shared.clock.now();
-        // One that was signed while the clocks were behind begins earlier by the gap, which was no part of its life.
-        let begins = shared.book().recorded_at.get(&facts.serial).copied().unwrap_or(facts.not_before);
-        if facts.not_after.since(now) <= facts.not_after.since(begins) / 3 {
-            return Err(format!("its leaf of {service} ends {}, and it is {now}", facts.not_after));
+        // A leaf that was signed while the clocks were behind is backdated by the skew, which does not count as part of
+        // its lifetime.
+        let valid_from = shared.book().recorded_at.get(&facts.serial).copied().unwrap_or(facts.not_before);
+        if facts.not_after.since(now) <= facts.not_after.since(valid_from) / 3 {
+            return Err(format!("the leaf of {service} is not renewed at {now}; it expires {}", facts.not_after));
         }
     }
     for (source, _) in &services {
         for (destination, secret) in &services {
-            check_decision(beside, source, destination, secret).await?;
+            check_decision(worker, source, destination, secret).await?;
         }
     }
     Ok(())
 }
 
-async fn check_decision(beside: &mut AgentWorker, source: &str, destination: &str, secret: &str) -> Result<(), String> {
-    let (shared, agent) = (beside.shared.clone(), beside.agent.clone());
+async fn check_decision(worker: &mut AgentWorker, source: &str, destination: &str, secret: &str) -> Result<(), String> {
+    let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
     let uri = identity_of(&shared, agent.datacenter, source).to_string();
-    beside.client.set_token(Some(secret.to_owned()));
+    worker.client.set_token(Some(secret.to_owned()));
     let body = serde_json::json!({"Target": destination, "ClientCertURI": uri});
     let path = "/v1/agent/connect/authorize";
-    let call = ApiRequest { method: "POST", path, body: Some(body), within: super::ANSWER_WITHIN };
-    let answer = beside.client.call(&agent.host, call).await;
-    let is_allowed = expect(&answer)?.json()["Authorized"] == true;
-    let state = state_of(&shared, PRIMARY).ok_or("nobody runs")?;
+    let call = ApiRequest { method: "POST", path, body: Some(body), within: super::RESPONSE_TIMEOUT };
+    let response = worker.client.call(&agent.host, call).await;
+    let is_allowed = require_success(&response)?.json()["Authorized"] == true;
+    let state = state_of(&shared, PRIMARY).ok_or("no server of the primary is running")?;
     let expected =
         IntentionModel::from_state(&state).allows(source, destination, shared.scenario.mesh.allows_by_default);
-    // While an issuer is revoked only the client's certificate shows that another one has issued it.
+    // While any issuer is revoked, the agent may deny a request without a client certificate, because it cannot tell
+    // which issuer signed that certificate.
     let lacks_certificate = !is_allowed && state.revoked_issuers().count() > 0;
     match is_allowed == expected || lacks_certificate {
         true => Ok(()),
-        false => Err(format!("it says {is_allowed} of {source} to {destination}")),
+        false => Err(format!("authorizing {source} to {destination} returned {is_allowed}; expected {expected}")),
     }
 }
 
-fn expect(answer: &Result<ApiResponse, crate::client::RequestFailure>) -> Result<&ApiResponse, String> {
-    match answer {
-        Ok(answer) if answer.is_success() => Ok(answer),
-        Ok(answer) => Err(format!("it answers {} {}", answer.status, answer.text())),
+fn require_success(response: &Result<ApiResponse, crate::client::RequestFailure>) -> Result<&ApiResponse, String> {
+    match response {
+        Ok(response) if response.is_success() => Ok(response),
+        Ok(response) => Err(format!("the agent returned {} {}", response.status, response.text())),
         Err(lost) => Err(lost.to_string()),
     }
 }

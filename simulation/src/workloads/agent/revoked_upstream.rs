@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{ANSWER_WITHIN, AgentWorker, leaves::now_of, programs::ask, proxies::ASKED_AGAIN_MICROS};
+use super::{AgentWorker, RESPONSE_TIMEOUT, leaves::agent_time, programs::fetch_svids, proxies::REAUTHORIZE_MICROS};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     invariants::observations::{ClientEvent, Observation},
@@ -32,32 +32,34 @@ use crate::{
     world::network::SimulatedRelayNetwork,
 };
 
-/// Where the proxy listens for this upstream.
+/// The port on which the proxy listens for connections to this upstream.
 pub(super) const LISTEN_PORT: u16 = 5401;
-/// Where the upstream listens.
+/// The port on which the upstream listens.
 pub(super) const REMOTE_PORT: u16 = 8444;
-/// The connections that are attempted with one certificate. Those after its revocation test the handshake.
+/// The number of connection attempts per certificate. Attempts after the revocation test the handshake.
 const CONNECTIONS_PER_LEAF: usize = 3;
-/// Longer than a revocation takes to reach a proxy on an undisturbed network.
+/// How long a connection stays open. A revocation reaches a proxy sooner on a network without faults.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(10);
-/// Both ends are on one host.
+/// The timeout for connecting and sending. It is short because both ends are on the same host.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs as `user`, and revokes at most one certificate per start of the host.
-pub(super) async fn run(mut beside: AgentWorker, user: u32) {
+pub(super) async fn run(mut worker: AgentWorker, user: u32) {
     let mut has_revoked = false;
-    while beside.goes_on().await {
-        let Ok(Ok(svids)) = timeout(ANSWER_WITHIN, ask(beside.agent.sockets.for_user(user))).await else { continue };
+    while worker.should_continue().await {
+        let Ok(Ok(svids)) = timeout(RESPONSE_TIMEOUT, fetch_svids(worker.agent.sockets.for_user(user))).await else {
+            continue;
+        };
         let Some(svid) = svids.first() else { continue };
-        let (upstream, leaf) = upstream(&beside, svid);
+        let (upstream, leaf) = upstream(&worker, svid);
         for _ in 0..CONNECTIONS_PER_LEAF {
             let Ok(Ok(mut ends)) = timeout(LOCAL_TIMEOUT, connect(&upstream)).await else { continue };
             if !has_revoked {
-                has_revoked = revoke(&mut beside, &leaf).await;
+                has_revoked = revoke(&mut worker, &leaf).await;
             }
             let close_at = Instant::now() + CONNECTION_LIFETIME;
-            while Instant::now() < close_at && send(&beside, &leaf, &mut ends).await {
-                if !beside.goes_on().await {
+            while Instant::now() < close_at && send(&worker, &leaf, &mut ends).await {
+                if !worker.should_continue().await {
                     return;
                 }
             }
@@ -65,10 +67,10 @@ pub(super) async fn run(mut beside: AgentWorker, user: u32) {
     }
 }
 
-fn upstream(beside: &AgentWorker, svid: &X509svid) -> (MeshTls, CertificateFacts) {
-    const VALID: &str = "the workload of programs checks that SVIDs are valid";
-    let agent = beside.agent.clone();
-    let mesh = MeshTls::new(TlsClock::new(move || now_of(&agent)));
+fn upstream(worker: &AgentWorker, svid: &X509svid) -> (MeshTls, CertificateFacts) {
+    const VALID: &str = "the `programs` workload checks that SVIDs are valid";
+    let agent = worker.agent.clone();
+    let mesh = MeshTls::new(TlsClock::new(move || agent_time(&agent)));
     let chain = der::split(&svid.x509_svid).expect(VALID);
     let key = AwsLcKeyFactory.import(&pem::encode("PRIVATE KEY", &Der::from(&*svid.x509_svid_key))).expect(VALID);
     let trust_domain = svid.spiffe_id.parse::<SpiffeId>().expect(VALID).trust_domain;
@@ -90,11 +92,11 @@ async fn connect(upstream: &MeshTls) -> io::Result<(BoxedRelayStream, BoxedRelay
 
 /// Returns whether one byte reached the upstream.
 async fn send(
-    beside: &AgentWorker,
+    worker: &AgentWorker,
     leaf: &CertificateFacts,
     (program, upstream): &mut (BoxedRelayStream, BoxedRelayStream),
 ) -> bool {
-    let (shared, agent) = (&beside.shared, &beside.agent);
+    let (shared, agent) = (&worker.shared, &worker.agent);
     let (sent_at, woke_at) = (shared.clock.micros(), agent.woke_at());
     let sending = async {
         program.write_u8(1).await?;
@@ -102,7 +104,7 @@ async fn send(
     };
     let has_arrived = matches!(timeout(LOCAL_TIMEOUT, sending).await, Ok(Ok(_)));
     if has_arrived && !agent.is_asleep() && agent.woke_at() == woke_at {
-        let (host, sent_at) = (agent.host.clone(), sent_at.saturating_sub(ASKED_AGAIN_MICROS));
+        let (host, sent_at) = (agent.host.clone(), sent_at.saturating_sub(REAUTHORIZE_MICROS));
         shared.saw(Observation::Told(ClientEvent::UpstreamReached {
             datacenter: agent.datacenter,
             host,
@@ -113,15 +115,15 @@ async fn send(
     has_arrived
 }
 
-async fn revoke(beside: &mut AgentWorker, leaf: &CertificateFacts) -> bool {
-    let shared = beside.shared.clone();
+async fn revoke(worker: &mut AgentWorker, leaf: &CertificateFacts) -> bool {
+    let shared = worker.shared.clone();
     let Some(server_ca) = shared.server_ca(0) else { return false };
     let body = json!({ "SerialNumber": leaf.serial.to_string(), "NotAfter": leaf.not_after.to_string() });
-    let call = ApiRequest { method: "PUT", path: "/v1/carrack/revocation", body: Some(body), within: ANSWER_WITHIN };
-    let server = any_server(&shared, 0, &mut beside.random);
-    let answer = Client::new(&shared, &server_ca, shared.operator_token()).call(&server, call).await;
-    let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
+    let call = ApiRequest { method: "PUT", path: "/v1/carrack/revocation", body: Some(body), within: RESPONSE_TIMEOUT };
+    let server = any_server(&shared, 0, &mut worker.random);
+    let response = Client::new(&shared, &server_ca, shared.operator_token()).call(&server, call).await;
+    let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
     shared.count_operation("revoke the leaf of an upstream", is_done);
-    shared.note(&beside.agent.host, Kind::Client, format!("revoking the upstream's leaf {}: {is_done}", leaf.serial));
+    shared.note(&worker.agent.host, Kind::Client, format!("revoking the upstream's leaf {}: {is_done}", leaf.serial));
     is_done
 }

@@ -14,7 +14,7 @@ pub(super) async fn keep_certificate(mut worker: AgentWorker) {
     let token = worker.shared.book().service_tokens.get("service-0").cloned();
     worker.client.set_token(token);
     loop {
-        let response = worker.ask("/v1/agent/connect/ca/leaf/service-0").await;
+        let response = worker.fetch("/v1/agent/connect/ca/leaf/service-0").await;
         if let Some(leaf) = response.ok().filter(|response| response.is_success()).map(|response| response.json()) {
             let chain = pem::decode_certificates(leaf["CertPEM"].as_str().unwrap_or_default());
             let chain = chain.expect("the agent returns certificates in PEM format");

@@ -13,15 +13,15 @@ use rustls::{
 
 use crate::crypto::verifiers::provider;
 
-/// A client for gRPC that shows this certificate, or none.
-pub(super) fn client(shown: Option<SingleCertAndKey>, clock: TlsClock) -> Arc<ClientConfig> {
+/// Returns a TLS configuration for gRPC that presents the given client certificate, if any.
+pub(super) fn client(certificate: Option<SingleCertAndKey>, clock: TlsClock) -> Arc<ClientConfig> {
     let config = ClientConfig::builder_with_details(provider(), Arc::new(clock))
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAnyServer));
-    let mut config = match shown {
-        Some(shown) => config.with_client_cert_resolver(Arc::new(shown)),
+    let mut config = match certificate {
+        Some(certificate) => config.with_client_cert_resolver(Arc::new(certificate)),
         None => config.with_no_client_auth(),
     };
     config.alpn_protocols = vec![b"h2".to_vec()];

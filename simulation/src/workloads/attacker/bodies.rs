@@ -5,38 +5,38 @@ use bytes::Bytes;
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::Attacker;
-use crate::{client::ApiRequest, workloads::ANSWER_WITHIN};
+use crate::{client::ApiRequest, workloads::RESPONSE_TIMEOUT};
 
 /// Routes that take a body.
 const PATHS: [&str; 5] =
     ["/v1/acl/policy", "/v1/acl/token", "/v1/carrack/sign", "/v1/carrack/join-token", "/v1/carrack/halt"];
-/// More than any route reads.
+/// Larger than the body size limit of any of these routes.
 const HUGE_BYTES: usize = 200 * 1024;
-/// Deeper than any request, and far below what is too long.
+/// A JSON nesting depth that exceeds any valid request, in a body that stays well below the size limit.
 const DEPTH: usize = 10_000;
 
 impl Attacker {
     pub(super) async fn send_body(&mut self) -> (&'static str, String) {
-        let path = *PATHS.choose(&mut self.worker.random).expect("there are routes");
+        let path = *PATHS.choose(&mut self.worker.random).expect("PATHS is not empty");
         let name = format!("attack-{}", self.worker.random.random_range(0..u32::MAX));
         let (what, body) = match self.worker.random.random_range(0..5) {
-            0 => ("a body that is cut", format!("{{\"Name\":\"{name}\",\"Rules\":\"").into_bytes()),
-            1 => ("a body that is too long", huge(&name)),
-            2 => ("a body that is too deep", "[".repeat(DEPTH).into_bytes()),
-            3 => ("a body that is no text", vec![0xff; 100]),
+            0 => ("a truncated body", format!("{{\"Name\":\"{name}\",\"Rules\":\"").into_bytes()),
+            1 => ("an oversized body", huge(&name)),
+            2 => ("a deeply nested body", "[".repeat(DEPTH).into_bytes()),
+            3 => ("a body that is not UTF-8", vec![0xff; 100]),
             _ => ("a body with an unknown field", unknown_field(path, &name).into_bytes()),
         };
         self.worker.client.set_token(self.worker.shared.operator_token());
         let host = self.worker.any_server();
-        let call = ApiRequest { method: "PUT", path, body: None, within: ANSWER_WITHIN };
-        let answer = self.worker.client.call_with(&host, call, Bytes::from(body)).await;
-        if let Ok(answer) = &answer
-            && answer.status == 500
+        let call = ApiRequest { method: "PUT", path, body: None, within: RESPONSE_TIMEOUT };
+        let response = self.worker.client.call_with(&host, call, Bytes::from(body)).await;
+        if let Ok(response) = &response
+            && response.status == 500
         {
-            let text = format!("{what} to {path} is answered 500 {}", answer.text());
+            let text = format!("{what} to {path} caused status 500: {}", response.text());
             self.worker.shared.violate("default_deny", text);
         }
-        (what, self.must_be_refused("default_deny", &format!("{what} to {path}"), answer))
+        (what, self.must_be_refused("default_deny", &format!("{what} to {path}"), response))
     }
 }
 
@@ -44,7 +44,7 @@ fn huge(name: &str) -> Vec<u8> {
     format!("{{\"Name\":\"{name}\",\"Rules\":\"{}\"}}", "#".repeat(HUGE_BYTES)).into_bytes()
 }
 
-/// A request that would be good without one of its fields.
+/// Returns a request body for `path` with one unknown field.
 fn unknown_field(path: &str, name: &str) -> String {
     match path {
         "/v1/acl/policy" => format!("{{\"Name\":\"{name}\",\"Rules\":\"\",\"Surprise\":1}}"),

@@ -22,21 +22,21 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use super::{Attacker, TRY_WITHIN};
+use super::{Attacker, GRPC_TIMEOUT};
 use crate::{
     client::{ApiRequest, channel},
     coverage::CoveragePoint,
     crypto::{entropy::ProcessIncarnation, registry::KeyRegistry, sealer::SeededSealer},
-    workloads::{ANSWER_WITHIN, ATTACKER, LOOK},
+    workloads::{ATTACKER, POLL_INTERVAL, RESPONSE_TIMEOUT},
     world::network::SimulatedNetwork,
 };
 
-/// Where servers answer joiners.
+/// The port on which servers accept join requests.
 const GRPC_PORT: u16 = 8503;
-/// The digits of a time down to its seconds, in RFC 3339.
-const TO_THE_SECOND: usize = 19;
-/// How often the attacker looks whether a token has ended.
-const LOOKS_MAX: u32 = 200;
+/// The length of an RFC 3339 timestamp up to and including the seconds.
+const SECONDS_PREFIX_LEN: usize = 19;
+/// How many times the attacker polls for a token to expire.
+const POLLS_MAX: u32 = 200;
 
 impl Attacker {
     pub(super) async fn join(&mut self) -> (&'static str, String) {
@@ -44,90 +44,94 @@ impl Attacker {
         match self.worker.random.random_range(0..4) {
             0 => {
                 let used = self.worker.shared.book().used_join_tokens.choose(&mut self.worker.random).cloned();
-                let came_of_it = match used {
+                let outcome = match used {
                     Some(used) => self.try_join(&*used.secret, used.node_name.as_str()).await,
-                    None => "there is none".into(),
+                    None => "skipped: no token is available".into(),
                 };
-                ("a join with a used token", came_of_it)
+                ("a join with a used token", outcome)
             }
             1 => {
                 let mut secret = [0; SECRET_BYTES];
                 self.worker.random.fill_bytes(&mut secret);
-                ("a join with a made-up token", self.try_join(&secret, &name).await)
+                ("a join with a forged token", self.try_join(&secret, &name).await)
             }
             2 => {
-                let came_of_it = match self.make_token("1h").await {
+                let outcome = match self.create_join_token("1h").await {
                     Some((token, _)) => self.try_join(&*token.secret, &name).await,
-                    None => "there is none".into(),
+                    None => "skipped: no token is available".into(),
                 };
-                ("a join under another name", came_of_it)
+                ("a join under another name", outcome)
             }
-            _ => ("a join with a token that has ended", self.join_too_late().await),
+            _ => ("a join with an expired token", self.join_with_expired_token().await),
         }
     }
 
-    async fn join_too_late(&mut self) -> String {
-        let Some((token, expires_at)) = self.make_token("1s").await else { return "there is none".into() };
-        for _ in 0..LOOKS_MAX {
+    async fn join_with_expired_token(&mut self) -> String {
+        let Some((token, expires_at)) = self.create_join_token("1s").await else {
+            return "skipped: no token is available".into();
+        };
+        for _ in 0..POLLS_MAX {
             if self.has_passed(&expires_at) {
                 return self.try_join(&*token.secret, token.node_name.as_str()).await;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
-        "it has not ended yet".into()
+        "skipped: the token has not expired yet".into()
     }
 
-    /// Whether the newest applied entry is stamped later, whatever the servers' clocks say.
+    /// Returns whether cluster time, taken from the newest applied entry, is past `time`. Server clocks are ignored.
     fn has_passed(&self, time: &str) -> bool {
         let newest = self.worker.shared.log_time(self.worker.datacenter);
-        newest.is_some_and(|newest| newest.to_string().get(..TO_THE_SECOND) > time.get(..TO_THE_SECOND))
+        newest.is_some_and(|newest| newest.to_string().get(..SECONDS_PREFIX_LEN) > time.get(..SECONDS_PREFIX_LEN))
     }
 
-    /// A real token for a name that nobody has, and its end.
-    async fn make_token(&mut self, ttl: &str) -> Option<(JoinTokenText, String)> {
+    /// Creates a valid join token for an unused node name, and returns it with its expiry time.
+    async fn create_join_token(&mut self, ttl: &str) -> Option<(JoinTokenText, String)> {
         let name = format!("absent-{}", self.worker.random.random_range(0..u32::MAX));
         self.worker.client.set_token(self.worker.shared.operator_token());
         let (host, body) = (self.worker.any_server(), json!({"NodeName": name, "TTL": ttl}));
         let path = "/v1/carrack/join-token";
-        let call = ApiRequest { method: "PUT", path, body: Some(body), within: ANSWER_WITHIN };
-        let answer = self.worker.client.call(&host, call).await.ok()?.json();
-        Some((answer["Token"].as_str()?.parse().ok()?, answer["ExpiresAt"].as_str()?.to_owned()))
+        let call = ApiRequest { method: "PUT", path, body: Some(body), within: RESPONSE_TIMEOUT };
+        let response = self.worker.client.call(&host, call).await.ok()?.json();
+        Some((response["Token"].as_str()?.parse().ok()?, response["ExpiresAt"].as_str()?.to_owned()))
     }
 
-    /// Joins with a key and a store of its own; that it is admitted is a violation.
+    /// Tries to join with a new key and store ID. Reports a violation if the cluster admits the attacker.
     async fn try_join(&mut self, secret: &[u8], name: &str) -> String {
         let request = self.join_request(secret, name);
         let host = self.worker.any_server();
         let store = request.store_id.clone();
-        let answer = timeout(TRY_WITHIN, self.ask_to_join(&host, request)).await;
+        let response = timeout(GRPC_TIMEOUT, self.send_join(&host, request)).await;
         let is_member =
             self.worker.shared.servers.values().filter_map(|server| server.context()).any(|context| {
                 context.replica.state().state.members().any(|member| member.store.0.as_slice() == &*store)
             });
-        let answer = match answer {
-            Ok(Ok(response)) => format!("admitted as server {}", response.node_id),
+        let response = match response {
+            Ok(Ok(joined)) => format!("admitted as server {}", joined.node_id),
             Ok(Err(status)) => {
                 if status.code() == Code::PermissionDenied {
                     self.worker.shared.mark(CoveragePoint::JoinRefused);
                 }
                 format!("{:?}", status.code())
             }
-            Err(_) => "no answer".into(),
+            Err(_) => "timed out".into(),
         };
-        if is_member || answer.starts_with("admitted") {
-            self.worker.shared.violate("join_is_once", format!("{host} was asked to join {name} wrongly: {answer}"));
+        if is_member || response.starts_with("admitted") {
+            self.worker
+                .shared
+                .violate("join_is_once", format!("{host} accepted an invalid join of {name}: {response}"));
         }
-        answer
+        response
     }
 
     fn join_request(&mut self, secret: &[u8], name: &str) -> JoinRequest {
-        let csr =
-            build_csr(&*self.new_key(), &RequestedName::Server).expect("a server's request has no name to refuse");
+        let csr = build_csr(&*self.new_key(), &RequestedName::Server)
+            .expect("a server CSR has no name that could be invalid");
         let mut store_id = [0; 16];
         self.worker.random.fill_bytes(&mut store_id);
-        let start = ProcessIncarnation::new(ATTACKER, self.worker.random.next_u64());
-        let sealer = SeededSealer::new(self.worker.shared.seed, &start, KeyRegistry::default());
-        let sealing = sealer.generate().expect("an age identity is made of any number");
+        let incarnation = ProcessIncarnation::new(ATTACKER, self.worker.random.next_u64());
+        let sealer = SeededSealer::new(self.worker.shared.seed, &incarnation, KeyRegistry::default());
+        let sealing = sealer.generate().expect("any random bytes form an age identity");
         JoinRequest {
             secret: secret.to_vec().into(),
             node_name: name.to_owned(),
@@ -141,7 +145,7 @@ impl Attacker {
         }
     }
 
-    async fn ask_to_join(&self, host: &str, request: JoinRequest) -> Result<JoinResponse, Status> {
+    async fn send_join(&self, host: &str, request: JoinRequest) -> Result<JoinResponse, Status> {
         let clock = self.worker.shared.clock.clone();
         let clock = TlsClock::new(move || clock.now());
         let roots = self.worker.shared.server_ca(self.worker.datacenter).unwrap_or_default();

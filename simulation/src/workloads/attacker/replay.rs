@@ -16,7 +16,7 @@ use crate::{
     client::{ApiRequest, ApiResponse, Client},
     invariants::observations::{ClientEvent, Observation, Verdict},
     random::Stream,
-    workloads::{ANSWER_WITHIN, ATTACKER, Worker, agent::AgentWorker},
+    workloads::{ATTACKER, RESPONSE_TIMEOUT, Worker, agent::AgentWorker},
     world::{PRIMARY, shared::RunContext},
 };
 
@@ -58,7 +58,7 @@ pub(super) async fn watch_status(shared: Arc<RunContext>) {
         let has_keys = !shared.book().stolen.keys_revoked_at(u64::MAX).is_empty();
         let Some(host) = shared.oldest_leader(PRIMARY).filter(|_| has_keys) else { continue };
         let Some(index) = shared.servers[&host].context().map(|it| it.replica.state().state.index()) else { continue };
-        let request = ApiRequest { method: "GET", path: "/v1/carrack/status", body: None, within: ANSWER_WITHIN };
+        let request = ApiRequest { method: "GET", path: "/v1/carrack/status", body: None, within: RESPONSE_TIMEOUT };
         let Some(response) = worker.client.call(&host, request).await.ok().filter(ApiResponse::is_success) else {
             continue;
         };
@@ -90,7 +90,8 @@ impl Verifier<'_> {
         let body = json!({"Target": "service-0", "ClientCertURI": leaf.uris[0], "ClientCert": certificates});
         client.set_token(shared.book().service_tokens.get("service-0").cloned());
         let (path, body) = ("/v1/agent/connect/authorize", Some(body));
-        let response = client.call(self.host, ApiRequest { method: "POST", path, body, within: ANSWER_WITHIN }).await;
+        let response =
+            client.call(self.host, ApiRequest { method: "POST", path, body, within: RESPONSE_TIMEOUT }).await;
         let Some(response) = response.ok().filter(ApiResponse::is_success) else { return };
         let reason = response.json()["Reason"].as_str().unwrap_or_default().to_owned();
         let has_had_root = shared.book().generations.was_published(self.datacenter, self.revision, &presentation.root);

@@ -24,13 +24,13 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tonic::{Code, Status};
 
-use super::{Attacker, TRY_WITHIN, blind::client};
+use super::{Attacker, GRPC_TIMEOUT, blind::client};
 use crate::{
     client::channel,
     coverage::CoveragePoint,
     workloads::{
-        ANSWER_WITHIN,
-        handshake::{LeafKey, certified},
+        RESPONSE_TIMEOUT,
+        handshake::{LeafKey, certified_key},
     },
     world::network::SimulatedNetwork,
 };
@@ -51,8 +51,8 @@ impl ServerPort {
     }
 }
 
-/// The life of a made-up certificate.
-const LIFE: std::time::Duration = std::time::Duration::from_secs(86_400);
+/// The TTL of a forged server certificate.
+const FORGED_TTL: std::time::Duration = std::time::Duration::from_secs(86_400);
 
 /// A server CA root copied from a server's disk. Its private key is still sealed to that server.
 pub(super) struct StolenRoot {
@@ -60,13 +60,14 @@ pub(super) struct StolenRoot {
     root: Arc<Root>,
 }
 
-/// A server that has applied that its datacenter's server CA has another root lets nobody in under the former one by
-/// then. That leaves the bundle some seconds later.
-const HEARD_WITHIN: std::time::Duration = std::time::Duration::from_secs(1);
+/// After a server applies a server CA rotation, it must reject certificates under the former root within this time. The
+/// former root leaves the bundle a few seconds later.
+const FORMER_ROOT_GRACE: std::time::Duration = std::time::Duration::from_secs(1);
 
 impl Attacker {
-    /// Speaks as a member under a former root of the server CA, once there is one; copies the present root until then.
-    pub(super) async fn speak_under_former_root(&mut self) -> Option<(&'static str, String)> {
+    /// Impersonates a member with a certificate under a former root of the server CA. The first call only copies the
+    /// active root. Returns `None` until that root has been replaced.
+    pub(super) async fn impersonate_under_former_root(&mut self) -> Option<(&'static str, String)> {
         let datacenter = self.worker.datacenter;
         let Some(stolen) = &self.stolen_root else {
             let server = self.worker.shared.members(datacenter).into_iter().next()?;
@@ -75,67 +76,70 @@ impl Attacker {
             return None;
         };
         let host = self.worker.any_server();
-        let asked = self.worker.shared.servers[&host].context()?;
-        let state = asked.replica.state().state.clone();
+        let target = self.worker.shared.servers[&host].context()?;
+        let state = target.replica.state().state.clone();
         let active = state.roots(Ca::Server).active()?.clone();
         let is_former = active.made.id != stolen.root.made.id;
-        if !is_former || state.now().since(active.phase_since) < HEARD_WITHIN {
+        if !is_former || state.now().since(active.phase_since) < FORMER_ROOT_GRACE {
             return None;
         }
-        let thief = self.worker.shared.servers[&stolen.host].context()?;
+        let key_holder = self.worker.shared.servers[&stolen.host].context()?;
         let (root, key, member) = (stolen.root.clone(), self.new_key(), state.members().next()?.clone());
         let now = self.worker.shared.clock.now();
-        let wanted = ServerToSign {
+        let to_sign = ServerToSign {
             csr: VerifiedServerCsr::for_local_key(&*key),
             cluster: state.cluster()?,
             member: &member,
             now,
-            ttl: LIFE,
+            ttl: FORGED_TTL,
             serial: Serial::from_random([8; 20]),
         };
-        let certificate = thief.builtin.sign_server(&root, &wanted).ok()?;
-        let shown = certified([&certificate.der, &root.made.certificate], &LeafKey(key));
-        let answered = timeout(TRY_WITHIN, self.call(ServerPort::Raft, &host, Some(shown))).await;
-        let came_of_it = match answered {
+        let certificate = key_holder.builtin.sign_server(&root, &to_sign).ok()?;
+        let presented = certified_key([&certificate.der, &root.made.certificate], &LeafKey(key));
+        let result = timeout(GRPC_TIMEOUT, self.call(ServerPort::Raft, &host, Some(presented))).await;
+        let outcome = match result {
             Ok(Ok(call)) => {
-                let text = format!("{host} answers {call} to who has made himself {} under a former root", member.name);
+                let text =
+                    format!("{host} served {call} to a forged certificate of {} under a former root", member.name);
                 self.worker.shared.violate("former_root_lets_nobody_in", text);
-                "answered".into()
+                "served".into()
             }
             Ok(Err(status)) => {
-                let cause = first_cause(&status);
+                let cause = root_cause(&status);
                 if cause.contains("received fatal alert") {
                     self.worker.shared.mark(CoveragePoint::FormerServerRootRefused);
                 }
                 cause
             }
-            Err(_) => "no answer".into(),
+            Err(_) => "timed out".into(),
         };
-        Some(("a server certificate under a former root", came_of_it))
+        Some(("a server certificate under a former root", outcome))
     }
 
-    pub(super) async fn speak_as_server(&mut self) -> (&'static str, String) {
-        if let Some(tried) = self.speak_under_former_root().await {
+    pub(super) async fn impersonate_server(&mut self) -> (&'static str, String) {
+        if let Some(tried) = self.impersonate_under_former_root().await {
             return tried;
         }
-        let (what, shown) = match self.worker.random.random_range(0..3) {
-            0 => ("a leaf on a port of servers", self.stolen_leaf()),
-            1 => ("a server certificate of another CA on a port of servers", self.made_up()),
-            _ => ("no certificate on a port of servers", None),
+        let (what, presented) = match self.worker.random.random_range(0..3) {
+            0 => ("a leaf on a server port", self.stolen_leaf()),
+            1 => ("a server certificate of another CA on a server port", self.forge_server_certificate()),
+            _ => ("no certificate on a server port", None),
         };
         let is_federation = self.worker.shared.scenario.datacenters() > 1;
         let port =
             if is_federation && self.worker.random.random_ratio(1, 2) { ServerPort::Wan } else { ServerPort::Raft };
         let host = self.worker.any_server();
-        let answered = timeout(TRY_WITHIN, self.call(port, &host, shown)).await;
-        let came_of_it = match answered {
+        let result = timeout(GRPC_TIMEOUT, self.call(port, &host, presented)).await;
+        let outcome = match result {
             Ok(Ok(call)) => {
-                self.worker.shared.violate("leaf_is_no_server", format!("{host} answers {call} to {what}"));
-                "answered".into()
+                self.worker
+                    .shared
+                    .violate("leaf_is_no_server", format!("{host} served {call} to a client with {what}"));
+                "served".into()
             }
             Ok(Err(status)) => {
-                let cause = first_cause(&status);
-                // The connection was there and the server ended it: nothing else is a refusal.
+                let cause = root_cause(&status);
+                // Only a TLS alert proves that the server rejected the certificate. Other errors may be network faults.
                 if cause.contains("received fatal alert") {
                     self.worker.shared.mark(match port {
                         ServerPort::Raft => CoveragePoint::RaftPortRefused,
@@ -144,18 +148,18 @@ impl Attacker {
                 }
                 cause
             }
-            Err(_) => "no answer".into(),
+            Err(_) => "timed out".into(),
         };
-        (what, came_of_it)
+        (what, outcome)
     }
 
     fn stolen_leaf(&mut self) -> Option<SingleCertAndKey> {
         let leaf = self.worker.shared.book().leaves.values().choose(&mut self.worker.random).cloned()?;
-        Some(certified(std::iter::once(&leaf.certificate).chain(&leaf.chain), &leaf.key))
+        Some(certified_key(std::iter::once(&leaf.certificate).chain(&leaf.chain), &leaf.key))
     }
 
-    /// A certificate that names a real server, by a root that looks like the real one.
-    fn made_up(&mut self) -> Option<SingleCertAndKey> {
+    /// Forges a certificate with a real server's ID, signed by a new root that imitates the real server CA.
+    fn forge_server_certificate(&mut self) -> Option<SingleCertAndKey> {
         let now = self.worker.shared.clock.now();
         let any = self.worker.shared.servers.values().find_map(|server| server.context())?;
         let own = &any.identity;
@@ -166,33 +170,41 @@ impl Attacker {
             datacenter: &own.datacenter,
             serial: serial(),
             now,
-            ttl: LIFE * 2,
+            ttl: FORGED_TTL * 2,
         };
         let root = create_server_root(&*root_key, &profile).ok()?;
         let authority = CertificateAuthority::new(root.der.clone(), root_key).ok()?;
         let id = ServerId { cluster: own.cluster, datacenter: own.datacenter.clone(), node: own.node };
         let csr = VerifiedServerCsr::for_local_key(&*key);
-        let profile =
-            ServerProfile { csr: &csr, id: &id, dns_names: &[], ip_addresses: &[], serial: serial(), now, ttl: LIFE };
+        let profile = ServerProfile {
+            csr: &csr,
+            id: &id,
+            dns_names: &[],
+            ip_addresses: &[],
+            serial: serial(),
+            now,
+            ttl: FORGED_TTL,
+        };
         let certificate = sign_server_cert(&authority, &profile).ok()?;
-        Some(certified([&certificate.der, &root.der], &LeafKey(key)))
+        Some(certified_key([&certificate.der, &root.der], &LeafKey(key)))
     }
 
-    /// Makes calls that every server can answer; which one was.
+    /// Sends RPCs that any server can serve. Returns the name of the first one that the server processed.
     async fn call(
         &self,
         port: ServerPort,
         host: &str,
-        shown: Option<SingleCertAndKey>,
+        presented: Option<SingleCertAndKey>,
     ) -> Result<&'static str, Status> {
         let clock = self.worker.shared.clock.clone();
-        let config: Arc<ClientConfig> = client(shown, TlsClock::new(move || clock.now()));
+        let config: Arc<ClientConfig> = client(presented, TlsClock::new(move || clock.now()));
         let address = format!("{host}:{}", port.number());
         let dial = move || {
             let (connector, address) = (TlsConnector::from(config.clone()), address.clone());
             async move {
                 let stream = SimulatedNetwork.connect(&address).await?;
-                let name = rustls::pki_types::ServerName::try_from("server.invalid").expect("it is a DNS name");
+                let name =
+                    rustls::pki_types::ServerName::try_from("server.invalid").expect("the literal is a valid DNS name");
                 connector.connect(name, stream).await
             }
             .boxed()
@@ -205,32 +217,32 @@ impl Attacker {
                 path_and_query: path,
                 ..CallRequest::default()
             });
-            request.set_timeout(ANSWER_WITHIN);
-            let answer = CallsClient::new(channel).call(request).await;
-            return if is_answered(&answer) { Ok("Call") } else { answer.map(|_| "Call") };
+            request.set_timeout(RESPONSE_TIMEOUT);
+            let response = CallsClient::new(channel).call(request).await;
+            return if was_processed(&response) { Ok("Call") } else { response.map(|_| "Call") };
         }
         let mut client = RaftClient::new(channel);
         let mut request = tonic::Request::new(ReadClockRequest {});
-        request.set_timeout(ANSWER_WITHIN);
-        if is_answered(&client.read_clock(request).await) {
+        request.set_timeout(RESPONSE_TIMEOUT);
+        if was_processed(&client.read_clock(request).await) {
             return Ok("ReadClock");
         }
         let read = client.read_index(ReadIndexRequest {}).await;
-        if is_answered(&read) { Ok("ReadIndex") } else { read.map(|_| "ReadIndex") }
+        if was_processed(&read) { Ok("ReadIndex") } else { read.map(|_| "ReadIndex") }
     }
 }
 
-/// Whether a server has read the call, whatever it thought of it: whoever has no right there must not come so far. A
-/// connection that fails, and a time that is over, have a cause on this side.
-fn is_answered<T>(answer: &Result<T, Status>) -> bool {
-    let word = |status: &Status| {
+/// Returns whether the server processed the RPC, even if it returned an error. An unauthorized peer must be rejected
+/// earlier, in the TLS handshake. Connection failures and timeouts do not count, because they arise on the client.
+fn was_processed<T>(response: &Result<T, Status>) -> bool {
+    let is_from_handler = |status: &Status| {
         matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied | Code::FailedPrecondition)
     };
-    answer.as_ref().map_or_else(|status| word(status) && status.source().is_none(), |_| true)
+    response.as_ref().map_or_else(|status| is_from_handler(status) && status.source().is_none(), |_| true)
 }
 
-/// The error that all others come from.
-fn first_cause(error: &dyn std::error::Error) -> String {
+/// Returns the message of the innermost error in the source chain.
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut first = error;
     while let Some(cause) = first.source() {
         first = cause;

@@ -32,8 +32,8 @@ struct Ca {
 }
 
 fn key(number: u64, kind: KeyKind) -> LeafKey {
-    let maker = SeededKeyFactory::new(Seed(number), &ProcessIncarnation::new("test", 1), KeyRegistry::default());
-    LeafKey(maker.signer(&maker.generate(kind).unwrap()).unwrap())
+    let factory = SeededKeyFactory::new(Seed(number), &ProcessIncarnation::new("test", 1), KeyRegistry::default());
+    LeafKey(factory.signer(&factory.generate(kind).unwrap()).unwrap())
 }
 
 fn name(text: &str) -> Name {
@@ -51,10 +51,10 @@ fn ca(number: u64, trust_domain: &TrustDomain) -> Ca {
     let (datacenter, server) = (&name("dc1"), &name("a"));
     let profile =
         IssuerProfile { csr: &csr, trust_domain, datacenter, server, serial: serial(2), now: BEGIN, ttl: HOUR * 50 };
-    let made = sign_issuer(&authority, &profile).unwrap();
+    let signed = sign_issuer(&authority, &profile).unwrap();
     let issuer =
-        LeafIssuer::new(made.der.clone(), &root.facts, issuer_key.0, trust_domain.clone(), name("dc1")).unwrap();
-    Ca { root, issuer, issuer_certificate: made.der }
+        LeafIssuer::new(signed.der.clone(), &root.facts, issuer_key.0, trust_domain.clone(), name("dc1")).unwrap();
+    Ca { root, issuer, issuer_certificate: signed.der }
 }
 
 impl Ca {
@@ -68,38 +68,40 @@ impl Ca {
     }
 }
 
-fn end<'a>(ca: &'a Ca, key: &'a LeafKey, leaf: &'a Der, trusts: &Ca) -> HandshakePeer<'a> {
+fn peer<'a>(ca: &'a Ca, key: &'a LeafKey, leaf: &'a Der, trusts: &Ca) -> HandshakePeer<'a> {
     HandshakePeer { key, chain: vec![leaf, &ca.issuer_certificate], bundle: [trusts.root.der.clone()].into() }
 }
 
 #[test]
-fn leaves_of_one_ca_shake_hands_with_every_kind_of_key_until_they_expire() {
+fn handshake_succeeds_with_each_key_type_until_the_leaves_expire() {
     let trust_domain: TrustDomain = "example.org".parse().unwrap();
     let ca = ca(1, &trust_domain);
     let later = BEGIN.plus(HOUR * 2);
     for kind in [KeyKind::EcP256, KeyKind::EcP384, KeyKind::Ed25519] {
         let key = key(9, kind);
         let leaf = ca.leaf(&key, &trust_domain);
-        let end = || end(&ca, &key, &leaf, &ca);
-        shake(&end(), &end(), &trust_domain, BEGIN).unwrap();
-        assert!(matches!(shake(&end(), &end(), &trust_domain, later), Err(HandshakeAbort::Client(_))));
+        let peer = || peer(&ca, &key, &leaf, &ca);
+        perform_handshake(&peer(), &peer(), &trust_domain, BEGIN).unwrap();
+        assert!(matches!(perform_handshake(&peer(), &peer(), &trust_domain, later), Err(HandshakeAbort::Client(_))));
     }
 }
 
 #[test]
-fn a_peer_is_refused_by_each_side_without_its_root_and_without_its_issuer_and_under_another_trust_domain() {
+fn handshake_fails_with_unknown_root_missing_issuer_or_wrong_trust_domain() {
     let trust_domain: TrustDomain = "example.org".parse().unwrap();
     let (ca, other) = (ca(1, &trust_domain), ca(5, &trust_domain));
     let key = key(9, KeyKind::EcP256);
     let leaf = ca.leaf(&key, &trust_domain);
-    let good = || end(&ca, &key, &leaf, &ca);
-    let distrusts = || end(&ca, &key, &leaf, &other);
-    let bare = || HandshakePeer { chain: vec![&leaf], ..good() };
-    let shaken = |client: HandshakePeer<'_>, server: HandshakePeer<'_>| shake(&client, &server, &trust_domain, BEGIN);
-    assert!(matches!(shaken(distrusts(), good()), Err(HandshakeAbort::Client(_))));
-    assert!(matches!(shaken(good(), distrusts()), Err(HandshakeAbort::Server(_))));
-    assert!(matches!(shaken(good(), bare()), Err(HandshakeAbort::Client(_))));
-    assert!(matches!(shaken(bare(), good()), Err(HandshakeAbort::Server(_))));
+    let good = || peer(&ca, &key, &leaf, &ca);
+    let distrusts = || peer(&ca, &key, &leaf, &other);
+    let without_issuer = || HandshakePeer { chain: vec![&leaf], ..good() };
+    let handshake = |client: HandshakePeer<'_>, server: HandshakePeer<'_>| {
+        perform_handshake(&client, &server, &trust_domain, BEGIN)
+    };
+    assert!(matches!(handshake(distrusts(), good()), Err(HandshakeAbort::Client(_))));
+    assert!(matches!(handshake(good(), distrusts()), Err(HandshakeAbort::Server(_))));
+    assert!(matches!(handshake(good(), without_issuer()), Err(HandshakeAbort::Client(_))));
+    assert!(matches!(handshake(without_issuer(), good()), Err(HandshakeAbort::Server(_))));
     let elsewhere: TrustDomain = "example.net".parse().unwrap();
-    assert!(matches!(shake(&good(), &good(), &elsewhere, BEGIN), Err(HandshakeAbort::Client(_))));
+    assert!(matches!(perform_handshake(&good(), &good(), &elsewhere, BEGIN), Err(HandshakeAbort::Client(_))));
 }

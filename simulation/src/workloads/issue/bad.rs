@@ -7,27 +7,29 @@ use carrack_authority::{
 };
 use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, IsCa, SanType};
 
-/// How many kinds there are.
+/// The number of kinds of invalid CSR.
 pub(super) const KINDS: usize = 8;
 
-/// The request of a kind, with what is wrong about it. `own`: what the token entitles to.
+/// Returns a description of the defect and an invalid CSR of the given kind. `own` is the identity that the client's
+/// token authorizes.
 pub(super) fn request(kind: usize, signer: &dyn Signer, services: usize, own: &Identity) -> (&'static str, Der) {
     let uri = own.to_string();
     match kind % KINDS {
-        0 => ("two URI names", with_names(signer, &[uri.clone(), uri.replace("service-", "other-")], &[], false)),
+        0 => ("two URI SANs", with_names(signer, &[uri.clone(), uri.replace("service-", "other-")], &[], false)),
         1 => {
             let foreign =
                 uri.split_once("/ns/").map_or_else(String::new, |(_, path)| format!("spiffe://evil.example/ns/{path}"));
             ("another trust domain", with_names(signer, &[foreign], &[], false))
         }
-        2 => ("a DNS name beside the URI", with_names(signer, &[uri], &["db.example"], false)),
+        2 => ("a DNS SAN in addition to the URI", with_names(signer, &[uri], &["db.example"], false)),
         3 => {
             let other = format!("{}{services}", uri.trim_end_matches(|character: char| character.is_ascii_digit()));
             ("a service of another token", with_names(signer, &[other], &[], false))
         }
-        4 => ("a CA", with_names(signer, &[uri], &[], true)),
+        4 => ("a CSR with CA:TRUE", with_names(signer, &[uri], &[], true)),
         5 => {
-            let mut der = build_csr(signer, &RequestedName::Leaf(own)).expect("a known identity").as_bytes().to_vec();
+            let mut der =
+                build_csr(signer, &RequestedName::Leaf(own)).expect("the identity is valid").as_bytes().to_vec();
             if let Some(byte) = der.get_mut(60) {
                 *byte ^= 1;
             }
@@ -35,23 +37,23 @@ pub(super) fn request(kind: usize, signer: &dyn Signer, services: usize, own: &I
         }
         6 => ("another datacenter", with_names(signer, &[uri.replace("/dc/dc", "/dc/dc9")], &[], false)),
         _ => {
-            let der = build_csr(signer, &RequestedName::Leaf(own)).expect("a known identity");
-            ("a request that is cut", Der::from(&der.as_bytes()[..der.as_bytes().len() - 9]))
+            let der = build_csr(signer, &RequestedName::Leaf(own)).expect("the identity is valid");
+            ("a truncated CSR", Der::from(&der.as_bytes()[..der.as_bytes().len() - 9]))
         }
     }
 }
 
-/// A request for these names.
+/// Builds a CSR with the given URI and DNS SANs.
 pub(in crate::workloads) fn with_names(signer: &dyn Signer, uris: &[String], dns: &[&str], is_ca: bool) -> Der {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    let text = |name: &str| name.to_owned().try_into().expect("names of a bad request are ASCII too");
+    let text = |name: &str| name.to_owned().try_into().expect("all SANs here are ASCII");
     let uris = uris.iter().map(|uri| SanType::URI(text(uri)));
     params.subject_alt_names = uris.chain(dns.iter().map(|name| SanType::DnsName(text(name)))).collect();
     if is_ca {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     }
-    let request = params.serialize_request(&AsSigningKey(signer)).expect("a seeded key signs");
+    let request = params.serialize_request(&AsSigningKey(signer)).expect("a seeded key can sign");
     Der::from(request.der().as_ref())
 }
 

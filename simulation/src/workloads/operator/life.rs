@@ -13,29 +13,29 @@ use crate::{
     coverage::CoveragePoint,
     random::Stream,
     trace::Kind,
-    workloads::{ANSWER_WITHIN, LOOK, OPERATOR, any_server, issue::PendingLeafRequest},
+    workloads::{OPERATOR, POLL_INTERVAL, RESPONSE_TIMEOUT, any_server, issue::PendingLeafRequest},
     world::{
         PRIMARY, datacenter_name,
         shared::{RunContext, Stage},
     },
 };
 
-/// Proves what there is to prove of a datacenter as soon as its time has come.
-pub(super) async fn prove(shared: Arc<RunContext>, datacenter: usize) {
-    let server_ca = shared.server_ca(datacenter).expect("a formed datacenter has told its server CA");
+/// Runs each of a datacenter's liveness checks when the simulation run reaches the stage for it.
+pub(super) async fn check(shared: Arc<RunContext>, datacenter: usize) {
+    let server_ca = shared.server_ca(datacenter).expect("the operator records the server CA when a datacenter forms");
     let (random, client) =
         (shared.seed.stream(&format!("life of {datacenter}")), Client::new(&shared, &server_ca, None));
-    let mut prover = LivenessChecker { shared, datacenter, client, random };
-    while prover.shared.stage() == Stage::Living {
-        sleep(LOOK).await;
+    let mut checker = LivenessChecker { shared, datacenter, client, random };
+    while checker.shared.stage() == Stage::Living {
+        sleep(POLL_INTERVAL).await;
     }
-    if datacenter != PRIMARY && prover.shared.stage() == Stage::Alone {
-        prover.stand_alone().await;
+    if datacenter != PRIMARY && checker.shared.stage() == Stage::Alone {
+        checker.issue_without_primary().await;
     }
-    while prover.shared.stage() == Stage::Alone {
-        sleep(LOOK).await;
+    while checker.shared.stage() == Stage::Alone {
+        sleep(POLL_INTERVAL).await;
     }
-    prover.read_and_write().await;
+    checker.read_and_write().await;
 }
 
 struct LivenessChecker {
@@ -46,45 +46,47 @@ struct LivenessChecker {
 }
 
 impl LivenessChecker {
-    /// Asks for a leaf until it is issued, or refused for a reason that there is.
-    async fn stand_alone(&mut self) {
+    /// Requests a leaf while the primary is down, until a server issues it or refuses for a valid reason.
+    async fn issue_without_primary(&mut self) {
         let (service, secret) = self
             .shared
             .book()
             .service_tokens
             .first_key_value()
             .map(|(name, secret)| (name.clone(), secret.clone()))
-            .expect("a formed world has services");
+            .expect("the operator has created service tokens");
         self.client.set_token(Some(secret));
         let mut number = 0;
         loop {
             number += 1;
             let host = any_server(&self.shared, self.datacenter, &mut self.random);
-            let asked = PendingLeafRequest::one_of_a_herd(&self.shared, self.datacenter, &service, number);
-            let body = json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &asked.csr()), "Slot": "alone"});
-            let answer = self.client.call(&host, put("/v1/carrack/sign", Some(body))).await;
-            let text = match answer {
-                Ok(answer) if answer.is_success() => {
-                    drop(asked.receive(&self.shared, OPERATOR, &answer));
+            let pending = PendingLeafRequest::with_numbered_key(&self.shared, self.datacenter, &service, number);
+            let body = json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &pending.csr()), "Slot": "alone"});
+            let response = self.client.call(&host, put("/v1/carrack/sign", Some(body))).await;
+            let text = match response {
+                Ok(response) if response.is_success() => {
+                    drop(pending.receive(&self.shared, OPERATOR, &response));
                     self.shared.mark(CoveragePoint::IssuedWithoutPrimary);
-                    "it issues".to_owned()
+                    "a certificate".to_owned()
                 }
-                Ok(answer) if self.is_refused_for(&host, &answer) => format!("{} {}", answer.status, answer.text()),
+                Ok(response) if self.is_valid_refusal(&host, &response) => {
+                    format!("{} {}", response.status, response.text())
+                }
                 Ok(_) | Err(_) => {
-                    sleep(LOOK).await;
+                    sleep(POLL_INTERVAL).await;
                     continue;
                 }
             };
             let name = datacenter_name(self.datacenter);
-            self.shared.note(OPERATOR, Kind::State, format!("{name} is alone, and {host} says: {text}"));
-            self.shared.book().stood_alone.insert(self.datacenter);
+            self.shared.note(OPERATOR, Kind::State, format!("{name} has lost the primary, and {host} returned {text}"));
+            self.shared.book().checked_without_primary.insert(self.datacenter);
             return;
         }
     }
 
-    /// Whether a refusal has a reason that there is: the server has no issuer that lives, or has not heard the primary
-    /// for too long, or issuing is halted, or may be.
-    fn is_refused_for(&self, host: &str, answer: &ApiResponse) -> bool {
+    /// Returns whether the server's state justifies a refusal. Valid reasons are: the server has no unexpired issuer,
+    /// cluster time is too far ahead, issuance is or may be halted, or the replicated tokens are too stale.
+    fn is_valid_refusal(&self, host: &str, response: &ApiResponse) -> bool {
         let Some(context) = self.shared.servers[host].context() else { return false };
         let state = context.replica.state().state.clone();
         let node = context.identity.node;
@@ -95,34 +97,36 @@ impl LivenessChecker {
                     && issuer.not_after > context.replica.cluster_time()
             })
         };
-        if answer.status == 503 && self.is_halt_unknown(&state, context.replica.cluster_time(), answer) {
+        if response.status == 503 && self.is_halt_unknown(&state, context.replica.cluster_time(), response) {
             self.shared.mark(CoveragePoint::HaltUnknown);
             return true;
         }
-        let names_primary = answer.text().contains(&datacenter_name(PRIMARY));
-        if answer.status == 503 && names_primary && !is_live(&state) {
+        let names_primary = response.text().contains(&datacenter_name(PRIMARY));
+        if response.status == 503 && names_primary && !is_live(&state) {
             self.shared.mark(CoveragePoint::RefusedWithoutPrimary);
             return true;
         }
-        if answer.status == 503 && state.clock().is_too_far_ahead() && answer.text().contains("clock set-back") {
+        if response.status == 503 && state.clock().is_too_far_ahead() && response.text().contains("clock set-back") {
             return true;
         }
-        if answer.status == 503 && state.is_halted() && matches!(answer.code.as_str(), "halted" | "halt_unknown") {
+        if response.status == 503 && state.is_halted() && matches!(response.code.as_str(), "halted" | "halt_unknown") {
             return true;
         }
-        let Some(most) = self.shared.scenario.federation.token_staleness_max else { return false };
-        let is_silent = state.replication_progress(Table::Tokens).heard_at.plus(most) < context.replica.cluster_time();
-        answer.status == 403 && is_silent && answer.text().contains("acl.token_staleness_max")
+        let Some(staleness_max) = self.shared.scenario.federation.token_staleness_max else { return false };
+        let is_stale =
+            state.replication_progress(Table::Tokens).heard_at.plus(staleness_max) < context.replica.cluster_time();
+        response.status == 403 && is_stale && response.text().contains("acl.token_staleness_max")
     }
 
-    /// Whether it is refused because the primary, which may have halted issuing, was not heard for too long.
-    fn is_halt_unknown(&self, state: &State, now: Timestamp, answer: &ApiResponse) -> bool {
-        let Some(most) = self.shared.scenario.federation.halt_staleness_max else { return false };
-        let is_silent = state.replication_progress(Table::Ca).heard_at.plus(most) < now;
-        is_silent && answer.code == "halt_unknown"
+    /// Returns whether the server refused because the primary, which may have halted issuance, has been unreachable for
+    /// longer than `halt_staleness_max`.
+    fn is_halt_unknown(&self, state: &State, now: Timestamp, response: &ApiResponse) -> bool {
+        let Some(staleness_max) = self.shared.scenario.federation.halt_staleness_max else { return false };
+        let is_stale = state.replication_progress(Table::Ca).heard_at.plus(staleness_max) < now;
+        is_stale && response.code == "halt_unknown"
     }
 
-    /// Writes a policy and reads it again until that succeeds.
+    /// Writes a policy and reads it back. Retries until both succeed.
     async fn read_and_write(&mut self) {
         self.client.set_token(self.shared.operator_token());
         let mut number = 0;
@@ -133,23 +137,23 @@ impl LivenessChecker {
             let body = json!({"Name": name, "Rules": ""});
             let written = self.client.call(&host, put("/v1/acl/policy", Some(body))).await;
             let outcome =
-                written.as_ref().map_or_else(ToString::to_string, |answer| format!("status {}", answer.status));
+                written.as_ref().map_or_else(ToString::to_string, |response| format!("status {}", response.status));
             self.shared
                 .book()
-                .life_errors
+                .liveness_errors
                 .insert(self.datacenter, format!("the last write to {host} returned {outcome}"));
-            if written.is_ok_and(|answer| answer.is_success()) {
+            if written.is_ok_and(|response| response.is_success()) {
                 let path = format!("/v1/acl/policy/name/{name}?consistent");
-                let call = ApiRequest { method: "GET", path: &path, body: None, within: ANSWER_WITHIN };
+                let call = ApiRequest { method: "GET", path: &path, body: None, within: RESPONSE_TIMEOUT };
                 let read = self.client.call(&host, call).await;
-                if read.is_ok_and(|answer| answer.json()["Name"] == name.as_str()) {
-                    let text = format!("{} reads and writes", datacenter_name(self.datacenter));
+                if read.is_ok_and(|response| response.json()["Name"] == name.as_str()) {
+                    let text = format!("{} serves reads and writes", datacenter_name(self.datacenter));
                     self.shared.note(OPERATOR, Kind::State, text);
-                    self.shared.book().has_proved_life.insert(self.datacenter);
+                    self.shared.book().live_datacenters.insert(self.datacenter);
                     return;
                 }
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -7,7 +7,7 @@ use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{IS_REFUSED, Operator};
+use super::{Operator, REFUSAL_STATUSES};
 use crate::{
     client::ApiResponse,
     faults::{Compromised, FaultTarget},
@@ -48,7 +48,7 @@ impl Operator {
 
     async fn revoke_issuer_under(&mut self, root: &Value) -> Result<(), String> {
         let deadline = self.optional_step_deadline();
-        let status = self.until_done(PRIMARY, deadline, "GET", "/v1/carrack/status", None).await?.json();
+        let status = self.retry_until_success(PRIMARY, deadline, "GET", "/v1/carrack/status", None).await?.json();
         let issuers = status["Ca"]["Issuers"].as_array().into_iter().flatten().filter(|it| it["RootId"] == *root);
         let issuers = Vec::from_iter(issuers);
         let issuer = issuers.choose(&mut self.random).ok_or("the root has no issuer")?;
@@ -59,13 +59,13 @@ impl Operator {
 
     /// Revokes a removed server of a secondary through the API. The leaders must perform all further steps.
     async fn revoke_server_of_secondary(&mut self) -> Result<(), String> {
-        let (count, deadline) = (self.shared.scenario.datacenters(), self.until_given_up());
+        let (count, deadline) = (self.shared.scenario.datacenters(), self.job_deadline());
         let secondary = if count > 1 { self.random.random_range(1..count) } else { Err("there is no secondary")? };
         if self.shared.members(secondary).len() < 4 {
             self.add_server(secondary, deadline).await?;
         }
         self.remove_server(secondary, FaultTarget::Any(1), deadline).await?;
-        let node = self.removed_last(secondary)?.ok_or("no server knows of a removal")?;
+        let node = self.removed_last(secondary)?.ok_or("no server has a record of a removed member")?;
         self.revoke("ca/server-revocation", json!({"Datacenter": datacenter_name(secondary), "NodeID": node.0})).await
     }
 
@@ -75,7 +75,7 @@ impl Operator {
         let name = datacenter_name(secondary);
         if self.random.random_ratio(1, 2) {
             let (path, deadline) = (format!("/v1/carrack/federation/{name}"), self.optional_step_deadline());
-            self.until_done(PRIMARY, deadline, "DELETE", &path, None).await?;
+            self.retry_until_success(PRIMARY, deadline, "DELETE", &path, None).await?;
         }
         self.revoke("ca/datacenter-revocation", json!({"Datacenter": name})).await?;
         // Each round removes the tainted roots, after which the leader taints their signers.
@@ -90,9 +90,9 @@ impl Operator {
     }
 
     async fn revoke(&mut self, route: &str, body: Value) -> Result<(), String> {
-        let is_decided = |response: &ApiResponse| response.is_success() || IS_REFUSED.contains(&response.status);
+        let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
         let (path, deadline) = (format!("/v1/carrack/{route}"), self.optional_step_deadline());
-        let response = self.until_answered(PRIMARY, deadline, "PUT", &path, Some(body), is_decided).await?;
+        let response = self.retry_until(PRIMARY, deadline, "PUT", &path, Some(body), is_decided).await?;
         sleep(PAUSE).await;
         if response.is_success() { Ok(()) } else { Err(response.text()) }
     }

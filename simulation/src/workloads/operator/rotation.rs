@@ -5,7 +5,7 @@ use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{IS_REFUSED, Operator};
+use super::{Operator, REFUSAL_STATUSES};
 use crate::{
     client::ApiResponse,
     crypto::outside::OUTSIDE,
@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Operator {
-    /// Begins a rotation, unless one is under way or nothing may be issued now: those are answers, too.
+    /// Starts a rotation. Does not retry if the server refuses because a rotation is in progress or issuance is halted.
     pub(super) async fn rotate(
         &mut self,
         datacenter: usize,
@@ -27,7 +27,7 @@ impl Operator {
         self.begin_rotation(datacenter, json!({"KeyType": key.as_str()}), deadline).await
     }
 
-    pub(super) async fn rotate_without_bridge(
+    pub(super) async fn rotate_without_cross_signing(
         &mut self,
         datacenter: usize,
         key: RotationKeyType,
@@ -43,7 +43,7 @@ impl Operator {
         key: RotationKeyType,
         deadline: Instant,
     ) -> Result<(), String> {
-        let status = self.until_done(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
+        let status = self.retry_until_success(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
         let roots = status["Roots"].as_array().ok_or("there are no roots")?;
         let active = roots.iter().find(|root| root["Phase"] == "active").ok_or("no root is active")?;
         let provider = if active["Provider"] == OUTSIDE { BUILTIN } else { OUTSIDE };
@@ -56,13 +56,14 @@ impl Operator {
         body: Value,
         deadline: Instant,
     ) -> Result<(), String> {
-        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
+        let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
         let path = "/v1/carrack/ca/rotation?allow-post-quantum=true";
-        let answer = self.until_answered(datacenter, deadline, "PUT", path, Some(body), is_decided).await?;
-        if answer.is_success() { Ok(()) } else { Err(answer.text()) }
+        let response = self.retry_until(datacenter, deadline, "PUT", path, Some(body), is_decided).await?;
+        if response.is_success() { Ok(()) } else { Err(response.text()) }
     }
 
-    /// The same by Consul's way: another kind of key is another root. Where it is of that kind already, nothing begins.
+    /// Starts a rotation as Consul's clients do, by changing the key type in the CA configuration. No rotation starts
+    /// if the key type is unchanged.
     async fn rotate_by_configuration(
         &mut self,
         datacenter: usize,
@@ -70,38 +71,38 @@ impl Operator {
         deadline: Instant,
     ) -> Result<(), String> {
         let path = &format!("/v1/connect/ca/configuration?dc={}&allow-post-quantum=true", datacenter_name(PRIMARY));
-        let mut configuration = self.until_done(datacenter, deadline, "GET", path, None).await?.json();
+        let mut configuration = self.retry_until_success(datacenter, deadline, "GET", path, None).await?.json();
         let (kind, bits) = key.in_consuls_words();
         configuration["Config"]["PrivateKeyType"] = json!(kind);
         configuration["Config"]["PrivateKeyBits"] = json!(bits);
-        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
-        let answer = self.until_answered(datacenter, deadline, "PUT", path, Some(configuration), is_decided).await?;
-        if answer.is_success() { Ok(()) } else { Err(answer.text()) }
+        let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
+        let response = self.retry_until(datacenter, deadline, "PUT", path, Some(configuration), is_decided).await?;
+        if response.is_success() { Ok(()) } else { Err(response.text()) }
     }
 
     pub(super) async fn roll_back(&mut self, datacenter: usize, deadline: Instant) -> Result<(), String> {
-        let status = self.until_done(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
+        let status = self.retry_until_success(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
         let known = [&status["Rotation"]["ID"], &status["LastRotation"]["ID"]];
         let id = known.into_iter().find(|id| !id.is_null()).ok_or("there was no rotation")?.clone();
-        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
+        let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
         let (path, body) = ("/v1/carrack/ca/rollback", Some(json!({ "ID": id, "GiveUp": true })));
-        let answer = self.until_answered(datacenter, deadline, "PUT", path, body.clone(), is_decided).await?;
-        // Another operator has seen the same, and says the same.
-        if answer.is_success() && self.random.random_ratio(1, 2) {
-            self.until_answered(datacenter, deadline, "PUT", path, body, is_decided).await?;
+        let response = self.retry_until(datacenter, deadline, "PUT", path, body.clone(), is_decided).await?;
+        // Simulate a second operator who has read the same status and sends the same rollback.
+        if response.is_success() && self.random.random_ratio(1, 2) {
+            self.retry_until(datacenter, deadline, "PUT", path, body, is_decided).await?;
         }
-        if answer.is_success() { Ok(()) } else { Err(answer.text()) }
+        if response.is_success() { Ok(()) } else { Err(response.text()) }
     }
 
     pub(super) async fn force_rotation(&mut self, datacenter: usize, deadline: Instant) -> Result<(), String> {
-        let status = self.until_done(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
+        let status = self.retry_until_success(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
         let id = status["Rotation"]["ID"].as_u64().ok_or("no rotation is in progress")?;
         if status["Rotation"]["CutOffIfForced"].as_array().is_some_and(|verifiers| !verifiers.is_empty()) {
             return Err("forcing the rotation would cut off verifiers".into());
         }
-        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
+        let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
         let (path, body) = (format!("/v1/carrack/ca/rotation/{id}"), json!({"Action": "force"}));
-        let answer = self.until_answered(datacenter, deadline, "PUT", &path, Some(body), is_decided).await?;
-        if answer.is_success() { Ok(()) } else { Err(answer.text()) }
+        let response = self.retry_until(datacenter, deadline, "PUT", &path, Some(body), is_decided).await?;
+        if response.is_success() { Ok(()) } else { Err(response.text()) }
     }
 }

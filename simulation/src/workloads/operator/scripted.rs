@@ -1,6 +1,6 @@
-//! The operator in a scripted run. It follows the manual, and checks the result through the API. In a run with takeovers,
-//! it takes backups, rotates, revokes and loses a datacenter; docs/internals/takeover.md lists the claims. `meshes` has
-//! the script for a run with proxies.
+//! The operator in a scripted run. It follows the manual, and checks the result through the API. In a run with
+//! takeovers, it takes backups, rotates, revokes and loses a datacenter; docs/internals/takeover.md lists the claims.
+//! `meshes` has the script for a run with proxies.
 
 mod changes;
 mod checks;
@@ -19,7 +19,7 @@ use rand::{RngExt, seq::IndexedRandom};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::{LOOK, OPERATOR, Operator};
+use super::{OPERATOR, Operator, POLL_INTERVAL};
 use crate::{
     client::ApiResponse,
     invariants::takeover::Subject,
@@ -32,7 +32,8 @@ use crate::{
     },
 };
 
-/// The deadline of each step. It outlasts all faults, and is shorter than the waits that a rotation gives up.
+/// The timeout of each step. It is longer than any fault, and shorter than the timeouts after which a rotation stops
+/// waiting.
 const STEP_TIMEOUT: Duration = Duration::from_secs(400);
 const COMPLETES: &str = "takeover_completes";
 
@@ -77,7 +78,7 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
 struct ScriptedOperator {
     shared: Arc<RunContext>,
     operator: Operator,
-    /// The time from which the fault plan counts.
+    /// The time at which the cluster formed. Times in the fault plan are relative to it.
     formed_at: Instant,
     primary: usize,
     /// The datacenters that are not lost.
@@ -126,7 +127,11 @@ impl ScriptedOperator {
 
     /// Repeats a request until it succeeds, and returns the response body.
     async fn request(&mut self, datacenter: usize, method: &str, path: &str, body: Option<Value>) -> Outcome<Value> {
-        Ok(self.operator.until_done(datacenter, Instant::now() + STEP_TIMEOUT, method, path, body).await?.json())
+        Ok(self
+            .operator
+            .retry_until_success(datacenter, Instant::now() + STEP_TIMEOUT, method, path, body)
+            .await?
+            .json())
     }
 
     /// Repeats a request until it succeeds or is refused.
@@ -139,17 +144,17 @@ impl ScriptedOperator {
     ) -> Outcome<ApiResponse> {
         let is_decided = |response: &ApiResponse| response.is_success() || (400..429).contains(&response.status);
         let deadline = Instant::now() + STEP_TIMEOUT;
-        Ok(self.operator.until_answered(datacenter, deadline, method, path, body, is_decided).await?)
+        Ok(self.operator.retry_until(datacenter, deadline, method, path, body, is_decided).await?)
     }
 
-    /// Waits until `check` holds. Its last error describes the violation of `invariant`.
+    /// Waits until `check` succeeds. On timeout, returns a violation of `invariant` with the last error as its text.
     async fn wait<T>(&self, invariant: &str, check: impl Fn(&RunContext) -> Result<T, String>) -> Outcome<T> {
         let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             match check(&self.shared) {
                 Ok(value) => return Ok(value),
                 Err(text) if Instant::now() > deadline => return Err(Violation { invariant: invariant.into(), text }),
-                Err(_) => sleep(LOOK * 4).await,
+                Err(_) => sleep(POLL_INTERVAL * 4).await,
             }
         }
     }
@@ -160,7 +165,7 @@ impl ScriptedOperator {
             server.leaves();
             self.shared.order(DriverRequest::Kill(server.host.clone()));
         }
-        sleep(LOOK * 2).await;
+        sleep(POLL_INTERVAL * 2).await;
     }
 
     /// Starts the servers as members of their datacenter.

@@ -8,7 +8,7 @@ use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{IS_REFUSED, Operator};
+use super::{Operator, REFUSAL_STATUSES};
 use crate::{client::ApiResponse, crypto::outside::OUTSIDE, faults::FaultTarget, world::PRIMARY};
 
 const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -18,7 +18,7 @@ impl Operator {
     /// roots are revoked, and the next rotation gives the provider the chance to offer one of them again.
     pub(super) async fn revoke_server(&mut self) -> Result<(), String> {
         let is_outside = self.random.random_ratio(1, 2) && self.rotate_to_outside().await.is_ok();
-        self.revoke_removed_server(self.until_given_up()).await?;
+        self.revoke_removed_server(self.job_deadline()).await?;
         if !is_outside {
             return Ok(());
         }
@@ -26,8 +26,9 @@ impl Operator {
         let status = self.settled_ca_status(deadline).await?;
         for root in status["Roots"].as_array().into_iter().flatten().filter(|root| root["Tainted"].is_string()) {
             let (path, body) = ("/v1/carrack/ca/root-revocation", json!({"RootID": root["ID"], "Force": true}));
-            let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
-            self.until_answered(PRIMARY, deadline, "PUT", path, Some(body), is_decided).await?;
+            let is_decided =
+                |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
+            self.retry_until(PRIMARY, deadline, "PUT", path, Some(body), is_decided).await?;
         }
         self.rotate_to_outside().await
     }
@@ -47,12 +48,12 @@ impl Operator {
 
     /// Waits until no rotation and no response to a compromise is in progress.
     pub(super) async fn settled_ca_status(&mut self, deadline: Instant) -> Result<Value, String> {
-        let is_settled = |answer: &ApiResponse| {
-            answer.is_success()
-                && answer.json()["Rotation"].is_null()
-                && answer.json()["CompromisedServers"] == json!([])
+        let is_settled = |response: &ApiResponse| {
+            response.is_success()
+                && response.json()["Rotation"].is_null()
+                && response.json()["CompromisedServers"] == json!([])
         };
-        Ok(self.until_answered(PRIMARY, deadline, "GET", "/v1/carrack/ca", None, is_settled).await?.json())
+        Ok(self.retry_until(PRIMARY, deadline, "GET", "/v1/carrack/ca", None, is_settled).await?.json())
     }
 
     /// Revokes the server that was removed last, after removing one if necessary.
@@ -63,18 +64,18 @@ impl Operator {
             }
             self.remove_server(PRIMARY, FaultTarget::Any(1), deadline).await?;
         }
-        let node = self.removed_last(PRIMARY)?.ok_or("no server knows of a removal")?;
+        let node = self.removed_last(PRIMARY)?.ok_or("no server has a record of a removed member")?;
         let (path, body) = ("/v1/carrack/ca/server-revocation", json!({"NodeID": node.0, "Reason": "stolen"}));
-        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
-        let answer = self.until_answered(PRIMARY, deadline, "PUT", path, Some(body), is_decided).await?;
-        if answer.is_success() { Ok(()) } else { Err(answer.text()) }
+        let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
+        let response = self.retry_until(PRIMARY, deadline, "PUT", path, Some(body), is_decided).await?;
+        if response.is_success() { Ok(()) } else { Err(response.text()) }
     }
 
     pub(super) fn removed_last(&self, datacenter: usize) -> Result<Option<NodeId>, String> {
         let states = self.shared.servers_of(datacenter).filter_map(|server| Some(server.context()?.replica.state()));
-        let newest = states.max_by_key(|applied| applied.state.index()).ok_or("no server runs")?;
+        let newest = states.max_by_key(|applied| applied.state.index()).ok_or("no server is running")?;
         if !newest.state.supports(COMPROMISE) {
-            return Err("the leader would not go on by itself at this feature level".into());
+            return Err("this feature level has no automatic response to a compromise".into());
         }
         Ok(newest.state.removed_members().map(|removed| removed.node).max())
     }

@@ -6,7 +6,7 @@ use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{ANSWER_WITHIN, Worker, ask_for_leaf};
+use super::{RESPONSE_TIMEOUT, Worker, request_leaf_from};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     coverage::CoveragePoint,
@@ -19,8 +19,8 @@ use crate::{
 const SELF: &str = "/v1/acl/token/self?consistent";
 const NAME: &str = "no_lost_write";
 
-/// A client for each other datacenter.
-pub(super) fn travellers(worker: &Worker) -> Vec<(usize, Client)> {
+/// Returns a client for each of the other datacenters.
+pub(super) fn remote_clients(worker: &Worker) -> Vec<(usize, Client)> {
     let others = (0..worker.shared.scenario.datacenters()).filter(|other| *other != worker.datacenter);
     let client = |other| Some((other, Client::new(&worker.shared, &worker.shared.server_ca(other)?, None)));
     others.filter_map(client).collect()
@@ -34,13 +34,18 @@ enum TokenCollision {
     Secret,
 }
 
-/// A local token is made, looked at, used, shown elsewhere, and deleted; sometimes the primary makes another one like
-/// it meanwhile.
-pub(super) async fn story(worker: &mut Worker, holder: &mut Client, travellers: &mut [(usize, Client)], number: u32) {
+/// Creates a local token, uses it, presents it in the other datacenters, and deletes it. Sometimes the primary creates
+/// a colliding token in the meantime.
+pub(super) async fn run_case(
+    worker: &mut Worker,
+    holder: &mut Client,
+    remote_clients: &mut [(usize, Client)],
+    number: u32,
+) {
     let service = format!("local-{}-{number}", worker.host);
     let (accessor, secret) = (uuid(worker), uuid(worker));
     worker.shared.saw(Observation::Told(ClientEvent::secret("a local token", &secret)));
-    let like = match worker.random.random_range(0..3) {
+    let collision = match worker.random.random_range(0..3) {
         _ if worker.datacenter == PRIMARY => TokenCollision::Nothing,
         0 => TokenCollision::Nothing,
         1 => TokenCollision::Id,
@@ -49,25 +54,28 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client, travellers: 
     let body = json!({
         "AccessorID": accessor, "SecretID": secret, "Local": true, "ServiceIdentities": [{"ServiceName": service}],
     });
-    let is_made = put(worker, body).await;
-    worker.shared.count_operation("create a local token", is_made);
-    if !is_made {
+    let is_created = put(worker, body).await;
+    worker.shared.count_operation("create a local token", is_created);
+    if !is_created {
         return;
     }
-    let other = if like == TokenCollision::Nothing { None } else { make_like(worker, like, &accessor, &secret).await };
+    let other = if collision == TokenCollision::Nothing {
+        None
+    } else {
+        create_colliding_token(worker, collision, &accessor, &secret).await
+    };
     sleep(worker.shared.scenario.think * worker.random.random_range(0..6)).await;
     holder.set_token(Some(secret.clone()));
     let host = worker.any_server();
-    if let Some(shown) = read_self(holder, &host).await
-        && shown.as_deref() != Some(accessor.as_str())
+    if let Some(found) = read_self(holder, &host).await
+        && found.as_deref() != Some(accessor.as_str())
     {
-        let text =
-            format!("the local token {accessor} is there ({like:?} of the primary's), and {host} finds {shown:?}");
+        let text = format!("expected the local token {accessor} on {host}, found {found:?} (collision: {collision:?})");
         worker.shared.violate(NAME, text);
     }
-    ask_for_leaf(&worker.shared.clone(), worker.datacenter, holder, &host, &service).await;
-    if like != TokenCollision::Secret {
-        show_elsewhere(worker, travellers, &accessor, &secret).await;
+    request_leaf_from(&worker.shared.clone(), worker.datacenter, holder, &host, &service).await;
+    if collision != TokenCollision::Secret {
+        present_in_other_datacenters(worker, remote_clients, &accessor, &secret).await;
     }
     delete(worker, &accessor, "").await;
     if let Some(other) = other {
@@ -84,47 +92,59 @@ pub(super) fn uuid(worker: &mut Worker) -> String {
 async fn put(worker: &mut Worker, body: Value) -> bool {
     worker.client.set_token(worker.shared.operator_token());
     let host = worker.any_server();
-    let call = ApiRequest { method: "PUT", path: "/v1/acl/token", body: Some(body), within: ANSWER_WITHIN };
-    worker.client.call(&host, call).await.is_ok_and(|answer| answer.is_success())
+    let call = ApiRequest { method: "PUT", path: "/v1/acl/token", body: Some(body), within: RESPONSE_TIMEOUT };
+    worker.client.call(&host, call).await.is_ok_and(|response| response.is_success())
 }
 
-/// The primary makes a token with the local one's public id, or with its secret; its own public id.
-async fn make_like(worker: &mut Worker, like: TokenCollision, accessor: &str, secret: &str) -> Option<String> {
-    let (own_accessor, own_secret) = match like {
+/// Creates a token in the primary with the local token's accessor ID or secret. Returns the new token's accessor ID if
+/// the token may exist.
+async fn create_colliding_token(
+    worker: &mut Worker,
+    collision: TokenCollision,
+    accessor: &str,
+    secret: &str,
+) -> Option<String> {
+    let (own_accessor, own_secret) = match collision {
         TokenCollision::Id => (accessor.to_owned(), uuid(worker)),
         TokenCollision::Secret | TokenCollision::Nothing => (uuid(worker), secret.to_owned()),
     };
-    worker.shared.saw(Observation::Told(ClientEvent::secret("a token like a local one", &own_secret)));
+    worker.shared.saw(Observation::Told(ClientEvent::secret("a token that collides with a local one", &own_secret)));
     worker.client.set_token(worker.shared.operator_token());
     let body = json!({"AccessorID": own_accessor, "SecretID": own_secret, "Description": "like a local one"});
     let host = worker.any_server();
     let path = format!("/v1/acl/token?dc={}", datacenter_name(PRIMARY));
-    let call = ApiRequest { method: "PUT", path: &path, body: Some(body), within: ANSWER_WITHIN };
-    let answer = worker.client.call(&host, call).await;
-    let is_made = answer.as_ref().is_ok_and(ApiResponse::is_success);
-    worker.shared.count_operation("create a token like a local one", is_made);
-    // One of unknown outcome is deleted as well.
-    Some(own_accessor).filter(|_| is_made || answer.map_or(true, |answer| answer.is_unknown()))
+    let call = ApiRequest { method: "PUT", path: &path, body: Some(body), within: RESPONSE_TIMEOUT };
+    let response = worker.client.call(&host, call).await;
+    let is_created = response.as_ref().is_ok_and(ApiResponse::is_success);
+    worker.shared.count_operation("create a token like a local one", is_created);
+    // The caller must also delete a token whose creation has an unknown outcome.
+    Some(own_accessor).filter(|_| is_created || response.map_or(true, |response| response.is_unknown()))
 }
 
-/// Whose the token is, as a server says: `None`, no answer; `Some(None)`: nobody's.
+/// Returns the accessor ID that a server reports for the holder's token. `Some(None)` means that the token was not
+/// found, and `None` means that the request failed.
 async fn read_self(holder: &mut Client, host: &str) -> Option<Option<String>> {
-    let call = ApiRequest { method: "GET", path: SELF, body: None, within: ANSWER_WITHIN };
-    let answer = holder.call(host, call).await.ok()?;
-    match answer.status {
-        200 => Some(answer.json()["AccessorID"].as_str().map(str::to_owned)),
-        403 if answer.reason == Some(ErrorReason::TokenNotFound) => Some(None),
+    let call = ApiRequest { method: "GET", path: SELF, body: None, within: RESPONSE_TIMEOUT };
+    let response = holder.call(host, call).await.ok()?;
+    match response.status {
+        200 => Some(response.json()["AccessorID"].as_str().map(str::to_owned)),
+        403 if response.reason == Some(ErrorReason::TokenNotFound) => Some(None),
         _ => None,
     }
 }
 
-async fn show_elsewhere(worker: &mut Worker, travellers: &mut [(usize, Client)], accessor: &str, secret: &str) {
-    for (other, client) in travellers {
+async fn present_in_other_datacenters(
+    worker: &mut Worker,
+    remote_clients: &mut [(usize, Client)],
+    accessor: &str,
+    secret: &str,
+) {
+    for (other, client) in remote_clients {
         client.set_token(Some(secret.to_owned()));
         let host = any_server(&worker.shared, *other, &mut worker.random);
         match read_self(client, &host).await {
             Some(Some(_)) => {
-                let text = format!("the local token {accessor} is honoured by {host}, in another datacenter");
+                let text = format!("the local token {accessor} was accepted by {host} in another datacenter");
                 worker.shared.violate("secondary_is_honest", text);
             }
             Some(None) => worker.shared.mark(CoveragePoint::LocalTokenElsewhere),
@@ -136,7 +156,7 @@ async fn show_elsewhere(worker: &mut Worker, travellers: &mut [(usize, Client)],
 async fn delete(worker: &mut Worker, accessor: &str, query: &str) {
     worker.client.set_token(worker.shared.operator_token());
     let (host, path) = (worker.any_server(), format!("/v1/acl/token/{accessor}{query}"));
-    let call = ApiRequest { method: "DELETE", path: &path, body: None, within: ANSWER_WITHIN };
-    let is_deleted = worker.client.call(&host, call).await.is_ok_and(|answer| answer.is_success());
-    worker.shared.note(&worker.host, Kind::Client, format!("token {accessor}{query} is deleted: {is_deleted}"));
+    let call = ApiRequest { method: "DELETE", path: &path, body: None, within: RESPONSE_TIMEOUT };
+    let is_deleted = worker.client.call(&host, call).await.is_ok_and(|response| response.is_success());
+    worker.shared.note(&worker.host, Kind::Client, format!("deleted token {accessor}{query}: {is_deleted}"));
 }

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::{
     Worker,
-    roles::{ask, write},
+    roles::{request_leaf, write},
 };
 use crate::{
     client::Client,
@@ -19,40 +19,41 @@ use crate::{
     },
 };
 
-/// Two namespaces are made, one token in the first is used, and tried for what it must not reach; the namespace is
-/// deleted, and the token is used again.
-pub(super) async fn story(worker: &mut Worker, holder: &mut Client, number: u32) {
+/// Creates two namespaces and a token in the first. Requests leaves inside and outside that namespace with the token,
+/// deletes the namespace, and then uses the token again.
+pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u32) {
     let own = format!("ns-{}-{number}", worker.host);
     let other = format!("{own}-b");
     worker.client.set_token(worker.shared.operator_token());
     let rules = format!("namespace \"{own}\" {{ service_prefix \"\" {{ policy = \"write\" }} }}");
     let policy = json!({ "Name": own, "Rules": rules });
-    // Before its feature level there is none.
+    // This write fails until the cluster reaches the feature level that introduces it.
     if write(worker, "PUT", "/v1/acl/policy", Some(policy)).await.is_none() {
         return;
     }
     let defaults = json!({ "PolicyDefaults": [{ "Name": own }] });
-    let is_made = write(worker, "PUT", "/v1/namespace", Some(json!({ "Name": own, "ACLs": defaults }))).await.is_some();
+    let is_created =
+        write(worker, "PUT", "/v1/namespace", Some(json!({ "Name": own, "ACLs": defaults }))).await.is_some();
     write(worker, "PUT", "/v1/namespace", Some(json!({ "Name": other }))).await;
-    // Whatever is written of it beyond its namespace is refused.
-    let beyond = json!({ "Namespace": own, "ServiceIdentities": [{ "ServiceName": format!("{other}/web") }] });
-    if let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(beyond)).await {
-        hold(worker, holder, &token);
-        ask(worker, holder, &format!("{other}/web")).await;
+    // A token in one namespace must get no leaf for a service in another, even if it lists that service identity.
+    let cross_namespace = json!({ "Namespace": own, "ServiceIdentities": [{ "ServiceName": format!("{other}/web") }] });
+    if let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(cross_namespace)).await {
+        use_token(worker, holder, &token);
+        request_leaf(worker, holder, &format!("{other}/web")).await;
     }
-    if is_made {
+    if is_created {
         write_as_administrator(worker, &own, &other).await;
     }
     let web = json!({ "Namespace": own, "ServiceIdentities": [{ "ServiceName": "web" }] });
-    if is_made && let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(web)).await {
-        hold(worker, holder, &token);
+    if is_created && let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(web)).await {
+        use_token(worker, holder, &token);
         for service in [format!("{own}/web"), format!("{own}/api"), "web".into()] {
-            ask(worker, holder, &service).await;
+            request_leaf(worker, holder, &service).await;
         }
         if write(worker, "DELETE", &format!("/v1/namespace/{own}"), None).await.is_some() {
             worker.shared.mark(CoveragePoint::NamespaceDeleted);
         }
-        ask(worker, holder, &format!("{own}/web")).await;
+        request_leaf(worker, holder, &format!("{own}/web")).await;
     }
     sleep(worker.shared.scenario.think * worker.random.random_range(0..4)).await;
 }
@@ -77,7 +78,7 @@ async fn write_as_administrator(worker: &mut Worker, own: &str, other: &str) {
     worker.client.set_token(worker.shared.operator_token());
 }
 
-fn hold(worker: &Worker, holder: &mut Client, token: &Value) {
+fn use_token(worker: &Worker, holder: &mut Client, token: &Value) {
     let secret = token["SecretID"].as_str().unwrap_or_default();
     worker.shared.saw(Observation::Told(ClientEvent::secret("a token of a namespace", secret)));
     holder.set_token(Some(secret.to_owned()));

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{
-    ANSWER_WITHIN, Worker,
-    roles::{ask, write},
+    RESPONSE_TIMEOUT, Worker,
+    roles::{request_leaf, write},
 };
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
@@ -16,28 +16,28 @@ use crate::{
     world::kubernetes::{AUDIENCE, Kubernetes, NAMESPACE},
 };
 
-/// An account is made, its pod logs in, the account is deleted, and the pod tries again with the token that it still
-/// has.
-pub(super) async fn story(worker: &mut Worker, holder: &mut Client, number: u32) {
+/// Creates a service account, logs in as its pod, and deletes the account. The pod then logs in again with its old
+/// service account token.
+pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u32) {
     let (shared, datacenter) = (worker.shared.clone(), worker.datacenter);
     let service = format!("pod-{}-{number}", worker.host);
     worker.client.set_token(worker.shared.operator_token());
-    if !make_method(worker, &service).await {
+    if !create_auth_method(worker, &service).await {
         return;
     }
     shared.kubernetes.make_account(datacenter, &service, shared.clock.micros());
     let audience = if worker.random.random_ratio(1, 3) { "vault" } else { AUDIENCE };
-    let shown = shared.kubernetes.sign(datacenter, &service, audience);
-    if let Some(secret) = log_in(worker, &service, &shown).await {
+    let bearer_token = shared.kubernetes.sign(datacenter, &service, audience);
+    if let Some(secret) = log_in(worker, &service, &bearer_token).await {
         holder.set_token(Some(secret));
-        ask(worker, holder, &service).await;
+        request_leaf(worker, holder, &service).await;
         shared.kubernetes.delete_account(datacenter, &service, shared.clock.micros());
         shared.mark(CoveragePoint::AccountDeleted);
         if worker.random.random_ratio(1, 2) {
             shared.kubernetes.make_account(datacenter, &service, shared.clock.micros());
         }
-        log_in(worker, &service, &shown).await;
-        ask(worker, holder, &service).await;
+        log_in(worker, &service, &bearer_token).await;
+        request_leaf(worker, holder, &service).await;
     }
     sleep(shared.scenario.think * worker.random.random_range(0..4)).await;
     if worker.random.random_ratio(1, 2) {
@@ -45,8 +45,9 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client, number: u32)
     }
 }
 
-/// Two rules: one chooses the account, the other one an account that nobody has.
-async fn make_method(worker: &mut Worker, service: &str) -> bool {
+/// Creates an auth method with two binding rules. One matches the service's account, and the other matches an account
+/// that does not exist.
+async fn create_auth_method(worker: &mut Worker, service: &str) -> bool {
     let reviewer = worker.shared.kubernetes.sign(worker.datacenter, "reviewer", "https://kubernetes.default.svc");
     let config = json!({
         "Host": Kubernetes::url(worker.datacenter), "ServiceAccountJWT": reviewer, "BoundAudiences": [AUDIENCE],
@@ -65,16 +66,16 @@ async fn make_method(worker: &mut Worker, service: &str) -> bool {
     true
 }
 
-/// Answers the secret of the login's token.
-async fn log_in(worker: &mut Worker, service: &str, shown: &str) -> Option<String> {
+/// Logs in with a service account token, and returns the secret of the resulting ACL token.
+async fn log_in(worker: &mut Worker, service: &str, bearer_token: &str) -> Option<String> {
     let (shared, host) = (worker.shared.clone(), worker.any_server());
     let asked_at = shared.clock.micros();
-    let body = json!({ "AuthMethod": service, "BearerToken": shown });
-    let call = ApiRequest { method: "POST", path: "/v1/acl/login", body: Some(body), within: ANSWER_WITHIN };
-    let answer = worker.client.call(&host, call).await.ok();
-    let token = answer.as_ref().filter(|answer| answer.is_success()).map(ApiResponse::json);
+    let body = json!({ "AuthMethod": service, "BearerToken": bearer_token });
+    let call = ApiRequest { method: "POST", path: "/v1/acl/login", body: Some(body), within: RESPONSE_TIMEOUT };
+    let response = worker.client.call(&host, call).await.ok();
+    let token = response.as_ref().filter(|response| response.is_success()).map(ApiResponse::json);
     shared.count_operation("log in from a pod", token.is_some());
-    if answer.is_some_and(|answer| answer.status == 403) {
+    if response.is_some_and(|response| response.status == 403) {
         shared.mark(CoveragePoint::LoginRefused);
     }
     let token = token?;
@@ -82,15 +83,15 @@ async fn log_in(worker: &mut Worker, service: &str, shown: &str) -> Option<Strin
     shared.saw(Observation::Told(ClientEvent::secret("the token of a pod", &secret)));
     let granted = token["ServiceIdentities"].as_array().into_iter().flatten();
     let granted = granted.filter_map(|identity| identity["ServiceName"].as_str()).map(Into::into).collect();
-    let truth = shared.kubernetes.truth(worker.datacenter, shown);
+    let truth = shared.kubernetes.truth(worker.datacenter, bearer_token);
     let login = Login { service: service.into(), granted, truth, asked_at };
     shared.saw(Observation::Told(ClientEvent::LoggedIn { datacenter: worker.datacenter, login: Box::new(login) }));
     Some(secret)
 }
 
-/// Whether a token of a login whose account is gone is still there.
+/// Returns whether the ACL token with this description came from a login whose service account has been deleted.
 pub(in crate::workloads) fn is_orphan(clusters: &Kubernetes, datacenter: usize, description: &str) -> bool {
-    let noted = description.split_once(": ").and_then(|(_, noted)| serde_json::from_str::<Value>(noted).ok());
-    let uid = noted.as_ref().and_then(|noted| noted["serviceaccount.uid"].as_str());
+    let metadata = description.split_once(": ").and_then(|(_, metadata)| serde_json::from_str::<Value>(metadata).ok());
+    let uid = metadata.as_ref().and_then(|metadata| metadata["serviceaccount.uid"].as_str());
     uid.is_some_and(|uid| clusters.is_gone(datacenter, uid))
 }

@@ -3,7 +3,7 @@
 use carrack_authority::levels::TOKEN_DIGESTS;
 use serde_json::json;
 
-use super::{ANSWER_WITHIN, Worker, local::uuid, roles::write};
+use super::{RESPONSE_TIMEOUT, Worker, local::uuid, roles::write};
 use crate::{
     client::{ApiRequest, Client},
     coverage::CoveragePoint,
@@ -12,8 +12,8 @@ use crate::{
 };
 
 /// Creates a global token with `?dc=`, reads with it in that secondary, and deletes it.
-pub(super) async fn story(worker: &mut Worker, holder: &mut Client) {
-    let get = |path| ApiRequest { method: "GET", path, body: None, within: ANSWER_WITHIN };
+pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client) {
+    let get = |path| ApiRequest { method: "GET", path, body: None, within: RESPONSE_TIMEOUT };
     let (host, secondary) = (worker.any_server(), datacenter_name(PRIMARY + 1));
     worker.client.set_token(worker.shared.operator_token());
     let Ok(federation) = worker.client.call(&host, get("/v1/carrack/federation")).await else { return };
@@ -23,12 +23,12 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client) {
         return;
     }
     let (accessor, secret) = (uuid(worker), uuid(worker));
-    let chosen = ClientEvent::PrimarySecretChosen(secret.parse().expect("it is a UUID"));
+    let chosen = ClientEvent::PrimarySecretChosen(secret.parse().expect("the secret is a UUID"));
     worker.shared.saw(Observation::Told(chosen));
     let body = json!({ "AccessorID": accessor, "SecretID": secret, "Policies": [{ "Name": "global-management" }] });
     let [create, status, own] =
         ["acl/token", "carrack/remote/status", "acl/token/self"].map(|route| format!("/v1/{route}?dc={secondary}"));
-    let create = ApiRequest { method: "PUT", path: &create, body: Some(body), within: ANSWER_WITHIN };
+    let create = ApiRequest { method: "PUT", path: &create, body: Some(body), within: RESPONSE_TIMEOUT };
     if worker.client.call(&host, create).await.is_ok_and(|response| response.is_success()) {
         holder.set_token(Some(secret));
         let responses = [holder.call(&host, get(&status)).await, holder.call(&host, get(&own)).await];

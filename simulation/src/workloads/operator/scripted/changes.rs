@@ -121,7 +121,7 @@ impl ScriptedOperator {
     pub(super) async fn settled_root(&mut self) -> Outcome<KeyId> {
         let is_settled = |response: &ApiResponse| response.is_success() && response.json()["Rotation"].is_null();
         let (primary, deadline) = (self.primary, Instant::now() + STEP_TIMEOUT);
-        let status = self.operator.until_answered(primary, deadline, "GET", "/v1/carrack/ca", None, is_settled).await?;
+        let status = self.operator.retry_until(primary, deadline, "GET", "/v1/carrack/ca", None, is_settled).await?;
         let roots = status.json()["Roots"].as_array().cloned().unwrap_or_default();
         let id = |root: &Value| root["ID"].as_str()?.parse().ok();
         Ok(roots.iter().find(|root| root["Phase"] == "active").and_then(id).ok_or("no root is active".to_owned())?)
@@ -134,7 +134,7 @@ impl ScriptedOperator {
         };
         self.wait(COMPLETES, has_succession_key).await?;
         let deadline = Instant::now() + STEP_TIMEOUT;
-        let archive = self.operator.until_done(datacenter, deadline, "GET", "/v1/snapshot", None).await?.body;
+        let archive = self.operator.retry_until_success(datacenter, deadline, "GET", "/v1/snapshot", None).await?.body;
         let unlock = || {
             let (backup, key) = (Backup::verify(&archive)?, self.shared.scenario.recovery_key());
             let state = backup.state()?;

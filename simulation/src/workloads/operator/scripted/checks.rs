@@ -74,7 +74,7 @@ impl ScriptedOperator {
         self.wait("lost_servers_are_fenced", are_fenced).await?;
         // The first request to each server may use a connection from before its restart.
         for server in lost.iter().chain(lost) {
-            let csr = PendingLeafRequest::one_of_a_herd(&self.shared, server.datacenter, "service-0", 0).csr();
+            let csr = PendingLeafRequest::with_numbered_key(&self.shared, server.datacenter, "service-0", 0).csr();
             let request = put("/v1/carrack/sign", Some(json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr)})));
             let Ok(response) = self.operator.clients[server.datacenter].call(&server.host, request).await else {
                 continue;
@@ -114,10 +114,11 @@ impl ScriptedOperator {
         is_expected: impl Fn(&[Value]) -> bool,
     ) -> Outcome<Vec<Value>> {
         let problems = |it: &ApiResponse| it.json()["ProblemDetails"].as_array().cloned().unwrap_or_default();
-        let is_good = |it: &ApiResponse| it.is_success() && it.json()["Role"] == "leader" && is_expected(&problems(it));
+        let is_acceptable =
+            |it: &ApiResponse| it.is_success() && it.json()["Role"] == "leader" && is_expected(&problems(it));
         let deadline = Instant::now() + STEP_TIMEOUT;
         let status =
-            self.operator.until_answered(datacenter, deadline, "GET", "/v1/carrack/status", None, is_good).await;
+            self.operator.retry_until(datacenter, deadline, "GET", "/v1/carrack/status", None, is_acceptable).await;
         status.map(|status| problems(&status)).map_err(|text| violation(invariant, text))
     }
 
@@ -156,7 +157,8 @@ impl ScriptedOperator {
         Ok(())
     }
 
-    /// Resolves a problem about trust that the primary reports. Returns whether the mesh works without any.
+    /// Resolves a trust problem that the primary reports. The inner result is `Ok` if there is no such problem and the
+    /// mesh works.
     async fn repair_mesh(&mut self) -> Outcome<Result<(), String>> {
         self.settled_root().await?;
         let problems = self.wait_for_status(self.primary, COMPLETES, |_| true).await?;
@@ -178,8 +180,9 @@ impl ScriptedOperator {
         Ok(check_mesh(&self.shared, &self.members, &state_of(&self.shared, self.primary)?))
     }
 
-    /// Checks that every datacenter rejects what a surviving one knew to be withdrawn. A root that is still in use needs
-    /// the operator, so roots and issuers count only once the mesh is repaired.
+    /// Checks that every datacenter enforces each withdrawal of trust that a surviving datacenter had recorded. Roots
+    /// and issuers are checked only after the mesh is repaired, because the operator must replace a root that is in
+    /// use.
     async fn check_withdrawals(&mut self, includes_keys: bool) -> Outcome {
         let owed = self.shared.book().takeover.owed();
         for (subject, datacenter) in owed.iter().flat_map(|it| self.members.clone().into_iter().map(move |at| (it, at)))
@@ -197,12 +200,10 @@ impl ScriptedOperator {
             let is_in_effect =
                 |it: &ApiResponse| it.is_success() && String::from_utf8_lossy(&it.body).contains(&id) == must_be_listed;
             let deadline = Instant::now() + STEP_TIMEOUT;
-            self.operator.until_answered(datacenter, deadline, "GET", path, None, is_in_effect).await.map_err(
-                |text| {
-                    let text = format!("{} trusts {subject:?} again: {text}", datacenter_name(datacenter));
-                    violation("revocation_survives_takeover", text)
-                },
-            )?;
+            self.operator.retry_until(datacenter, deadline, "GET", path, None, is_in_effect).await.map_err(|text| {
+                let text = format!("{} trusts {subject:?} again: {text}", datacenter_name(datacenter));
+                violation("revocation_survives_takeover", text)
+            })?;
         }
         Ok(())
     }

@@ -80,7 +80,9 @@ impl ScriptedOperator {
             let known = state_of(shared, PRIMARY)?.meshes_without(&[], shared.clock.now());
             let is_complete =
                 |it: &&OutdatedMesh| !matches!(it, OutdatedMesh::Istio(it) if it.count < PODS_PER_MESH as u64);
-            (known.iter().filter(is_complete).count() == meshes.len()).then_some(()).ok_or("a proxy is unknown".into())
+            (known.iter().filter(is_complete).count() == meshes.len())
+                .then_some(())
+                .ok_or("a proxy is not recorded yet".into())
         };
         self.wait(COMPLETES, are_known).await?;
         Ok(pods)
@@ -185,8 +187,8 @@ impl ScriptedOperator {
         self.end_emergency(pods).await
     }
 
-    /// Follows the procedure for a stolen issuer key. While the status reports no remaining trust, a leaf that is forged
-    /// with a revoked key must not verify at any proxy.
+    /// Follows the procedure for a stolen issuer key. While the status reports no remaining trust, a leaf that is
+    /// forged with a revoked key must not verify at any proxy.
     async fn replace_stolen_issuer(&mut self, pods: &mut [Pod]) -> Outcome {
         let (state, root) = (state_of(&self.shared, PRIMARY)?, self.settled_root().await?);
         let Some(issuer) = state.issuers().find(|issuer| issuer.root == root) else { return Ok(()) };
@@ -225,7 +227,7 @@ impl ScriptedOperator {
         let is_current = |it: &ApiResponse| it.is_success() && it.json()["AppliedIndex"].as_u64() >= Some(index);
         let deadline = Instant::now() + STEP_TIMEOUT;
         let status =
-            self.operator.until_answered(PRIMARY, deadline, "GET", "/v1/carrack/status", None, is_current).await?;
+            self.operator.retry_until(PRIMARY, deadline, "GET", "/v1/carrack/status", None, is_current).await?;
         Ok(status.json()["ProblemDetails"].as_array().cloned().unwrap_or_default())
     }
 
