@@ -1,7 +1,7 @@
 //! Invariant: the secrets of ACL tokens and join tokens never appear in plaintext on a disk, in a log entry or in a
 //! snapshot. Consul stores ACL token secrets in plaintext, but carrack stores digests, as OWASP's session guidance
 //! recommends. A client only receives a secret after its entry is written, so writes are searched after a delay, and
-//! all disks are searched at the end of the run.
+//! the remaining writes are searched at the end of the run.
 
 use std::collections::{BTreeSet, VecDeque};
 

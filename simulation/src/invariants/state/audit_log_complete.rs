@@ -1,5 +1,6 @@
-//! Invariant: no server records a committed change twice in its audit log. A server whose disk has not failed also has
-//! an intact hash chain, and a record of each new token, policy, role and intention that it applied, across crashes.
+//! Invariant: a server's audit log records each new token, policy, role and intention that the server applied exactly
+//! once, across crashes. Its hash chain is intact. A server whose disk has failed may have gaps, but it never records a
+//! committed change twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
