@@ -42,11 +42,11 @@ enum Command {
     One(ChildRunArgs),
 }
 
-/// Arguments of the hidden `one` command, which the other commands run as a child process.
+/// Arguments of the hidden `spec` command, which the other commands run as a child process.
 #[derive(Debug, Args)]
 struct ChildRunArgs {
     #[command(flatten)]
-    one: RunSpec,
+    spec: RunSpec,
     /// Exit when standard input is closed, which means that the parent process has exited
     #[arg(long)]
     until_input_ends: bool,
@@ -56,7 +56,7 @@ struct ChildRunArgs {
 #[derive(Debug, Args)]
 struct ReplayArgs {
     #[command(flatten)]
-    one: RunSpec,
+    spec: RunSpec,
     /// Print every event, instead of only the last events before a failure
     #[arg(long)]
     trace: bool,
@@ -69,23 +69,23 @@ struct ReplayArgs {
 }
 
 impl Cli {
-    /// Does what was asked; fails if something does not hold.
+    /// Runs the command. The exit code is 1 if a check fails, and 2 if the command itself fails.
     pub fn run(self) -> ExitCode {
-        let done = match self.command {
+        let result = match self.command {
             Command::Run(run) => run.run(),
             Command::Replay(replay) => {
-                one::replay(&replay.one, replay.trace, replay.html.as_deref(), replay.log.as_deref())
+                one::replay(&replay.spec, replay.trace, replay.html.as_deref(), replay.log.as_deref())
             }
             Command::Shrink(shrink) => shrink.run(),
             Command::Save(save) => save.run(),
             Command::Mutants(mutants) => mutants.run(),
-            Command::One(ChildRunArgs { one, until_input_ends }) => one::report(&one, until_input_ends),
+            Command::One(ChildRunArgs { spec, until_input_ends }) => one::report(&spec, until_input_ends),
         };
-        match done {
+        match result {
             Ok(true) => ExitCode::SUCCESS,
             Ok(false) => ExitCode::from(1),
             Err(error) => {
-                progress::say(&format!("error: {error:#}"));
+                progress::print_status(&format!("error: {error:#}"));
                 ExitCode::from(2)
             }
         }
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_world_is_named_by_its_seed_or_by_its_file_and_by_one_of_them_only() {
+    fn replay_requires_either_a_seed_or_a_file() {
         Cli::command().debug_assert();
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/seeds/reads-after-leadership.json");
         let accepts = |arguments: &[&str]| Cli::try_parse_from([&["simulation", "replay"], arguments].concat()).is_ok();

@@ -34,20 +34,20 @@ use crate::{
 
 /// The port of the HTTP API with TLS.
 pub const HTTPS_PORT: u16 = 8501;
-/// The most bytes of an answer.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+/// The maximum size of a response body.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// The way a client connects: to a server over TLS, or to the local agent over loopback.
 enum ClientTransport {
-    /// To a server, over TLS.
+    /// Connects to a server over TLS.
     Tls(ClientDialer),
-    /// To the agent of its own host.
+    /// Connects to the agent on the client's own host.
     Loopback,
 }
 
 /// An HTTP API client that keeps one connection per host.
 pub struct Client {
-    way: ClientTransport,
+    transport: ClientTransport,
     token: Option<String>,
     bootstrap_secret: Option<String>,
     shared: Arc<RunContext>,
@@ -65,29 +65,29 @@ pub struct ApiResponse {
     pub reason: Option<ErrorReason>,
     /// `X-Consul-Index`.
     pub index: Option<u64>,
-    /// Whether it came from an agent's memory.
+    /// Whether an agent served the response from its cache.
     pub is_cached: bool,
-    /// The body.
+    /// The HTTP body.
     pub body: Bytes,
 }
 
 impl ApiResponse {
-    /// Whether the request was done.
+    /// Returns whether the status is 2xx.
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
 
-    /// The body as JSON; null if it is none.
+    /// Parses the body as JSON. Returns `Value::Null` if the body is not valid JSON.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or(Value::Null)
     }
 
-    /// The body as text, cut.
+    /// Returns the first 200 characters of the body.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).chars().take(200).collect()
     }
 
-    /// Whether the server says that the write may or may not have happened.
+    /// Returns whether the server reported that the write may or may not have been committed.
     pub fn is_unknown(&self) -> bool {
         self.code == "outcome_unknown"
     }
@@ -96,32 +96,32 @@ impl ApiResponse {
 /// The reason why a request got no response. Unless the request was never sent, it may still have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestFailure {
-    /// It never left.
+    /// The request was never sent.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// It may have arrived.
-    #[error("no answer: {0}")]
+    /// The request may have reached the server, but the client received no response.
+    #[error("no response: {0}")]
     NoAnswer(String),
 }
 
 /// A request to the HTTP API, with its timeout.
 #[derive(Clone, Debug)]
 pub struct ApiRequest<'a> {
-    /// The method.
+    /// The HTTP method.
     pub method: &'a str,
-    /// The path with its query.
+    /// The path, including the query string.
     pub path: &'a str,
-    /// The body.
+    /// The HTTP body.
     pub body: Option<Value>,
-    /// How long it may take.
+    /// The timeout for the whole request, including the time to connect.
     pub within: Duration,
 }
 
 impl Client {
-    /// A client that trusts the datacenter's server CA.
+    /// Creates a TLS client that trusts the datacenter's server CA.
     pub fn new(shared: &Arc<RunContext>, server_ca: &str, token: Option<String>) -> Self {
         Self {
-            way: ClientTransport::Tls(dialer(shared, server_ca)),
+            transport: ClientTransport::Tls(dialer(shared, server_ca)),
             token,
             bootstrap_secret: None,
             shared: shared.clone(),
@@ -129,10 +129,10 @@ impl Client {
         }
     }
 
-    /// A client of the agent of the host that it runs on.
+    /// Creates a client for the agent on the same host.
     pub fn for_agent(shared: &Arc<RunContext>, token: Option<String>) -> Self {
         Self {
-            way: ClientTransport::Loopback,
+            transport: ClientTransport::Loopback,
             token,
             bootstrap_secret: None,
             shared: shared.clone(),
@@ -140,35 +140,36 @@ impl Client {
         }
     }
 
-    /// The client with another token.
+    /// Sets the ACL token for subsequent requests.
     pub fn set_token(&mut self, token: Option<String>) {
         self.token = token;
     }
 
-    /// Shows this with each request, until it is told otherwise: what entitles to the first management token.
+    /// Sets the bootstrap secret to send with subsequent requests. The secret authorizes the creation of the first
+    /// management token.
     pub fn set_bootstrap_secret(&mut self, secret: Option<Vec<u8>>) {
         self.bootstrap_secret = secret.map(|secret| String::from_utf8_lossy(&secret).trim().to_owned());
     }
 
-    /// Asks `host`. The connection is kept for the next request.
+    /// Sends a request to `host`. The connection is reused for the next request.
     pub async fn call(&mut self, host: &str, call: ApiRequest<'_>) -> Result<ApiResponse, RequestFailure> {
         let body = call.body.as_ref().map(Value::to_string).unwrap_or_default();
         self.call_with(host, call, Bytes::from(body)).await
     }
 
-    /// Asks `host` with a body that need not be JSON, in the place of the call's own.
+    /// Like [`Self::call`], but sends the raw `body` instead of the request's JSON body.
     pub async fn call_with(
         &mut self,
         host: &str,
         call: ApiRequest<'_>,
         body: Bytes,
     ) -> Result<ApiResponse, RequestFailure> {
-        let answered = timeout(call.within, self.exchange(host, &call, body)).await;
-        let answered = answered.unwrap_or_else(|_| Err(RequestFailure::NoAnswer("the deadline has passed".into())));
-        if answered.is_err() {
+        let result = timeout(call.within, self.exchange(host, &call, body)).await;
+        let result = result.unwrap_or_else(|_| Err(RequestFailure::NoAnswer("the request timed out".into())));
+        if result.is_err() {
             self.connections.remove(host);
         }
-        answered
+        result
     }
 
     async fn exchange(
@@ -177,7 +178,7 @@ impl Client {
         call: &ApiRequest<'_>,
         body: Bytes,
     ) -> Result<ApiResponse, RequestFailure> {
-        let name = if matches!(self.way, ClientTransport::Loopback) { "localhost" } else { host };
+        let name = if matches!(self.transport, ClientTransport::Loopback) { "localhost" } else { host };
         let mut request = Request::builder().method(call.method).uri(call.path).header("host", name);
         if let Some(token) = &self.token {
             request = request.header("X-Consul-Token", token);
@@ -196,20 +197,21 @@ impl Client {
         let reason = response.headers().get(ERROR_REASON);
         let reason = reason.and_then(|reason| ErrorReason::from_response(Some(reason.as_bytes()), status, ""));
         let is_cached = response.headers().get("X-Cache").is_some_and(|cache| cache == "HIT");
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(|error| RequestFailure::NoAnswer(error.to_string()))?.to_bytes();
-        let what = format!("the answer of {host} to {} {}", call.method, call.path);
-        let seen = if matches!(self.way, ClientTransport::Loopback) { without_key(&body) } else { body.clone() };
-        self.shared.saw(Observation::Told(ClientEvent::Answered { what, body: seen }));
+        let what = format!("the response from {host} to {} {}", call.method, call.path);
+        let scanned =
+            if matches!(self.transport, ClientTransport::Loopback) { without_key(&body) } else { body.clone() };
+        self.shared.saw(Observation::Told(ClientEvent::Answered { what, body: scanned }));
         Ok(ApiResponse { status, code, reason, index, is_cached, body })
     }
 
     async fn stream(&self, host: &str) -> std::io::Result<BoxedStream> {
-        match &self.way {
+        match &self.transport {
             ClientTransport::Tls(original) => {
-                let copied_again =
+                let refreshed =
                     server_ca_if_outdated(&self.shared, host).map(|server_ca| dialer(&self.shared, &server_ca));
-                Ok(Box::new(copied_again.as_ref().unwrap_or(original).dial(&format!("{host}:{HTTPS_PORT}")).await?))
+                Ok(Box::new(refreshed.as_ref().unwrap_or(original).dial(&format!("{host}:{HTTPS_PORT}")).await?))
             }
             ClientTransport::Loopback => SimulatedNetwork.connect(&format!("127.0.0.1:{HTTP_PORT}")).await,
         }
@@ -228,7 +230,7 @@ impl Client {
             tokio::spawn(async move { drop(driver.await) });
             self.connections.insert(host.to_owned(), connection);
         }
-        self.connections.get_mut(host).ok_or_else(|| RequestFailure::NotSent("the connection is gone".into()))
+        self.connections.get_mut(host).ok_or_else(|| RequestFailure::NotSent("the connection is closed".into()))
     }
 }
 
@@ -244,20 +246,21 @@ fn server_ca_if_outdated(shared: &RunContext, host: &str) -> Option<String> {
 
 fn dialer(shared: &RunContext, server_ca: &str) -> ClientDialer {
     let clock = shared.clock.clone();
-    let roots = ServerRoots::from_pem(server_ca).expect("the servers write roots that can be read");
+    let roots = ServerRoots::from_pem(server_ca).expect("the server CA bundle should be valid PEM");
     ClientDialer::new(Arc::new(SimulatedNetwork), roots, &TlsClock::new(move || clock.now()), Alpn::Http1)
 }
 
-/// An agent's answer without the leaf's own key, which alone may be in it.
+/// Removes the leaf's private key from an agent's response before the scan for leaked keys. It is the only key that the
+/// response may contain.
 fn without_key(body: &Bytes) -> Bytes {
-    let Ok(Value::Object(mut answer)) = serde_json::from_slice(body) else { return body.clone() };
-    match answer.remove("PrivateKeyPEM") {
-        Some(_) => Value::Object(answer).to_string().into(),
+    let Ok(Value::Object(mut response)) = serde_json::from_slice(body) else { return body.clone() };
+    match response.remove("PrivateKeyPEM") {
+        Some(_) => Value::Object(response).to_string().into(),
         None => body.clone(),
     }
 }
 
-/// A gRPC channel over connections that `dial` opens.
+/// Creates a gRPC channel over the connections that `dial` opens.
 pub(crate) async fn channel<S, D>(dial: D) -> Result<Channel, Status>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,

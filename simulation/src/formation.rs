@@ -19,40 +19,41 @@ use crate::{
 
 const RUNS: usize = 40;
 const FAULTY_STEPS: usize = 600;
-/// Enough rounds for a release, a new commitment, the founding and all joins.
+/// The number of fault-free rounds, which is enough to release a commitment, commit again, found the datacenter and
+/// join all servers.
 const HEALTHY_ROUNDS: usize = 10;
 
 /// Runs the simulation for one seed, and returns the first violation of an invariant.
 pub fn run(seed: Seed) -> Result<(), Violation> {
     let mut random = seed.stream("formation");
     for _ in 0..RUNS {
-        let mut site = Site::new(&mut random);
-        (0..FAULTY_STEPS).try_for_each(|_| site.step())?;
-        site.heal()?;
+        let mut model = FormationModel::new(&mut random);
+        (0..FAULTY_STEPS).try_for_each(|_| model.step())?;
+        model.heal()?;
     }
     Ok(())
 }
 
-/// A machine. Only `reports` is lost in a restart.
+/// A simulated server host. A restart clears only `reports`.
 struct Host {
     store: StoreId,
     commitment: Option<Commitment>,
     /// The founder of the datacenter that the server belongs to.
     datacenter: Option<StoreId>,
     is_up: bool,
-    /// Hosts reach each other only within one partition.
+    /// The side of the network partition that the host is on. Only hosts on the same side can reach each other.
     partition: bool,
     /// The results of the current round of probes.
     reports: BTreeMap<String, Report>,
     blocker: Option<FormationBlocker>,
 }
 
-struct Site<'a> {
+struct FormationModel<'a> {
     random: &'a mut Stream,
     hosts: Vec<Host>,
     /// The founders of the datacenters that have created a CA.
     authorities: BTreeSet<StoreId>,
-    /// Whether the CA is published in the marker file. Only then may every disk be lost.
+    /// Whether the CA is published in the marker file. Without a marker, at least one disk must survive.
     has_marker: bool,
     /// The host that keeps its disk if there is no marker.
     survivor: usize,
@@ -60,7 +61,7 @@ struct Site<'a> {
     has_lost_disks: bool,
 }
 
-impl<'a> Site<'a> {
+impl<'a> FormationModel<'a> {
     fn new(random: &'a mut Stream) -> Self {
         let count = random.random_range(1..=5);
         let hosts = Vec::from_iter((0..count).map(|_| Host::empty(random)));

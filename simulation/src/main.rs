@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// The product's own allocator: a world makes and drops much.
+/// The same allocator as in the `carrack` binary. A simulation run allocates heavily.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -12,7 +12,8 @@ pub type Stream = StdRng;
 pub struct Seed(pub u64);
 
 impl Seed {
-    /// The stream for a purpose, such as `disk of dc1/a`. The same seed and purpose give the same numbers.
+    /// Returns the stream for a purpose, such as `disk of dc1/a`. The same seed and purpose always produce the same
+    /// numbers.
     pub fn stream(self, purpose: &str) -> Stream {
         let mut hash = Sha256::new_with_prefix(self.0.to_le_bytes());
         hash.update(purpose.as_bytes());
@@ -27,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_of_two_purposes_or_two_seeds_differ_and_the_same_one_repeats() {
+    fn a_stream_is_determined_by_its_seed_and_purpose() {
         let first = |seed: u64, purpose: &str| Seed(seed).stream(purpose).next_u64();
         assert_eq!(first(1, "disk"), first(1, "disk"));
         assert_ne!(first(1, "disk"), first(1, "clock"));

@@ -17,65 +17,65 @@ use crate::{
     random::{Seed, Stream},
 };
 
-/// Servers that may join the primary later.
+/// The number of spare hosts that can join the primary as servers during a run.
 const SPARES: usize = 2;
-/// Servers that may join a secondary later.
+/// The number of spare hosts that can join each secondary as servers during a run.
 const SPARES_OF_SECONDARY: usize = 1;
-/// The most agents of a world: each host costs time in every step.
+/// The maximum number of agents in a run. Each additional host slows down every simulation step.
 const AGENTS_MAX: usize = 3;
 
 /// One seed in this many has slow links between the servers of each datacenter.
 const SLOW_LINKS_EVERY: u64 = 32;
 
-/// A time after which every leaf, issuer and server certificate has ended: issuers live for at most 30 days here, as
-/// server certificates do.
+/// A duration after which every leaf, issuer and server certificate has expired. In generated scenarios, issuers and
+/// server certificates have a TTL of at most 30 days.
 pub(crate) const PAST_EVERY_CERTIFICATE: Duration = Duration::from_secs(31 * 86_400);
 
-/// The step of a world that is quick: twice as long is not yet slow.
-const QUICK_TICK: Duration = Duration::from_millis(10);
+/// The baseline tick for [`Scenario::slowness`]. Any tick below twice this value has a slowness of 1.
+const BASELINE_TICK: Duration = Duration::from_millis(10);
 
-/// Short enough for several rotations in one run.
+/// The trust bundle's refresh hint, which is short enough for several rotations to fit in one run.
 const REFRESH_HINT: Duration = Duration::from_secs(2);
 
-/// The life of a root that outlives everything: ten years.
+/// A root TTL of ten years, so that the root never expires during a run.
 const ROOT_TTL: Duration = Duration::from_secs(87_600 * 3600);
 
 /// The complete configuration and fault plan of a simulation run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// Where everything comes from.
+    /// The seed from which all random streams are derived.
     pub seed: u64,
-    /// Servers at the beginning.
+    /// The initial number of servers in the primary datacenter.
     pub servers: usize,
-    /// Hosts of clients.
+    /// The number of client hosts.
     pub clients: usize,
-    /// How much time passes in a step of the world.
+    /// The simulated time that passes in one simulation step.
     pub tick: Duration,
-    /// How long faults and workloads last.
+    /// The duration of the phase in which faults are injected and workloads run.
     pub chaos: Duration,
-    /// The shortest latency between two hosts.
+    /// The minimum latency between two hosts.
     pub latency_min: Duration,
-    /// The longest.
+    /// The maximum latency between two hosts.
     pub latency_max: Duration,
-    /// The longest one-way latency between the servers of a datacenter; `None`: the same as between other hosts.
+    /// The maximum one-way latency between the servers of a datacenter. `None` means the same as between other hosts.
     #[serde(default)]
     pub server_latency: Option<Duration>,
-    /// The servers' consensus.
+    /// The Raft settings of all servers.
     #[serde(with = "SavedRaftSettings")]
     pub raft: RaftSettings,
     /// The CA configuration.
     pub ca: CaConfig,
     /// The pause between two requests of one client.
     pub think: Duration,
-    /// Identities that ask for leaves.
+    /// The number of identities that request leaf certificates.
     pub identities: usize,
-    /// Registers that are read and written.
+    /// The number of registers that clients read and write for the linearizability check.
     pub registers: usize,
-    /// The other datacenters. Worlds that were saved before there were any have none.
+    /// The secondary datacenters. Older scenario files omit this field and have no secondaries.
     #[serde(default)]
     pub federation: FederationScenario,
-    /// The agents and what decides about connections. Worlds that were saved before there were any have none.
+    /// The agents and the default intention policy. Older scenario files omit this field and have no agents.
     #[serde(default)]
     pub mesh: MeshScenario,
     /// Whether the operator loses and replaces whole datacenters, instead of running the usual workloads.
@@ -84,7 +84,7 @@ pub struct Scenario {
     /// Whether the operator rotates and revokes under Linkerd and Istio proxies, instead of running the usual workloads.
     #[serde(default)]
     pub has_proxies: bool,
-    /// The faults, in the order of their beginnings.
+    /// The faults to inject, sorted by start time.
     pub plan: Vec<PlannedFault>,
 }
 
@@ -94,7 +94,7 @@ pub struct Scenario {
 pub struct MeshScenario {
     /// The datacenter of each agent.
     pub agents: Vec<usize>,
-    /// Whether a connection is allowed that no intention is about.
+    /// Whether a connection that matches no intention is allowed.
     pub allows_by_default: bool,
 }
 
@@ -102,34 +102,34 @@ pub struct MeshScenario {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FederationScenario {
-    /// The secondaries, each with so many servers at the beginning.
+    /// The initial number of servers in each secondary.
     pub secondaries: Vec<usize>,
     /// The latency between datacenters.
     pub wan_latency: Duration,
-    /// For how long a secondary honours tokens of all datacenters without having heard of the primary; none: for ever.
+    /// How long a secondary accepts global tokens without contact with the primary. `None` means no limit.
     pub token_staleness_max: Option<Duration>,
-    /// For how long a secondary issues without having heard of the primary, which may have halted it; none: for ever.
-    /// Worlds that were saved before there was a bound have none.
+    /// How long a secondary issues certificates without contact with the primary, which may have halted issuance.
+    /// `None` means no limit, and is the default for older scenario files.
     #[serde(default)]
     pub halt_staleness_max: Option<Duration>,
-    /// The most records of one change of what is followed; zero: as many as outside of the simulator.
+    /// The maximum number of records in one replicated change. Zero selects the production limit.
     pub followed_records: usize,
-    /// The changes of what is followed that are remembered; zero: as many as outside of the simulator.
+    /// The number of past changes that are retained for replication. Zero selects the production limit.
     pub remembered_changes: usize,
-    /// How much time passes before the secondaries wake without the primary, when everything else has been healed;
-    /// none: the primary is not lost.
+    /// After all faults are healed, the primary goes down and the secondaries are suspended for this long. They must
+    /// then work without the primary. `None` skips this phase.
     pub left_alone: Option<Duration>,
 }
 
 impl Scenario {
-    /// What `seed` decides.
+    /// Generates the scenario for `seed`.
     pub fn derive(seed: u64) -> Self {
         let mut random = Seed(seed).stream("scenario");
         let servers = if random.random_ratio(1, 4) { 5 } else { 3 };
         let tick = Duration::from_millis(random.random_range(10..=18));
         let latency_min = Duration::from_millis(random.random_range(1..=4));
         let latency_max = latency_min + Duration::from_millis(random.random_range(1..=30));
-        // Many short worlds find more than few long ones; some faults need their time.
+        // Many short runs find more bugs than a few long ones, but some faults need a long run.
         let chaos = Duration::from_secs(if random.random_ratio(1, 16) {
             random.random_range(90..=240)
         } else {
@@ -164,12 +164,13 @@ impl Scenario {
         scenario.federation = federation(&mut Seed(seed).stream("federation"), &scenario.ca);
         scenario.federation.halt_staleness_max =
             halt_staleness_max(&mut Seed(seed).stream("halts"), &scenario.federation);
-        let rest = scenario.ca.root_ttl - scenario.ca.intermediate_ttl * 2;
-        scenario.federation.left_alone = scenario.federation.left_alone.map(|asleep| asleep.min(rest));
-        // Each datacenter has a client at least.
+        let suspension_max = scenario.ca.root_ttl - scenario.ca.intermediate_ttl * 2;
+        scenario.federation.left_alone =
+            scenario.federation.left_alone.map(|suspension| suspension.min(suspension_max));
+        // Each datacenter has at least one client.
         scenario.clients = scenario.clients.max(scenario.datacenters());
         scenario.mesh = mesh(&mut Seed(seed).stream("mesh"), scenario.datacenters());
-        // The seed alone decides, so the scenarios of all other seeds stay the same.
+        // The choice uses no random number, so it does not affect the scenarios of other seeds.
         if seed.is_multiple_of(SLOW_LINKS_EVERY) {
             scenario.slow_down_links(&mut Seed(seed).stream("slow links"));
         }
@@ -195,88 +196,91 @@ impl Scenario {
         self.has_takeover || self.has_proxies
     }
 
-    /// Whether its servers begin with the release before this one, and are upgraded while they work. The seed alone
-    /// decides: a draw would change the course of every other seed, and those that are known to find something.
+    /// Returns whether the servers start with the previous release and are upgraded under load. This and the following
+    /// features depend directly on the seed. Drawing a random number would change every other scenario, including those
+    /// of the seeds that are known to catch bugs.
     pub const fn is_upgraded(&self) -> bool {
         self.seed % 16 == 4 && !self.is_scripted()
     }
 
-    /// Whether workloads log in by what their platform signs; as above.
+    /// Returns whether workloads log in with tokens that their platform signs.
     pub const fn has_logins(&self) -> bool {
         matches!(self.seed % 16, 10 | 13)
     }
 
-    /// Whether pods log in by their service accounts; as above.
+    /// Returns whether pods log in with Kubernetes service account tokens.
     pub const fn has_pods(&self) -> bool {
         matches!(self.seed % 16, 7 | 9)
     }
 
-    /// Whether there are other namespaces than `default`; as above.
+    /// Returns whether the run uses namespaces other than `default`.
     pub const fn has_namespaces(&self) -> bool {
         matches!(self.seed % 16, 1 | 6)
     }
 
-    /// Whether services have DNS names; as above.
+    /// Returns whether services have DNS names.
     pub const fn has_dns_names(&self) -> bool {
         matches!(self.seed % 16, 3 | 11)
     }
 
-    /// Whether JWT-SVIDs are asked for; as above.
+    /// Returns whether workloads request JWT-SVIDs.
     pub const fn has_jwts(&self) -> bool {
         matches!(self.seed % 16, 2 | 14)
     }
 
-    /// Whether programs get their identity at the sockets of agents, and talk to each other through proxies; as above.
+    /// Returns whether programs get their identities from agent sockets and connect to each other through proxies.
     pub const fn has_programs(&self) -> bool {
         matches!(self.seed % 16, 5 | 12)
     }
 
-    /// The refresh hint of a datacenter's servers, if partners poll them. They poll only the last datacenter, which may
-    /// be a secondary. The seed alone decides, as above.
+    /// Returns the refresh hint of a datacenter if federation partners poll its trust bundle. Partners poll only the
+    /// last datacenter, which may be a secondary.
     pub fn polled_refresh_hint(&self, datacenter: usize) -> Option<Duration> {
         (matches!(self.seed % 16, 8 | 15) && datacenter + 1 == self.datacenters()).then_some(REFRESH_HINT)
     }
 
-    /// Whether tables are filled with records near their limits; as above.
+    /// Returns whether tables are filled with records close to the maximum size.
     pub const fn has_large_records(&self) -> bool {
         self.seed % 32 == 16 && !self.is_scripted()
     }
 
-    /// How often a time of a quick world passes before as much has happened in this one: by its steps.
+    /// Returns the factor by which to scale timeouts: the ratio of this scenario's tick to the baseline tick, rounded
+    /// down, and at least 1.
     pub fn slowness(&self) -> u32 {
-        u32::try_from(self.tick.as_millis() / QUICK_TICK.as_millis()).unwrap_or(u32::MAX).max(1)
+        u32::try_from(self.tick.as_millis() / BASELINE_TICK.as_millis()).unwrap_or(u32::MAX).max(1)
     }
 
-    /// How many datacenters there are. The primary has the number 0.
+    /// Returns the number of datacenters. The primary is datacenter 0.
     pub fn datacenters(&self) -> usize {
         1 + self.federation.secondaries.len()
     }
 
-    /// How many servers a datacenter has at the beginning.
+    /// Returns the initial number of servers in a datacenter.
     pub fn servers_of(&self, datacenter: usize) -> usize {
         let secondary = datacenter.checked_sub(1).and_then(|number| self.federation.secondaries.get(number));
         secondary.copied().unwrap_or(self.servers)
     }
 
-    /// How many hosts of a datacenter may run a server.
+    /// Returns the number of server hosts in a datacenter, including spares.
     pub fn hosts_of(&self, datacenter: usize) -> usize {
         self.servers_of(datacenter) + if datacenter == 0 { SPARES } else { SPARES_OF_SECONDARY }
     }
 
-    /// The datacenter in which a client lives.
+    /// Returns the datacenter of the client with this number.
     pub fn datacenter_of_client(&self, number: usize) -> usize {
         number % self.datacenters()
     }
 }
 
-/// Half of the worlds have agents, each in any datacenter.
+/// Half of the scenarios have agents, each in a random datacenter.
 fn mesh(random: &mut Stream, datacenters: usize) -> MeshScenario {
     let count = if random.random_ratio(1, 2) { random.random_range(1..=AGENTS_MAX) } else { 0 };
     let agents = (0..count).map(|_| random.random_range(0..datacenters)).collect();
     MeshScenario { agents, allows_by_default: random.random_ratio(1, 3) }
 }
 
-/// A third of the worlds has secondaries: what happens within one datacenter is found in small worlds.
+/// Only a third of the scenarios have secondaries, because small scenarios are enough to find bugs within one
+/// datacenter.
 fn federation(random: &mut Stream, ca: &CaConfig) -> FederationScenario {
     if !random.random_ratio(1, 3) {
         return FederationScenario::default();
@@ -286,7 +290,7 @@ fn federation(random: &mut Stream, ca: &CaConfig) -> FederationScenario {
     FederationScenario {
         secondaries,
         wan_latency: Duration::from_millis(random.random_range(5..=120)),
-        // Drawn from a stream of its own.
+        // The caller sets this from a separate random stream.
         halt_staleness_max: None,
         token_staleness_max: random.random_ratio(1, 3).then(|| Duration::from_secs(random.random_range(60..=600))),
         followed_records: if random.random_ratio(1, 2) { random.random_range(1..=12) } else { 0 },
@@ -295,13 +299,14 @@ fn federation(random: &mut Stream, ca: &CaConfig) -> FederationScenario {
     }
 }
 
-/// A third of the worlds with secondaries has a bound.
+/// A third of the scenarios with secondaries limit how long a secondary issues without contact with the primary.
 fn halt_staleness_max(random: &mut Stream, federation: &FederationScenario) -> Option<Duration> {
-    let is_bound = !federation.secondaries.is_empty() && random.random_ratio(1, 3);
-    is_bound.then(|| Duration::from_secs(random.random_range(60..=600)))
+    let has_limit = !federation.secondaries.is_empty() && random.random_ratio(1, 3);
+    has_limit.then(|| Duration::from_secs(random.random_range(60..=600)))
 }
 
-/// A minute, until after half of the issuers' life, or past the end of every certificate but the roots.
+/// Chooses how long the secondaries are suspended: under a minute, 60 to 90% of the issuer TTL, or until every
+/// certificate except the roots has expired.
 fn left_alone(random: &mut Stream, ca: &CaConfig) -> Duration {
     match random.random_range(0..3) {
         0 => Duration::from_secs(random.random_range(0..60)),
@@ -324,12 +329,13 @@ fn raft(random: &mut Stream) -> RaftSettings {
 
 fn ca(random: &mut Stream) -> CaConfig {
     let leaf_ttl = Duration::from_secs(3600 * random.random_range(1..=24));
-    // Often the shortest that is possible: then leaves reach the end of their issuers.
+    // Half of the scenarios use the minimum issuer TTL, so that leaf lifetimes run up against the issuer's expiry.
     let intermediate_ttl = leaf_ttl * if random.random_ratio(1, 2) { 3 } else { random.random_range(3..=30) };
     CaConfig {
         leaf_ttl,
         intermediate_ttl,
-        // Half of the roots live as long as Consul's, so that a datacenter may sleep past everything below them.
+        // Half of the roots have Consul's default TTL, so that a datacenter can be suspended until all its other
+        // certificates have expired.
         root_ttl: if random.random_ratio(1, 2) { ROOT_TTL } else { intermediate_ttl * random.random_range(2..=20) },
         key_kind: match random.random_range(0..10) {
             0 => KeyKind::EcP384,
@@ -358,7 +364,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_always_derives_the_same_scenario_and_its_bounds_hold() {
+    fn generated_scenarios_are_deterministic_and_within_bounds() {
         for seed in 0..300 {
             let scenario = Scenario::derive(seed);
             let again = serde_json::to_string(&Scenario::derive(seed)).unwrap();

@@ -46,10 +46,12 @@ fn restore(seed: Seed) -> Result<(), Violation> {
         match random.random_range(0..4) {
             0 => backups.push(primary.state.clone()),
             1 => {
-                let backup = backups.choose(random).expect("there is a first backup");
+                let backup = backups.choose(random).expect("the list starts with one backup");
                 Operator { primary, random, now: START }.restore(backup)?;
                 let (found, saved) = (names(&primary.state), names(backup));
-                ensure(found == saved, "restore_is_exact", || format!("{found:?} was restored from {saved:?}"))?;
+                ensure(found == saved, "restore_is_exact", || {
+                    format!("expected the names {saved:?} after the restore, found {found:?}")
+                })?;
             }
             _ => Operator { primary, random, now: START }.assign_name()?,
         }

@@ -9,7 +9,7 @@ mod page;
 use self::{drawing::Drawing, lanes::lanes};
 use crate::{scenario::Scenario, trace::Trace, world::Report};
 
-/// The page.
+/// Renders the run as an HTML page.
 pub fn render(scenario: &Scenario, report: &Report, trace: &Trace) -> String {
     let events: Vec<_> = trace.kept().collect();
     let ends_at = events.last().map_or(1, |event| event.at).max(report.simulated_micros).max(1);
@@ -17,7 +17,7 @@ pub fn render(scenario: &Scenario, report: &Report, trace: &Trace) -> String {
     page::page(scenario, report, &events, &Drawing::from_lanes(&lanes, ends_at))
 }
 
-/// Text as it stands in HTML and in its attributes: the one place where anything is escaped.
+/// Escapes text for use in HTML content and attributes. All of the timeline's escaping goes through this function.
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
@@ -27,7 +27,7 @@ fn escape(text: &str) -> String {
             '>' => escaped.push_str("&gt;"),
             '"' => escaped.push_str("&quot;"),
             '\'' => escaped.push_str("&#39;"),
-            // Control characters are no HTML; what a server said must not break the page.
+            // Control characters are invalid in HTML, and a server's message must not break the page.
             character if character.is_control() && character != '\n' && character != '\t' => {
                 escaped.push(char::REPLACEMENT_CHARACTER);
             }

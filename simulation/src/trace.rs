@@ -6,41 +6,41 @@ use std::{collections::VecDeque, fmt, sync::Arc};
 use carrack_raft::Role;
 use sha2::{Digest, Sha256};
 
-/// The events that a failing seed prints.
+/// The number of most recent events that are printed for a failing seed.
 pub const LAST_EVENTS: usize = 200;
 
 /// The category of a trace event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// A server's process: started, ended, refused to start.
+    /// A server process started, exited or refused to start.
     Process,
-    /// Who leads, as a server sees it.
+    /// A server's view of the leadership changed.
     Leader,
-    /// A change of a Raft membership, of roots, issuers, tokens.
+    /// The Raft membership, roots, issuers or tokens changed.
     State,
-    /// An applied entry.
+    /// A server applied a log entry.
     Applied,
-    /// What a disk did.
+    /// An event on a simulated disk.
     Disk,
     /// A fault began.
     Fault,
     /// A fault ended.
     Heal,
-    /// What a client asked, and what came of it.
+    /// A client request and its outcome.
     Client,
-    /// A leaf that a client received.
+    /// A client received a leaf certificate.
     Issued,
-    /// A handshake between two workloads.
+    /// Two workloads attempted a TLS handshake.
     Handshake,
-    /// A situation that a batch of seeds must hit.
+    /// The run reached a coverage point.
     Mark,
-    /// An invariant does not hold.
+    /// An invariant was violated.
     Violation,
 }
 
 impl Kind {
-    /// The kind's name, as it stands in a trace.
+    /// Returns the name that is printed in the trace.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Process => "process",
@@ -62,61 +62,61 @@ impl Kind {
 /// Structured data about a trace event, so that the timeline does not have to parse the event's text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum EventDetail {
-    /// Nothing but the event.
+    /// The event has no structured data.
     #[default]
     None,
-    /// Where the subject's process is in its life from now on.
+    /// The host's process entered this lifecycle state.
     Life(ProcessLifecycle),
-    /// What the subject is in consensus from now on.
+    /// The host's new Raft role and term.
     Role(Role, u64),
-    /// A fault of this number begins.
+    /// A fault started.
     Began {
-        /// Its number in the plan.
+        /// The fault's number in the plan.
         number: usize,
-        /// Its class.
+        /// The fault's class, such as `partition`.
         class: &'static str,
-        /// The hosts that it hits.
+        /// The hosts that the fault affects.
         hosts: Vec<String>,
-        /// The directions of links that it cuts.
+        /// The network links that the fault cuts, as (from, to) pairs.
         links: Vec<(String, String)>,
-        /// Whether it lasts until its end is noted.
+        /// Whether the fault stays active until a later event ends it. Otherwise it is instantaneous.
         lasts: bool,
     },
-    /// The fault of this number ends.
+    /// The fault with this number ended.
     Ended(usize),
-    /// Every fault ends.
+    /// All active faults ended.
     AllEnded,
-    /// The subject applied this entry.
+    /// The host applied the log entry with this index.
     Index(u64),
-    /// What the subject tried was refused, or is unknown.
+    /// The host's operation failed, or its outcome is unknown.
     Failed,
 }
 
 /// The lifecycle state of a process, as shown on the timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessLifecycle {
-    /// It starts.
+    /// The process is starting.
     Starting,
-    /// It serves.
+    /// The process is serving requests.
     Serving,
-    /// It is gone.
+    /// The process exited or crashed.
     Gone,
-    /// It has refused to start.
+    /// The process refused to start.
     Refused,
 }
 
 /// One event in the trace.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Event {
-    /// Microseconds of simulated time.
+    /// The simulated time of the event, in microseconds.
     pub at: u64,
-    /// The host that it happened on or to.
+    /// The host that the event concerns.
     pub subject: Arc<str>,
-    /// What kind of thing it is.
+    /// The event's category.
     pub kind: Kind,
-    /// What happened.
+    /// A human-readable description of the event.
     pub text: String,
-    /// What a timeline draws of it. It is no part of the digest: everything in it is in the text, too.
+    /// Structured data for the timeline. It is excluded from the digest because `text` contains the same information.
     #[serde(skip)]
     pub detail: EventDetail,
 }
@@ -131,24 +131,24 @@ impl fmt::Display for Event {
 /// The trace's retention mode: keep only the most recent events, or all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TraceRetention {
-    /// The last [`LAST_EVENTS`].
+    /// Keep the last [`LAST_EVENTS`] events.
     Last,
-    /// All, for a replay or a timeline.
+    /// Keep all events, for a replay or a timeline.
     All,
 }
 
 /// The event trace of a simulation run, with its running digest.
 pub struct Trace {
-    keep: TraceRetention,
+    retention: TraceRetention,
     hash: Sha256,
     count: u64,
     kept: VecDeque<Event>,
 }
 
 impl Trace {
-    /// An empty trace.
-    pub fn new(keep: TraceRetention) -> Self {
-        Self { keep, hash: Sha256::new(), count: 0, kept: VecDeque::new() }
+    /// Creates an empty trace.
+    pub fn new(retention: TraceRetention) -> Self {
+        Self { retention, hash: Sha256::new(), count: 0, kept: VecDeque::new() }
     }
 
     /// Adds an event.
@@ -156,23 +156,23 @@ impl Trace {
         self.hash.update(event.to_string().as_bytes());
         self.hash.update(b"\n");
         self.count += 1;
-        if self.keep == TraceRetention::Last && self.kept.len() == LAST_EVENTS {
+        if self.retention == TraceRetention::Last && self.kept.len() == LAST_EVENTS {
             self.kept.pop_front();
         }
         self.kept.push_back(event);
     }
 
-    /// How many events there were.
+    /// Returns the total number of events, including those that were discarded.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// The digest of every event so far, in hexadecimal.
+    /// Returns the SHA-256 digest of all events so far, in hexadecimal.
     pub fn digest(&self) -> String {
         self.hash.clone().finalize().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// The events that are kept.
+    /// Returns the retained events, oldest first.
     pub fn kept(&self) -> impl DoubleEndedIterator<Item = &Event> + ExactSizeIterator {
         self.kept.iter()
     }
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_covers_every_event_also_those_that_are_not_kept() {
+    fn the_digest_covers_discarded_events() {
         let digest = |first: &str| {
             let mut trace = Trace::new(TraceRetention::Last);
             trace.add(event(0, first));

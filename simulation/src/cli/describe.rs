@@ -3,10 +3,10 @@
 use super::one::RunSpec;
 use crate::world::Report;
 
-/// A run in which everything held.
+/// Formats a run that violated no invariant.
 pub(super) fn success(report: &Report) -> String {
     format!(
-        "seed {}: everything held in {:.1} simulated seconds; {} events, trace {}",
+        "seed {}: passed after {:.1} simulated seconds; {} events, trace {}",
         report.seed,
         seconds(report),
         report.events,
@@ -14,8 +14,8 @@ pub(super) fn success(report: &Report) -> String {
     )
 }
 
-/// A run in which something does not hold: all that is needed to see it again.
-pub(super) fn failure(one: &RunSpec, report: &Report) -> String {
+/// Formats a failed run, with its violations, its last events and the commands that reproduce it.
+pub(super) fn failure(spec: &RunSpec, report: &Report) -> String {
     let mut lines = vec![format!(
         "seed {} FAILED after {:.1} simulated seconds (commit {})",
         report.seed,
@@ -23,27 +23,32 @@ pub(super) fn failure(one: &RunSpec, report: &Report) -> String {
         commit()
     )];
     lines.extend(report.violations.iter().map(|violation| format!("  {}: {}", violation.invariant, violation.text)));
-    let scenario = serde_json::to_string(&one.scenario()).unwrap_or_else(|error| error.to_string());
+    let scenario = serde_json::to_string(&spec.scenario()).unwrap_or_else(|error| error.to_string());
     lines.push(format!("  configuration: {scenario}"));
     lines.push(format!("  the last {} events:", report.last_events.len()));
     lines.extend(report.last_events.iter().map(|event| format!("    {event}")));
-    lines.push(format!("  see it again:  cargo simulate replay {} --trace", one.arguments().join(" ")));
-    lines.push(format!("  fewer faults:  cargo simulate shrink {}", one.arguments().join(" ")));
+    lines.push(format!("  to replay: cargo simulate replay {} --trace", spec.arguments().join(" ")));
+    lines.push(format!("  to shrink: cargo simulate shrink {}", spec.arguments().join(" ")));
     lines.join("\n")
 }
 
-/// The same in a line.
-pub(super) fn failure_in_short(one: &RunSpec, report: &Report) -> String {
-    let what: Vec<String> =
+/// Formats a failed run on one line.
+pub(super) fn failure_line(spec: &RunSpec, report: &Report) -> String {
+    let violations: Vec<String> =
         report.violations.iter().map(|violation| format!("{}: {}", violation.invariant, violation.text)).collect();
-    format!("{} FAILED after {:.1} simulated seconds: {}", one.arguments().join(" "), seconds(report), what.join("; "))
+    format!(
+        "{} FAILED after {:.1} simulated seconds: {}",
+        spec.arguments().join(" "),
+        seconds(report),
+        violations.join("; ")
+    )
 }
 
 fn seconds(report: &Report) -> f64 {
     std::time::Duration::from_micros(report.simulated_micros).as_secs_f64()
 }
 
-/// The commit of the working directory, as git tells it.
+/// Returns the commit of the working directory, from `git describe`.
 pub(super) fn commit() -> String {
     let output = std::process::Command::new("git").args(["describe", "--always", "--dirty", "--abbrev=12"]).output();
     let text = output

@@ -14,7 +14,7 @@ pub(super) use self::build::MutatedBuild;
 use self::catalog::Mutant;
 use super::{
     one::RunSpec,
-    progress::{bar, say},
+    progress::{bar, print_status},
     runner,
 };
 use crate::scenario::takeover::SEEDS_PER_BLOCK;
@@ -55,7 +55,7 @@ impl MutantsArgs {
         for &mutant in &chosen {
             bar.set_message(mutant.name.clone());
             let found = runtime.block_on(self.find_seed(&build, mutant))?;
-            bar.suspend(|| say(&describe(mutant, found.as_ref())));
+            bar.suspend(|| print_status(&describe(mutant, found.as_ref())));
             if let Some(found) = found {
                 caught += 1;
                 if self.update {
@@ -69,8 +69,8 @@ impl MutantsArgs {
             let table = catalog::table(&catalog::load(root)?);
             fs::write(root.join(catalog::TABLE), table).with_context(|| format!("cannot write {}", catalog::TABLE))?;
         }
-        say(&format!("{caught} of {} mutants were caught", chosen.len()));
-        say(&format!("to replay one: {}=NAME {} replay SEED", catalog::VARIABLE, build.program.display()));
+        print_status(&format!("{caught} of {} mutants were caught", chosen.len()));
+        print_status(&format!("to replay one: {}=NAME {} replay SEED", catalog::VARIABLE, build.program.display()));
         Ok(caught == chosen.len())
     }
 
@@ -80,13 +80,13 @@ impl MutantsArgs {
         let from = self.from.unwrap_or((mutant.seed - mutant.seed % SEEDS_PER_BLOCK).max(1));
         let others = (from..from.saturating_add(self.seeds)).filter(|seed| *seed != mutant.seed);
         let seeds = iter::once(mutant.seed).chain(others);
-        let worlds = seeds.map(|seed| RunSpec { build: Some(build.with_active(mutant)), ..RunSpec::from_seed(seed) });
-        let mut results = pin!(runner::run_in_order(worlds, jobs));
+        let specs = seeds.map(|seed| RunSpec { build: Some(build.with_active(mutant)), ..RunSpec::from_seed(seed) });
+        let mut results = pin!(runner::run_in_order(specs, jobs));
         let found = loop {
-            let Some(ran) = results.next().await.transpose()? else { return Ok(None) };
-            // A process that exited without a report names no invariant.
-            if let Some(violation) = ran.violation().filter(|violation| violation.invariant != runner::PROCESS) {
-                break MutantDetection { seed: ran.one.seed, invariant: violation.invariant.clone() };
+            let Some(result) = results.next().await.transpose()? else { return Ok(None) };
+            // A process that exited without a report does not count, because it identifies no violated invariant.
+            if let Some(violation) = result.violation().filter(|violation| violation.invariant != runner::PROCESS) {
+                break MutantDetection { seed: result.spec.seed, invariant: violation.invariant.clone() };
             }
         };
         let control = runner::run_one(RunSpec { build: Some(build.clone()), ..RunSpec::from_seed(found.seed) }).await?;
@@ -116,7 +116,7 @@ fn describe(mutant: &Mutant, found: Option<&MutantDetection>) -> String {
     }
 }
 
-/// Replaces the two lines in the mutant's file, and keeps its comments and layout.
+/// Updates the `invariant` and `seed` lines in the mutant's file, and preserves its comments and layout.
 fn record(root: &Path, mutant: &Mutant, found: &MutantDetection) -> anyhow::Result<()> {
     let path = root.join(catalog::DIRECTORY).join(format!("{}.toml", mutant.name));
     let mut lines: Vec<String> = fs::read_to_string(&path)?.lines().map(str::to_owned).collect();

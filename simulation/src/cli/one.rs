@@ -10,7 +10,7 @@ use carrack_base::{
 };
 use clap::{Args, builder::ArgPredicate};
 
-use super::{FaultNumbers, describe, mutants::MutatedBuild, progress::say, saved::SavedScenario};
+use super::{FaultNumbers, describe, mutants::MutatedBuild, progress::print_status, saved::SavedScenario};
 use crate::{
     scenario::Scenario,
     trace::TraceRetention,
@@ -33,18 +33,18 @@ pub(super) struct RunSpec {
     /// Inject only the faults with these comma-separated numbers; an empty list injects none
     #[arg(long, value_name = "NUMBERS")]
     pub(super) only: Option<FaultNumbers>,
-    /// The build that runs the world in a child process; `None` is this program.
+    /// The mutated build to run in the child process, or `None` to run the current executable.
     #[arg(skip)]
     pub(super) build: Option<MutatedBuild>,
 }
 
 impl RunSpec {
-    /// The world of a seed, whole.
+    /// Selects the scenario that `seed` generates, with all its faults.
     pub(super) fn from_seed(seed: u64) -> Self {
         Self { seed, file: None, year: None, only: None, build: None }
     }
 
-    /// The world of a file.
+    /// Selects a saved scenario.
     pub(super) fn saved(file: SavedScenario) -> Self {
         Self { file: Some(file), ..Self::from_seed(0) }
     }
@@ -61,35 +61,35 @@ impl RunSpec {
         scenario
     }
 
-    /// The arguments that mean the same world.
+    /// Returns the command-line arguments that select the same run.
     pub(super) fn arguments(&self) -> Vec<String> {
         let year = self.year.iter().flat_map(|hundredths| ["--year".to_owned(), hundredths.to_string()]);
         let only = self.only.iter().flat_map(|only| ["--only".to_owned(), only.to_string()]);
-        let which = match &self.file {
+        let source = match &self.file {
             Some(file) => vec!["--file".to_owned(), file.path().display().to_string()],
             None => vec![self.seed.to_string()],
         };
-        which.into_iter().chain(year).chain(only).collect()
+        source.into_iter().chain(year).chain(only).collect()
     }
 }
 
-/// Runs it and prints its report.
-pub(super) fn report(one: &RunSpec, until_input_ends: bool) -> anyhow::Result<bool> {
+/// Runs the simulation and prints its report as JSON. Returns whether the run passed.
+pub(super) fn report(spec: &RunSpec, until_input_ends: bool) -> anyhow::Result<bool> {
     if until_input_ends {
         std::thread::spawn(|| {
-            // Whether the end is an error or not: nobody waits for the report any more.
+            // Both EOF and a read error mean that the parent process no longer waits for the report.
             drop(std::io::copy(&mut std::io::stdin(), &mut std::io::sink()));
             std::process::exit(3);
         });
     }
-    let report = quietly(|| SimulationRun::build(one.scenario(), TraceRetention::Last).run());
+    let report = without_panic_output(|| SimulationRun::build(spec.scenario(), TraceRetention::Last).run());
     println(&serde_json::to_string(&report)?);
     Ok(report.violations.is_empty())
 }
 
-/// Runs it and shows what happened.
+/// Runs the simulation and prints a readable result. Returns whether the run passed.
 pub(super) fn replay(
-    one: &RunSpec,
+    spec: &RunSpec,
     is_traced: bool,
     html: Option<&Path>,
     filter: Option<&str>,
@@ -97,27 +97,28 @@ pub(super) fn replay(
     if let Some(filter) = filter {
         logs::init(&LogSettings { format: LogFormat::Pretty, level: filter.to_owned() }, None)?;
     }
-    let keep = if is_traced || html.is_some() { TraceRetention::All } else { TraceRetention::Last };
-    let world = SimulationRun::build(one.scenario(), keep);
-    let shared = world.shared();
-    let report = quietly(|| world.run());
+    let retention = if is_traced || html.is_some() { TraceRetention::All } else { TraceRetention::Last };
+    let simulation = SimulationRun::build(spec.scenario(), retention);
+    let shared = simulation.shared();
+    let report = without_panic_output(|| simulation.run());
     if is_traced {
         shared.trace().kept().for_each(|event| println(&event.to_string()));
     }
     if let Some(path) = html {
-        let timeline = crate::timeline::render(&one.scenario(), &report, &shared.trace());
+        let timeline = crate::timeline::render(&spec.scenario(), &report, &shared.trace());
         std::fs::write(path, timeline).with_context(|| format!("cannot write {}", path.display()))?;
-        say(&format!("the timeline is in {}", path.display()));
+        print_status(&format!("wrote the timeline to {}", path.display()));
     }
     match report.violations.is_empty() {
-        true => say(&describe::success(&report)),
-        false => say(&describe::failure(one, &report)),
+        true => print_status(&describe::success(&report)),
+        false => print_status(&describe::failure(spec, &report)),
     }
     Ok(report.violations.is_empty())
 }
 
-/// A panic of a host is a violation with its text: its backtrace would stand in the middle of a progress bar.
-fn quietly(run: impl FnOnce() -> Report) -> Report {
+/// Suppresses panic output unless `RUST_BACKTRACE` is set. A host's panic is already reported as a violation, and its
+/// output would garble the progress bar.
+fn without_panic_output(run: impl FnOnce() -> Report) -> Report {
     if std::env::var_os("RUST_BACKTRACE").is_none() {
         std::panic::set_hook(Box::new(|_| {}));
     }

@@ -2,13 +2,14 @@
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// Says something.
+/// Prints a line to standard error.
 #[expect(clippy::print_stderr, reason = "this is a command line")]
-pub(super) fn say(text: &str) {
+pub(super) fn print_status(text: &str) {
     eprintln!("{text}");
 }
 
-/// A bar for so many seeds; none: for as many as there is time for. Off a terminal it stays silent.
+/// Creates a progress bar for `seeds` seeds, or a spinner if the number is unknown. It is hidden unless standard error
+/// is a terminal.
 pub(super) fn bar(seeds: Option<u64>) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(seeds, ProgressDrawTarget::stderr());
     let template = match seeds {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{
     describe,
     one::RunSpec,
-    progress::{bar, say},
+    progress::{bar, print_status},
     runner::{self, RunResult},
     saved::{FOLDER, SavedScenario},
     summary::Summary,
@@ -26,22 +26,23 @@ use crate::{
 struct TraceDigests(BTreeMap<u64, String>);
 
 impl TraceDigests {
-    /// Whether this is a seed's second run; one that differs from the first is a violation.
-    fn is_second(&mut self, report: &mut Report) -> bool {
+    /// Records the digest and returns whether this is the seed's second run. Adds a violation to `report` if the digest
+    /// differs from the first run's.
+    fn check_repeat(&mut self, report: &mut Report) -> bool {
         let Some(first) = self.0.insert(report.seed, report.digest.clone()) else { return false };
         if first != report.digest {
-            let text = format!("the same seed gave trace {first} before and {} now", report.digest);
+            let text = format!("the seed is not deterministic: its trace digest was {first}, then {}", report.digest);
             report.violations.push(Violation { invariant: "same_seed_same_trace".into(), text });
         }
         true
     }
 }
 
-/// The failures that are told in full.
-const FAILURES_TOLD: usize = 3;
+/// The number of failures that are printed in full. Later failures get one line each.
+const DETAILED_FAILURES_MAX: usize = 3;
 
-/// The seeds of a run that says neither how many nor for how long.
-const SEEDS: u64 = 200;
+/// The number of seeds to run if neither `--seeds` nor `--minutes` is given.
+const DEFAULT_SEED_COUNT: u64 = 200;
 
 /// Arguments of the `run` command.
 #[derive(Debug, Args)]
@@ -86,10 +87,10 @@ impl RunArgs {
         let jobs = self.jobs.map_or_else(|| available_parallelism().map_or(1, NonZeroUsize::get), NonZeroUsize::get);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         if self.regressions {
-            let worlds = SavedScenario::read_all(Path::new(FOLDER))?;
-            say(&format!("{} worlds, {jobs} at once", worlds.len()));
-            let bar = bar(Some(worlds.len() as u64));
-            return runtime.block_on(self.run_worlds(worlds.into_iter().map(RunSpec::saved), jobs, &bar));
+            let runs = SavedScenario::read_all(Path::new(FOLDER))?;
+            print_status(&format!("{} saved scenarios, {jobs} in parallel", runs.len()));
+            let bar = bar(Some(runs.len() as u64));
+            return runtime.block_on(self.run_all(runs.into_iter().map(RunSpec::saved), jobs, &bar));
         }
         let first = match self.from {
             Some(first) => first,
@@ -97,7 +98,7 @@ impl RunArgs {
             None if self.proxies => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 2 * SEEDS_PER_BLOCK,
             None => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK,
         };
-        let count = self.seeds.or_else(|| self.minutes.is_none().then_some(SEEDS));
+        let count = self.seeds.or_else(|| self.minutes.is_none().then_some(DEFAULT_SEED_COUNT));
         let last = first.saturating_add(count.unwrap_or(u64::MAX));
         let seeds = match count {
             Some(_) => format!("seeds {first} to {}", last.saturating_sub(1)),
@@ -105,20 +106,20 @@ impl RunArgs {
         };
         let limit = self.minutes.map(|minutes| format!(" for {minutes} minutes")).unwrap_or_default();
         let more = if self.also.is_empty() { String::new() } else { format!(" and {} more", self.also.len()) };
-        say(&format!("{seeds}{more}{limit}, {jobs} at once"));
+        print_status(&format!("{seeds}{more}{limit}, {jobs} in parallel"));
         let end = self.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes.saturating_mul(60)));
         let times = |seed: u64| if seed - first < self.twice { 2 } else { 1 };
-        let worlds = (first..last).flat_map(|seed| std::iter::repeat_n(RunSpec::from_seed(seed), times(seed)));
-        let worlds = worlds.chain(self.also.iter().copied().map(RunSpec::from_seed));
-        let worlds = worlds.take_while(|_| end.is_none_or(|end| Instant::now() < end));
+        let runs = (first..last).flat_map(|seed| std::iter::repeat_n(RunSpec::from_seed(seed), times(seed)));
+        let runs = runs.chain(self.also.iter().copied().map(RunSpec::from_seed));
+        let runs = runs.take_while(|_| end.is_none_or(|end| Instant::now() < end));
         let bar =
             bar(count.map(|count| count.saturating_add(self.twice.min(count)).saturating_add(self.also.len() as u64)));
-        runtime.block_on(self.run_worlds(worlds, jobs, &bar))
+        runtime.block_on(self.run_all(runs, jobs, &bar))
     }
 
-    async fn run_worlds(
+    async fn run_all(
         &self,
-        worlds: impl Iterator<Item = RunSpec>,
+        runs: impl Iterator<Item = RunSpec>,
         jobs: usize,
         bar: &ProgressBar,
     ) -> anyhow::Result<bool> {
@@ -126,40 +127,40 @@ impl RunArgs {
         let mut summary = Summary::new();
         let mut traces = TraceDigests::default();
         let mut last = None;
-        let mut results = std::pin::pin!(runner::run(worlds, jobs));
-        while let Some(ran) = results.next().await {
-            let RunResult { one, report } = ran?;
+        let mut results = std::pin::pin!(runner::run(runs, jobs));
+        while let Some(result) = results.next().await {
+            let RunResult { spec, report } = result?;
             bar.inc(1);
-            last = last.max(Some(one.seed));
+            last = last.max(Some(spec.seed));
             let Some(mut report) = report else {
-                summary.add_slow(one.seed);
+                summary.add_slow(spec.seed);
                 continue;
             };
-            // Two files may have one seed in two worlds.
-            if !self.regressions && traces.is_second(&mut report) && report.violations.is_empty() {
+            // Two saved scenarios can share a seed, so their traces are not compared.
+            if !self.regressions && traces.check_repeat(&mut report) && report.violations.is_empty() {
                 continue;
             }
             bar.set_message(summary.add(&report));
             if !report.violations.is_empty() {
-                let text = match summary.failures() <= FAILURES_TOLD {
-                    true => describe::failure(&one, &report),
-                    false => describe::failure_in_short(&one, &report),
+                let text = match summary.failures() <= DETAILED_FAILURES_MAX {
+                    true => describe::failure(&spec, &report),
+                    false => describe::failure_line(&spec, &report),
                 };
-                bar.suspend(|| say(&text));
+                bar.suspend(|| print_status(&text));
             }
         }
         bar.finish_and_clear();
         summary.print();
         if let Some(last) = last.filter(|_| self.minutes.is_some()) {
-            say(&format!("the last seed was {last}"));
+            print_status(&format!("the last seed was {last}"));
         }
-        let missed = summary.missed_marks();
+        let missed = summary.missed_coverage_points();
         if self.marks && !missed.is_empty() {
-            say(&format!("no seed hit: {}", missed.join("; ")));
+            print_status(&format!("coverage points not reached: {}", missed.join("; ")));
             return Ok(false);
         }
         if summary.is_empty() {
-            say("nothing is known: no seed has ended");
+            print_status("no result: no seed ran to completion");
         }
         Ok(summary.failures() == 0 && !summary.is_empty())
     }

@@ -10,83 +10,85 @@ use tokio::{
 
 use super::{
     one::RunSpec,
-    patience::{SEED_WITHIN, TimeoutVerdict, kept_waiting, opinion},
+    patience::{SEED_TIMEOUT, TimeoutVerdict, check_timeout, cpu_wait_time},
 };
 use crate::world::{Report, shared::Violation};
 
-/// What does not hold when the process of a seed gave no report.
+/// The invariant name that is reported when a seed's process produces no report.
 pub(super) const PROCESS: &str = "process";
 
 /// The result of running one seed in a child process.
 pub(super) struct RunResult {
-    pub(super) one: RunSpec,
-    /// None: the machine was too busy, and nothing is known of the seed.
+    pub(super) spec: RunSpec,
+    /// `None` if the machine was too busy for the seed to finish.
     pub(super) report: Option<Report>,
 }
 
 impl RunResult {
-    /// The first thing that does not hold.
+    /// Returns the first violation, if any.
     pub(super) fn violation(&self) -> Option<&Violation> {
         self.report.as_ref()?.violations.first()
     }
 }
 
-/// Runs worlds, `jobs` at once; each as it ends.
-pub(super) fn run(worlds: impl Iterator<Item = RunSpec>, jobs: usize) -> impl Stream<Item = anyhow::Result<RunResult>> {
-    stream::iter(worlds).map(run_one).buffer_unordered(jobs.max(1))
+/// Runs up to `jobs` simulations in parallel, and yields the results in order of completion.
+pub(super) fn run(specs: impl Iterator<Item = RunSpec>, jobs: usize) -> impl Stream<Item = anyhow::Result<RunResult>> {
+    stream::iter(specs).map(run_one).buffer_unordered(jobs.max(1))
 }
 
-/// The same, each in its turn: the first that fails is the first of all.
+/// Like [`run`], but yields the results in input order.
 pub(super) fn run_in_order(
-    worlds: impl Iterator<Item = RunSpec>,
+    specs: impl Iterator<Item = RunSpec>,
     jobs: usize,
 ) -> impl Stream<Item = anyhow::Result<RunResult>> {
-    stream::iter(worlds).map(run_one).buffered(jobs.max(1))
+    stream::iter(specs).map(run_one).buffered(jobs.max(1))
 }
 
-/// Runs one world in a process of its own, which ends when this one does: it reads the other end of its standard input.
-pub(super) async fn run_one(one: RunSpec) -> anyhow::Result<RunResult> {
-    let mut command = match &one.build {
+/// Runs one simulation in a child process. The child exits when its standard input closes, so it cannot outlive this
+/// process.
+pub(super) async fn run_one(spec: RunSpec) -> anyhow::Result<RunResult> {
+    let mut command = match &spec.build {
         Some(build) => build.command(),
-        None => Command::new(own_program()?),
+        None => Command::new(current_executable()?),
     };
-    command.args(["one", "--until-input-ends"]).args(one.arguments()).kill_on_drop(true);
+    command.args(["one", "--until-input-ends"]).args(spec.arguments()).kill_on_drop(true);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    // Held until the process has ended; it would be closed before.
+    // `wait_with_output` would close the child's standard input, which makes the child exit. Keep it open until the
+    // child is done.
     let _input = child.stdin.take();
-    let (id, began) = (child.id(), Instant::now());
-    let mut ended = pin!(child.wait_with_output());
-    let mut patience = SEED_WITHIN;
+    let (id, started) = (child.id(), Instant::now());
+    let mut exit = pin!(child.wait_with_output());
+    let mut remaining = SEED_TIMEOUT;
     let output = loop {
-        if let Ok(output) = timeout(patience, &mut ended).await {
+        if let Ok(output) = timeout(remaining, &mut exit).await {
             break output?;
         }
-        match opinion(began.elapsed(), kept_waiting(id)) {
-            TimeoutVerdict::Wait(longer) => patience = longer,
-            TimeoutVerdict::Slow => return Ok(RunResult { one, report: None }),
+        match check_timeout(started.elapsed(), cpu_wait_time(id)) {
+            TimeoutVerdict::Wait(longer) => remaining = longer,
+            TimeoutVerdict::Slow => return Ok(RunResult { spec, report: None }),
             TimeoutVerdict::Stuck => {
-                let text = format!("the process of this seed did not end within {} s", SEED_WITHIN.as_secs());
-                return Ok(failed(one, text));
+                let text = format!("the seed's process did not exit within {} s", SEED_TIMEOUT.as_secs());
+                return Ok(failed(spec, text));
             }
         }
     };
     match serde_json::from_slice(&output.stdout) {
-        Ok(report) => Ok(RunResult { one, report: Some(report) }),
+        Ok(report) => Ok(RunResult { spec, report: Some(report) }),
         Err(_) => {
-            let said = String::from_utf8_lossy(&output.stderr);
-            let last: String = said.lines().rev().take(5).collect::<Vec<_>>().join(" | ");
-            Ok(failed(one, format!("the process of this seed ended with {}: {last}", output.status)))
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            let last: String = stderr.lines().rev().take(5).collect::<Vec<_>>().join(" | ");
+            Ok(failed(spec, format!("the seed's process exited without a report ({}): {last}", output.status)))
         }
     }
 }
 
-/// This very program, also when a build has replaced its file since.
-fn own_program() -> io::Result<PathBuf> {
+/// Returns the path of the running executable. On Linux, the path stays valid even if a build replaces the file.
+fn current_executable() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }
 
-fn failed(one: RunSpec, text: String) -> RunResult {
-    let mut report = Report::none(one.seed);
+fn failed(spec: RunSpec, text: String) -> RunResult {
+    let mut report = Report::none(spec.seed);
     report.violations.push(Violation { invariant: PROCESS.into(), text });
-    RunResult { one, report: Some(report) }
+    RunResult { spec, report: Some(report) }
 }

@@ -12,21 +12,20 @@ use anyhow::Context;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::{one::RunSpec, progress::say};
+use super::{one::RunSpec, progress::print_status};
 use crate::scenario::Scenario;
 
-/// Where worlds are kept that have found something, seen from the root of the repository.
+/// The directory of the regression scenarios, relative to the repository root.
 pub(super) const FOLDER: &str = "simulation/seeds";
 
 /// The contents of a saved scenario file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ScenarioFile {
-    /// What it has found.
+    /// A description of the bug that the scenario found.
     found: String,
-    /// The commit that has put it right, or in which it was found.
+    /// The commit that fixed the bug, or the commit in which it was found.
     commit: String,
-    /// The world.
     scenario: Scenario,
 }
 
@@ -38,14 +37,14 @@ pub(super) struct SavedScenario {
 }
 
 impl SavedScenario {
-    /// Reads a file.
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let saved = serde_json::from_str(&text).with_context(|| format!("{} is no saved world", path.display()))?;
+        let saved =
+            serde_json::from_str(&text).with_context(|| format!("{} is not a valid scenario file", path.display()))?;
         Ok(Self { path: path.to_owned(), saved: Arc::new(saved) })
     }
 
-    /// Every world of a folder, by name.
+    /// Reads all scenarios in a directory, sorted by file name.
     pub(super) fn read_all(folder: &Path) -> anyhow::Result<Vec<Self>> {
         let listed = std::fs::read_dir(folder).with_context(|| format!("cannot list {}", folder.display()))?;
         let mut paths = listed.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
@@ -75,7 +74,7 @@ impl FromStr for SavedScenario {
 #[derive(Debug, Args)]
 pub(super) struct SaveArgs {
     #[command(flatten)]
-    one: RunSpec,
+    spec: RunSpec,
     /// The file to write the scenario to
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
@@ -89,17 +88,17 @@ pub(super) struct SaveArgs {
 
 impl SaveArgs {
     pub(super) fn run(&self) -> anyhow::Result<bool> {
-        write(&self.to, &self.one, &self.found, &self.commit)?;
+        write(&self.to, &self.spec, &self.found, &self.commit)?;
         Ok(true)
     }
 }
 
-/// Writes a world to a file.
-pub(super) fn write(path: &Path, one: &RunSpec, found: &str, commit: &str) -> anyhow::Result<()> {
-    let saved = ScenarioFile { found: found.into(), commit: commit.into(), scenario: one.scenario() };
+/// Saves the scenario of `spec` to a file.
+pub(super) fn write(path: &Path, spec: &RunSpec, found: &str, commit: &str) -> anyhow::Result<()> {
+    let saved = ScenarioFile { found: found.into(), commit: commit.into(), scenario: spec.scenario() };
     let text = format!("{}\n", serde_json::to_string_pretty(&saved)?);
     std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    say(&format!("the world is in {}", path.display()));
+    print_status(&format!("saved the scenario to {}", path.display()));
     Ok(())
 }
 
@@ -108,18 +107,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_world_of_the_folder_can_be_read_and_says_what_it_has_found() {
+    fn every_regression_scenario_is_valid_and_describes_its_bug() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds");
         let all = SavedScenario::read_all(&folder).unwrap();
         assert!(!all.is_empty());
-        for world in &all {
-            assert!(!world.saved.found.is_empty() && !world.saved.commit.is_empty(), "{}", world.path.display());
-            assert!(world.scenario().ca.validate().is_ok(), "{}", world.path.display());
+        for file in &all {
+            assert!(!file.saved.found.is_empty() && !file.saved.commit.is_empty(), "{}", file.path.display());
+            assert!(file.scenario().ca.validate().is_ok(), "{}", file.path.display());
         }
     }
 
     #[test]
-    fn a_saved_world_is_read_as_it_was_and_a_misspelt_field_is_refused() {
+    fn a_saved_scenario_round_trips_and_unknown_fields_are_rejected() {
         let scenario = Scenario::derive(7);
         let saved = ScenarioFile { found: "something".into(), commit: "0123456".into(), scenario };
         let text = serde_json::to_string_pretty(&saved).unwrap();

@@ -10,16 +10,16 @@ use anyhow::Context;
 use clap::Args;
 use futures::StreamExt;
 
-use super::{FaultNumbers, describe, one::RunSpec, progress::say, runner, saved};
+use super::{FaultNumbers, describe, one::RunSpec, progress::print_status, runner, saved};
 
-/// The most worlds that are run for it.
+/// Shrinking stops after this many simulation runs.
 const TRIES_MAX: usize = 400;
 
 /// Arguments of the `shrink` command.
 #[derive(Debug, Args)]
 pub(super) struct ShrinkArgs {
     #[command(flatten)]
-    one: RunSpec,
+    spec: RunSpec,
     /// Save the minimized scenario to this file
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
@@ -28,46 +28,47 @@ pub(super) struct ShrinkArgs {
 impl ShrinkArgs {
     pub(super) fn run(&self) -> anyhow::Result<bool> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(shrink(&self.one, self.save.as_deref()))
+        runtime.block_on(shrink(&self.spec, self.save.as_deref()))
     }
 }
 
-async fn shrink(one: &RunSpec, save: Option<&Path>) -> anyhow::Result<bool> {
-    let whole = runner::run_one(one.clone()).await?;
-    anyhow::ensure!(whole.report.is_some(), "the machine is too busy to tell whether seed {} fails", one.seed);
-    let Some(violation) = whole.violation() else {
-        say(&format!("seed {} does not fail: there is nothing to shrink", one.seed));
+async fn shrink(spec: &RunSpec, save: Option<&Path>) -> anyhow::Result<bool> {
+    let original = runner::run_one(spec.clone()).await?;
+    anyhow::ensure!(original.report.is_some(), "seed {} did not finish because the machine is too busy", spec.seed);
+    let Some(violation) = original.violation() else {
+        print_status(&format!("seed {} does not fail: there is nothing to shrink", spec.seed));
         return Ok(true);
     };
     let wanted = violation.invariant.clone();
-    let mut numbers: Vec<usize> = one.scenario().plan.iter().map(|planned| planned.number).collect();
-    say(&format!("seed {}: {wanted}, with {} faults", one.seed, numbers.len()));
+    let mut numbers: Vec<usize> = spec.scenario().plan.iter().map(|planned| planned.number).collect();
+    print_status(&format!("seed {} violates {wanted} with {} faults", spec.seed, numbers.len()));
     let (mut parts, mut tries) = (1, 0);
     while !numbers.is_empty() && tries < TRIES_MAX {
         let candidates = candidates(&numbers, parts);
         tries += candidates.len();
-        match first_failing(one, &wanted, candidates).await? {
+        match first_failing(spec, &wanted, candidates).await? {
             Some(smaller) => {
                 parts = parts.saturating_sub(1).clamp(1, smaller.len().max(1));
                 numbers = smaller;
-                say(&format!("  {} faults are enough", numbers.len()));
+                print_status(&format!("  still fails with {} faults", numbers.len()));
             }
             None if parts >= numbers.len() => break,
             None => parts = (parts * 2).min(numbers.len()),
         }
     }
-    let least = RunSpec { only: Some(FaultNumbers(numbers.into_iter().collect())), ..one.clone() };
-    let report = runner::run_one(least.clone()).await?.report;
-    let report = report.with_context(|| format!("the machine is too busy to show {}", least.arguments().join(" ")))?;
-    say(&describe::failure(&least, &report));
+    let minimal = RunSpec { only: Some(FaultNumbers(numbers.into_iter().collect())), ..spec.clone() };
+    let report = runner::run_one(minimal.clone()).await?.report;
+    let report = report.with_context(|| format!("the machine is too busy to run {}", minimal.arguments().join(" ")))?;
+    print_status(&describe::failure(&minimal, &report));
     if let Some(path) = save {
         let texts = report.violations.iter().map(|violation| format!("{}: {}", violation.invariant, violation.text));
-        saved::write(path, &least, &texts.collect::<Vec<_>>().join("; "), &describe::commit())?;
+        saved::write(path, &minimal, &texts.collect::<Vec<_>>().join("; "), &describe::commit())?;
     }
     Ok(false)
 }
 
-/// The numbers without each of so many parts, and with none at all at first.
+/// Splits the fault numbers into `parts` chunks and returns the complement of each chunk. For one part, returns the
+/// empty set and both halves.
 fn candidates(numbers: &[usize], parts: usize) -> Vec<Vec<usize>> {
     if parts == 1 {
         let half = numbers.len() / 2;
@@ -86,19 +87,23 @@ fn candidates(numbers: &[usize], parts: usize) -> Vec<Vec<usize>> {
     (0..numbers.len().div_ceil(size)).map(without).collect()
 }
 
-/// The first of the candidates, in their order, that fails in the same way.
-async fn first_failing(one: &RunSpec, wanted: &str, candidates: Vec<Vec<usize>>) -> anyhow::Result<Option<Vec<usize>>> {
+/// Runs the candidates in parallel, and returns the first to finish with a violation of the invariant `wanted`.
+async fn first_failing(
+    spec: &RunSpec,
+    wanted: &str,
+    candidates: Vec<Vec<usize>>,
+) -> anyhow::Result<Option<Vec<usize>>> {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let worlds = candidates.into_iter().map(|numbers| RunSpec {
+    let specs = candidates.into_iter().map(|numbers| RunSpec {
         only: Some(FaultNumbers(numbers.into_iter().collect::<BTreeSet<_>>())),
-        ..one.clone()
+        ..spec.clone()
     });
-    let mut results = std::pin::pin!(runner::run(worlds, jobs));
-    while let Some(ran) = results.next().await {
-        let ran = ran?;
-        let violations = ran.report.iter().flat_map(|report| &report.violations);
+    let mut results = std::pin::pin!(runner::run(specs, jobs));
+    while let Some(result) = results.next().await {
+        let result = result?;
+        let violations = result.report.iter().flat_map(|report| &report.violations);
         if violations.into_iter().any(|violation| violation.invariant == wanted) {
-            return Ok(ran.one.only.map(|only| only.0.into_iter().collect()));
+            return Ok(result.spec.only.map(|only| only.0.into_iter().collect()));
         }
     }
     Ok(None)

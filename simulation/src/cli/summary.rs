@@ -15,10 +15,10 @@ use crate::{
 
 /// The aggregated results of a batch of seeds.
 pub(super) struct Summary {
-    began: Instant,
+    started: Instant,
     seeds: u64,
     failed: u64,
-    /// Those of which nothing is known, because the machine was busy.
+    /// The seeds that have no result because the machine was too busy.
     slow: BTreeSet<u64>,
     simulated: Duration,
     events: u64,
@@ -31,7 +31,7 @@ pub(super) struct Summary {
 impl Summary {
     pub(super) fn new() -> Self {
         Self {
-            began: Instant::now(),
+            started: Instant::now(),
             seeds: 0,
             failed: 0,
             slow: BTreeSet::new(),
@@ -43,26 +43,26 @@ impl Summary {
         }
     }
 
-    /// Adds a seed; how fast it goes so far.
+    /// Adds a seed's report, and returns a progress message with the speed and the number of failures.
     pub(super) fn add(&mut self, report: &Report) -> String {
         self.seeds += 1;
         self.failed += u64::from(!report.violations.is_empty());
         self.simulated += Duration::from_micros(report.simulated_micros);
         self.events += report.events;
         self.counts.add(&report.counts);
-        report.marks.iter().for_each(|mark| self.marks.entry(*mark).or_default().push(report.seed));
+        report.marks.iter().for_each(|point| self.marks.entry(*point).or_default().push(report.seed));
         for violation in &report.violations {
             self.violations.entry(violation.invariant.clone()).or_default().insert(report.seed);
         }
         format!("{:.0}x real time, {} failed", self.speed(), self.failed)
     }
 
-    /// Adds a seed that the machine was too busy for.
+    /// Records a seed that did not finish because the machine was too busy.
     pub(super) fn add_slow(&mut self, seed: u64) {
         self.slow.insert(seed);
     }
 
-    /// Whether no seed has ended.
+    /// Returns whether no seed has produced a result.
     pub(super) fn is_empty(&self) -> bool {
         self.seeds == 0
     }
@@ -71,13 +71,13 @@ impl Summary {
         usize::try_from(self.failed).unwrap_or(usize::MAX)
     }
 
-    /// The situations that no seed hit.
-    pub(super) fn missed_marks(&self) -> Vec<&'static str> {
-        CoveragePoint::ALL.iter().filter(|mark| !self.marks.contains_key(mark)).map(|mark| mark.name()).collect()
+    /// Returns the descriptions of the coverage points that no seed reached.
+    pub(super) fn missed_coverage_points(&self) -> Vec<&'static str> {
+        CoveragePoint::ALL.iter().filter(|point| !self.marks.contains_key(point)).map(|point| point.name()).collect()
     }
 
     fn speed(&self) -> f64 {
-        self.simulated.as_secs_f64() / self.began.elapsed().as_secs_f64().max(1e-3)
+        self.simulated.as_secs_f64() / self.started.elapsed().as_secs_f64().max(1e-3)
     }
 
     #[expect(clippy::print_stdout, reason = "this is a command line")]
@@ -87,7 +87,7 @@ impl Summary {
             self.seeds,
             self.failed,
             self.simulated.as_secs_f64(),
-            self.began.elapsed().as_secs_f64(),
+            self.started.elapsed().as_secs_f64(),
             self.speed(),
             self.events,
             self.counts.applied,
@@ -95,6 +95,7 @@ impl Summary {
         );
         if !self.slow.is_empty() {
             let seeds: Vec<String> = self.slow.iter().map(u64::to_string).collect();
+            // `.ci/steps.sh` searches the output for "were given up".
             println!("{} seeds were given up, because the machine was busy: {}", seeds.len(), seeds.join(" "));
         }
         println!("{}", self.operations());
@@ -105,17 +106,17 @@ impl Summary {
                 self.counts.faults.iter().map(|(class, times)| [class.clone(), times.to_string()])
             )
         );
-        let marks = CoveragePoint::ALL.iter().map(|mark| {
-            let seeds = self.marks.get(mark).map(Vec::as_slice).unwrap_or_default();
+        let marks = CoveragePoint::ALL.iter().map(|point| {
+            let seeds = self.marks.get(point).map(Vec::as_slice).unwrap_or_default();
             let lowest = seeds.iter().min().map(u64::to_string).unwrap_or_default();
-            [mark.name().to_owned(), seeds.len().to_string(), lowest]
+            [point.name().to_owned(), seeds.len().to_string(), lowest]
         });
-        println!("{}", table(["situation", "seeds", "lowest seed"], marks));
+        println!("{}", table(["coverage point", "seeds", "lowest seed"], marks));
         if !self.violations.is_empty() {
             let rows = self.violations.iter().map(|(invariant, seeds)| {
                 [invariant.clone(), seeds.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")]
             });
-            println!("{}", table(["does not hold", "seeds"], rows));
+            println!("{}", table(["violated invariant", "seeds"], rows));
         }
     }
 
@@ -125,7 +126,7 @@ impl Summary {
         let rows = kinds
             .into_iter()
             .map(|kind| [kind.clone(), count(&self.counts.operations, kind), count(&self.counts.failures, kind)]);
-        table(["operation", "done", "refused or unknown"], rows)
+        table(["operation", "succeeded", "rejected or unknown"], rows)
     }
 }
 

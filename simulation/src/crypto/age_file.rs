@@ -14,25 +14,25 @@ use zeroize::Zeroizing;
 
 use super::entropy::SeededEntropy;
 
-/// The format's chunk of plaintext. Everything that is sealed here fits in one, which is the last and the only one.
+/// The size of a plaintext chunk in the age format. All sealed data fits in one chunk.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
-/// The nonce of the first chunk if it is the last: eleven bytes of a counter from zero, then the flag.
+/// The nonce for a file's only chunk: an 11-byte counter of zero, followed by the last-chunk flag.
 const ONLY_CHUNK_NONCE: [u8; 12] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
 
-/// The text of the identity with this X25519 private key, and its part after the prefix that all identities share.
+/// Encodes an X25519 private key as an age identity. Also returns the length of the prefix that all identities share.
 pub(super) fn identity_text(private: &[u8; 32]) -> (Zeroizing<String>, usize) {
     const PREFIX: &str = "age-secret-key-";
     let encoded = bech32::encode_upper::<Bech32>(Hrp::parse_unchecked(PREFIX), private);
-    (Zeroizing::new(encoded.expect("32 bytes are not too many for Bech32")), PREFIX.len() + 1)
+    (Zeroizing::new(encoded.expect("32 bytes are within the Bech32 length limit")), PREFIX.len() + 1)
 }
 
-/// The X25519 public key in a recipient's text.
+/// Decodes the X25519 public key of an age recipient.
 pub(super) fn recipient_point(text: &str) -> Result<[u8; 32], Unspecified> {
     let (_, point) = bech32::decode(text).map_err(|_| Unspecified)?;
     point.try_into().map_err(|_| Unspecified)
 }
 
-/// Encrypts at most [`CHUNK_BYTES`] to every point.
+/// Encrypts at most [`CHUNK_BYTES`] of plaintext to each X25519 public key in `points`.
 pub(super) fn encrypt(plaintext: &[u8], points: &[[u8; 32]], entropy: &SeededEntropy) -> Result<Vec<u8>, Unspecified> {
     let file_key = Zeroizing::new(entropy.bytes::<16>());
     let mut header = String::from("age-encryption.org/v1\n");
@@ -50,7 +50,8 @@ pub(super) fn encrypt(plaintext: &[u8], points: &[[u8; 32]], entropy: &SeededEnt
     Ok([header.as_bytes(), mac.as_bytes(), &nonce, &payload].concat())
 }
 
-/// The file key for one recipient: an ephemeral key, and the file key under what both keys agree on.
+/// Builds the header stanza for one recipient: an ephemeral public key, and the file key wrapped with the shared
+/// secret.
 fn stanza(file_key: &[u8; 16], point: &[u8; 32], entropy: &SeededEntropy) -> Result<String, Unspecified> {
     let ephemeral = Zeroizing::new(entropy.bytes::<32>());
     let ephemeral = PrivateKey::from_private_key(&X25519, &*ephemeral)?;
@@ -59,7 +60,7 @@ fn stanza(file_key: &[u8; 16], point: &[u8; 32], entropy: &SeededEntropy) -> Res
     let peer = UnparsedPublicKey::new(&X25519, point);
     let wrap_key =
         agree(&ephemeral, peer, Unspecified, |shared| derive(&salt, shared, b"age-encryption.org/v1/X25519"))?;
-    // The wrap key is used once, so that the format has no nonce here.
+    // The wrap key is used only once, so the format specifies a zero nonce.
     let wrapped = seal(&wrap_key, [0; 12], file_key)?;
     let [share, wrapped] = [share.as_ref(), &wrapped].map(|bytes| BASE64_STANDARD_NO_PAD.encode(bytes));
     Ok(format!("-> X25519 {share}\n{wrapped}\n"))

@@ -18,18 +18,18 @@ use p256::elliptic_curve::{
 use sha2::{Digest as _, Sha256, Sha384};
 use zeroize::Zeroizing;
 
-use super::verifiers::note_made;
+use super::verifiers::cache_own_signature;
 
-/// The bytes of the largest scalar here, that of P-384.
+/// The length of a P-384 scalar, which is the largest supported.
 pub(super) const SCALAR_BYTES_MAX: usize = 48;
 
-/// The length of a scalar of a curve.
+/// Returns the length of a scalar on the curve, in bytes.
 pub(super) const fn scalar_bytes(kind: KeyKind) -> usize {
     if matches!(kind, KeyKind::EcP384) { SCALAR_BYTES_MAX } else { 32 }
 }
 
-/// The key with a scalar of the curve's length. `None` if the scalar is zero or not below the curve's order.
-pub(super) fn key_of_scalar(kind: KeyKind, scalar: &[u8]) -> Option<SecretKey> {
+/// Builds a private key from a scalar. Returns `None` if the scalar is zero or not less than the curve's order.
+pub(super) fn key_from_scalar(kind: KeyKind, scalar: &[u8]) -> Option<SecretKey> {
     let key = agreement::PrivateKey::from_private_key(curve_of(kind), scalar).ok()?;
     let pkcs8: Pkcs8V1Der<'_> = key.as_der().expect("a key of a named curve has a PKCS#8 form");
     Some(SecretKey::from_checked_pkcs8(kind, Zeroizing::new(pkcs8.as_ref().to_vec())))
@@ -52,15 +52,15 @@ enum CurveKey {
 
 macro_rules! deterministic_ecdsa {
     ($name:ident, $curve:ident, $order:ty, $hash:ty, $agreement:expr) => {
-        /// Signs (FIPS 186-5 section 6.4.1) with a nonce by RFC 6979 section 3.2, in DER. `None` for a chance of one in
-        /// 2^255.
+        /// Returns a DER-encoded signature (FIPS 186-5 section 6.4.1) with a deterministic nonce (RFC 6979 section
+        /// 3.2). Returns `None` with a probability of about 2^-255.
         fn $name(key: &$curve::SecretKey, message: &[u8]) -> Option<Vec<u8>> {
             let digest = <$curve::Scalar as Reduce<_>>::reduce_bytes(&<$hash>::digest(message));
             let secret = *key.to_nonzero_scalar();
             let order = <$order>::ORDER.to_be_byte_array();
             let nonce = rfc6979::generate_k::<$hash, _>(&secret.to_repr(), &order, &digest.to_repr(), b"");
-            // The nonce's multiple of the base point is its public key: a tag, the abscissa, the ordinate (SEC 1
-            // section 2.3.3).
+            // Compute the nonce times the base point by treating the nonce as a private key. The public key is encoded
+            // as a tag byte, x and y (SEC 1 section 2.3.3).
             let point = agreement::PrivateKey::from_private_key($agreement, &nonce).ok()?.compute_public_key().ok()?;
             let abscissa = $curve::FieldBytes::from_slice(&point.as_ref()[1..=nonce.len()]);
             let r = <$curve::Scalar as Reduce<_>>::reduce_bytes(abscissa);
@@ -75,7 +75,7 @@ deterministic_ecdsa!(sign_p256, p256, p256::NistP256, Sha256, &agreement::ECDH_P
 deterministic_ecdsa!(sign_p384, p384, p384::NistP384, Sha384, &agreement::ECDH_P384);
 
 impl CurveSigner {
-    /// The signer of a key of kind P-256 or P-384, whose public key the caller knows.
+    /// Creates a signer from a P-256 or P-384 private key and its public key.
     pub(super) fn new(key: &SecretKey, public_key: PublicKey) -> Result<Self, KeyError> {
         let kind = key.kind();
         let read = agreement::PrivateKey::from_private_key_der(curve_of(kind), key.expose_pkcs8()).ok();
@@ -101,10 +101,12 @@ impl Signer for CurveSigner {
             CurveKey::P256(key) => sign_p256(key, message),
             CurveKey::P384(key) => sign_p384(key, message),
         };
-        signed.inspect(|signature| note_made(&self.public_key, message, signature)).ok_or_else(|| SignerError {
-            kind: self.public_key.kind,
-            id: self.public_key.id,
-            reason: "this message has no signature with this key".into(),
+        signed.inspect(|signature| cache_own_signature(&self.public_key, message, signature)).ok_or_else(|| {
+            SignerError {
+                kind: self.public_key.kind,
+                id: self.public_key.id,
+                reason: "the deterministic nonce produced an invalid signature".into(),
+            }
         })
     }
 }
@@ -121,15 +123,15 @@ mod tests {
 
     use super::*;
 
-    fn bytes_of(hex: &str) -> Vec<u8> {
+    fn decode_hex(hex: &str) -> Vec<u8> {
         let digits: Vec<u8> = hex.bytes().filter(u8::is_ascii_hexdigit).collect();
         digits.chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap()).collect()
     }
 
-    /// An ECDSA-Sig-Value (RFC 3279 section 2.2.3) of less than 128 bytes.
-    fn der_of(r: &str, s: &str) -> Vec<u8> {
+    /// Encodes an ECDSA-Sig-Value (RFC 3279 section 2.2.3) that is shorter than 128 bytes.
+    fn encode_signature(r: &str, s: &str) -> Vec<u8> {
         let integer = |hex| {
-            let mut bytes = bytes_of(hex);
+            let mut bytes = decode_hex(hex);
             if bytes[0] >= 0x80 {
                 bytes.insert(0, 0);
             }
@@ -140,20 +142,20 @@ mod tests {
     }
 
     fn sign(kind: KeyKind, scalar: &str, message: &[u8]) -> Vec<u8> {
-        let key = key_of_scalar(kind, &bytes_of(scalar)).unwrap();
+        let key = key_from_scalar(kind, &decode_hex(scalar)).unwrap();
         let public_key = SoftwareSigner::new(&key).unwrap().public_key().clone();
         CurveSigner::new(&key, public_key).unwrap().sign(message).unwrap()
     }
 
     /// RFC 6979 appendix A.2.5.
     #[test]
-    fn p256_signs_as_rfc_6979_says() {
+    fn p256_matches_the_rfc_6979_test_vectors() {
         let scalar = "C9AFA9D845BA75166B5C215767B1D6934E50C3DB36E89B127B8A622B120F6721";
-        let of_sample = der_of(
+        let of_sample = encode_signature(
             "EFD48B2AACB6A8FD1140DD9CD45E81D69D2C877B56AAF991C34D0EA84EAF3716",
             "F7CB1C942D657C41D436C7A1B6E29F65F3E900DBB9AFF4064DC4AB2F843ACDA8",
         );
-        let of_test = der_of(
+        let of_test = encode_signature(
             "F1ABB023518351CD71D881567B1EA663ED3EFCF6C5132B354F28D3B0B7D38367",
             "019F4113742A2B14BD25926B49C649155F267E60D3814B4C0CC84250E46F0083",
         );
@@ -163,10 +165,10 @@ mod tests {
 
     /// RFC 6979 appendix A.2.6.
     #[test]
-    fn p384_signs_as_rfc_6979_says() {
+    fn p384_matches_the_rfc_6979_test_vectors() {
         let scalar = "6B9D3DAD2E1B8C1C05B19875B6659F4DE23C3B667BF297BA9AA47740787137D8
                       96D5724E4C70A825F872C9EA60D2EDF5";
-        let of_sample = der_of(
+        let of_sample = encode_signature(
             "94EDBB92A5ECB8AAD4736E56C691916B3F88140666CE9FA73D64C4EA95AD133C
              81A648152E44ACF96E36DD1E80FABE46",
             "99EF4AEB15F178CEA1FE40DB2603138F130E740A19624526203B6351D0A3A94F
@@ -176,10 +178,10 @@ mod tests {
     }
 
     #[test]
-    fn a_scalar_outside_of_the_curves_order_is_no_key() {
+    fn out_of_range_scalars_are_rejected() {
         for kind in [KeyKind::EcP256, KeyKind::EcP384] {
-            assert!(key_of_scalar(kind, &vec![0; scalar_bytes(kind)]).is_none());
-            assert!(key_of_scalar(kind, &vec![0xff; scalar_bytes(kind)]).is_none());
+            assert!(key_from_scalar(kind, &vec![0; scalar_bytes(kind)]).is_none());
+            assert!(key_from_scalar(kind, &vec![0xff; scalar_bytes(kind)]).is_none());
         }
     }
 }

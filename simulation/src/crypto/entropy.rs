@@ -11,17 +11,17 @@ use rand::Rng as _;
 
 use crate::random::{Seed, Stream};
 
-/// One incarnation of a host's process, identified by the host name and the number of the start.
+/// One incarnation of a host's process, identified by the host name and an incarnation number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessIncarnation {
     /// The host, such as `dc1/a`.
     pub host: String,
-    /// Which start it is, counted by whoever starts hosts.
+    /// The incarnation number, which increases each time the host's process starts.
     pub number: u64,
 }
 
 impl ProcessIncarnation {
-    /// Start `number` of `host`.
+    /// Identifies incarnation `number` of `host`.
     pub fn new(host: impl Into<String>, number: u64) -> Self {
         Self { host: host.into(), number }
     }
@@ -37,18 +37,18 @@ impl fmt::Display for ProcessIncarnation {
 pub struct SeededEntropy(Mutex<Stream>);
 
 impl SeededEntropy {
-    /// The stream `entropy of {process}`.
+    /// Creates the general-purpose entropy source of `process`.
     pub fn new(seed: Seed, process: &ProcessIncarnation) -> Self {
         Self::for_purpose(seed, "entropy", process)
     }
 
-    /// The stream `{purpose} of {process}`: keys and sealing draw from their own, so that one more random number of the
-    /// servers changes no key.
+    /// Creates a separate entropy source for `purpose`. Key generation and sealing each have their own, so that keys do
+    /// not change when a server draws an additional random number.
     pub(super) fn for_purpose(seed: Seed, purpose: &str, process: &ProcessIncarnation) -> Self {
         Self(Mutex::new(seed.stream(&format!("{purpose} of {process}"))))
     }
 
-    /// The next bytes.
+    /// Returns the next `LENGTH` random bytes.
     pub(super) fn bytes<const LENGTH: usize>(&self) -> [u8; LENGTH] {
         let mut bytes = [0; LENGTH];
         self.fill(&mut bytes);
@@ -58,7 +58,7 @@ impl SeededEntropy {
 
 impl Entropy for SeededEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        // A panic elsewhere cannot have left the stream half changed: drawing is all that happens under the lock.
+        // Ignoring poisoning is safe: the lock is held only while drawing bytes, so the stream is always consistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner).fill_bytes(bytes);
     }
 }
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_draws_the_same_bytes_again_and_others_or_after_a_restart_different_ones() {
+    fn entropy_is_determined_by_seed_host_and_incarnation() {
         let first = |seed, host: &str, number| {
             let entropy = SeededEntropy::new(Seed(seed), &ProcessIncarnation::new(host, number));
             entropy.bytes::<16>()

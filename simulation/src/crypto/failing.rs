@@ -13,7 +13,7 @@ use carrack_base::keys::secret::{KeyError, KeyFactory, SecretKey};
 pub struct FailingSwitch(Arc<AtomicBool>);
 
 impl FailingSwitch {
-    /// Lets them fail, or sign again.
+    /// Makes signing fail if `fails` is true, and restores it otherwise.
     pub fn fail(&self, fails: bool) {
         self.0.store(fails, Ordering::Relaxed);
     }
@@ -25,34 +25,34 @@ impl FailingSwitch {
 
 /// A key factory whose signers fail while a [`FailingSwitch`] is on.
 pub struct FailingKeyFactory<M> {
-    maker: M,
+    inner: M,
     switch: FailingSwitch,
 }
 
 impl<M> FailingKeyFactory<M> {
-    /// The keys of `maker`, which fail while the switch is on.
-    pub fn new(maker: M, switch: FailingSwitch) -> Self {
-        Self { maker, switch }
+    /// Wraps `inner` so that its signers fail while `switch` is on.
+    pub fn new(inner: M, switch: FailingSwitch) -> Self {
+        Self { inner, switch }
     }
 }
 
 impl<M: KeyFactory> KeyFactory for FailingKeyFactory<M> {
     fn generate(&self, kind: KeyKind) -> Result<SecretKey, KeyError> {
-        self.maker.generate(kind)
+        self.inner.generate(kind)
     }
 
     fn import(&self, pem: &str) -> Result<SecretKey, KeyError> {
-        self.maker.import(pem)
+        self.inner.import(pem)
     }
 
     fn signer(&self, key: &SecretKey) -> Result<Arc<dyn Signer>, KeyError> {
-        let signer = self.maker.signer(key)?;
+        let signer = self.inner.signer(key)?;
         Ok(Arc::new(FailingSigner { signer, switch: self.switch.clone() }))
     }
 }
 
 /// The reason in the error of a signer while its fault is active.
-pub const INJECTED_FAILURE: &str = "the device that holds the key does not answer";
+pub const INJECTED_FAILURE: &str = "the device that holds the key is unreachable";
 
 struct FailingSigner {
     signer: Arc<dyn Signer>,
@@ -82,14 +82,14 @@ mod tests {
     };
 
     #[test]
-    fn a_key_fails_while_the_switch_is_on_and_signs_again_after() {
+    fn signing_fails_only_while_the_switch_is_on() {
         let switch = FailingSwitch::default();
-        let maker = SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new("a", 1), KeyRegistry::default());
-        let maker = FailingKeyFactory::new(maker, switch.clone());
-        let signer = maker.signer(&maker.generate(KeyKind::EcP256).unwrap()).unwrap();
+        let factory = SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new("a", 1), KeyRegistry::default());
+        let factory = FailingKeyFactory::new(factory, switch.clone());
+        let signer = factory.signer(&factory.generate(KeyKind::EcP256).unwrap()).unwrap();
         let before = signer.sign(b"x").unwrap();
         switch.fail(true);
-        assert!(signer.sign(b"x").unwrap_err().to_string().contains("does not answer"));
+        assert!(signer.sign(b"x").unwrap_err().to_string().contains("is unreachable"));
         switch.fail(false);
         assert_eq!(signer.sign(b"x").unwrap(), before);
     }

@@ -7,7 +7,7 @@ use rustls::{
     crypto::{ActiveKeyExchange, SharedSecret, SupportedKxGroup},
 };
 
-/// As long as a share of X25519, whose name it bears: messages keep their sizes.
+/// The fixed key share. It is as long as an X25519 share, so handshake messages have realistic sizes.
 const SHARE: [u8; 32] = [9; 32];
 
 /// A TLS key exchange that always produces the same shared secret.

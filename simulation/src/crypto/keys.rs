@@ -1,5 +1,6 @@
 //! The key factory of simulated servers. Keys are derived from the seed, and signatures are deterministic. Both use the
-//! production formats, so aws-lc can parse and verify them. Each key is registered for the `keys_stay_home` invariant.
+//! production formats, so aws-lc can parse and verify them. Each key is registered for the `private_keys_confined`
+//! invariant.
 
 use std::{
     collections::VecDeque,
@@ -21,7 +22,7 @@ use carrack_raft::ports::Entropy as _;
 use zeroize::Zeroizing;
 
 use super::{
-    curves::{CurveSigner, SCALAR_BYTES_MAX, key_of_scalar, scalar_bytes},
+    curves::{CurveSigner, SCALAR_BYTES_MAX, key_from_scalar, scalar_bytes},
     entropy::{ProcessIncarnation, SeededEntropy},
     ml_dsa::{MlDsaSigner, key_from_seed},
     registry::{KeyRegistry, Secret, SecretOwner},
@@ -29,43 +30,43 @@ use super::{
 };
 use crate::random::Seed;
 
-/// The signers that a process keeps at hand: of its issuer, its certificate, and the roots.
+/// The number of signers that a process caches, enough for its issuer, its server certificate and the roots.
 const SIGNERS_MAX: usize = 8;
 
 /// A cached PKCS#8 private key and its signer.
-type Kept = (Zeroizing<Vec<u8>>, Arc<dyn Signer>);
+type CachedSigner = (Zeroizing<Vec<u8>>, Arc<dyn Signer>);
 
 /// The seeded key factory of one process.
 pub struct SeededKeyFactory {
     entropy: SeededEntropy,
     owner: SecretOwner,
     registry: KeyRegistry,
-    /// The last ones, with the keys in PKCS#8: a server makes a signer of its key again and again, with multiplications
-    /// on the curve.
-    signers: Mutex<VecDeque<Kept>>,
+    /// The most recently created signers. A server requests a signer for the same key repeatedly, and creating one
+    /// needs expensive curve multiplications.
+    signers: Mutex<VecDeque<CachedSigner>>,
 }
 
 impl SeededKeyFactory {
-    /// The key maker of `process`; its keys are noted in `registry` as its host's.
+    /// Creates the key factory of `process`. Its keys are recorded in `registry` as owned by the process's host.
     pub fn new(seed: Seed, process: &ProcessIncarnation, registry: KeyRegistry) -> Self {
         let entropy = SeededEntropy::for_purpose(seed, "keys", process);
         Self { entropy, owner: SecretOwner::Host(process.host.as_str().into()), registry, signers: Mutex::default() }
     }
 
-    fn make_on_curve(&self, kind: KeyKind) -> SecretKey {
-        let mut room = Zeroizing::new([0; SCALAR_BYTES_MAX]);
-        let scalar = &mut room[..scalar_bytes(kind)];
+    fn generate_ecdsa(&self, kind: KeyKind) -> SecretKey {
+        let mut buffer = Zeroizing::new([0; SCALAR_BYTES_MAX]);
+        let scalar = &mut buffer[..scalar_bytes(kind)];
         loop {
-            // One in 2^32 drawn scalars is not below the order of P-256, fewer of P-384.
+            // A random scalar is out of range with a probability of 2^-32 for P-256, and less for P-384.
             self.entropy.fill(scalar);
-            if let Some(key) = key_of_scalar(kind, scalar) {
+            if let Some(key) = key_from_scalar(kind, scalar) {
                 self.registry.note(&self.owner, kind, [Secret::new("scalar", scalar)]);
                 return key;
             }
         }
     }
 
-    fn make_ed25519(&self) -> Option<SecretKey> {
+    fn generate_ed25519(&self) -> Option<SecretKey> {
         let seed = Zeroizing::new(self.entropy.bytes::<32>());
         let pair = Ed25519KeyPair::from_seed_unchecked(&*seed).ok()?;
         let pkcs8: Pkcs8V1Der<'_> = pair.as_der().ok()?;
@@ -85,8 +86,8 @@ impl SeededKeyFactory {
 impl KeyFactory for SeededKeyFactory {
     fn generate(&self, kind: KeyKind) -> Result<SecretKey, KeyError> {
         match kind {
-            KeyKind::EcP256 | KeyKind::EcP384 => Ok(self.make_on_curve(kind)),
-            KeyKind::Ed25519 => self.make_ed25519().ok_or(KeyError::GenerationFailed { kind }),
+            KeyKind::EcP256 | KeyKind::EcP384 => Ok(self.generate_ecdsa(kind)),
+            KeyKind::Ed25519 => self.generate_ed25519().ok_or(KeyError::GenerationFailed { kind }),
             KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => self.choose_rsa(kind),
             KeyKind::MlDsa65 => {
                 let seed = Zeroizing::new(self.entropy.bytes::<32>());
@@ -102,7 +103,7 @@ impl KeyFactory for SeededKeyFactory {
     }
 
     fn signer(&self, key: &SecretKey) -> Result<Arc<dyn Signer>, KeyError> {
-        // Nothing is changed before the signer is there: a panic leaves the list whole.
+        // Ignoring poisoning is safe: the cache changes only after the signer has been created.
         let mut signers = self.signers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, signer)) = signers.iter().find(|(known, _)| known.as_slice() == key.expose_pkcs8()) {
             return Ok(signer.clone());
@@ -121,7 +122,7 @@ fn new_signer(key: &SecretKey) -> Result<Arc<dyn Signer>, KeyError> {
         return Ok(Arc::new(MlDsaSigner::new(key, real.public_key().clone())?));
     }
     if !matches!(key.kind(), KeyKind::EcP256 | KeyKind::EcP384) {
-        // Ed25519 (RFC 8032) and RSA PKCS#1 v1.5 have no random input; RSA's blinding leaves no trace in the signature.
+        // Ed25519 (RFC 8032) and RSA PKCS#1 v1.5 are already deterministic. RSA blinding does not affect the signature.
         return Ok(Arc::new(real));
     }
     Ok(Arc::new(CurveSigner::new(key, real.public_key().clone())?))
@@ -129,7 +130,7 @@ fn new_signer(key: &SecretKey) -> Result<Arc<dyn Signer>, KeyError> {
 
 impl fmt::Debug for SeededKeyFactory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SeededKeyMaker(of {}, ...)", self.owner)
+        write!(f, "SeededKeyFactory(of {}, ...)", self.owner)
     }
 }
 

@@ -31,19 +31,19 @@ use crate::{
     world::shared::RunContext,
 };
 
-/// Its name in root records.
+/// The provider's name in root records.
 pub const OUTSIDE: &str = "outside";
-/// The longest that it takes for one thing.
-const MILLISECONDS_MAX: u64 = 900;
-/// Of so many things it does not do one.
+/// The maximum latency of a request, in milliseconds.
+const LATENCY_MAX_MILLIS: u64 = 900;
+/// One request in this many fails.
 const FAILS_ONE_IN: u32 = 6;
-/// Of so many things it never says anything of one.
+/// One request in this many never gets a response.
 const HANGS_ONE_IN: u32 = 40;
 
 /// A simulated external CA provider.
 pub struct SimulatedExternalProvider {
-    maker: SeededKeyFactory,
-    inside: Mutex<ExternalProviderState>,
+    key_factory: SeededKeyFactory,
+    state: Mutex<ExternalProviderState>,
     shared: Arc<RunContext>,
 }
 
@@ -54,44 +54,44 @@ struct ExternalProviderState {
 }
 
 impl SimulatedExternalProvider {
-    /// The one of a world. Its keys are noted: none of them is found anywhere.
+    /// Creates the provider for a simulation run. Its keys are recorded in `registry`, so that any leak is detected.
     pub fn new(seed: Seed, registry: KeyRegistry, shared: Arc<RunContext>) -> Self {
-        let inside = ExternalProviderState {
+        let state = ExternalProviderState {
             keys: BTreeMap::new(),
             roots: BTreeMap::new(),
             random: seed.stream("the outside provider"),
         };
         Self {
-            maker: SeededKeyFactory::new(seed, &ProcessIncarnation::new(OUTSIDE, 0), registry),
-            inside: Mutex::new(inside),
+            key_factory: SeededKeyFactory::new(seed, &ProcessIncarnation::new(OUTSIDE, 0), registry),
+            state: Mutex::new(state),
             shared,
         }
     }
 
-    fn inside(&self) -> MutexGuard<'_, ExternalProviderState> {
-        self.inside.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, ExternalProviderState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes its time, and says whether it does it.
-    async fn answer(&self) -> Result<(), ProviderError> {
-        let (takes, fails, hangs) = {
-            let random = &mut self.inside().random;
-            let takes = random.random_range(1..=MILLISECONDS_MAX);
-            (takes, random.random_ratio(1, FAILS_ONE_IN), random.random_ratio(1, HANGS_ONE_IN))
+    /// Waits for a random latency and then succeeds or fails. Occasionally, it never returns.
+    async fn simulate_request(&self) -> Result<(), ProviderError> {
+        let (latency, fails, hangs) = {
+            let random = &mut self.state().random;
+            let latency = random.random_range(1..=LATENCY_MAX_MILLIS);
+            (latency, random.random_ratio(1, FAILS_ONE_IN), random.random_ratio(1, HANGS_ONE_IN))
         };
         if hangs {
             return std::future::pending().await;
         }
-        sleep(Duration::from_millis(takes)).await;
-        let refused = || ProviderError::Refused { provider: OUTSIDE.into(), reason: "it is busy".into() };
+        sleep(Duration::from_millis(latency)).await;
+        let refused = || ProviderError::Refused { provider: OUTSIDE.into(), reason: "the provider is busy".into() };
         if fails { Err(refused()) } else { Ok(()) }
     }
 
     fn open(&self, root: &Root) -> Result<CertificateAuthority, ProviderError> {
         let signer = {
-            let inside = self.inside();
-            let key = inside.keys.get(&root.made.id).ok_or(ProviderError::NoSealedKey(root.made.id))?;
-            self.maker.signer(key)?
+            let state = self.state();
+            let key = state.keys.get(&root.made.id).ok_or(ProviderError::NoSealedKey(root.made.id))?;
+            self.key_factory.signer(key)?
         };
         CertificateAuthority::new(root.made.certificate.clone(), signer).map_err(certificate_error)
     }
@@ -104,21 +104,21 @@ impl CaProvider for SimulatedExternalProvider {
 
     fn create_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
-            self.answer().await?;
-            // Like a Vault mount that still has the root, it offers a revoked root once more.
+            self.simulate_request().await?;
+            // Offer a revoked root again, like a Vault mount that still holds it.
             let revoked = std::mem::take(&mut self.shared.book().revoked_roots);
-            if let Some(root) = revoked.iter().find_map(|id| self.inside().roots.get(id).cloned()) {
+            if let Some(root) = revoked.iter().find_map(|id| self.state().roots.get(id).cloned()) {
                 return Ok(root);
             }
-            let key = self.maker.generate(request.key_kind)?;
-            let signer: Arc<dyn Signer> = self.maker.signer(&key)?;
+            let key = self.key_factory.generate(request.key_kind)?;
+            let signer: Arc<dyn Signer> = self.key_factory.signer(&key)?;
             let mut serial = [0; 20];
-            self.inside().random.fill(&mut serial);
+            self.state().random.fill(&mut serial);
             let (trust_domain, (now, ttl)) = (&request.trust_domain, request.validity());
             let profile = RootProfile { trust_domain, serial: Serial::from_random(serial), now, ttl };
             let signed = create_root(&*signer, &profile).map_err(certificate_error)?;
             let id = signer.public_key().id;
-            self.inside().keys.insert(id, key);
+            self.state().keys.insert(id, key);
             let root = NewRoot {
                 id,
                 provider: OUTSIDE.into(),
@@ -129,7 +129,7 @@ impl CaProvider for SimulatedExternalProvider {
                 not_after: signed.facts.not_after,
                 sealed_key: None,
             };
-            self.inside().roots.insert(id, root.clone());
+            self.state().roots.insert(id, root.clone());
             Ok(root)
         }
         .boxed()
@@ -138,22 +138,23 @@ impl CaProvider for SimulatedExternalProvider {
     fn sign_issuer<'a>(
         &'a self,
         root: &'a Root,
-        wanted: IssuerToSign,
+        request: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
         async move {
-            self.answer().await?;
+            self.simulate_request().await?;
             let authority = self.open(root)?;
             let profile = IssuerProfile {
-                csr: &wanted.csr,
-                trust_domain: wanted.csr.trust_domain(),
-                datacenter: &wanted.datacenter,
-                server: &wanted.server,
-                serial: wanted.serial,
-                now: wanted.now,
-                ttl: wanted.ttl,
+                csr: &request.csr,
+                trust_domain: request.csr.trust_domain(),
+                datacenter: &request.datacenter,
+                server: &request.server,
+                serial: request.serial,
+                now: request.now,
+                ttl: request.ttl,
             };
-            // Others compute it in a way of their own: nothing may take it for the name of the key.
-            let mut key_id = wanted.csr.public_key().id;
+            // External CAs compute the subject key identifier in their own way. Reverse it here, to check that carrack
+            // never uses it as its own key ID.
+            let mut key_id = request.csr.public_key().id;
             key_id.0.reverse();
             sign_issuer_with_key_id(&authority, &profile, key_id).map_err(certificate_error)
         }
@@ -167,13 +168,13 @@ impl CaProvider for SimulatedExternalProvider {
     fn cross_sign<'a>(
         &'a self,
         root: &'a Root,
-        wanted: CrossCertToSign,
+        request: CrossCertToSign,
     ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
         async move {
-            self.answer().await?;
-            let new_root = CertificateFacts::read(wanted.next_root.as_bytes()).map_err(certificate_error)?;
+            self.simulate_request().await?;
+            let new_root = CertificateFacts::read(request.next_root.as_bytes()).map_err(certificate_error)?;
             let authority = self.open(root)?;
-            let CrossCertToSign { trust_domain, now, serial, .. } = &wanted;
+            let CrossCertToSign { trust_domain, now, serial, .. } = &request;
             let profile = CrossCertProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
             let signed = sign_cross_cert(&authority, &profile).map_err(certificate_error)?;
             let SignedCertificate { der: certificate, facts: CertificateFacts { not_before, not_after, .. } } = signed;

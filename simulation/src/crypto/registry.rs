@@ -1,5 +1,5 @@
-//! Records every private key in a simulation run and its owner. The `keys_stay_home` invariant uses this registry to
-//! search packets, files and log lines for leaked keys.
+//! Records every private key in a simulation run and its owner. The `private_keys_confined` invariant uses this
+//! registry to search packets, files and log lines for leaked keys.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,24 +12,24 @@ use carrack_authority::{id::KeyId, key::Signer};
 pub use super::search::SecretEncoding;
 use super::search::{SearchTarget, SecretIndex};
 
-/// The most secrets of one run: the virtual year's fifteen servers and its leaves make some ten thousand keys, and 100
-/// MB of index are affordable.
+/// The maximum number of secrets in a run. The one-year scenario generates about 10,000 keys, and an index of 100 MB is
+/// acceptable.
 const SECRETS_MAX: usize = 100_000;
 
 /// The owner of a secret, which determines where the secret is allowed to appear.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SecretOwner {
-    /// With one host: in its memory, and in those of its files that are for keys.
+    /// The secret may appear only in this host's memory and key files.
     Host(Arc<str>),
-    /// With every host that has drawn it from the pool of RSA keys; still in no packet and no log line.
+    /// A key from the shared RSA pool. Any host may store it, but it must not appear in a packet or a log line.
     Pool,
     /// A token secret, which a client sends to servers and receives from them.
     Client,
 }
 
 impl SecretOwner {
-    /// Whether the secret may be with `host`.
-    pub fn admits(&self, host: &str) -> bool {
+    /// Returns whether `host` may store the secret.
+    pub fn is_allowed_on(&self, host: &str) -> bool {
         match self {
             Self::Host(owner) => &**owner == host,
             Self::Pool => true,
@@ -51,49 +51,49 @@ impl fmt::Display for SecretOwner {
 /// A labeled secret to add to the registry.
 pub struct Secret {
     what: &'static str,
-    searched: SearchTarget,
+    target: SearchTarget,
 }
 
 impl Secret {
-    /// A secret number or seed, named by what it is.
+    /// Creates a secret from its raw bytes and a label, such as `scalar` or `seed`.
     pub fn new(what: &'static str, bytes: &[u8]) -> Self {
-        Self { what, searched: SearchTarget { bytes: bytes.to_vec(), text: None } }
+        Self { what, target: SearchTarget { bytes: bytes.to_vec(), text: None } }
     }
 
-    /// Adds the secret's own text form, which is searched in upper and in lower case.
+    /// Adds the secret's text encoding, which is searched for in both upper and lower case.
     pub fn with_text(self, text: &str) -> Self {
-        let searched = SearchTarget { text: Some(text.to_owned()), ..self.searched };
-        Self { searched, ..self }
+        let target = SearchTarget { text: Some(text.to_owned()), ..self.target };
+        Self { target, ..self }
     }
 }
 
 /// A secret in the registry, with its owner.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RegisteredSecret {
-    /// Whose it is.
+    /// The secret's owner.
     pub owner: SecretOwner,
-    /// Its bytes.
+    /// The raw secret.
     pub bytes: Vec<u8>,
-    /// What it is, such as `scalar of ec-p256`.
+    /// A description of the secret, such as `scalar of ec-p256`.
     pub what: Arc<str>,
 }
 
 impl fmt::Debug for RegisteredSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Needle({} of {}, ...)", self.what, self.owner)
+        write!(f, "RegisteredSecret({} of {}, ...)", self.what, self.owner)
     }
 }
 
 /// An occurrence of a registered secret in the searched bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecretOccurrence {
-    /// Whose it is.
+    /// The secret's owner.
     pub owner: SecretOwner,
-    /// What it is, such as `scalar of ec-p256`.
+    /// A description of the secret, such as `scalar of ec-p256`.
     pub what: Arc<str>,
-    /// How it is written there.
+    /// The encoding in which the secret was found.
     pub form: SecretEncoding,
-    /// Where, from the beginning of what was searched.
+    /// The byte offset of the match in the searched data.
     pub offset: usize,
 }
 
@@ -116,14 +116,15 @@ struct RegistryState {
 }
 
 impl KeyRegistry {
-    /// Notes the secrets of a key of `owner`. What is known already, as a key of the pool may be, keeps its owner.
+    /// Registers the secret components of a key. A secret that is already registered, such as a pool key, keeps its
+    /// owner.
     pub fn note(&self, owner: &SecretOwner, key: impl fmt::Display, secrets: impl IntoIterator<Item = Secret>) {
-        let mut notes = self.lock();
+        let mut state = self.lock();
         for secret in secrets {
-            if notes.known.insert(secret.searched.bytes.clone()) {
-                assert!(notes.labels.len() < SECRETS_MAX, "one run made more than {SECRETS_MAX} secrets");
-                notes.labels.push((owner.clone(), format!("{} of {key}", secret.what).into()));
-                notes.index.insert(secret.searched);
+            if state.known.insert(secret.target.bytes.clone()) {
+                assert!(state.labels.len() < SECRETS_MAX, "the run registered more than {SECRETS_MAX} secrets");
+                state.labels.push((owner.clone(), format!("{} of {key}", secret.what).into()));
+                state.index.insert(secret.target);
             }
         }
     }
@@ -138,49 +139,50 @@ impl KeyRegistry {
         self.lock().signers.get(key).cloned()
     }
 
-    /// How many secrets there are.
+    /// Returns the number of registered secrets.
     pub fn count(&self) -> usize {
         self.lock().index.len()
     }
 
-    /// Every secret.
-    pub fn needles(&self) -> Vec<RegisteredSecret> {
-        let notes = self.lock();
-        let labels = notes.labels.iter().enumerate();
+    /// Returns all registered secrets.
+    pub fn secrets(&self) -> Vec<RegisteredSecret> {
+        let state = self.lock();
+        let labels = state.labels.iter().enumerate();
         labels
             .map(|(secret, (owner, what))| RegisteredSecret {
                 owner: owner.clone(),
-                bytes: notes.index.bytes(secret).to_vec(),
+                bytes: state.index.bytes(secret).to_vec(),
                 what: what.clone(),
             })
             .collect()
     }
 
-    /// The secrets in `haystack`, each once, a bounded number: what a packet, a snapshot or a log line must not have.
+    /// Returns the registered secrets that occur in `haystack`. Each is reported once, and the number of results is
+    /// limited. Packets, snapshots and log lines must have no matches.
     pub fn search(&self, haystack: &[u8]) -> Vec<SecretOccurrence> {
-        let notes = self.lock();
-        let hits = notes.index.search(haystack).into_iter();
+        let state = self.lock();
+        let hits = state.index.search(haystack).into_iter();
         hits.map(|hit| {
-            let (owner, what) = notes.labels[hit.secret].clone();
+            let (owner, what) = state.labels[hit.secret].clone();
             SecretOccurrence { owner, what, form: hit.form, offset: hit.offset }
         })
         .collect()
     }
 
-    /// Whether a secret may begin in `haystack`.
+    /// Returns whether `haystack` contains an indexed fragment of a secret, and therefore needs a full search.
     pub(super) fn has_anchor(&self, haystack: &[u8]) -> bool {
         self.lock().index.has_anchor(haystack)
     }
 
-    /// The secrets in `haystack` that may not be with `host`: what no file of `host` may have.
-    pub fn search_strangers(&self, haystack: &[u8], host: &str) -> Vec<SecretOccurrence> {
+    /// Returns the secrets in `haystack` that `host` must not store. The files of `host` must have no matches.
+    pub fn search_foreign(&self, haystack: &[u8], host: &str) -> Vec<SecretOccurrence> {
         let mut found = self.search(haystack);
-        found.retain(|finding| !finding.owner.admits(host));
+        found.retain(|finding| !finding.owner.is_allowed_on(host));
         found
     }
 
     fn lock(&self) -> MutexGuard<'_, RegistryState> {
-        // A server that panics in the simulation must not blind the search for what it has let out.
+        // Ignore poisoning, so that the search for leaks still works after a simulated server panics.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

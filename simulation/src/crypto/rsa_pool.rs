@@ -11,7 +11,7 @@ use p256::pkcs8::{
     der::{Decode as _, Reader as _, SliceReader, asn1::UintRef},
 };
 
-/// The files of a kind; none for a kind that is not RSA.
+/// Returns the pool's PEM files for a key kind. The list is empty for non-RSA kinds.
 fn files(kind: KeyKind) -> &'static [&'static str] {
     match kind {
         KeyKind::EcP256
@@ -26,14 +26,14 @@ fn files(kind: KeyKind) -> &'static [&'static str] {
     }
 }
 
-/// A key of the pool, chosen by a drawn number.
+/// Returns the pool key that the random number `drawn` selects.
 pub(super) fn choose(kind: KeyKind, drawn: u8) -> Result<SecretKey, KeyError> {
     let files = files(kind);
     let chosen = usize::from(drawn).checked_rem(files.len()).ok_or(KeyError::GenerationFailed { kind })?;
     AwsLcKeyFactory.import(files[chosen])
 }
 
-/// The secret numbers of an RSA key in PKCS#8: the private exponent and the two primes (RFC 8017 appendix A.1.2).
+/// Extracts the private exponent and the two primes from a PKCS#8 RSA key (RFC 8017 appendix A.1.2).
 pub(super) fn secrets(key: &SecretKey) -> Option<[(&'static str, Vec<u8>); 3]> {
     let info = PrivateKeyInfo::from_der(key.expose_pkcs8()).ok()?;
     let mut fields = SliceReader::new(info.private_key).ok()?;
@@ -42,7 +42,7 @@ pub(super) fn secrets(key: &SecretKey) -> Option<[(&'static str, Vec<u8>); 3]> {
             let mut next = || UintRef::decode(fields).map(|number| number.as_bytes().to_vec());
             let (_version, _modulus, _public_exponent) = (next()?, next()?, next()?);
             let secrets = [("private exponent", next()?), ("first prime", next()?), ("second prime", next()?)];
-            let _derived_from_these = (next()?, next()?, next()?);
+            let _crt_parameters = (next()?, next()?, next()?);
             Ok(secrets)
         })
         .ok()
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pool_has_keys_of_each_rsa_kind_with_secrets_of_its_size() {
+    fn the_pool_has_keys_of_each_rsa_size() {
         for (kind, bytes) in [(KeyKind::Rsa2048, 256), (KeyKind::Rsa3072, 384), (KeyKind::Rsa4096, 512)] {
             for drawn in [0, 1, 255] {
                 let key = choose(kind, drawn).unwrap();
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pool_has_nothing_else() {
+    fn the_pool_has_only_rsa_keys() {
         for kind in [KeyKind::EcP256, KeyKind::EcP384, KeyKind::Ed25519] {
             assert_eq!(choose(kind, 0).unwrap_err(), KeyError::GenerationFailed { kind });
         }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::random::Seed;
 
-const _: () = assert!(SEALED_BYTES_MAX <= CHUNK_BYTES, "one chunk of the age format takes whatever is sealed");
+const _: () = assert!(SEALED_BYTES_MAX <= CHUNK_BYTES, "sealed data must fit in one chunk of the age format");
 
 /// The seeded sealer of one process.
 pub struct SeededSealer {
@@ -25,7 +25,7 @@ pub struct SeededSealer {
 }
 
 impl SeededSealer {
-    /// The sealer of `process`; its identities are noted in `registry` as its host's.
+    /// Creates the sealer of `process`. Its identities are recorded in `registry` as owned by the process's host.
     pub fn new(seed: Seed, process: &ProcessIncarnation, registry: KeyRegistry) -> Self {
         let entropy = SeededEntropy::for_purpose(seed, "sealing", process);
         Self { entropy, owner: SecretOwner::Host(process.host.as_str().into()), registry }
@@ -71,22 +71,22 @@ mod tests {
     }
 
     #[test]
-    fn the_real_sealer_reads_what_is_sealed_here_and_the_other_way_round() {
+    fn the_seeded_and_production_sealers_are_compatible() {
         let sealer = sealer(1, "a");
         let (server, recovery) = (sealer.generate().unwrap(), AgeSealer.generate().unwrap());
         let recipients = [server.recipient().clone(), recovery.recipient().clone()];
         for plaintext in [&b""[..], b"root key", &vec![3; SEALED_BYTES_MAX / 2]] {
-            let here = sealer.seal(plaintext, &recipients).unwrap();
-            let there = AgeSealer.seal(plaintext, &recipients).unwrap();
+            let seeded = sealer.seal(plaintext, &recipients).unwrap();
+            let production = AgeSealer.seal(plaintext, &recipients).unwrap();
             for identity in [&server, &recovery] {
-                assert_eq!(AgeSealer.unseal(&here, identity).unwrap().as_slice(), plaintext);
-                assert_eq!(sealer.unseal(&there, identity).unwrap().as_slice(), plaintext);
+                assert_eq!(AgeSealer.unseal(&seeded, identity).unwrap().as_slice(), plaintext);
+                assert_eq!(sealer.unseal(&production, identity).unwrap().as_slice(), plaintext);
             }
         }
     }
 
     #[test]
-    fn whoever_is_no_recipient_opens_nothing() {
+    fn only_recipients_can_unseal() {
         let [first, second, third] = ["a", "b", "c"].map(|host| sealer(1, host).generate().unwrap());
         let recipients = [first.recipient().clone(), second.recipient().clone()];
         let sealed = sealer(1, "d").seal(b"root key", &recipients).unwrap();
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_makes_the_same_identities_and_files() {
+    fn the_same_seed_generates_the_same_identities_and_files() {
         let run = |seed, host: &str| {
             let sealer = sealer(seed, host);
             let identity = sealer.generate().unwrap();
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_real_sealer_refuses_is_refused_with_the_same_words() {
+    fn errors_match_the_production_sealer() {
         let sealer = sealer(1, "a");
         let one = sealer.generate().unwrap().recipient().clone();
         let many = vec![one.clone(); 33];
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_is_noted_and_found_in_its_text_but_not_in_what_was_sealed_to_it() {
+    fn the_search_finds_an_identity_in_its_text_but_not_in_sealed_data() {
         let registry = KeyRegistry::default();
         let sealer = SeededSealer::new(Seed(1), &ProcessIncarnation::new("a", 1), registry.clone());
         let identity = sealer.generate().unwrap();

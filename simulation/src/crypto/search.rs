@@ -6,26 +6,28 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::prelude::{BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD};
 
-/// The shortest secret that is searched: shorter ones occur by chance, and their forms are shorter than the anchors.
+/// The minimum length of a secret. Shorter secrets would match by chance, and their encodings would be too short for
+/// two anchors.
 pub(super) const SECRET_BYTES_MIN: usize = 16;
-/// The bytes by which a form is found before it is compared whole.
+/// The length of an anchor: an indexed fragment of an encoded secret. A matching anchor triggers a full comparison.
 pub(super) const ANCHOR_BYTES: usize = 8;
-/// One line break can lie in the first anchor, none in the second: lines of PEM have 64 characters.
+/// The offsets of the two anchors in a text encoding. PEM lines have 64 characters, so a line break can split at most
+/// one of them.
 const TEXT_ANCHORS: [usize; 2] = [0, ANCHOR_BYTES];
-/// The bits of the filter before the index, as a power of two: 128 KiB stay in a cache, and a thousand secrets fill 2
-/// %.
+/// The base-2 logarithm of the number of bits in the Bloom filter that is checked before the index. The filter's 128
+/// KiB fit in a CPU cache, and a thousand secrets set 2% of its bits.
 const FILTER_BITS_LOG2: u32 = 20;
-/// The most findings that one search answers: one is enough to fail.
+/// The maximum number of matches that a search returns. A single match already fails the run.
 const FINDINGS_MAX: usize = 16;
 
 /// An encoding in which a secret could leak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SecretEncoding {
-    /// The bytes themselves, also within DER.
+    /// The raw bytes, including inside DER.
     Raw,
-    /// Base64 after so many bytes, modulo three, of something else.
+    /// Base64, where the secret starts at this byte offset, modulo three, in the encoded data.
     Base64(u8),
-    /// Base64 with the alphabet for URLs.
+    /// Like `Base64`, but with the URL-safe alphabet.
     Base64Url(u8),
     /// Lower-case hexadecimal digits.
     HexLower,
@@ -33,9 +35,9 @@ pub enum SecretEncoding {
     HexUpper,
     /// Decimal numbers, as `Debug` prints bytes.
     Decimal,
-    /// The secret's own text form in upper case.
+    /// The secret's text encoding, such as an age identity, in upper case.
     TextUpper,
-    /// The secret's own text form in lower case.
+    /// The secret's text encoding in lower case.
     TextLower,
 }
 
@@ -55,7 +57,8 @@ impl SecretEncoding {
         Self::TextLower,
     ];
 
-    /// The secret in this form, without what depends on its surroundings. `None` if it has no such form.
+    /// Encodes the secret, omitting characters that depend on the surrounding bytes. Returns `None` if this encoding
+    /// does not apply to the secret.
     fn encode(self, secret: &SearchTarget) -> Option<Vec<u8>> {
         let bytes = &secret.bytes;
         let hex = || bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
@@ -77,30 +80,30 @@ impl SecretEncoding {
     }
 }
 
-/// The characters of base64 that the secret alone decides when so many bytes stand before it.
+/// Returns the base64 characters that depend only on `bytes` when `before` other bytes precede them.
 fn within_base64(engine: &impl base64::Engine, bytes: &[u8], before: u8) -> String {
     let before = usize::from(before);
     let text = engine.encode([&vec![0; before], bytes].concat());
-    // A character has six bits: the first whole one of the secret's, and the end of its last whole one.
+    // Each character encodes six bits. Keep only the characters whose bits all come from the secret.
     text[(before * 8).div_ceil(6)..(before + bytes.len()) * 8 / 6].to_owned()
 }
 
 /// A secret to search for.
 pub(super) struct SearchTarget {
-    /// Its bytes, at least [`SECRET_BYTES_MIN`].
+    /// The raw secret, at least [`SECRET_BYTES_MIN`] bytes long.
     pub(super) bytes: Vec<u8>,
-    /// Its own text form, if it has one.
+    /// The secret's text encoding, if it has one.
     pub(super) text: Option<String>,
 }
 
 /// A match of one encoding of a secret, with its offset in the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SecretMatch {
-    /// The secret's number, in the order of insertion.
+    /// The secret's index, in insertion order.
     pub(super) secret: usize,
-    /// Its form.
+    /// The encoding that matched.
     pub(super) form: SecretEncoding,
-    /// Where what was compared begins.
+    /// The offset of the matching anchor in the input.
     pub(super) offset: usize,
 }
 
@@ -121,13 +124,17 @@ impl Default for SecretIndex {
 }
 
 impl SecretIndex {
-    /// Adds a secret.
+    /// Indexes all encodings of a secret.
     pub(super) fn insert(&mut self, secret: SearchTarget) {
-        assert!(secret.bytes.len() >= SECRET_BYTES_MIN, "a secret of {} bytes is found by chance", secret.bytes.len());
+        assert!(
+            secret.bytes.len() >= SECRET_BYTES_MIN,
+            "a secret of {} bytes is too short to index",
+            secret.bytes.len()
+        );
         for form in SecretEncoding::ALL {
-            let Some(written) = form.encode(&secret) else { continue };
+            let Some(encoded) = form.encode(&secret) else { continue };
             for &at in form.anchors() {
-                let word = word_at(&written[at..]).expect("the forms of 16 bytes have two anchors");
+                let word = word_at(&encoded[at..]).expect("each encoding is long enough for its anchors");
                 self.anchors.insert((word, self.secrets.len(), form, at));
                 let bit = filter_bit(word);
                 self.filter[bit / 64] |= 1 << (bit % 64);
@@ -136,21 +143,20 @@ impl SecretIndex {
         self.secrets.push(secret);
     }
 
-    /// How many secrets there are.
     pub(super) fn len(&self) -> usize {
         self.secrets.len()
     }
 
-    /// The bytes of a secret.
+    /// Returns the raw bytes of the secret with this index.
     pub(super) fn bytes(&self, secret: usize) -> &[u8] {
         &self.secrets[secret].bytes
     }
 
-    /// The secrets in `haystack`, each once, in their order; at most [`FINDINGS_MAX`].
+    /// Returns the first match of each secret in `haystack`, in insertion order, up to [`FINDINGS_MAX`].
     pub(super) fn search(&self, haystack: &[u8]) -> Vec<SecretMatch> {
         let mut found = BTreeMap::new();
         for (offset, window) in haystack.windows(ANCHOR_BYTES).enumerate() {
-            let Some(word) = word_at(window).filter(|word| self.may_have(*word)) else { continue };
+            let Some(word) = word_at(window).filter(|word| self.may_contain(*word)) else { continue };
             for hit in self.compare(word, haystack, offset) {
                 found.entry(hit.secret).or_insert(hit);
             }
@@ -161,10 +167,10 @@ impl SecretIndex {
         found.into_values().take(FINDINGS_MAX).collect()
     }
 
-    /// Whether `haystack` has an anchor of some form, as every finding has.
+    /// Returns whether `haystack` contains any anchor. If it does not, [`Self::search`] finds nothing.
     pub(super) fn has_anchor(&self, haystack: &[u8]) -> bool {
         let mut words = haystack.windows(ANCHOR_BYTES).filter_map(word_at);
-        words.any(|word| self.may_have(word) && self.anchors_of(word).next().is_some())
+        words.any(|word| self.may_contain(word) && self.anchors_of(word).next().is_some())
     }
 
     fn anchors_of(&self, word: u64) -> impl Iterator<Item = &Anchor> {
@@ -172,23 +178,26 @@ impl SecretIndex {
     }
 
     #[inline]
-    fn may_have(&self, word: u64) -> bool {
+    fn may_contain(&self, word: u64) -> bool {
         let bit = filter_bit(word);
         self.filter[bit / 64] >> (bit % 64) & 1 == 1
     }
 
     fn compare(&self, word: u64, haystack: &[u8], offset: usize) -> impl Iterator<Item = SecretMatch> {
         self.anchors_of(word).filter_map(move |&(_, secret, form, at)| {
-            let written = form.encode(&self.secrets[secret])?;
+            let encoded = form.encode(&self.secrets[secret])?;
             let rest = &haystack[offset..];
-            let is_same =
-                if form == SecretEncoding::Raw { rest.starts_with(&written) } else { is_wrapped(rest, &written[at..]) };
+            let is_same = if form == SecretEncoding::Raw {
+                rest.starts_with(&encoded)
+            } else {
+                starts_with_wrapped(rest, &encoded[at..])
+            };
             is_same.then_some(SecretMatch { secret, form, offset })
         })
     }
 }
 
-/// The eight bytes at the beginning.
+/// Reads the first eight bytes as a little-endian integer.
 fn word_at(bytes: &[u8]) -> Option<u64> {
     bytes.first_chunk().map(|first| u64::from_le_bytes(*first))
 }
@@ -196,11 +205,11 @@ fn word_at(bytes: &[u8]) -> Option<u64> {
 fn filter_bit(word: u64) -> usize {
     // Fibonacci hashing (Knuth, The Art of Computer Programming 6.4): the product's highest bits depend on every bit.
     let product = word.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    usize::try_from(product >> (u64::BITS - FILTER_BITS_LOG2)).expect("20 bits fit")
+    usize::try_from(product >> (u64::BITS - FILTER_BITS_LOG2)).expect("20 bits fit in a usize")
 }
 
-/// Whether `text` begins with `expected`, except for white space and escaped line breaks between its characters.
-fn is_wrapped(mut text: &[u8], expected: &[u8]) -> bool {
+/// Returns whether `text` starts with `expected`, ignoring white space and escaped line breaks.
+fn starts_with_wrapped(mut text: &[u8], expected: &[u8]) -> bool {
     for character in expected {
         while text.first() != Some(character) {
             match text {
@@ -229,15 +238,15 @@ mod tests {
         index
     }
 
-    fn drawn<const LENGTH: usize>(purpose: &str) -> [u8; LENGTH] {
+    fn random_bytes<const LENGTH: usize>(purpose: &str) -> [u8; LENGTH] {
         let mut bytes = [0; LENGTH];
         Seed(7).stream(purpose).fill_bytes(&mut bytes);
         bytes
     }
 
     #[test]
-    fn every_form_is_found_whatever_stands_before_and_behind() {
-        let (first, second) = (drawn::<32>("first"), drawn::<48>("second"));
+    fn each_encoding_is_found_at_any_offset() {
+        let (first, second) = (random_bytes::<32>("first"), random_bytes::<48>("second"));
         let index = index_of(&[&first, &second]);
         for before in 0..9 {
             let bytes = [&vec![0xa5; before][..], &second, &[1, 2]].concat();
@@ -254,8 +263,8 @@ mod tests {
     }
 
     #[test]
-    fn a_line_break_anywhere_in_a_text_hides_nothing() {
-        let secret = drawn::<32>("secret");
+    fn line_wrapped_base64_is_found() {
+        let secret = random_bytes::<32>("secret");
         let index = index_of(&[&secret]);
         for before in 0..3 {
             let text = BASE64_STANDARD_NO_PAD.encode([&vec![7; before][..], &secret].concat());
@@ -269,19 +278,19 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_secret_or_other_bytes_are_not_the_secret() {
-        let secret = drawn::<32>("secret");
+    fn partial_secrets_and_noise_do_not_match() {
+        let secret = random_bytes::<32>("secret");
         let index = index_of(&[&secret]);
         assert!(index.search(&secret[..31]).is_empty());
         assert!(index.search(&secret[1..]).is_empty());
-        assert!(index.search(&drawn::<100_000>("noise")).is_empty());
+        assert!(index.search(&random_bytes::<100_000>("noise")).is_empty());
         assert!(index.search(b"").is_empty());
         assert!(index.search(&[0; 64]).is_empty());
     }
 
     #[test]
-    fn a_search_answers_each_secret_once_and_not_without_end() {
-        let secrets: Vec<[u8; 32]> = (0..FINDINGS_MAX + 5).map(|number| drawn(&number.to_string())).collect();
+    fn matches_are_deduplicated_and_limited() {
+        let secrets: Vec<[u8; 32]> = (0..FINDINGS_MAX + 5).map(|number| random_bytes(&number.to_string())).collect();
         let index = index_of(&secrets.iter().map(|secret| &secret[..]).collect::<Vec<_>>());
         assert_eq!(index.search(&[secrets[0], secrets[0]].concat()).len(), 1);
         assert_eq!(index.search(&secrets.concat()).len(), FINDINGS_MAX);

@@ -5,7 +5,8 @@ use bytes::Bytes;
 
 use super::{registry::KeyRegistry, search::ANCHOR_BYTES};
 
-/// The longest secret in its longest form, as a list of decimal numbers.
+/// The number of trailing bytes to keep after a possible match. It is sized for the longest secret in its longest
+/// encoding, a list of decimal numbers.
 const SPLIT_BYTES_MAX: usize = 1024;
 
 /// A filter that selects the writes on one connection that may contain a secret.
@@ -15,12 +16,12 @@ pub struct SecretPrefilter {
 }
 
 impl SecretPrefilter {
-    /// A sieve for the secrets of a registry.
+    /// Creates a filter for the secrets in `keys`.
     pub fn new(keys: KeyRegistry) -> Self {
         Self { keys, kept: Vec::new() }
     }
 
-    /// Takes the next write; answers it, after the end of those before, if it is worth a search.
+    /// Processes the next write. If it may contain a secret, returns it preceded by the tail of the earlier writes.
     pub fn take(&mut self, written: &[u8]) -> Option<Bytes> {
         self.kept.extend_from_slice(written);
         let suspect = self.keys.has_anchor(&self.kept).then(|| Bytes::copy_from_slice(&self.kept));
@@ -42,9 +43,9 @@ mod tests {
         for form in [secret.to_vec(), format!("{secret:?}").into_bytes()] {
             let stream = [b"what comes before ", &form[..], b" and behind"].concat();
             for size in 1..=stream.len() {
-                let mut sieve = SecretPrefilter::new(keys.clone());
-                assert_eq!(sieve.take(b"nothing secret"), None);
-                let mut suspects = stream.chunks(size).filter_map(|written| sieve.take(written));
+                let mut filter = SecretPrefilter::new(keys.clone());
+                assert_eq!(filter.take(b"nothing secret"), None);
+                let mut suspects = stream.chunks(size).filter_map(|written| filter.take(written));
                 assert!(suspects.any(|bytes| keys.search(&bytes).len() == 1), "writes of {size} bytes");
             }
         }

@@ -20,37 +20,39 @@ use sha2::{Digest as _, Sha256};
 
 use super::key_exchange::FixedSecretKeyExchange;
 
-/// When so many signatures are known, all are forgotten.
-const GOOD_MAX: usize = 10_000;
+/// The cache of valid signatures is cleared when it reaches this size.
+const CACHE_ENTRIES_MAX: usize = 10_000;
 
 thread_local! {
-    static GOOD: RefCell<BTreeSet<[u8; 32]>> = const { RefCell::new(BTreeSet::new()) };
+    static VALID_SIGNATURES: RefCell<BTreeSet<[u8; 32]>> = const { RefCell::new(BTreeSet::new()) };
 }
 
 /// Caching verifiers for the signatures of certificates and CSRs.
 pub(crate) fn for_certificates() -> Verifiers {
-    remembering(signature::ALL)
+    with_cache(signature::ALL)
 }
 
 /// Makes TLS in this process use caching verifiers. It must be called before the first use of TLS.
 pub fn install() {
     if CryptoProvider::get_default().is_none() {
-        CryptoProvider::clone(&provider()).install_default().expect("a process builds one world at a time");
+        CryptoProvider::clone(&provider())
+            .install_default()
+            .expect("no other thread should install a crypto provider concurrently");
     }
 }
 
-/// aws-lc with its quickest cipher suite and no key exchange: worlds try certificates, and real processes the product's
-/// preferences.
+/// Returns an aws-lc provider with the fastest cipher suite and a fake key exchange. The simulator tests certificate
+/// handling. Tests with real processes cover the production cipher suites and key exchanges.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         let usual = aws_lc_rs::default_provider();
         let WebPkiSupportedAlgorithms { all, mapping } = usual.signature_verification_algorithms;
-        let mapping: Vec<_> = mapping.iter().map(|(scheme, verifiers)| (*scheme, remembering(verifiers))).collect();
+        let mapping: Vec<_> = mapping.iter().map(|(scheme, verifiers)| (*scheme, with_cache(verifiers))).collect();
         Arc::new(CryptoProvider {
             kx_groups: vec![&FixedSecretKeyExchange],
             cipher_suites: vec![aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256],
             signature_verification_algorithms: WebPkiSupportedAlgorithms {
-                all: remembering(all),
+                all: with_cache(all),
                 mapping: mapping.leak(),
             },
             ..usual
@@ -59,33 +61,34 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()
 }
 
-/// Notes a signature that the simulator's own ECDSA has just made. The second validator of paths still verifies those
-/// of certificates.
-pub(super) fn note_made(key: &PublicKey, message: &[u8], signature: &[u8]) {
+/// Caches a signature from the simulator's own ECDSA signer as valid. The independent path validator still verifies the
+/// signatures on certificates.
+pub(super) fn cache_own_signature(key: &PublicKey, message: &[u8], signature: &[u8]) {
     let (curve, algorithm) = match key.kind {
         KeyKind::EcP256 => (alg_id::ECDSA_P256, alg_id::ECDSA_SHA256),
         KeyKind::EcP384 => (alg_id::ECDSA_P384, alg_id::ECDSA_SHA384),
         _ => return,
     };
-    note(digest_of(&[&curve, &algorithm, key.subject_public_key(), message, signature]));
+    cache_digest(digest_of(&[&curve, &algorithm, key.subject_public_key(), message, signature]));
 }
 
-/// Runs `verify`, unless it has passed for the same parts. They hold everything that its result depends on.
+/// Runs `verify` unless it has already succeeded for the same `parts`. `parts` must include every input that affects
+/// the result.
 pub(crate) fn once<E>(parts: &[&[u8]], verify: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
     let digest = digest_of(parts);
-    if !GOOD.with_borrow(|good| good.contains(&digest)) {
+    if !VALID_SIGNATURES.with_borrow(|cache| cache.contains(&digest)) {
         verify()?;
-        note(digest);
+        cache_digest(digest);
     }
     Ok(())
 }
 
-fn note(digest: [u8; 32]) {
-    GOOD.with_borrow_mut(|good| {
-        if good.len() >= GOOD_MAX {
-            good.clear();
+fn cache_digest(digest: [u8; 32]) {
+    VALID_SIGNATURES.with_borrow_mut(|cache| {
+        if cache.len() >= CACHE_ENTRIES_MAX {
+            cache.clear();
         }
-        good.insert(digest);
+        cache.insert(digest);
     });
 }
 
@@ -98,8 +101,8 @@ fn digest_of(parts: &[&[u8]]) -> [u8; 32] {
     digest.finalize().into()
 }
 
-/// rustls takes only verifiers that live as long as the process.
-fn remembering(verifiers: Verifiers) -> Verifiers {
+/// Wraps each verifier in a cache. The wrappers are leaked because rustls requires `'static` verifiers.
+fn with_cache(verifiers: Verifiers) -> Verifiers {
     let each = verifiers
         .iter()
         .map(|real| &*Box::leak(Box::new(CachingVerifier(*real))) as &dyn SignatureVerificationAlgorithm);
@@ -135,10 +138,10 @@ mod tests {
     };
 
     #[test]
-    fn remembered_results_are_those_of_the_real_verifiers() {
-        let maker = SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new("a", 1), KeyRegistry::default());
+    fn cached_results_match_the_real_verifiers() {
+        let factory = SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new("a", 1), KeyRegistry::default());
         for kind in [KeyKind::EcP256, KeyKind::EcP384, KeyKind::Ed25519] {
-            let [signer, other] = [(); 2].map(|()| maker.signer(&maker.generate(kind).unwrap()).unwrap());
+            let [signer, other] = [(); 2].map(|()| factory.signer(&factory.generate(kind).unwrap()).unwrap());
             let [key, other_key] = [&signer, &other].map(|it| it.public_key().subject_public_key());
             let [signed, other_signed] = [&signer, &other].map(|it| it.sign(b"yes").unwrap());
             let cases = [
@@ -156,7 +159,7 @@ mod tests {
             let real = results(signature::ALL);
             assert_eq!(real.iter().filter(|is_good| **is_good).count(), 1);
             for _ in 0..2 {
-                assert_eq!(results(remembering(signature::ALL)), real);
+                assert_eq!(results(with_cache(signature::ALL)), real);
             }
         }
     }

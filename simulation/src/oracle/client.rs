@@ -15,37 +15,38 @@ use super::history::{
 /// A kind of consistency anomaly that a single operation can reveal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Anomaly {
-    /// A value was found that nobody had written.
+    /// A read returned a value that no client wrote.
     Phantom,
-    /// A value was found whose write had no effect, as its client was told.
+    /// A read returned a value whose write was reported as rejected.
     RefusedEffect,
-    /// A write had been acknowledged, and something older was found.
+    /// A read returned a value older than an acknowledged write.
     LostAcknowledgedWrite,
-    /// A value had been found, and something older was found by another client.
+    /// A read returned a value older than one that another client had already read.
     LostObservedWrite,
-    /// A delete had been acknowledged, and a value from before it was found.
+    /// A read returned a value from before an acknowledged delete.
     ResurrectedDelete,
-    /// A client found something older than it had found before.
+    /// A client read a value older than one that it had already read.
     BackwardRead,
-    /// Two compare-and-sets from the same value or revision were done.
+    /// Two compare-and-sets that expected the same value or revision both succeeded.
     TwoWinners,
     /// A value was seen with two revisions, or a revision with two values.
     RevisionChanged,
-    /// The workload wrote a value twice, so that nothing can be said: a defect of the workload.
+    /// The workload wrote the same value twice, which makes the history impossible to check. This is a bug in the
+    /// workload.
     ValueWrittenTwice,
 }
 
 impl fmt::Display for Anomaly {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Phantom => "a value was found that nobody had written",
-            Self::RefusedEffect => "a write had an effect although its client was told that it has none",
+            Self::Phantom => "a read returned a value that was never written",
+            Self::RefusedEffect => "a rejected write took effect",
             Self::LostAcknowledgedWrite => "an acknowledged write was lost",
             Self::LostObservedWrite => "a write that had been read was lost",
-            Self::ResurrectedDelete => "a deleted value came back",
-            Self::BackwardRead => "a client read something older than before",
-            Self::TwoWinners => "two compare-and-sets from the same state were done",
-            Self::RevisionChanged => "a value and its revision do not belong together any more",
+            Self::ResurrectedDelete => "a deleted value reappeared",
+            Self::BackwardRead => "a client read an older value than in its previous read",
+            Self::TwoWinners => "two compare-and-sets from the same state both succeeded",
+            Self::RevisionChanged => "the mapping between a value and its revision changed",
             Self::ValueWrittenTwice => "the workload wrote a value twice",
         })
     }
@@ -53,13 +54,13 @@ impl fmt::Display for Anomaly {
 
 /// A consistency anomaly and the operations that prove it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{anomaly}: {shown_by}; against {against}")]
+#[error("{anomaly}: {shown_by}; conflicts with {against}")]
 pub struct Violation {
-    /// What is wrong.
+    /// The kind of anomaly.
     pub anomaly: Anomaly,
-    /// The operation that shows it.
+    /// The operation that revealed the anomaly.
     pub shown_by: String,
-    /// What it contradicts.
+    /// The earlier operation or fact that `shown_by` contradicts.
     pub against: String,
 }
 
@@ -67,12 +68,12 @@ pub struct Violation {
 #[derive(Clone, Debug, Default)]
 pub struct ClientOracle {
     registers: BTreeMap<Arc<str>, Register>,
-    /// The newest revision that a client has found in a register, and when it had.
+    /// The highest revision that each client has read from each register, and the time of that read.
     newest: BTreeMap<(Arc<str>, Arc<str>), (Revision, Moment)>,
 }
 
 impl ClientOracle {
-    /// Takes note of an operation that begins: from now on its value can be found.
+    /// Records the start of an operation. From this point on, reads may return the value that it writes.
     pub fn begin(&mut self, begun: &Invocation) -> Result<(), Violation> {
         let register = self.registers.entry(begun.key.clone()).or_default();
         match begun.action {
@@ -81,7 +82,7 @@ impl ClientOracle {
             Action::Write(value) | Action::CompareAndSet { new: value, .. } => {
                 if let Some(first) = register.begin_write(value, begun) {
                     let shown_by = format!("{} of {} by {}", begun.action, begun.key, begun.client);
-                    let against = format!("the one by {} at {}", first.client, first.begin);
+                    let against = format!("the write by {} at {}", first.client, first.begin);
                     return Err(Violation { anomaly: Anomaly::ValueWrittenTwice, shown_by, against });
                 }
             }
@@ -89,7 +90,7 @@ impl ClientOracle {
         Ok(())
     }
 
-    /// Checks an operation that has ended, in the order of ends.
+    /// Checks a finished operation. Operations must be passed in the order in which they finished.
     pub fn finish(&mut self, operation: &Operation) -> Result<(), Violation> {
         let Some(register) = self.registers.get_mut(&operation.begun.key) else { return Ok(()) };
         match (operation.begun.action, operation.outcome) {
@@ -97,22 +98,22 @@ impl ClientOracle {
             (Action::Read, Outcome::Ok(RegisterResponse::Read(found))) => self.finish_read(operation, found),
             (Action::StaleRead, Outcome::Ok(RegisterResponse::Read(found))) => found.map_or(Ok(()), |found| {
                 check_written(register, operation, found.value)?;
-                note_revision(register, operation, found.value, found.revision)
+                record_revision(register, operation, found.value, found.revision)
             }),
             (Action::Delete, outcome) => {
                 register.end_delete(operation.begun.id, outcome, operation);
                 Ok(())
             }
             (Action::CompareAndSet { expected, new }, Outcome::Ok(RegisterResponse::Done { revision })) => {
-                // A compare-and-set that was done has read what it expected, before it wrote.
+                // A successful compare-and-set counts as a read of the expected value, followed by a write.
                 check_winner(register, operation, expected)?;
                 check_expected(register, operation, expected)?;
                 register.acknowledge(new, operation);
-                note_revision(register, operation, new, revision)
+                record_revision(register, operation, new, revision)
             }
             (Action::Write(value), Outcome::Ok(RegisterResponse::Done { revision })) => {
                 register.acknowledge(value, operation);
-                note_revision(register, operation, value, revision)
+                record_revision(register, operation, value, revision)
             }
             (action, Outcome::Refused | Outcome::Ok(_)) => {
                 action.value().map_or(Ok(()), |value| check_no_effect(register, operation, value))
@@ -122,16 +123,17 @@ impl ClientOracle {
 
     fn finish_read(&mut self, operation: &Operation, found: Option<ObservedValue>) -> Result<(), Violation> {
         let Some(register) = self.registers.get_mut(&operation.begun.key) else { return Ok(()) };
-        let Some(found) = found else { return check_newest(register, operation, None) };
+        let Some(found) = found else { return check_not_stale(register, operation, None) };
         check_written(register, operation, found.value)?;
-        check_newest(register, operation, Some(found.value))?;
+        check_not_stale(register, operation, Some(found.value))?;
         register.observe(found.value, operation);
-        note_revision(register, operation, found.value, found.revision)?;
-        found.revision.map_or(Ok(()), |revision| self.check_forward(operation, revision))
+        record_revision(register, operation, found.value, found.revision)?;
+        found.revision.map_or(Ok(()), |revision| self.check_monotonic(operation, revision))
     }
 
-    /// Revisions only grow, and a client's reads one after the other show that even where nothing else is certain.
-    fn check_forward(&mut self, operation: &Operation, revision: Revision) -> Result<(), Violation> {
+    /// Checks that the revisions in a client's sequential reads never decrease. This holds even if the outcomes of the
+    /// writes are unknown.
+    fn check_monotonic(&mut self, operation: &Operation, revision: Revision) -> Result<(), Violation> {
         let reader = (operation.begun.client.clone(), operation.begun.key.clone());
         let (newest, found_at) = *self.newest.entry(reader.clone()).or_insert((revision, operation.end));
         if newest > revision && found_at < operation.begun.begin {
@@ -149,14 +151,14 @@ fn violation(anomaly: Anomaly, operation: &Operation, against: impl Into<String>
     Violation { anomaly, shown_by: operation.to_string(), against: against.into() }
 }
 
-/// A found value was asked to be written before the operation ended, and its client was not told that it has no effect.
+/// Checks that the write of an observed value started before `operation` ended, and was not rejected.
 fn check_written(register: &mut Register, operation: &Operation, value: Value) -> Result<(), Violation> {
-    match register.written(value) {
-        None => Err(violation(Anomaly::Phantom, operation, format!("every write: none is of {value}"))),
+    match register.write_of(value) {
+        None => Err(violation(Anomaly::Phantom, operation, format!("the history, which has no write of {value}"))),
         Some(write) if operation.end < write.begun.begin => {
             Err(violation(Anomaly::Phantom, operation, format!("the write, which began at {}", write.begun.begin)))
         }
-        Some(write) => match &write.without_effect {
+        Some(write) => match &write.rejected_by {
             Some(refusal) => Err(violation(Anomaly::RefusedEffect, operation, refusal)),
             None => {
                 write.found_by.get_or_insert_with(|| operation.to_string());
@@ -166,31 +168,32 @@ fn check_written(register: &mut Register, operation: &Operation, value: Value) -
     }
 }
 
-/// A client was told that its write has no effect, and nobody has found the value.
+/// Records that a write was rejected, and checks that no client has read its value.
 fn check_no_effect(register: &mut Register, operation: &Operation, value: Value) -> Result<(), Violation> {
-    let Some(write) = register.written(value) else { return Ok(()) };
-    write.without_effect = Some(operation.to_string());
+    let Some(write) = register.write_of(value) else { return Ok(()) };
+    write.rejected_by = Some(operation.to_string());
     match &write.found_by {
         Some(found_by) => Err(violation(Anomaly::RefusedEffect, operation, found_by)),
         None => Ok(()),
     }
 }
 
-/// Nothing that had certainly happened before the operation began is newer than what it found. `None` is no value.
-fn check_newest(register: &Register, operation: &Operation, found: Option<Value>) -> Result<(), Violation> {
-    let Some(newer) = register.newer(found, operation.begun.begin) else { return Ok(()) };
-    let anomaly = match &newer.known {
-        WriteEvidence::Acknowledged if newer.is_delete => Anomaly::ResurrectedDelete,
+/// Checks that no write newer than `found` was confirmed before `operation` started. `None` means that the register was
+/// empty.
+fn check_not_stale(register: &Register, operation: &Operation, found: Option<Value>) -> Result<(), Violation> {
+    let Some(newer_write) = register.newer_write(found, operation.begun.begin) else { return Ok(()) };
+    let anomaly = match &newer_write.evidence {
+        WriteEvidence::Acknowledged if newer_write.is_delete => Anomaly::ResurrectedDelete,
         WriteEvidence::Acknowledged => Anomaly::LostAcknowledgedWrite,
         WriteEvidence::FoundBy(client) if *client == operation.begun.client => Anomaly::BackwardRead,
         WriteEvidence::FoundBy(_) => Anomaly::LostObservedWrite,
     };
-    Err(violation(anomaly, operation, &newer.shown_by))
+    Err(violation(anomaly, operation, &newer_write.shown_by))
 }
 
 fn check_expected(register: &mut Register, operation: &Operation, expected: CasPrecondition) -> Result<(), Violation> {
     let value = match expected {
-        CasPrecondition::Absent => return check_newest(register, operation, None),
+        CasPrecondition::Absent => return check_not_stale(register, operation, None),
         CasPrecondition::Value(value) => value,
         CasPrecondition::Revision(revision) => match register.value_of(revision) {
             Some(value) => value,
@@ -198,32 +201,34 @@ fn check_expected(register: &mut Register, operation: &Operation, expected: CasP
         },
     };
     check_written(register, operation, value)?;
-    check_newest(register, operation, Some(value))?;
+    check_not_stale(register, operation, Some(value))?;
     register.observe(value, operation);
     Ok(())
 }
 
-/// A value that was replaced does not come back: only one compare-and-set can have found it.
+/// Checks that at most one compare-and-set succeeds from each value, because a replaced value never returns.
 fn check_winner(register: &mut Register, operation: &Operation, expected: CasPrecondition) -> Result<(), Violation> {
     if expected == CasPrecondition::Absent {
         return Ok(());
     }
-    match register.win(expected, operation) {
+    match register.record_winner(expected, operation) {
         Some(first) => Err(violation(Anomaly::TwoWinners, operation, first)),
         None => Ok(()),
     }
 }
 
-fn note_revision(
+fn record_revision(
     register: &mut Register,
     operation: &Operation,
     value: Value,
     revision: Option<Revision>,
 ) -> Result<(), Violation> {
-    match revision.and_then(|revision| register.pair(value, revision)) {
-        Some((value, revision)) => {
-            Err(violation(Anomaly::RevisionChanged, operation, format!("{value} at {revision}, as it was seen before")))
-        }
+    match revision.and_then(|revision| register.record_pair(value, revision)) {
+        Some((value, revision)) => Err(violation(
+            Anomaly::RevisionChanged,
+            operation,
+            format!("the earlier observation of {value} at {revision}"),
+        )),
         None => Ok(()),
     }
 }

@@ -15,11 +15,11 @@ use crate::random::{Seed, Stream};
 pub(super) struct HistoryParameters {
     pub(super) clients: usize,
     pub(super) operations: usize,
-    /// Of a hundred operations, how many are unknown.
+    /// The percentage of operations with an unknown outcome.
     pub(super) unknown_percent: u32,
-    /// Whether operations are compare-and-sets too.
+    /// Whether the history includes compare-and-sets.
     pub(super) has_compare_and_set: bool,
-    /// Whether answers have revisions, and compare-and-sets expect them.
+    /// Whether responses include revisions, which compare-and-sets then use as preconditions.
     pub(super) has_revisions: bool,
 }
 
@@ -38,7 +38,7 @@ enum ScheduledStep {
 
 struct HistoryGenerator {
     random: Stream,
-    shape: HistoryParameters,
+    parameters: HistoryParameters,
     plans: BTreeMap<(u64, u64), ScheduledStep>,
     planned: u64,
     begun: usize,
@@ -46,15 +46,15 @@ struct HistoryGenerator {
     events: Vec<Event>,
     register: Option<ObservedValue>,
     written: u64,
-    answers: BTreeMap<super::history::OperationId, RegisterResponse>,
+    responses: BTreeMap<super::history::OperationId, RegisterResponse>,
     seen: Vec<Option<ObservedValue>>,
 }
 
-/// The events of one run of the correct register.
-pub(super) fn run(seed: u64, shape: HistoryParameters) -> Vec<Event> {
-    let mut world = HistoryGenerator {
+/// Generates the events of a linearizable history.
+pub(super) fn run(seed: u64, parameters: HistoryParameters) -> Vec<Event> {
+    let mut generator = HistoryGenerator {
         random: Seed(seed).stream("correct register"),
-        shape,
+        parameters,
         plans: BTreeMap::new(),
         planned: 0,
         begun: 0,
@@ -62,23 +62,23 @@ pub(super) fn run(seed: u64, shape: HistoryParameters) -> Vec<Event> {
         events: Vec::new(),
         register: None,
         written: 0,
-        answers: BTreeMap::new(),
-        seen: vec![None; shape.clients],
+        responses: BTreeMap::new(),
+        seen: vec![None; parameters.clients],
     };
-    for client in 0..shape.clients {
-        world.plan(world.planned, ScheduledStep::Begin(client));
+    for client in 0..parameters.clients {
+        generator.plan(generator.planned, ScheduledStep::Begin(client));
     }
-    while let Some(((now, _), plan)) = world.plans.pop_first() {
+    while let Some(((now, _), plan)) = generator.plans.pop_first() {
         match plan {
-            ScheduledStep::Begin(client) => world.begin(client, now),
-            ScheduledStep::Effect(begun) => world.take_effect(&begun),
-            ScheduledStep::End(client, begun, is_known) => world.end(client, &begun, is_known, now),
+            ScheduledStep::Begin(client) => generator.begin(client, now),
+            ScheduledStep::Effect(begun) => generator.take_effect(&begun),
+            ScheduledStep::End(client, begun, is_known) => generator.end(client, &begun, is_known, now),
         }
     }
-    world.events
+    generator.events
 }
 
-/// The finished operations of events.
+/// Returns the finished operations in `events`.
 pub(super) fn operations(events: &[Event]) -> Vec<Operation> {
     let end = |event: &Event| if let Event::End(operation) = event { Some(operation.clone()) } else { None };
     events.iter().filter_map(end).collect()
@@ -90,12 +90,12 @@ impl HistoryGenerator {
         self.plans.insert((at, self.planned), plan);
     }
 
-    fn draws(&mut self, percent: u32) -> bool {
+    fn chance(&mut self, percent: u32) -> bool {
         self.random.random_range(0..100) < percent
     }
 
     fn begin(&mut self, client: usize, now: u64) {
-        if self.begun == self.shape.operations {
+        if self.begun == self.parameters.operations {
             return;
         }
         self.begun += 1;
@@ -103,12 +103,12 @@ impl HistoryGenerator {
         let begun = self.history.begin(&format!("client {client}").into(), &key(), action, now);
         self.events.push(Event::Begin(begun.clone()));
         let end = now + self.random.random_range(2..200);
-        let is_refused = self.draws(3);
-        let is_known = is_refused || !self.draws(self.shape.unknown_percent);
+        let is_refused = self.chance(3);
+        let is_known = is_refused || !self.chance(self.parameters.unknown_percent);
         if is_known && !is_refused {
             let at = self.random.random_range(now + 1..end);
             self.plan(at, ScheduledStep::Effect(begun.clone()));
-        } else if !is_refused && self.draws(60) {
+        } else if !is_refused && self.chance(60) {
             let at = now + self.random.random_range(1..2_000);
             self.plan(at, ScheduledStep::Effect(begun.clone()));
         }
@@ -120,7 +120,7 @@ impl HistoryGenerator {
         let new = Value(self.written);
         match self.random.random_range(0..100) {
             0..50 => Action::Read,
-            50..90 if self.shape.has_compare_and_set => {
+            50..90 if self.parameters.has_compare_and_set => {
                 let expected = match self.seen[client] {
                     None => CasPrecondition::Absent,
                     Some(ObservedValue { revision: Some(revision), .. }) => CasPrecondition::Revision(revision),
@@ -134,9 +134,9 @@ impl HistoryGenerator {
     }
 
     fn take_effect(&mut self, begun: &Invocation) {
-        let revision = self.shape.has_revisions.then_some(Revision(self.planned * 1_000 + self.written));
+        let revision = self.parameters.has_revisions.then_some(Revision(self.planned * 1_000 + self.written));
         let done = RegisterResponse::Done { revision };
-        let answer = match begun.action {
+        let response = match begun.action {
             Action::Read | Action::StaleRead => RegisterResponse::Read(self.register),
             Action::Delete => {
                 self.register = None;
@@ -147,27 +147,27 @@ impl HistoryGenerator {
                 done
             }
             Action::CompareAndSet { expected, new } => {
-                let is_there = match expected {
+                let is_match = match expected {
                     CasPrecondition::Absent => self.register.is_none(),
                     CasPrecondition::Value(value) => self.register.is_some_and(|found| found.value == value),
                     CasPrecondition::Revision(revision) => {
                         self.register.is_some_and(|found| found.revision == Some(revision))
                     }
                 };
-                if is_there {
+                if is_match {
                     self.register = Some(ObservedValue { value: new, revision });
                 }
-                if is_there { done } else { RegisterResponse::Conflict }
+                if is_match { done } else { RegisterResponse::Conflict }
             }
         };
         // Every effect has its own revision.
         self.planned += 1;
-        self.answers.insert(begun.id, answer);
+        self.responses.insert(begun.id, response);
     }
 
     fn end(&mut self, client: usize, begun: &Invocation, is_known: bool, now: u64) {
-        let outcome = match self.answers.get(&begun.id) {
-            Some(answer) if is_known => Outcome::Ok(*answer),
+        let outcome = match self.responses.get(&begun.id) {
+            Some(response) if is_known => Outcome::Ok(*response),
             None if is_known => Outcome::Refused,
             _ => Outcome::Unknown,
         };
@@ -178,14 +178,14 @@ impl HistoryGenerator {
             }
             _ => {}
         }
-        let operation = self.history.finish(begun.id, outcome, now).expect("it is open");
+        let operation = self.history.finish(begun.id, outcome, now).expect("the operation is pending");
         self.events.push(Event::End(operation));
         let pause = self.random.random_range(0..50);
         self.plan(now + pause, ScheduledStep::Begin(client));
     }
 }
 
-/// The one register.
+/// Returns the key of the only register.
 pub(super) fn key() -> Arc<str> {
     "register".into()
 }

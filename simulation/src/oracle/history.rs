@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-/// The most operations of one run: the longest workload makes a tenth of it.
+/// The maximum number of operations in a run. The longest workload uses a tenth of this.
 const OPERATIONS_MAX: usize = 2_000_000;
 
 /// A point in time in a simulation run. Events in the same nanosecond are ordered as they occurred on the simulator's
@@ -12,7 +12,7 @@ const OPERATIONS_MAX: usize = 2_000_000;
 pub struct Moment {
     /// Simulated nanoseconds since the run began.
     pub nanoseconds: u64,
-    /// The number of the event in the history.
+    /// The event's sequence number in the history.
     pub order: u64,
 }
 
@@ -47,11 +47,11 @@ impl fmt::Display for Revision {
 /// The precondition of a compare-and-set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CasPrecondition {
-    /// No value.
+    /// The register must be empty.
     Absent,
-    /// This value.
+    /// The register must hold this value.
     Value(Value),
-    /// The value of this revision, which the client saw in an earlier answer.
+    /// The register must be at this revision, which the client saw in an earlier response.
     Revision(Revision),
 }
 
@@ -68,15 +68,15 @@ impl fmt::Display for CasPrecondition {
 /// The register operation that a client requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Sets the value, whatever is there.
+    /// Sets the value unconditionally.
     Write(Value),
-    /// Reads the newest value.
+    /// Reads the current value (a linearizable read).
     Read,
-    /// Reads some value that was the newest once.
+    /// Reads the current value or any earlier one.
     StaleRead,
-    /// Sets the value if what is there is what was expected.
+    /// Sets the value if the precondition holds.
     CompareAndSet {
-        /// What must be there.
+        /// The precondition.
         expected: CasPrecondition,
         /// The value to set.
         new: Value,
@@ -86,7 +86,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// The value that the action may set.
+    /// Returns the value that the action tries to write, if any.
     pub fn value(self) -> Option<Value> {
         match self {
             Self::Write(value) | Self::CompareAndSet { new: value, .. } => Some(value),
@@ -94,7 +94,7 @@ impl Action {
         }
     }
 
-    /// Whether the action changes nothing.
+    /// Returns whether the action is read-only.
     pub fn is_read(self) -> bool {
         matches!(self, Self::Read | Self::StaleRead)
     }
@@ -115,34 +115,34 @@ impl fmt::Display for Action {
 /// A value that a read returned, with its revision if known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObservedValue {
-    /// The value.
+    /// The value that was read.
     pub value: Value,
-    /// Its revision, if the answer has it.
+    /// The value's revision, if the response includes it.
     pub revision: Option<Revision>,
 }
 
 /// A server's response to a register operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegisterResponse {
-    /// The write, the delete or the compare-and-set was done.
+    /// The write, delete or compare-and-set succeeded.
     Done {
-        /// The revision of what was set, if the answer has it.
+        /// The revision of the new value, if the response includes it.
         revision: Option<Revision>,
     },
-    /// A read found this.
+    /// The result of a read, or `None` if the register was empty.
     Read(Option<ObservedValue>),
-    /// The compare-and-set found something else than was expected, and changed nothing.
+    /// The compare-and-set's precondition failed, so the register is unchanged.
     Conflict,
 }
 
 /// The outcome of a register operation: completed, rejected or unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was answered.
+    /// The server processed the operation and responded.
     Ok(RegisterResponse),
-    /// It did certainly not happen and never will.
+    /// The operation was rejected, and will never take effect.
     Refused,
-    /// It may have happened, may happen at any later time, or never.
+    /// The operation may have taken effect, may take effect later, or may never take effect.
     Unknown,
 }
 
@@ -170,31 +170,31 @@ pub struct OperationId(u64);
 /// A register operation that a client has started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invocation {
-    /// Its name.
+    /// The operation's ID.
     pub id: OperationId,
-    /// Who asks.
+    /// The client that started the operation.
     pub client: Arc<str>,
-    /// The register.
+    /// The register's key.
     pub key: Arc<str>,
-    /// What is asked for.
+    /// The requested action.
     pub action: Action,
-    /// When it began.
+    /// The start time.
     pub begin: Moment,
 }
 
 /// A finished register operation and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// What was asked, by whom and when.
+    /// The request that started the operation.
     pub begun: Invocation,
-    /// When the client had the answer, or gave up.
+    /// The time at which the client received the response or gave up.
     pub end: Moment,
-    /// What the client knows of it.
+    /// The outcome as the client observed it.
     pub outcome: Outcome,
 }
 
 impl Operation {
-    /// Whether this had ended when `other` began.
+    /// Returns whether this operation finished before `other` started.
     pub fn precedes(&self, other: &Invocation) -> bool {
         self.end < other.begin
     }
@@ -217,9 +217,9 @@ pub struct History {
 }
 
 impl History {
-    /// Notes that an operation begins at `nanoseconds`.
+    /// Records the start of an operation at `nanoseconds`.
     pub fn begin(&mut self, client: &Arc<str>, key: &Arc<str>, action: Action, nanoseconds: u64) -> Invocation {
-        assert!(self.begun < OPERATIONS_MAX as u64, "one run made more than {OPERATIONS_MAX} operations");
+        assert!(self.begun < OPERATIONS_MAX as u64, "the run started more than {OPERATIONS_MAX} operations");
         let id = OperationId(self.begun);
         self.begun += 1;
         let begin = self.moment(nanoseconds);
@@ -228,7 +228,7 @@ impl History {
         begun
     }
 
-    /// Notes how an operation ended at `nanoseconds`. `None` if it is not open.
+    /// Records the outcome of an operation at `nanoseconds`. Returns `None` if the operation is not pending.
     pub fn finish(&mut self, id: OperationId, outcome: Outcome, nanoseconds: u64) -> Option<Operation> {
         let begun = self.open.remove(&id)?;
         let operation = Operation { end: self.moment(nanoseconds), begun, outcome };
@@ -236,18 +236,18 @@ impl History {
         Some(operation)
     }
 
-    /// Ends what is still open: nobody knows what becomes of it.
+    /// Finishes all pending operations with an unknown outcome, and returns them.
     pub fn close(&mut self, nanoseconds: u64) -> Vec<Operation> {
         let open: Vec<OperationId> = self.open.keys().copied().collect();
         open.into_iter().filter_map(|id| self.finish(id, Outcome::Unknown, nanoseconds)).collect()
     }
 
-    /// The finished operations of each key, in the order of their ends.
+    /// Returns each key with its finished operations, in order of completion.
     pub fn keys(&self) -> impl Iterator<Item = (&Arc<str>, &[Operation])> {
         self.finished.iter().map(|(key, operations)| (key, operations.as_slice()))
     }
 
-    /// How many operations have ended.
+    /// Returns the number of finished operations.
     pub fn count(&self) -> usize {
         self.finished.values().map(Vec::len).sum()
     }
@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_open_when_the_run_ends_is_unknown() {
+    fn pending_operations_are_unknown_when_the_history_closes() {
         let mut history = History::default();
         let (client, key) = ("client".into(), "key".into());
         let write = history.begin(&client, &key, Action::Write(Value(1)), 5);
@@ -281,13 +281,13 @@ mod tests {
     }
 
     #[test]
-    fn at_the_same_nanosecond_the_order_of_events_counts() {
+    fn event_order_breaks_ties_within_a_nanosecond() {
         let mut history = History::default();
         let (client, key) = ("client".into(), "key".into());
         let first = history.begin(&client, &key, Action::Delete, 5);
-        let beside = history.begin(&client, &key, Action::Read, 5);
+        let concurrent = history.begin(&client, &key, Action::Read, 5);
         let first = history.finish(first.id, Outcome::Refused, 5).unwrap();
         let after = history.begin(&client, &key, Action::Read, 5);
-        assert!(!first.precedes(&beside) && first.precedes(&after));
+        assert!(!first.precedes(&concurrent) && first.precedes(&after));
     }
 }

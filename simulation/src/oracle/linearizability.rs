@@ -13,51 +13,52 @@ use search::{Search, SearchOutcome};
 
 use super::history::{History, Moment, Operation, Outcome, Value};
 
-/// The most operations between two moments at which nothing is open: a key of the workloads has a fifth of it in a run.
+/// The maximum number of operations between two quiescent points. In a whole run, the workloads perform a fifth of this
+/// on one key.
 pub const STRETCH_OPERATIONS_MAX: usize = 10_000;
-/// The most configurations that are tried for one key: histories of correct registers take about one an operation.
+/// The maximum number of configurations to search for one key. A valid history needs about one per operation.
 pub const CONFIGURATIONS_MAX: usize = 400_000;
-/// The operations at the end of a long prefix that an explanation prints.
+/// The number of operations from the end of the prefix that a counterexample prints.
 const PREFIX_SHOWN: usize = 12;
 
 /// The reason why a key's history failed the check. Each is a bug, either in carrack or in a workload that produces
 /// histories that cannot be checked.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinearizabilityFailure {
-    /// No order of the operations explains what was seen.
+    /// No sequential order of the operations is consistent with the responses.
     #[error("{0}")]
     NotLinearizable(Box<Counterexample>),
-    /// More operations without a quiescent moment than are checked.
-    #[error("{key}: {operations} operations without a quiescent moment, at most {STRETCH_OPERATIONS_MAX} are checked")]
+    /// The history has too many consecutive operations without a quiescent point.
+    #[error("{key}: {operations} operations without a quiescent point; the limit is {STRETCH_OPERATIONS_MAX}")]
     TooLong {
-        /// The register.
+        /// The register's key.
         key: Arc<str>,
-        /// How many.
+        /// The longest run of operations without a quiescent point.
         operations: usize,
     },
-    /// The search found no order, and was ended before it had tried all.
-    #[error("{key}: no order of {operations} operations was found within {CONFIGURATIONS_MAX} configurations")]
+    /// The search reached its limit before it found a linearization.
+    #[error("{key}: no linearization of {operations} operations was found within {CONFIGURATIONS_MAX} configurations")]
     TooComplex {
-        /// The register.
+        /// The register's key.
         key: Arc<str>,
-        /// How many operations it has.
+        /// The number of operations on the register.
         operations: usize,
     },
-    /// An answer does not belong to what was asked.
-    #[error("the answer does not belong to the question: {0}")]
-    WrongAnswer(Box<Operation>),
+    /// A response has the wrong type for its request.
+    #[error("the response does not match the request: {0}")]
+    MismatchedResponse(Box<Operation>),
 }
 
 /// The longest linearizable prefix of a register's history, and the operations that cannot follow it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counterexample {
-    /// The register.
+    /// The register's key.
     pub key: Arc<str>,
-    /// The longest order of operations that was found to be possible.
+    /// The longest valid order of operations that the search found.
     pub prefix: Vec<Operation>,
-    /// What the register holds after it.
+    /// The register's value after `prefix`.
     pub register: Option<Value>,
-    /// The operations of which one had to come next, and none could.
+    /// The candidates for the next operation, none of which is valid after `prefix`.
     pub stuck: Vec<Operation>,
 }
 
@@ -85,19 +86,19 @@ impl fmt::Display for Counterexample {
     }
 }
 
-/// Checks every key of a history; the first failure ends it.
+/// Checks every key of a history, and returns the first failure.
 pub fn check(history: &History) -> Result<(), LinearizabilityFailure> {
     history.keys().try_for_each(|(key, operations)| check_key(key, operations))
 }
 
-/// Checks the operations of one key, which was absent in the beginning.
+/// Checks the operations on one key. The register is initially empty.
 pub fn check_key(key: &Arc<str>, operations: &[Operation]) -> Result<(), LinearizabilityFailure> {
     let longest = longest_stretch(operations);
     if longest > STRETCH_OPERATIONS_MAX {
         return Err(LinearizabilityFailure::TooLong { key: key.clone(), operations: longest });
     }
-    let problem =
-        SearchProblem::new(operations).map_err(|wrong| LinearizabilityFailure::WrongAnswer(Box::new(wrong.clone())))?;
+    let problem = SearchProblem::new(operations)
+        .map_err(|wrong| LinearizabilityFailure::MismatchedResponse(Box::new(wrong.clone())))?;
     match Search::new(&problem).run(CONFIGURATIONS_MAX) {
         SearchOutcome::Found => Ok(()),
         SearchOutcome::GaveUp => {
@@ -118,7 +119,8 @@ pub fn check_key(key: &Arc<str>, operations: &[Operation]) -> Result<(), Lineari
     }
 }
 
-/// The most operations between two quiescent moments: nothing is open, and nothing unknown may still take effect.
+/// Returns the largest number of operations between two quiescent points. At a quiescent point, no operation is pending
+/// and no write with an unknown outcome can still take effect.
 fn longest_stretch(operations: &[Operation]) -> usize {
     let mut in_order: Vec<&Operation> = operations.iter().collect();
     in_order.sort_by_key(|operation| operation.begun.begin);

@@ -15,7 +15,7 @@ use crate::{
 /// Seeds have the same kind of scenario within a block of this size.
 pub const SEEDS_PER_BLOCK: u64 = 1_000_000;
 
-/// Returns whether a seed has a takeover. One block in eight does, starting with the seed 1,000,000.
+/// Returns whether a seed has a takeover. Every eighth block of seeds does, starting at 1,000,000.
 pub const fn is_takeover_seed(seed: u64) -> bool {
     seed / SEEDS_PER_BLOCK % 8 == 1
 }
@@ -46,7 +46,7 @@ impl Scenario {
         self.has_takeover && self.seed.is_multiple_of(2)
     }
 
-    /// Returns the operator's recovery key, which opens the backups of every datacenter.
+    /// Returns the operator's recovery key, which decrypts the backups of every datacenter.
     pub fn recovery_key(&self) -> SealingIdentity {
         let sealer =
             SeededSealer::new(Seed(self.seed), &ProcessIncarnation::new("operator", 0), KeyRegistry::default());

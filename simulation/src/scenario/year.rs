@@ -10,29 +10,29 @@ use carrack_base::config::RaftSettings;
 use super::{FederationScenario, MeshScenario, ROOT_TTL, Scenario};
 use crate::{faults::plan_of_year, random::Seed};
 
-/// The life of a leaf: the shortest that there is. It is renewed at half of it.
+/// The minimum leaf TTL that carrack allows. Leaves are renewed after half of their TTL.
 const LEAF_TTL: Duration = Duration::from_secs(3600);
-/// The generations of leaves: those of leaves of 44 hours, which are renewed after 22, fill a year.
+/// The number of leaf renewal cycles. With a TTL of 44 hours and renewal after 22, this many cycles take a year.
 const GENERATIONS: u32 = 400;
-/// How long a year is here.
+/// The simulated duration of the compressed year.
 pub const YEAR: Duration = Duration::from_secs(LEAF_TTL.as_secs() / 2 * GENERATIONS as u64);
-/// How long issuers live here: each is renewed some thirty times.
+/// The issuer TTL. Each issuer is renewed about thirty times during the run.
 const INTERMEDIATE_TTL: Duration = Duration::from_secs(12 * 3600);
-/// How much time passes in a step.
+/// The simulated time that passes in one simulation step.
 const TICK: Duration = Duration::from_millis(100);
-/// The servers of each datacenter.
+/// The number of servers in each datacenter.
 const SERVERS: usize = 5;
 
 impl Scenario {
-    /// The year that `seed` decides, or so many hundredths of it.
-    pub fn year(seed: u64, hundredths: u32) -> Self {
+    /// Generates the one-year scenario for `seed`, shortened to `percent` percent of its duration.
+    pub fn year(seed: u64, percent: u32) -> Self {
         let heartbeat_interval = Duration::from_secs(2);
         let mut scenario = Self {
             seed,
             servers: SERVERS,
             clients: 3,
             tick: TICK,
-            chaos: YEAR * hundredths.clamp(1, 100) / 100,
+            chaos: YEAR * percent.clamp(1, 100) / 100,
             latency_min: Duration::from_millis(1),
             latency_max: Duration::from_millis(20),
             server_latency: None,
@@ -75,7 +75,7 @@ mod tests {
     use crate::faults::{Fault, OperatorAction};
 
     #[test]
-    fn it_has_its_rotations_and_its_generations_and_something_goes_wrong() {
+    fn the_year_has_the_expected_duration_rotations_and_faults() {
         for seed in 0..20 {
             let year = Scenario::year(seed, 100);
             year.ca.validate().unwrap();
@@ -85,7 +85,7 @@ mod tests {
                 matches!(fault, Fault::Operator(Rotate(_) | RotateWithoutBridge(_) | RotateToOtherProvider(_)))
             };
             let rotations = year.plan.iter().filter(|planned| is_rotation(&planned.fault)).count();
-            assert!(rotations >= 12, "{rotations} rotations");
+            assert!(rotations >= 12, "expected at least 12 rotations, found {rotations}");
             assert!(year.plan.len() > 50 && year.plan.iter().all(|planned| planned.at < year.chaos));
             assert!(year.plan.iter().all(|planned| !matches!(planned.fault, Fault::Sleep(_))));
             let tenth = Scenario::year(seed, 10);

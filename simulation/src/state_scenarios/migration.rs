@@ -57,10 +57,12 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
         let is_needed = now <= START.plus(tick * LAST_IMPORT + leaf_ttl);
         let is_trusted = primary.state.roots(Ca::Mesh).find(&root).is_some();
         ensure(is_trusted || !is_needed, "consul_root_stays_trusted", || {
-            format!("the root was pruned at step {step}")
+            format!("Consul's root was pruned at step {step}, before its last leaf expired")
         })?;
         let revived = deleted.iter().find(|accessor| primary.state.acl().token(**accessor, now).is_some());
-        ensure(revived.is_none(), "import_revives_no_token", || format!("{revived:?} was imported again"))?;
+        ensure(revived.is_none(), "import_revives_no_token", || {
+            format!("an import restored the deleted token {revived:?}")
+        })?;
     }
     Ok(())
 }

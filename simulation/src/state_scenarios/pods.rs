@@ -60,14 +60,16 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
                 let result =
                     primary.record_leaf(random, now, issuer, (grant.clone(), Keeper::Pod("shop/web-1".into())));
                 ensure(result.is_ok() == stored.contains(&active), "pod_certificate_needs_bundle", || {
-                    format!("step {step}: {result:?}")
+                    format!("step {step}: issuance must succeed if and only if the bundle has the root; got {result:?}")
                 })?;
             }
         }
         let is_consistent = |root: &Arc<Root>| {
             primary.state.issuer_key_kind(&root.made.id).is_post_quantum() == root.made.key_kind.is_post_quantum()
         };
-        ensure(roots.bundle().iter().all(is_consistent), "issuer_key_matches_root", || format!("step {step}"))?;
+        ensure(roots.bundle().iter().all(is_consistent), "issuer_key_matches_root", || {
+            format!("step {step}: only one of a root and its issuer key is post-quantum")
+        })?;
         let pending = primary.state.rotation().filter(|rotation| rotation.activated_at.is_none());
         let Some(next) = pending.and_then(|rotation| rotation.root) else { continue };
         if !primary.state.has_issuer(node, &next) {
@@ -80,7 +82,7 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
         // A secondary sends this report to the primary.
         let reports_ready = primary.state.own_standing(|_| false).for_root(&next).is_some_and(|it| it.is_acknowledged);
         ensure([activates, reports_ready] == [stored.contains(&next); 2], "rotation_waits_for_pod_bundle", || {
-            format!("step {step}: {plan:?}")
+            format!("step {step}: the new root must be ready if and only if the pod bundle has it; plan: {plan:?}")
         })?;
     }
     Ok(())

@@ -9,37 +9,36 @@ use super::{
     lanes::{Lane, Shape, ShapeGeometry},
 };
 
-/// The height of a row, and the space between two.
+/// The height of a row, in pixels. `GAP` is the space between two rows.
 const ROW: usize = 18;
 const GAP: usize = 4;
 /// The space between two lanes.
 const LANE_GAP: usize = 10;
-/// Above the first lane: the seconds.
-const HEAD: usize = 22;
+/// The height of the time axis above the first lane.
+const AXIS_HEIGHT: usize = 22;
 /// The width of the drawing before it is zoomed.
 pub(super) const WIDTH: u64 = 1200;
-/// The distance of two numbers of seconds before it is zoomed, at least.
-const SECONDS_APART: u64 = 60;
+/// The target distance between two labels on the time axis before zooming, in pixels.
+const AXIS_LABEL_SPACING: u64 = 60;
 
 /// The timeline's SVG and the lane labels next to it.
 #[derive(Debug, Default)]
 pub(super) struct Drawing {
-    /// The SVG.
     pub(super) svg: String,
-    /// The names of the lanes, at their heights.
+    /// The lane labels as HTML, each positioned next to its lane.
     pub(super) names: String,
 }
 
 impl Drawing {
-    /// Draws the lanes of so many microseconds.
+    /// Draws the lanes of a run that lasts `ends_at` microseconds.
     pub(super) fn from_lanes(lanes: &[Lane], ends_at: u64) -> Self {
         let milliseconds = (ends_at / 1000).max(1);
         let (mut shapes, mut texts, mut names) = (String::new(), String::new(), String::new());
-        let mut top = HEAD;
+        let mut top = AXIS_HEIGHT;
         for lane in lanes {
             let height = lane.rows * (ROW + GAP) - GAP;
-            let (name, what) = (escape(&lane.name), escape(lane.what));
-            line(&mut names, format_args!("<div style=\"top:{top}px\" title=\"{what}\">{name}</div>"));
+            let (name, description) = (escape(&lane.name), escape(lane.description));
+            line(&mut names, format_args!("<div style=\"top:{top}px\" title=\"{description}\">{name}</div>"));
             let foot = height + 4;
             let y = top - 2;
             line(
@@ -102,7 +101,7 @@ fn rect(into: &mut String, (class, event): (&str, usize), (x, width): (u64, u64)
     );
 }
 
-/// A label that is shown where it fits between two times.
+/// Draws a label, which is shown only if it fits between the times `from` and `to`.
 fn text(into: &mut String, (class, label): (&str, &str), (from, to): (u64, u64), top: usize) {
     if !label.is_empty() {
         let y = top + ROW - 5;
@@ -111,9 +110,9 @@ fn text(into: &mut String, (class, label): (&str, &str), (from, to): (u64, u64),
     }
 }
 
-/// A line for every so many seconds.
+/// Returns the vertical grid lines and their time labels.
 fn grid(milliseconds: u64, height: usize) -> (String, String) {
-    let apart = milliseconds * SECONDS_APART / WIDTH / 1000;
+    let apart = milliseconds * AXIS_LABEL_SPACING / WIDTH / 1000;
     let step = [1, 2, 5, 10, 20, 30, 60, 120, 300].into_iter().find(|step| *step >= apart).unwrap_or(600);
     let (mut lines, mut texts) = (String::new(), String::new());
     for second in (0..=milliseconds / 1000).step_by(usize::try_from(step).unwrap_or(600)) {
@@ -125,5 +124,5 @@ fn grid(milliseconds: u64, height: usize) -> (String, String) {
 }
 
 fn line(into: &mut String, text: std::fmt::Arguments<'_>) {
-    writeln!(into, "{text}").expect("a string takes all text");
+    writeln!(into, "{text}").expect("writing to a String cannot fail");
 }

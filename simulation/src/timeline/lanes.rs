@@ -12,7 +12,7 @@ const SECOND: u64 = 1_000_000;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Lane {
     pub(super) name: String,
-    pub(super) what: &'static str,
+    pub(super) description: &'static str,
     pub(super) rows: usize,
     pub(super) shapes: Vec<Shape>,
 }
@@ -22,44 +22,40 @@ pub(super) struct Lane {
 pub(super) struct Shape {
     pub(super) row: usize,
     pub(super) form: ShapeGeometry,
-    /// What it is, for its colour.
+    /// The CSS class, which determines the color.
     pub(super) class: &'static str,
-    /// What stands in it.
+    /// The text inside the shape.
     pub(super) label: String,
-    /// The number of its event.
+    /// The index of the shape's event in the trace.
     pub(super) event: usize,
 }
 
 /// The kind and time range of a timeline shape.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ShapeGeometry {
-    /// From one time to another.
+    /// A full-height box that covers a time range.
     Span { from: u64, to: u64 },
-    /// A strip at the foot of the row.
+    /// A thin strip at the bottom of the row that covers a time range.
     Strip { from: u64, to: u64 },
-    /// At one time.
+    /// A vertical line at one instant.
     Tick { at: u64 },
-    /// A second, as high as so many of a hundred.
+    /// A histogram bar for one second, with its height as a percentage of the row.
     Bar { from: u64, percent: u64 },
 }
 
-/// Every lane, in the order of the page.
+/// Builds all lanes, from top to bottom.
 pub(super) fn lanes(events: &[&Event], ends_at: u64) -> Vec<Lane> {
     let faults = faults(events, ends_at);
-    let mut lanes = vec![flags(events), fault_lane(&faults), link_lane(&faults)];
+    let mut lanes = vec![coverage_lane(events), fault_lane(&faults), link_lane(&faults)];
     lanes.extend(servers(events).into_iter().map(|host| server_lane(&host, events, &faults, ends_at)));
-    lanes.push(bars(
-        "committed",
-        "entries that were applied first in their datacenter, each second",
-        &committed(events),
-    ));
+    lanes.push(bars("committed", "log entries committed per second", &committed(events)));
     let issued = events.iter().enumerate().filter(|(_, event)| event.kind == Kind::Issued);
-    lanes.push(bars("leaves", "leaves that clients received, each second", &issued.map(pair).collect::<Vec<_>>()));
-    lanes.push(ticks("handshakes", "between workloads", events, |event| {
+    lanes.push(bars("leaves", "leaf certificates received per second", &issued.map(pair).collect::<Vec<_>>()));
+    lanes.push(ticks("handshakes", "TLS handshakes between workloads", events, |event| {
         let class = if event.detail == EventDetail::Failed { "bad" } else { "good" };
         (event.kind == Kind::Handshake).then_some(class)
     }));
-    lanes.push(ticks("clients", "what was refused or is unknown", events, |event| {
+    lanes.push(ticks("clients", "rejected requests and unknown outcomes", events, |event| {
         (event.kind == Kind::Client && event.detail == EventDetail::Failed).then_some("warn")
     }));
     lanes
@@ -100,8 +96,8 @@ fn faults<'a>(events: &[&'a Event], ends_at: u64) -> Vec<FaultSpan<'a>> {
     faults
 }
 
-fn flags(events: &[&Event]) -> Lane {
-    let mut lane = ticks("situations", "marks, and what does not hold", events, |event| match event.kind {
+fn coverage_lane(events: &[&Event]) -> Lane {
+    let mut lane = ticks("coverage", "coverage points and violations", events, |event| match event.kind {
         Kind::Mark => Some("mark"),
         Kind::Violation => Some("violation"),
         _ => None,
@@ -116,7 +112,7 @@ fn flags(events: &[&Event]) -> Lane {
 
 fn fault_lane(faults: &[FaultSpan<'_>]) -> Lane {
     let spans = faults.iter().map(|fault| (fault, format!("{} {}", fault.number, fault.class))).collect();
-    stacked("faults", "with their numbers in the plan", spans, |fault| match fault.links {
+    stacked("faults", "injected faults, with their numbers in the plan", spans, |fault| match fault.links {
         [] => "fault",
         _ => "link",
     })
@@ -125,10 +121,10 @@ fn fault_lane(faults: &[FaultSpan<'_>]) -> Lane {
 fn link_lane(faults: &[FaultSpan<'_>]) -> Lane {
     let spans = faults.iter().filter(|fault| !fault.links.is_empty());
     let spans = spans.map(|fault| (fault, directions(fault.links))).collect();
-    stacked("links", "who does not reach whom", spans, |_| "link")
+    stacked("links", "network links that are cut", spans, |_| "link")
 }
 
-/// Directions in short: `a–b` if none reaches the other, `a→b` if only messages from `a` to `b` are lost.
+/// Formats cut links: `a–b` if both directions are cut, and `a→b` if only messages from `a` to `b` are lost.
 fn directions(links: &[(String, String)]) -> String {
     let short = |host: &String| host.rsplit('-').next().unwrap_or(host).to_owned();
     let texts = links.iter().filter_map(|(from, to)| {
@@ -142,21 +138,21 @@ fn directions(links: &[(String, String)]) -> String {
     texts.collect::<Vec<_>>().join(" ")
 }
 
-/// Spans in as many rows as it takes for none to cover another.
+/// Builds a lane with enough rows that no two spans overlap.
 fn stacked(
     name: &str,
-    what: &'static str,
+    description: &'static str,
     spans: Vec<(&FaultSpan<'_>, String)>,
     class: impl Fn(&FaultSpan<'_>) -> &'static str,
 ) -> Lane {
     let mut ends: Vec<u64> = Vec::new();
-    let mut lane = Lane { name: name.into(), what, ..Lane::default() };
+    let mut lane = Lane { name: name.into(), description, ..Lane::default() };
     for (fault, label) in spans {
         let row = ends.iter().position(|end| *end < fault.from).unwrap_or(ends.len());
         if row == ends.len() {
             ends.push(0);
         }
-        // Room for the label of a fault without a duration, at the page's first scale.
+        // Leave room for the label of an instantaneous fault at the initial zoom level.
         ends[row] = fault.to.max(fault.from + 2 * SECOND);
         let form = if fault.to == fault.from {
             ShapeGeometry::Tick { at: fault.from }
@@ -177,7 +173,12 @@ fn servers(events: &[&Event]) -> Vec<String> {
 }
 
 fn server_lane(host: &str, events: &[&Event], faults: &[FaultSpan<'_>], ends_at: u64) -> Lane {
-    let mut lane = Lane { name: host.into(), what: "role and term; below, faults of it", rows: 1, shapes: Vec::new() };
+    let mut lane = Lane {
+        name: host.into(),
+        description: "Raft role and term, with the host's faults below",
+        rows: 1,
+        shapes: Vec::new(),
+    };
     let mut since: Option<(usize, u64, &'static str, String)> = None;
     let own = events.iter().enumerate().filter(|(_, event)| &*event.subject == host);
     for (number, event) in own {
@@ -227,7 +228,7 @@ const fn role_class(role: Role) -> &'static str {
     }
 }
 
-/// The events at which an index was applied for the first time.
+/// Returns the events at which each log index was first applied in its datacenter.
 fn committed<'a>(events: &[&'a Event]) -> Vec<(usize, &'a Event)> {
     let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
     let mut first = Vec::new();
@@ -247,8 +248,8 @@ fn pair<'a>((number, event): (usize, &&'a Event)) -> (usize, &'a Event) {
     (number, *event)
 }
 
-/// A bar for each second with its number of events; it stands for the first of them.
-fn bars(name: &str, what: &'static str, events: &[(usize, &Event)]) -> Lane {
+/// Builds a histogram of events per second. Each bar links to the first event of its second.
+fn bars(name: &str, description: &'static str, events: &[(usize, &Event)]) -> Lane {
     let mut seconds: BTreeMap<u64, (usize, u64)> = BTreeMap::new();
     for (number, event) in events {
         seconds.entry(event.at / SECOND).or_insert((*number, 0)).1 += 1;
@@ -258,14 +259,19 @@ fn bars(name: &str, what: &'static str, events: &[(usize, &Event)]) -> Lane {
         let form = ShapeGeometry::Bar { from: second * SECOND, percent: (count * 100).div_ceil(most) };
         Shape { row: 0, form, class: "bar", label: format!("{count}"), event }
     });
-    Lane { name: name.into(), what, rows: 1, shapes: shapes.collect() }
+    Lane { name: name.into(), description, rows: 1, shapes: shapes.collect() }
 }
 
-fn ticks(name: &str, what: &'static str, events: &[&Event], class: impl Fn(&Event) -> Option<&'static str>) -> Lane {
+fn ticks(
+    name: &str,
+    description: &'static str,
+    events: &[&Event],
+    class: impl Fn(&Event) -> Option<&'static str>,
+) -> Lane {
     let shapes = events.iter().enumerate().filter_map(|(number, event)| {
         let class = class(event)?;
         let form = ShapeGeometry::Tick { at: event.at };
         Some(Shape { row: 0, form, class, label: String::new(), event: number })
     });
-    Lane { name: name.into(), what, rows: 1, shapes: shapes.collect() }
+    Lane { name: name.into(), description, rows: 1, shapes: shapes.collect() }
 }

@@ -31,9 +31,9 @@ pub(super) fn page(scenario: &Scenario, report: &Report, events: &[&Event], draw
 <details><summary>Scenario</summary>{scenario}</details>
 </header>
 <nav>
-<button id="closer" type="button">closer</button><button id="wider" type="button">wider</button><button id="whole" type="button">whole</button>
+<button id="closer" type="button">zoom in</button><button id="wider" type="button">zoom out</button><button id="whole" type="button">fit</button>
 <span class="legend"><i class="leader"></i>leader <i class="follower"></i>follower <i class="candidate"></i>candidate <i class="learner"></i>learner <i class="serving"></i>serving <i class="starting"></i>starting <i class="fault"></i>fault <i class="link"></i>cut link</span>
-<span class="hint">Ctrl and wheel zoom, a click finds the event below.</span>
+<span class="hint">Ctrl+scroll to zoom. Click a shape to jump to its event.</span>
 </nav>
 <main>
 <div id="names">
@@ -59,7 +59,7 @@ pub(super) fn page(scenario: &Scenario, report: &Report, events: &[&Event], draw
 
 fn verdict(report: &Report) -> String {
     if report.violations.is_empty() {
-        return "<p class=\"verdict held\">Everything held.</p>".into();
+        return "<p class=\"verdict held\">No invariant was violated.</p>".into();
     }
     let items = report
         .violations
@@ -76,10 +76,10 @@ fn summary(report: &Report) -> String {
         ("events", report.events),
         ("applied entries checked", counts.applied),
         ("faults", sum(&counts.faults)),
-        ("operations done", sum(&counts.operations)),
-        ("refused or unknown", sum(&counts.failures)),
+        ("successful operations", sum(&counts.operations)),
+        ("rejected or unknown", sum(&counts.failures)),
         ("handshakes", counts.handshakes),
-        ("situations", report.marks.len() as u64),
+        ("coverage points", report.marks.len() as u64),
     ];
     let tiles = tiles.map(|(name, number)| format!("<div><b>{number}</b>{name}</div>"));
     format!("<div class=\"tiles\">{}</div>\n<p class=\"digest\">trace {}</p>", tiles.concat(), escape(&report.digest))
@@ -96,7 +96,7 @@ fn table(scenario: &Scenario) -> String {
         format!("<tr><th>{}</th><td>{at:.1} s</td><td>{lasts:.1} s</td><td>{fault}</td></tr>", planned.number)
     });
     format!(
-        "<table>{}</table><table><tr><th>fault</th><th>after</th><th>lasts</th><th>what</th></tr>{}</table>",
+        "<table>{}</table><table><tr><th>fault</th><th>start</th><th>duration</th><th>kind</th></tr>{}</table>",
         rows.collect::<String>(),
         faults.collect::<String>()
     )
@@ -106,7 +106,7 @@ fn list(events: &[&Event]) -> String {
     let mut list = String::new();
     for (number, event) in events.iter().enumerate() {
         let (kind, text) = (event.kind.name(), escape(&event.to_string()));
-        writeln!(list, "<li id=\"e{number}\" class=\"{kind}\">{text}</li>").expect("a string takes all text");
+        writeln!(list, "<li id=\"e{number}\" class=\"{kind}\">{text}</li>").expect("writing to a String cannot fail");
     }
     list
 }

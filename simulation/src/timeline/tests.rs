@@ -11,7 +11,7 @@ fn event(at: u64, subject: &str, kind: Kind, detail: EventDetail, text: &str) ->
     Event { at, subject: subject.into(), kind, text: text.into(), detail }
 }
 
-fn small() -> Trace {
+fn sample_trace() -> Trace {
     let links = vec![("dc1-a".to_owned(), "dc1-b".to_owned()), ("dc1-b".to_owned(), "dc1-a".to_owned())];
     let partition = EventDetail::Began { number: 3, class: "partition", hosts: Vec::new(), links, lasts: true };
     let hosts = vec!["dc1-a".to_owned()];
@@ -50,7 +50,7 @@ fn small() -> Trace {
 
 #[test]
 fn every_event_is_in_the_page_with_its_text_escaped() {
-    let trace = small();
+    let trace = sample_trace();
     let page = render(&Scenario::derive(1), &Report::none(1), &trace);
     for (number, event) in trace.kept().enumerate() {
         let line = escape(&event.to_string());
@@ -61,8 +61,8 @@ fn every_event_is_in_the_page_with_its_text_escaped() {
 }
 
 #[test]
-fn the_lanes_show_roles_faults_from_begin_to_end_links_and_flags() {
-    let trace = small();
+fn lanes_show_roles_faults_links_and_coverage_points() {
+    let trace = sample_trace();
     let events: Vec<_> = trace.kept().collect();
     let lanes = lanes::lanes(&events, 10 * SECOND);
     let lane = |name: &str| lanes.iter().find(|lane| lane.name == name).unwrap();
@@ -89,7 +89,7 @@ fn the_lanes_show_roles_faults_from_begin_to_end_links_and_flags() {
     );
     assert_eq!(lane("faults").rows, 2);
     assert_eq!(drawn("links"), ["Span { from: 3000000, to: 6000000 } link a–b"]);
-    assert_eq!(drawn("situations"), ["Tick { at: 8000000 } mark ", "Tick { at: 9000000 } violation join_is_once"]);
+    assert_eq!(drawn("coverage"), ["Tick { at: 8000000 } mark ", "Tick { at: 9000000 } violation join_is_once"]);
     assert_eq!(drawn("committed"), ["Bar { from: 4000000, percent: 100 } bar 1"]);
     assert_eq!(drawn("handshakes"), ["Tick { at: 5000000 } bad "]);
 }

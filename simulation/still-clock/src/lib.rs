@@ -6,25 +6,26 @@
 use std::cell::Cell;
 
 thread_local! {
-    // Constant and without a destructor: the allocator reads the clock, also while a thread ends.
+    // This needs a `const` initializer and no destructor, because the allocator reads the clock even while a thread
+    // exits.
     static IS_STOPPED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Whether [`stop`] works on this system.
 pub const CAN_STOP: bool = cfg!(target_os = "linux");
 
-/// From now on, `Instant::now()` always gives the same instant in this thread. It lies before those that the thread has
-/// read so far, and a wait of the thread with a time limit may end at once.
+/// Freezes the monotonic clock for the calling thread, so that `Instant::now()` always returns the same instant. That
+/// instant is earlier than any that the thread has read before, and timed waits on the thread may return immediately.
 pub fn stop() {
     IS_STOPPED.set(true);
 }
 
-/// The instant of a stopped clock, in seconds since the machine began.
+/// The value of the frozen clock, in seconds since boot.
 #[cfg(target_os = "linux")]
 const STOPPED_AT: libc::time_t = 1;
 
 #[cfg(target_os = "linux")]
-#[expect(unsafe_code, reason = "only a symbol of this name is found by the standard library")]
+#[expect(unsafe_code, reason = "overriding the C library's function requires an unmangled symbol")]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
     if clock == libc::CLOCK_MONOTONIC && IS_STOPPED.get() {
@@ -37,26 +38,26 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::time
 }
 
 #[cfg(all(test, target_os = "linux"))]
-#[expect(clippy::disallowed_methods, reason = "the machine's clock is what is tested")]
+#[expect(clippy::disallowed_methods, reason = "these tests check the real system clock")]
 mod tests {
     use std::{
         thread,
         time::{Duration, Instant},
     };
 
-    fn time_of_a_pause() -> Duration {
-        let began = Instant::now();
+    fn measure_sleep() -> Duration {
+        let started = Instant::now();
         thread::sleep(Duration::from_millis(2));
-        began.elapsed()
+        started.elapsed()
     }
 
     #[test]
     fn the_clock_stops_for_one_thread_and_runs_for_the_others() {
         let stopped = thread::spawn(|| {
             super::stop();
-            time_of_a_pause()
+            measure_sleep()
         });
         assert_eq!(stopped.join().unwrap(), Duration::ZERO);
-        assert_ne!(time_of_a_pause(), Duration::ZERO);
+        assert_ne!(measure_sleep(), Duration::ZERO);
     }
 }

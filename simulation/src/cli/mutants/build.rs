@@ -24,7 +24,7 @@ pub(in crate::cli) struct MutatedBuild {
 }
 
 impl MutatedBuild {
-    /// Builds it, with no mutant active.
+    /// Builds the mutated simulator. No mutant is active in the returned build.
     pub(super) fn new(root: &Path, mutants: &[Mutant]) -> anyhow::Result<Self> {
         let (source, target) = (root.join(SCRATCH).join("source"), root.join(SCRATCH).join("target"));
         copy(root, &source, "", &catalog::mutated_files(root, mutants)?)?;

@@ -11,20 +11,20 @@ fn simulated_kinds() -> impl Iterator<Item = KeyKind> {
     KeyKind::CLASSICAL.into_iter().chain([KeyKind::MlDsa65])
 }
 
-fn maker(seed: u64, host: &str, start: u64) -> (SeededKeyFactory, KeyRegistry) {
+fn factory(seed: u64, host: &str, incarnation: u64) -> (SeededKeyFactory, KeyRegistry) {
     let registry = KeyRegistry::default();
-    (SeededKeyFactory::new(Seed(seed), &ProcessIncarnation::new(host, start), registry.clone()), registry)
+    (SeededKeyFactory::new(Seed(seed), &ProcessIncarnation::new(host, incarnation), registry.clone()), registry)
 }
 
-fn keys_and_signatures(seed: u64, host: &str, start: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let (maker, _) = maker(seed, host, start);
-    let made = simulated_kinds().map(|kind| {
-        let key = maker.generate(kind).unwrap();
-        let signer = maker.signer(&key).unwrap();
+fn keys_and_signatures(seed: u64, host: &str, incarnation: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let (factory, _) = factory(seed, host, incarnation);
+    let generated = simulated_kinds().map(|kind| {
+        let key = factory.generate(kind).unwrap();
+        let signer = factory.signer(&key).unwrap();
         assert_eq!(signer.sign(b"message").unwrap(), signer.sign(b"message").unwrap(), "{kind}");
         (key.expose_pkcs8().to_vec(), signer.sign(b"message").unwrap())
     });
-    made.collect()
+    generated.collect()
 }
 
 fn owners(found: &[SecretOccurrence]) -> Vec<String> {
@@ -32,12 +32,12 @@ fn owners(found: &[SecretOccurrence]) -> Vec<String> {
 }
 
 #[test]
-fn the_same_seed_makes_the_same_keys_and_signatures() {
+fn the_same_seed_generates_the_same_keys_and_signatures() {
     assert_eq!(keys_and_signatures(1, "a", 1), keys_and_signatures(1, "a", 1));
 }
 
 #[test]
-fn other_seeds_hosts_and_starts_make_other_keys() {
+fn keys_differ_by_seed_host_and_incarnation() {
     let first = keys_and_signatures(1, "a", 1);
     for other in [keys_and_signatures(2, "a", 1), keys_and_signatures(1, "b", 1), keys_and_signatures(1, "a", 2)] {
         for position in 0..3 {
@@ -48,10 +48,10 @@ fn other_seeds_hosts_and_starts_make_other_keys() {
 
 #[test]
 fn aws_lc_verifies_the_signatures_of_every_kind() {
-    let (maker, _) = maker(1, "a", 1);
+    let (factory, _) = factory(1, "a", 1);
     for kind in simulated_kinds() {
-        let key = maker.generate(kind).unwrap();
-        let signer = maker.signer(&key).unwrap();
+        let key = factory.generate(kind).unwrap();
+        let signer = factory.signer(&key).unwrap();
         assert_eq!((key.kind(), signer.public_key().kind), (kind, kind));
         let spki = signer.public_key().spki.as_bytes();
         let signature = signer.sign(b"message").unwrap();
@@ -75,33 +75,33 @@ fn aws_lc_verify(kind: KeyKind, spki: &[u8], message: &[u8], signature: &[u8]) -
 }
 
 #[test]
-fn the_real_key_maker_reads_the_keys_and_an_imported_key_signs() {
-    let (maker, _) = maker(1, "a", 1);
+fn keys_are_compatible_with_the_production_key_factory() {
+    let (factory, _) = factory(1, "a", 1);
     for kind in simulated_kinds() {
-        let real = AwsLcKeyFactory.import(&maker.generate(kind).unwrap().to_pem()).unwrap();
+        let real = AwsLcKeyFactory.import(&factory.generate(kind).unwrap().to_pem()).unwrap();
         assert_eq!(real.kind(), kind);
-        let imported = maker.import(&AwsLcKeyFactory.generate(kind).unwrap().to_pem()).unwrap();
-        let signer = maker.signer(&imported).unwrap();
+        let imported = factory.import(&AwsLcKeyFactory.generate(kind).unwrap().to_pem()).unwrap();
+        let signer = factory.signer(&imported).unwrap();
         assert_eq!(signer.public_key(), AwsLcKeyFactory.signer(&imported).unwrap().public_key());
         assert_eq!(signer.sign(b"message").unwrap(), signer.sign(b"message").unwrap());
     }
-    assert_eq!(maker.import("no key").unwrap_err(), KeyError::NoPem);
+    assert_eq!(factory.import("no key").unwrap_err(), KeyError::NoPem);
 }
 
 #[test]
 fn a_damaged_key_has_no_signer() {
-    let (maker, _) = maker(1, "a", 1);
+    let (factory, _) = factory(1, "a", 1);
     for kind in simulated_kinds() {
         let damaged = SecretKey::from_checked_pkcs8(kind, Zeroizing::new(vec![0x30, 0]));
-        assert_eq!(maker.signer(&damaged).err(), Some(KeyError::Damaged { kind }));
+        assert_eq!(factory.signer(&damaged).err(), Some(KeyError::Damaged { kind }));
     }
 }
 
 #[test]
-fn a_made_key_is_found_in_der_in_pem_and_in_json_and_nothing_is_found_in_public_bytes() {
-    let (maker, registry) = maker(1, "dc1/a", 1);
+fn the_search_finds_private_keys_in_each_encoding_but_not_public_data() {
+    let (factory, registry) = factory(1, "dc1/a", 1);
     for kind in simulated_kinds() {
-        let key = maker.generate(kind).unwrap();
+        let key = factory.generate(kind).unwrap();
         let pem = key.to_pem();
         let json = serde_json::json!({ "key": pem.as_str() }).to_string();
         let debug = format!("{:?}", key.expose_pkcs8());
@@ -110,25 +110,25 @@ fn a_made_key_is_found_in_der_in_pem_and_in_json_and_nothing_is_found_in_public_
             let found = registry.search(text);
             assert!(!found.is_empty() && owners(&found).iter().all(|found| found == owner), "{kind}: {found:?}");
         }
-        let signer = maker.signer(&key).unwrap();
+        let signer = factory.signer(&key).unwrap();
         assert_eq!(registry.search(signer.public_key().spki.as_bytes()), [], "{kind}");
         assert_eq!(registry.search(&signer.sign(b"message").unwrap()), [], "{kind}");
     }
-    assert_eq!(registry.count(), 4 + 3 * 3, "one secret of each drawn key, three of each RSA key");
-    assert_eq!(format!("{:?}", registry.needles()[0]), "Needle(scalar of ec-p256 of dc1/a, ...)");
+    assert_eq!(registry.count(), 4 + 3 * 3, "expected one secret per generated key and three per RSA key");
+    assert_eq!(format!("{:?}", registry.secrets()[0]), "RegisteredSecret(scalar of ec-p256 of dc1/a, ...)");
 }
 
 #[test]
-fn a_file_may_have_the_keys_of_its_host_and_of_the_pool() {
+fn a_host_may_store_its_own_keys_and_pool_keys() {
     let registry = KeyRegistry::default();
-    let maker = |host: &str| SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new(host, 1), registry.clone());
-    let own = maker("a").generate(KeyKind::EcP256).unwrap();
-    let shared = maker("a").generate(KeyKind::Rsa2048).unwrap();
+    let factory = |host: &str| SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new(host, 1), registry.clone());
+    let own = factory("a").generate(KeyKind::EcP256).unwrap();
+    let shared = factory("a").generate(KeyKind::Rsa2048).unwrap();
     for key in [&own, &shared] {
-        assert_eq!(registry.search_strangers(key.to_pem().as_bytes(), "a"), []);
+        assert_eq!(registry.search_foreign(key.to_pem().as_bytes(), "a"), []);
     }
-    assert_eq!(registry.search_strangers(shared.expose_pkcs8(), "b"), []);
-    let found = registry.search_strangers(own.expose_pkcs8(), "b");
+    assert_eq!(registry.search_foreign(shared.expose_pkcs8(), "b"), []);
+    let found = registry.search_foreign(own.expose_pkcs8(), "b");
     assert_eq!(owners(&found), ["a"]);
     assert_eq!((found[0].form, &*found[0].what), (SecretEncoding::Raw, "scalar of ec-p256"));
     assert!(found[0].to_string().starts_with("the scalar of ec-p256 of a, as Raw at byte "));

@@ -10,35 +10,34 @@ use crate::oracle::history::{
 /// An attempt to write a value to a register.
 #[derive(Clone, Debug)]
 pub(super) struct Write {
-    /// What was asked.
+    /// The client's request.
     pub(super) begun: Invocation,
-    /// The answer that it has no effect.
-    pub(super) without_effect: Option<String>,
-    /// The first operation that found the value.
+    /// The response that rejected the write, if any.
+    pub(super) rejected_by: Option<String>,
+    /// The first operation that observed the value.
     pub(super) found_by: Option<String>,
-    /// From when on it has certainly happened: it was acknowledged, or found by an operation that looks at the newest.
+    /// The earliest time by which the write is known to have taken effect, because it was acknowledged or a
+    /// linearizable operation observed it.
     happened_at: Option<Moment>,
 }
 
 /// The evidence that a write took effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum WriteEvidence {
-    /// Its client was told.
+    /// The server acknowledged the write.
     Acknowledged,
-    /// A client has found its value.
+    /// This client observed the written value.
     FoundBy(Arc<str>),
 }
 
 /// A write or delete that definitely took effect.
 #[derive(Clone, Debug)]
 pub(super) struct ConfirmedWrite {
-    /// When it began: what had certainly happened before is older.
+    /// The start time of the write. Any write that was confirmed before this time is older.
     begin: Moment,
-    /// Whether it is a delete.
     pub(super) is_delete: bool,
-    /// How that is known.
-    pub(super) known: WriteEvidence,
-    /// The operation that shows it.
+    pub(super) evidence: WriteEvidence,
+    /// The operation that confirmed the write.
     pub(super) shown_by: String,
 }
 
@@ -48,61 +47,62 @@ pub(super) struct Register {
     writes: BTreeMap<Value, Write>,
     /// The deletes that may still take effect.
     deletes_open: BTreeMap<OperationId, Moment>,
-    /// The latest end of a delete that was done.
+    /// The latest end time of a successful delete.
     deleted_at: Option<Moment>,
-    /// What had certainly happened from a moment on, of it only what began later than all that happened earlier.
-    certain: BTreeMap<Moment, ConfirmedWrite>,
+    /// The confirmed writes by confirmation time. A write is kept only if it started later than all that were confirmed
+    /// before it.
+    confirmed: BTreeMap<Moment, ConfirmedWrite>,
     winners: BTreeMap<CasPrecondition, String>,
     values: BTreeMap<Revision, Value>,
     revisions: BTreeMap<Value, Revision>,
 }
 
 impl Register {
-    /// Notes that a write begins. Answers the earlier write of the same value.
+    /// Records the start of a write. Returns the earlier write of the same value, if there is one.
     pub(super) fn begin_write(&mut self, value: Value, begun: &Invocation) -> Option<&Invocation> {
         let is_first = !self.writes.contains_key(&value);
         let write = self.writes.entry(value).or_insert_with(|| Write {
             begun: begun.clone(),
-            without_effect: None,
+            rejected_by: None,
             found_by: None,
             happened_at: None,
         });
         (!is_first).then_some(&write.begun)
     }
 
-    /// Notes that a delete begins.
+    /// Records the start of a delete.
     pub(super) fn begin_delete(&mut self, begun: &Invocation) {
         self.deletes_open.insert(begun.id, begun.begin);
     }
 
-    /// Notes how a delete ended, if that is known.
+    /// Records the end of a delete whose outcome is known.
     pub(super) fn end_delete(&mut self, id: OperationId, outcome: Outcome, operation: &Operation) {
         self.deletes_open.remove(&id);
         if matches!(outcome, Outcome::Ok(RegisterResponse::Done { .. })) {
             self.deleted_at = self.deleted_at.max(Some(operation.end));
-            self.ascertain(operation, operation.begun.begin, true, WriteEvidence::Acknowledged);
+            self.add_confirmed(operation, operation.begun.begin, true, WriteEvidence::Acknowledged);
         }
     }
 
-    /// The write of a value.
-    pub(super) fn written(&mut self, value: Value) -> Option<&mut Write> {
+    /// Returns the write of `value`, if a client has started one.
+    pub(super) fn write_of(&mut self, value: Value) -> Option<&mut Write> {
         self.writes.get_mut(&value)
     }
 
-    /// Notes that the write of a value was acknowledged.
+    /// Records that the write of `value` was acknowledged.
     pub(super) fn acknowledge(&mut self, value: Value, operation: &Operation) {
-        self.happen(value, operation, WriteEvidence::Acknowledged);
+        self.confirm_write(value, operation, WriteEvidence::Acknowledged);
     }
 
-    /// Notes that an operation that looks at the newest value has found this one.
+    /// Records that a linearizable operation observed `value`.
     pub(super) fn observe(&mut self, value: Value, operation: &Operation) {
-        self.happen(value, operation, WriteEvidence::FoundBy(operation.begun.client.clone()));
+        self.confirm_write(value, operation, WriteEvidence::FoundBy(operation.begun.client.clone()));
     }
 
-    /// What had certainly happened before `moment`, and certainly after `found` had: a value's write, or for `None` the
-    /// beginning and every delete.
-    pub(super) fn newer(&self, found: Option<Value>, moment: Moment) -> Option<&ConfirmedWrite> {
-        let (_, newest) = self.certain.range(..moment).next_back()?;
+    /// Returns a write that was confirmed before `moment` and is definitely newer than `found`. `None` stands for the
+    /// empty register, either initially or after any delete.
+    pub(super) fn newer_write(&self, found: Option<Value>, moment: Moment) -> Option<&ConfirmedWrite> {
+        let (_, newest) = self.confirmed.range(..moment).next_back()?;
         let older_until = match found {
             Some(value) => Some(self.writes.get(&value)?.happened_at?),
             None if !self.deletes_open.is_empty() => return None,
@@ -111,8 +111,8 @@ impl Register {
         older_until.is_none_or(|until| until < newest.begin).then_some(newest)
     }
 
-    /// Notes who has replaced a state by compare-and-set. Answers who had done so before.
-    pub(super) fn win(&mut self, expected: CasPrecondition, operation: &Operation) -> Option<String> {
+    /// Records a successful compare-and-set. Returns an earlier one that succeeded from the same state, if any.
+    pub(super) fn record_winner(&mut self, expected: CasPrecondition, operation: &Operation) -> Option<String> {
         let replaced = match expected {
             CasPrecondition::Revision(revision) => self.value_of(revision).map_or(expected, CasPrecondition::Value),
             CasPrecondition::Absent | CasPrecondition::Value(_) => expected,
@@ -120,13 +120,13 @@ impl Register {
         self.winners.insert(replaced, operation.to_string())
     }
 
-    /// The value of a revision.
+    /// Returns the value that was observed at `revision`.
     pub(super) fn value_of(&self, revision: Revision) -> Option<Value> {
         self.values.get(&revision).copied()
     }
 
-    /// Notes that a value has a revision. Answers what was known instead.
-    pub(super) fn pair(&mut self, value: Value, revision: Revision) -> Option<(Value, Revision)> {
+    /// Records that `value` has `revision`. Returns a conflicting earlier pair, if any.
+    pub(super) fn record_pair(&mut self, value: Value, revision: Revision) -> Option<(Value, Revision)> {
         let known_value = *self.values.entry(revision).or_insert(value);
         let known_revision = *self.revisions.entry(value).or_insert(revision);
         if known_value != value {
@@ -135,23 +135,23 @@ impl Register {
         (known_revision != revision).then_some((value, known_revision))
     }
 
-    fn happen(&mut self, value: Value, operation: &Operation, known: WriteEvidence) {
+    fn confirm_write(&mut self, value: Value, operation: &Operation, evidence: WriteEvidence) {
         let Some(write) = self.writes.get_mut(&value) else { return };
         write.happened_at = Some(write.happened_at.map_or(operation.end, |at| at.min(operation.end)));
         let begin = write.begun.begin;
-        self.ascertain(operation, begin, false, known);
+        self.add_confirmed(operation, begin, false, evidence);
     }
 
-    /// Keeps `certain` a staircase: later moments have later begins.
-    fn ascertain(&mut self, operation: &Operation, begin: Moment, is_delete: bool, known: WriteEvidence) {
+    /// Adds a confirmed write, and keeps the start times in `confirmed` strictly increasing.
+    fn add_confirmed(&mut self, operation: &Operation, begin: Moment, is_delete: bool, evidence: WriteEvidence) {
         let at = operation.end;
-        if self.certain.range(..=at).next_back().is_some_and(|(_, before)| before.begin >= begin) {
+        if self.confirmed.range(..=at).next_back().is_some_and(|(_, before)| before.begin >= begin) {
             return;
         }
         let is_older = |(moment, later): (&Moment, &ConfirmedWrite)| (later.begin <= begin).then_some(*moment);
-        while let Some(moment) = self.certain.range(at..).next().and_then(is_older) {
-            self.certain.remove(&moment);
+        while let Some(moment) = self.confirmed.range(at..).next().and_then(is_older) {
+            self.confirmed.remove(&moment);
         }
-        self.certain.insert(at, ConfirmedWrite { begin, is_delete, known, shown_by: operation.to_string() });
+        self.confirmed.insert(at, ConfirmedWrite { begin, is_delete, evidence, shown_by: operation.to_string() });
     }
 }

@@ -29,12 +29,12 @@ fn replace(expected: u64, new: u64) -> Action {
 /// A client's name, its request and the request's outcome.
 type Step = (&'static str, Action, Outcome);
 
-/// Tells one operation after the other; the anomaly of the last one, and none before it.
-fn last_of(steps: &[Step]) -> Option<Anomaly> {
+/// Runs the steps sequentially and returns the anomaly of the last one. Asserts that the earlier steps have none.
+fn last_anomaly(steps: &[Step]) -> Option<Anomaly> {
     let (mut history, mut oracle) = (History::default(), ClientOracle::default());
     let mut last = None;
     for (position, (client, action, outcome)) in steps.iter().enumerate() {
-        assert_eq!(last, None, "before step {position}");
+        assert_eq!(last, None, "unexpected anomaly before step {position}");
         let begun = history.begin(&(*client).into(), &key(), *action, position as u64 * 10);
         last = oracle.begin(&begun).err();
         let operation = history.finish(begun.id, *outcome, position as u64 * 10 + 5).unwrap();
@@ -44,7 +44,7 @@ fn last_of(steps: &[Step]) -> Option<Anomaly> {
 }
 
 #[test]
-fn each_anomaly_is_shown_by_the_operation_that_proves_it() {
+fn each_anomaly_is_detected() {
     let read = Action::Read;
     let cases: &[(Anomaly, &[Step])] = &[
         (Anomaly::Phantom, &[("a", write(1), DONE), ("a", read, found(9))]),
@@ -70,12 +70,12 @@ fn each_anomaly_is_shown_by_the_operation_that_proves_it() {
         (Anomaly::ValueWrittenTwice, &[("a", write(1), DONE), ("b", write(1), DONE)]),
     ];
     for (anomaly, steps) in cases {
-        assert_eq!(last_of(steps), Some(*anomaly), "{steps:?}");
+        assert_eq!(last_anomaly(steps), Some(*anomaly), "{steps:?}");
     }
 }
 
 #[test]
-fn what_can_have_happened_is_no_anomaly() {
+fn valid_histories_have_no_anomaly() {
     let read = Action::Read;
     let unknown = Outcome::Unknown;
     let cases: &[&[Step]] = &[
@@ -87,12 +87,12 @@ fn what_can_have_happened_is_no_anomaly() {
         &[("a", write(1), DONE), ("b", replace(1, 2), Outcome::Ok(RegisterResponse::Conflict)), ("b", read, found(1))],
     ];
     for steps in cases {
-        assert_eq!(last_of(steps), None, "{steps:?}");
+        assert_eq!(last_anomaly(steps), None, "{steps:?}");
     }
 }
 
 #[test]
-fn a_write_that_was_found_and_then_refused_is_an_anomaly() {
+fn rejecting_an_observed_write_is_an_anomaly() {
     let (mut history, mut oracle) = (History::default(), ClientOracle::default());
     let writing = history.begin(&"a".into(), &key(), write(1), 0);
     oracle.begin(&writing).unwrap();
@@ -113,21 +113,21 @@ fn first_violation(events: &[Event]) -> Option<Violation> {
 }
 
 #[test]
-fn a_correct_register_shows_no_anomaly_and_a_read_of_a_replaced_value_is_one() {
+fn generated_histories_pass_until_a_stale_read_is_injected() {
     let mut changed_count = 0;
     for seed in 0..300_u64 {
-        let shape = HistoryParameters {
+        let parameters = HistoryParameters {
             clients: 1 + usize::try_from(seed % 12).unwrap(),
             operations: 300,
             unknown_percent: [0, 10, 30][usize::try_from(seed / 4 % 3).unwrap()],
             has_compare_and_set: seed.is_multiple_of(2),
             has_revisions: (seed / 2).is_multiple_of(2),
         };
-        let events = run(seed, shape);
-        assert_eq!(first_violation(&events), None, "{seed}");
+        let events = run(seed, parameters);
+        assert_eq!(first_violation(&events), None, "seed {seed}");
         let Some(changed) = with_a_stale_read(&events) else { continue };
         changed_count += 1;
-        assert!(first_violation(&changed).is_some(), "{seed}");
+        assert!(first_violation(&changed).is_some(), "seed {seed}");
     }
-    assert!(changed_count > 280, "{changed_count}");
+    assert!(changed_count > 280, "expected more than 280 histories with a stale read, got {changed_count}");
 }

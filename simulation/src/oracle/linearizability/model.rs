@@ -8,71 +8,73 @@ use crate::oracle::history::{
 
 /// The state of the register: empty, a value that no request or response refers to, or one of the referenced values.
 pub(super) type State = usize;
-/// Nothing.
+/// The register is empty.
 pub(super) const ABSENT: State = 0;
-/// A value that nobody names: which of them makes no difference to anybody.
-pub(super) const UNNAMED: State = 1;
+/// Any value that no read or precondition refers to. All such values are interchangeable.
+pub(super) const UNREFERENCED: State = 1;
 
 /// The register state that a step requires in order to produce its observed result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StepPrecondition {
-    /// Any state.
+    /// The step is valid in any state.
     Anything,
-    /// This state.
+    /// The step requires this state.
     Exactly(State),
-    /// Another state than this.
+    /// The step requires any state except this one.
     OtherThan(State),
-    /// A value whose revision nobody saw: the expected revision is nobody else's.
+    /// The step expects a revision that appears in no response, so it requires a value whose revision is not known.
     UnseenRevision,
 }
 
 /// One operation in the linearizability search.
 #[derive(Clone, Debug)]
 pub(super) struct Step {
-    /// Its position among the operations.
+    /// The operation's index in the history.
     pub(super) operation: usize,
-    /// When it began.
+    /// The operation's start time.
     pub(super) begin: Moment,
-    /// When it had happened, if its outcome is known.
+    /// The operation's end time. If the outcome is known, the step took effect before this time.
     pub(super) end: Moment,
-    /// What it needs.
-    pub(super) needs: StepPrecondition,
-    /// What it leaves behind; nothing if it changes nothing.
-    pub(super) gives: Option<State>,
+    pub(super) precondition: StepPrecondition,
+    /// The state after the step, or `None` if the step does not change the register.
+    pub(super) new_state: Option<State>,
 }
 
 /// The input of the linearizability search: all steps on one register.
 pub(super) struct SearchProblem {
-    /// The steps that must happen, in the order of their begins.
+    /// The steps with a known outcome, sorted by start time. All of them must be linearized.
     pub(super) known: Vec<Step>,
-    /// The steps that may happen, in the order of their begins.
+    /// The steps with an unknown outcome, sorted by start time. Each of them is optional.
     pub(super) unknown: Vec<Step>,
-    /// Whether some step needs only that a value is not there, so that a value that nobody names can explain it.
-    pub(super) has_vague_needs: bool,
-    /// Whether some step needs a revision that nobody saw.
+    /// Whether any step has a precondition that several states can satisfy. If so, even a write of an unreferenced
+    /// value can affect the result.
+    pub(super) has_inexact_preconditions: bool,
+    /// Whether any step expects a revision that appears in no response.
     pub(super) has_unseen_revisions: bool,
     unseen: BTreeSet<State>,
 }
 
 impl SearchProblem {
-    /// The steps of the operations; an operation whose answer is not one to its question is answered back.
+    /// Converts operations to steps. Returns the first operation whose response does not match its request as an error.
     pub(super) fn new(operations: &[Operation]) -> Result<Self, &Operation> {
-        let names = ValueIndex::new(operations);
-        let (has_unseen_revisions, unseen) = (names.has_unseen, names.unseen());
+        let index = ValueIndex::new(operations);
+        let (has_unseen_revisions, unseen) = (index.has_unseen, index.unseen());
         let mut problem = Self {
             known: vec![],
             unknown: vec![],
-            has_vague_needs: has_unseen_revisions,
+            has_inexact_preconditions: has_unseen_revisions,
             has_unseen_revisions,
             unseen,
         };
         for (position, operation) in operations.iter().enumerate() {
-            let Some((needs, gives)) = names.meaning(operation).map_err(|MismatchedResponse| operation)? else {
+            let Some((precondition, new_state)) =
+                index.transition(operation).map_err(|MismatchedResponse| operation)?
+            else {
                 continue;
             };
             let (begin, end) = (operation.begun.begin, operation.end);
-            let step = Step { operation: position, begin, end, needs, gives };
-            problem.has_vague_needs |= matches!(needs, StepPrecondition::OtherThan(_));
+            let step = Step { operation: position, begin, end, precondition, new_state };
+            problem.has_inexact_preconditions |= matches!(precondition, StepPrecondition::OtherThan(_));
             let steps = if operation.outcome == Outcome::Unknown { &mut problem.unknown } else { &mut problem.known };
             steps.push(step);
         }
@@ -81,18 +83,18 @@ impl SearchProblem {
         Ok(problem)
     }
 
-    /// Whether a step with such needs can happen in a state.
-    pub(super) fn is_met(&self, needs: StepPrecondition, state: State) -> bool {
-        match needs {
+    /// Returns whether `state` satisfies `precondition`.
+    pub(super) fn is_met(&self, precondition: StepPrecondition, state: State) -> bool {
+        match precondition {
             StepPrecondition::Anything => true,
             StepPrecondition::Exactly(needed) => state == needed,
-            StepPrecondition::OtherThan(refused) => state != refused,
+            StepPrecondition::OtherThan(excluded) => state != excluded,
             StepPrecondition::UnseenRevision => self.unseen.contains(&state),
         }
     }
 }
 
-/// Whether an operation, once it has taken effect, has changed the register.
+/// Returns whether an operation modifies the register when it takes effect.
 pub(super) fn has_changed(operation: &Operation) -> bool {
     !operation.begun.action.is_read() && operation.outcome != Outcome::Ok(RegisterResponse::Conflict)
 }
@@ -118,43 +120,43 @@ impl ValueIndex {
                 _ => {}
             }
         }
-        let mut names = Self { states: BTreeMap::new(), revisions, has_unseen: false };
+        let mut index = Self { states: BTreeMap::new(), revisions, has_unseen: false };
         for operation in operations {
-            names.note(operation);
+            index.add_references(operation);
         }
-        if names.has_unseen {
-            // Which values can have the unseen revision makes a difference, so that each needs its own state.
+        if index.has_unseen {
+            // Any written value could have the unseen revision, so each needs its own state.
             operations
                 .iter()
                 .filter_map(|operation| operation.begun.action.value())
-                .for_each(|value| names.name(value));
+                .for_each(|value| index.assign_state(value));
         }
-        names
+        index
     }
 
-    fn note(&mut self, operation: &Operation) {
+    fn add_references(&mut self, operation: &Operation) {
         if let Outcome::Ok(RegisterResponse::Read(Some(observed))) = operation.outcome {
-            self.name(observed.value);
+            self.assign_state(observed.value);
         }
         if let Action::CompareAndSet { expected, .. } = operation.begun.action {
             match expected {
                 CasPrecondition::Absent => {}
-                CasPrecondition::Value(value) => self.name(value),
+                CasPrecondition::Value(value) => self.assign_state(value),
                 CasPrecondition::Revision(revision) => match self.revisions.get(&revision).copied() {
-                    Some(value) => self.name(value),
+                    Some(value) => self.assign_state(value),
                     None => self.has_unseen = true,
                 },
             }
         }
     }
 
-    fn name(&mut self, value: Value) {
-        let next = UNNAMED + 1 + self.states.len();
+    fn assign_state(&mut self, value: Value) {
+        let next = UNREFERENCED + 1 + self.states.len();
         self.states.entry(value).or_insert(next);
     }
 
     fn state(&self, value: Value) -> State {
-        self.states.get(&value).copied().unwrap_or(UNNAMED)
+        self.states.get(&value).copied().unwrap_or(UNREFERENCED)
     }
 
     fn unseen(&self) -> BTreeSet<State> {
@@ -162,8 +164,12 @@ impl ValueIndex {
         self.states.iter().filter(|(value, _)| !seen.contains(value)).map(|(_, state)| *state).collect()
     }
 
-    /// What the operation needs and gives; `None` if it has no effect and saw nothing that binds.
-    fn meaning(&self, operation: &Operation) -> Result<Option<(StepPrecondition, Option<State>)>, MismatchedResponse> {
+    /// Returns the operation's precondition and resulting state, or `None` if the operation neither changes nor
+    /// constrains the register.
+    fn transition(
+        &self,
+        operation: &Operation,
+    ) -> Result<Option<(StepPrecondition, Option<State>)>, MismatchedResponse> {
         let (action, outcome) = (operation.begun.action, operation.outcome);
         Ok(Some(match (action, outcome) {
             (_, Outcome::Refused)

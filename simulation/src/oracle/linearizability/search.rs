@@ -4,20 +4,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::model::{ABSENT, SearchProblem, State, StepPrecondition, UNNAMED};
+use super::model::{ABSENT, SearchProblem, State, StepPrecondition, UNREFERENCED};
 
 /// The result of a linearizability search.
 pub(super) enum SearchOutcome {
-    /// There is an order.
+    /// The history is linearizable.
     Found,
-    /// There is none.
+    /// The history is not linearizable.
     Impossible {
-        /// The operations of the longest order.
+        /// The operations in the longest valid order.
         prefix: Vec<usize>,
-        /// The operations of which one had to follow.
+        /// The candidates for the next operation, none of which is valid.
         stuck: Vec<usize>,
     },
-    /// The limit came first.
+    /// The search reached the configuration limit.
     GaveUp,
 }
 
@@ -30,18 +30,18 @@ enum StepId {
 
 #[derive(Clone, Debug)]
 struct Configuration {
-    /// All known steps before this one have happened.
+    /// The index of the first known step that has not been applied.
     first_open: usize,
-    /// The known steps behind it that have happened, ascending.
+    /// The applied known steps after `first_open`, in ascending order.
     beyond: Vec<usize>,
-    /// The unknown steps that have happened, ascending.
+    /// The applied unknown steps, in ascending order.
     used: Vec<usize>,
     state: State,
 }
 
 impl Configuration {
-    fn has(&self, name: StepId) -> bool {
-        match name {
+    fn has(&self, id: StepId) -> bool {
+        match id {
             StepId::Known(step) => step < self.first_open || self.beyond.binary_search(&step).is_ok(),
             StepId::Unknown(step) => self.used.binary_search(&step).is_ok(),
         }
@@ -51,8 +51,8 @@ impl Configuration {
         self.first_open + self.beyond.len()
     }
 
-    fn apply(&mut self, name: StepId, gives: Option<State>) {
-        let (list, step) = match name {
+    fn apply(&mut self, id: StepId, new_state: Option<State>) {
+        let (list, step) = match id {
             StepId::Known(step) => (&mut self.beyond, step),
             StepId::Unknown(step) => (&mut self.used, step),
         };
@@ -61,22 +61,23 @@ impl Configuration {
         let adjacent = self.beyond.iter().zip(self.first_open..).take_while(|(step, open)| **step == *open).count();
         self.beyond.drain(..adjacent);
         self.first_open += adjacent;
-        self.state = gives.unwrap_or(self.state);
+        self.state = new_state.unwrap_or(self.state);
     }
 }
 
 /// The steps with unknown outcomes that have been applied. Interchangeable steps are only counted.
 struct UsedUnknownSteps {
     deletes: usize,
-    needless_writes: usize,
+    unreferenced_writes: usize,
     others: Vec<usize>,
 }
 
 impl UsedUnknownSteps {
-    /// Whether whatever can follow on `more` can follow on this, because what is unknown need not happen.
-    fn is_within(&self, more: &Self) -> bool {
+    /// Returns whether this is a subset of `more`. Unknown steps are optional, so every continuation of `more` is then
+    /// also possible from here.
+    fn is_subset_of(&self, more: &Self) -> bool {
         self.deletes <= more.deletes
-            && self.needless_writes <= more.needless_writes
+            && self.unreferenced_writes <= more.unreferenced_writes
             && self.others.iter().all(|step| more.others.binary_search(step).is_ok())
     }
 }
@@ -86,12 +87,13 @@ impl UsedUnknownSteps {
 struct VisitedConfigurations(BTreeMap<(usize, Vec<usize>, State), Vec<UsedUnknownSteps>>);
 
 impl VisitedConfigurations {
-    /// Adds a configuration, unless one from which as much can follow was tried.
+    /// Adds a configuration and returns true, unless an equivalent one that used a subset of its unknown steps was
+    /// already visited.
     fn insert(&mut self, next: &Configuration, spent: UsedUnknownSteps) -> bool {
         let tried = self.0.entry((next.first_open, next.beyond.clone(), next.state)).or_default();
-        let is_new = !tried.iter().any(|less| less.is_within(&spent));
+        let is_new = !tried.iter().any(|less| less.is_subset_of(&spent));
         if is_new {
-            tried.retain(|more| !spent.is_within(more));
+            tried.retain(|more| !spent.is_subset_of(more));
             tried.push(spent);
         }
         is_new
@@ -100,10 +102,10 @@ impl VisitedConfigurations {
 
 struct Node {
     configuration: Configuration,
-    /// The node before it and the steps from there.
+    /// The index of the parent node. `steps` leads from the parent to this node.
     parent: usize,
     steps: Vec<StepId>,
-    /// A state that open steps need and that cannot come again: nothing is tried from here.
+    /// A state that a remaining step requires but that can no longer be reached. If set, this node is a dead end.
     lost: Option<State>,
 }
 
@@ -111,32 +113,32 @@ struct Node {
 pub(super) struct Search<'a> {
     problem: &'a SearchProblem,
     writers: BTreeMap<State, Vec<StepId>>,
-    /// The known steps that need a state.
-    needers: BTreeMap<State, Vec<usize>>,
-    /// The steps for which it makes a difference whether a state is there.
-    carers: BTreeMap<State, Vec<StepId>>,
+    /// For each state, the known steps that require it.
+    dependents: BTreeMap<State, Vec<usize>>,
+    /// For each state, the steps whose precondition refers to it.
+    observers: BTreeMap<State, Vec<StepId>>,
     nodes: Vec<Node>,
     tried: VisitedConfigurations,
 }
 
 impl<'a> Search<'a> {
-    /// A search for an order of the problem's steps.
+    /// Prepares a search for a linearization of `problem`.
     pub(super) fn new(problem: &'a SearchProblem) -> Self {
-        let (mut writers, mut needers, mut carers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (mut writers, mut dependents, mut observers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let known = problem.known.iter().enumerate().map(|(step, known)| (StepId::Known(step), known));
         let unknown = problem.unknown.iter().enumerate().map(|(step, unknown)| (StepId::Unknown(step), unknown));
-        for (name, step) in known.chain(unknown) {
-            if let Some(state) = step.gives {
-                writers.entry(state).or_insert_with(Vec::new).push(name);
+        for (id, step) in known.chain(unknown) {
+            if let Some(state) = step.new_state {
+                writers.entry(state).or_insert_with(Vec::new).push(id);
             }
-            if let StepPrecondition::Exactly(state) | StepPrecondition::OtherThan(state) = step.needs {
-                carers.entry(state).or_insert_with(Vec::new).push(name);
+            if let StepPrecondition::Exactly(state) | StepPrecondition::OtherThan(state) = step.precondition {
+                observers.entry(state).or_insert_with(Vec::new).push(id);
             }
-            if let (StepPrecondition::Exactly(state), StepId::Known(known)) = (step.needs, name) {
-                needers.entry(state).or_insert_with(Vec::new).push(known);
+            if let (StepPrecondition::Exactly(state), StepId::Known(known)) = (step.precondition, id) {
+                dependents.entry(state).or_insert_with(Vec::new).push(known);
             }
         }
-        Self { problem, writers, needers, carers, nodes: Vec::new(), tried: VisitedConfigurations::default() }
+        Self { problem, writers, dependents, observers, nodes: Vec::new(), tried: VisitedConfigurations::default() }
     }
 
     /// Searches depth first.
@@ -178,7 +180,7 @@ impl<'a> Search<'a> {
         prefix.reverse();
         let Node { configuration, lost, .. } = &self.nodes[best];
         let stuck = match lost {
-            Some(state) => self.open_needers(*state, configuration).collect(),
+            Some(state) => self.remaining_dependents(*state, configuration).collect(),
             None => self.candidates(configuration),
         };
         SearchOutcome::Impossible {
@@ -187,15 +189,15 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn step(&self, name: StepId) -> &super::model::Step {
-        match name {
+    fn step(&self, id: StepId) -> &super::model::Step {
+        match id {
             StepId::Known(step) => &self.problem.known[step],
             StepId::Unknown(step) => &self.problem.unknown[step],
         }
     }
 
-    /// The known steps that can come next: those that began before any other open one had ended. The earliest end
-    /// first.
+    /// Returns the known steps that can be linearized next, sorted by end time. These are the remaining steps that
+    /// started before any remaining step ended.
     fn candidates(&self, configuration: &Configuration) -> Vec<usize> {
         let (mut found, mut horizon) = (Vec::new(), None);
         for (step, known) in self.problem.known.iter().enumerate().skip(configuration.first_open) {
@@ -212,20 +214,20 @@ impl<'a> Search<'a> {
         found
     }
 
-    /// The ways to go on, each ending with one known step.
+    /// Returns the step sequences that can follow `configuration`. Each ends with a known step.
     fn successors(&self, configuration: &Configuration) -> Vec<Vec<StepId>> {
         let candidates = self.candidates(configuration);
         let state = configuration.state;
-        let needs = |step: &usize| self.problem.known[*step].needs;
-        let is_met = |step: &usize| self.problem.is_met(needs(step), state);
-        // A step that changes nothing and can happen now need not wait.
-        let free = candidates.iter().find(|step| self.problem.known[**step].gives.is_none() && is_met(step));
+        let precondition = |step: &usize| self.problem.known[*step].precondition;
+        let is_met = |step: &usize| self.problem.is_met(precondition(step), state);
+        // A read-only step whose precondition holds can be applied immediately, without trying alternatives.
+        let free = candidates.iter().find(|step| self.problem.known[**step].new_state.is_none() && is_met(step));
         if let Some(free) = free {
             return vec![vec![StepId::Known(*free)]];
         }
         let (ready, waiting): (Vec<usize>, Vec<usize>) = candidates.iter().partition(|step| is_met(step));
         let (hidden, ready) = self.split_hidden(&ready, candidates.first().copied());
-        let mut ways: Vec<Vec<StepId>> =
+        let mut sequences: Vec<Vec<StepId>> =
             ready.iter().map(|step| self.with_hidden(&[StepId::Known(*step)], &hidden)).collect();
         let horizon = candidates.first().map(|first| self.problem.known[*first].end);
         let available: Vec<usize> = (0..self.problem.unknown.len())
@@ -233,102 +235,108 @@ impl<'a> Search<'a> {
             .filter(|unknown| !configuration.has(StepId::Unknown(*unknown)))
             .collect();
         for step in waiting {
-            for chain in self.chains(needs(&step), configuration, &available) {
+            for chain in self.chains(precondition(&step), configuration, &available) {
                 let chain: Vec<StepId> = chain.into_iter().map(StepId::Unknown).chain([StepId::Known(step)]).collect();
-                ways.push(self.with_hidden(&chain, &hidden));
+                sequences.push(self.with_hidden(&chain, &hidden));
             }
         }
-        ways
+        sequences
     }
 
-    /// The configuration after more steps, and a state that was left although an open step needs it and every step that
-    /// gives it has happened.
+    /// Applies `steps` and returns the new configuration. Also returns any overwritten state that a remaining step
+    /// requires and no remaining step can restore.
     fn after(&self, configuration: &Configuration, steps: &[StepId]) -> (Configuration, Option<State>) {
         let mut next = configuration.clone();
         let mut left = Vec::with_capacity(steps.len());
         for step in steps {
             left.push(next.state);
-            next.apply(*step, self.step(*step).gives);
+            next.apply(*step, self.step(*step).new_state);
         }
         let is_past = |state: &State| {
             let mut writers = self.writers.get(state).into_iter().flatten();
             *state != next.state && writers.all(|writer| next.has(*writer))
         };
-        let is_lost = |state: &State| is_past(state) && self.open_needers(*state, &next).next().is_some();
+        let is_lost = |state: &State| is_past(state) && self.remaining_dependents(*state, &next).next().is_some();
         let lost = left.into_iter().find(is_lost);
-        next.state = self.plain(next.state, &next);
+        next.state = self.canonical(next.state, &next);
         (next, lost)
     }
 
-    fn open_needers(&self, state: State, configuration: &Configuration) -> impl Iterator<Item = usize> {
-        let needers = self.needers.get(&state).into_iter().flatten().copied();
-        needers.filter(|needer| !configuration.has(StepId::Known(*needer)))
+    fn remaining_dependents(&self, state: State, configuration: &Configuration) -> impl Iterator<Item = usize> {
+        let dependents = self.dependents.get(&state).into_iter().flatten().copied();
+        dependents.filter(|dependent| !configuration.has(StepId::Known(*dependent)))
     }
 
-    /// The state that does for this one: a value that no step cares for any more is as good as one that nobody names.
-    fn plain(&self, state: State, configuration: &Configuration) -> State {
-        let mut carers = self.carers.get(&state).into_iter().flatten();
-        let is_needless = state != ABSENT && carers.all(|carer| configuration.has(*carer));
-        if is_needless && !self.problem.has_unseen_revisions { UNNAMED } else { state }
+    /// Maps a value that no remaining step refers to onto `UNREFERENCED`, so that equivalent configurations compare
+    /// equal.
+    fn canonical(&self, state: State, configuration: &Configuration) -> State {
+        let mut observers = self.observers.get(&state).into_iter().flatten();
+        let is_unreferenced = state != ABSENT && observers.all(|observer| configuration.has(*observer));
+        if is_unreferenced && !self.problem.has_unseen_revisions { UNREFERENCED } else { state }
     }
 
     fn spent(&self, configuration: &Configuration) -> UsedUnknownSteps {
-        let mut spent = UsedUnknownSteps { deletes: 0, needless_writes: 0, others: Vec::new() };
+        let mut spent = UsedUnknownSteps { deletes: 0, unreferenced_writes: 0, others: Vec::new() };
         for &used in &configuration.used {
             let step = &self.problem.unknown[used];
-            let gives = step.gives.map(|gives| self.plain(gives, configuration));
-            match gives.filter(|_| step.needs == StepPrecondition::Anything) {
+            let new_state = step.new_state.map(|new_state| self.canonical(new_state, configuration));
+            match new_state.filter(|_| step.precondition == StepPrecondition::Anything) {
                 Some(ABSENT) => spent.deletes += 1,
-                Some(UNNAMED) => spent.needless_writes += 1,
+                Some(UNREFERENCED) => spent.unreferenced_writes += 1,
                 _ => spent.others.push(used),
             }
         }
         spent
     }
 
-    /// Of the steps that can happen now, those that need not happen on their own, and the others. A write of a value
-    /// that nobody names can happen right before the next one that overwrites it, if no conflict could show the
-    /// difference; unless the others wait for its end.
+    /// Splits the ready steps into hidden writes and the steps to try individually. A hidden write stores an
+    /// unreferenced value that no conflict can reveal, so it can be linearized right before the next overwrite. The
+    /// step that ends first is always tried, because later steps wait for it.
     fn split_hidden(&self, ready: &[usize], first: Option<usize>) -> (Vec<usize>, Vec<usize>) {
         let is_hidden = |step: usize| {
             let known = &self.problem.known[step];
-            !self.problem.has_vague_needs && known.needs == StepPrecondition::Anything && known.gives == Some(UNNAMED)
+            !self.problem.has_inexact_preconditions
+                && known.precondition == StepPrecondition::Anything
+                && known.new_state == Some(UNREFERENCED)
         };
         let hidden = ready.iter().copied().filter(|step| is_hidden(*step)).collect();
         (hidden, ready.iter().copied().filter(|step| !is_hidden(*step) || Some(*step) == first).collect())
     }
 
-    /// The steps, after those that they overwrite.
+    /// Returns `steps`, preceded by the hidden writes if the first step is unconditional.
     fn with_hidden(&self, steps: &[StepId], hidden: &[usize]) -> Vec<StepId> {
-        let is_overwriting = steps.first().is_some_and(|first| self.step(*first).needs == StepPrecondition::Anything);
+        let is_overwriting =
+            steps.first().is_some_and(|first| self.step(*first).precondition == StepPrecondition::Anything);
         let hidden = hidden.iter().map(|step| StepId::Known(*step));
         let before = hidden.filter(|hidden| is_overwriting && !steps.contains(hidden));
         before.chain(steps.iter().copied()).collect()
     }
 
-    /// The shortest sequences of unknown steps that lead from a configuration to a state that meets `needs`.
-    fn chains(&self, needs: StepPrecondition, from: &Configuration, available: &[usize]) -> Vec<Vec<usize>> {
+    /// Returns the shortest sequences of unknown steps that lead from a configuration to a state that satisfies
+    /// `precondition`.
+    fn chains(&self, precondition: StepPrecondition, from: &Configuration, available: &[usize]) -> Vec<Vec<usize>> {
         let mut chains = Vec::new();
         let mut interchangeable = BTreeSet::new();
         for &last in available {
             let step = &self.problem.unknown[last];
-            let gives = step.gives.expect("only steps that change something are unknown");
-            if !self.problem.is_met(needs, gives) {
+            let new_state = step.new_state.expect("every unknown step is a write or a delete");
+            if !self.problem.is_met(precondition, new_state) {
                 continue;
             }
-            // Of deletes, and of writes of values that nobody cares for, the one that began first stands for the
-            // others.
-            let plain = self.plain(gives, from);
-            let is_like_others = step.needs == StepPrecondition::Anything && matches!(plain, ABSENT | UNNAMED);
-            if is_like_others && !interchangeable.insert(plain) {
+            // Deletes are interchangeable, and so are writes of unreferenced values. Try only the earliest of each
+            // kind.
+            let canonical = self.canonical(new_state, from);
+            let is_like_others =
+                step.precondition == StepPrecondition::Anything && matches!(canonical, ABSENT | UNREFERENCED);
+            if is_like_others && !interchangeable.insert(canonical) {
                 continue;
             }
-            if self.problem.is_met(step.needs, from.state) {
+            if self.problem.is_met(step.precondition, from.state) {
                 chains.push(vec![last]);
-            } else if !matches!(needs, StepPrecondition::OtherThan(_)) {
-                // One step is enough to leave a state; to reach one, the last step can need others before it.
+            } else if !matches!(precondition, StepPrecondition::OtherThan(_)) {
+                // Leaving a state takes one step. Reaching a specific state can take a chain of steps.
                 let others: Vec<usize> = available.iter().copied().filter(|other| *other != last).collect();
-                let before = self.chains(step.needs, from, &others).into_iter();
+                let before = self.chains(step.precondition, from, &others).into_iter();
                 chains.extend(before.map(|chain| [chain, vec![last]].concat()));
             }
         }

@@ -8,9 +8,9 @@ use crate::oracle::{
 
 /// A builder for an explicit history of one register.
 #[derive(Default)]
-struct Story(History);
+struct HistoryBuilder(History);
 
-impl Story {
+impl HistoryBuilder {
     fn begin(&mut self, client: &str, action: Action, at: u64) -> Invocation {
         self.0.begin(&client.into(), &key(), action, at)
     }
@@ -19,7 +19,7 @@ impl Story {
         self.0.finish(begun.id, outcome, at).unwrap();
     }
 
-    /// An operation that nothing else overlaps.
+    /// Appends an operation that overlaps no other.
     fn then(&mut self, client: &str, action: Action, outcome: Outcome) -> &mut Self {
         let at = self.0.count() as u64 * 10;
         let begun = self.begin(client, action, at);
@@ -52,169 +52,169 @@ fn replace(expected: u64, new: u64) -> Action {
     Action::CompareAndSet { expected: CasPrecondition::Value(Value(expected)), new: Value(new) }
 }
 
-fn explanation(story: &Story) -> Counterexample {
-    match story.check() {
-        Err(LinearizabilityFailure::NotLinearizable(explanation)) => *explanation,
-        other => panic!("{other:?}"),
+fn counterexample(history: &HistoryBuilder) -> Counterexample {
+    match history.check() {
+        Err(LinearizabilityFailure::NotLinearizable(counterexample)) => *counterexample,
+        other => panic!("expected a non-linearizable history, got {other:?}"),
     }
 }
 
 #[test]
-fn one_operation_after_the_other_passes() {
-    let mut story = Story::default();
-    story.then("a", Action::Read, ABSENT).then("a", write(1), DONE).then("b", Action::Read, found(1));
-    story.then("b", replace(1, 2), DONE).then("a", replace(1, 3), CONFLICT).then("a", Action::Read, found(2));
-    story.then("b", Action::Delete, DONE).then("a", Action::Read, ABSENT).then("a", Action::Delete, DONE);
+fn a_valid_sequential_history_passes() {
+    let mut history = HistoryBuilder::default();
+    history.then("a", Action::Read, ABSENT).then("a", write(1), DONE).then("b", Action::Read, found(1));
+    history.then("b", replace(1, 2), DONE).then("a", replace(1, 3), CONFLICT).then("a", Action::Read, found(2));
+    history.then("b", Action::Delete, DONE).then("a", Action::Read, ABSENT).then("a", Action::Delete, DONE);
     let create = Action::CompareAndSet { expected: CasPrecondition::Absent, new: Value(4) };
-    story.then("a", create, DONE).then("b", Action::Read, found(4));
-    assert_eq!(story.check(), Ok(()));
+    history.then("a", create, DONE).then("b", Action::Read, found(4));
+    assert_eq!(history.check(), Ok(()));
 }
 
 #[test]
-fn a_stale_read_is_explained_by_the_longest_order_and_what_could_not_follow() {
-    let mut story = Story::default();
-    story.then("a", write(1), DONE).then("a", write(2), DONE).then("b", Action::Read, found(1));
-    let explanation = explanation(&story);
-    assert_eq!((explanation.prefix.len(), explanation.register), (2, Some(Value(2))));
-    assert_eq!(explanation.stuck.len(), 1);
-    let text = explanation.to_string();
+fn a_counterexample_shows_the_longest_prefix_and_the_stuck_operations() {
+    let mut history = HistoryBuilder::default();
+    history.then("a", write(1), DONE).then("a", write(2), DONE).then("b", Action::Read, found(1));
+    let counterexample = counterexample(&history);
+    assert_eq!((counterexample.prefix.len(), counterexample.register), (2, Some(Value(2))));
+    assert_eq!(counterexample.stuck.len(), 1);
+    let text = counterexample.to_string();
     assert!(text.starts_with("register is not linearizable; the longest possible order has 2 operations:"), "{text}");
     assert!(text.contains("holds v2") && text.ends_with("b: read of register: v1"), "{text}");
 }
 
 #[test]
 fn a_lost_update_a_phantom_and_a_resurrected_value_fail() {
-    let mut lost = Story::default();
+    let mut lost = HistoryBuilder::default();
     lost.then("a", write(1), DONE).then("a", replace(1, 2), DONE).then("b", replace(1, 3), DONE);
-    let mut phantom = Story::default();
+    let mut phantom = HistoryBuilder::default();
     phantom.then("a", write(1), DONE).then("b", Action::Read, found(9));
-    let mut resurrected = Story::default();
+    let mut resurrected = HistoryBuilder::default();
     resurrected.then("a", write(1), DONE).then("a", Action::Delete, DONE).then("b", Action::Read, found(1));
-    let mut vanished = Story::default();
+    let mut vanished = HistoryBuilder::default();
     vanished.then("a", write(1), DONE).then("b", Action::Read, ABSENT);
-    let mut refused = Story::default();
+    let mut refused = HistoryBuilder::default();
     refused.then("a", write(1), Outcome::Refused).then("b", Action::Read, found(1));
-    let mut needless = Story::default();
-    needless.then("a", write(1), DONE).then("b", replace(1, 2), CONFLICT);
-    for story in [lost, phantom, resurrected, vanished, refused, needless] {
-        explanation(&story);
+    let mut spurious_conflict = HistoryBuilder::default();
+    spurious_conflict.then("a", write(1), DONE).then("b", replace(1, 2), CONFLICT);
+    for history in [lost, phantom, resurrected, vanished, refused, spurious_conflict] {
+        counterexample(&history);
     }
 }
 
 #[test]
-fn two_compare_and_sets_from_one_revision_are_not_both_done_even_at_once() {
-    let mut story = Story::default();
-    story.then("a", write(1), Outcome::Ok(RegisterResponse::Done { revision: Some(Revision(7)) }));
+fn concurrent_compare_and_sets_from_one_revision_cannot_both_succeed() {
+    let mut history = HistoryBuilder::default();
+    history.then("a", write(1), Outcome::Ok(RegisterResponse::Done { revision: Some(Revision(7)) }));
     let replace = |new| Action::CompareAndSet { expected: CasPrecondition::Revision(Revision(7)), new: Value(new) };
-    let (first, second) = (story.begin("a", replace(2), 20), story.begin("b", replace(3), 20));
-    story.end(&first, DONE, 30);
-    let one = Story(story.0.clone());
-    story.end(&second, DONE, 30);
+    let (first, second) = (history.begin("a", replace(2), 20), history.begin("b", replace(3), 20));
+    history.end(&first, DONE, 30);
+    let one = HistoryBuilder(history.0.clone());
+    history.end(&second, DONE, 30);
     assert_eq!(one.check(), Ok(()));
-    assert_eq!(explanation(&story).stuck.len(), 1);
+    assert_eq!(counterexample(&history).stuck.len(), 1);
 }
 
 #[test]
 fn overlapping_operations_may_have_happened_in_either_order() {
     for seen in [1, 2] {
-        let mut story = Story::default();
-        let (first, second) = (story.begin("a", write(1), 0), story.begin("b", write(2), 5));
-        let early = story.begin("c", Action::Read, 6);
-        story.end(&early, ABSENT, 7);
-        story.end(&first, DONE, 10);
-        story.end(&second, DONE, 11);
-        let late = story.begin("c", Action::Read, 20);
-        story.end(&late, found(seen), 21);
-        assert_eq!(story.check(), Ok(()));
+        let mut history = HistoryBuilder::default();
+        let (first, second) = (history.begin("a", write(1), 0), history.begin("b", write(2), 5));
+        let early = history.begin("c", Action::Read, 6);
+        history.end(&early, ABSENT, 7);
+        history.end(&first, DONE, 10);
+        history.end(&second, DONE, 11);
+        let late = history.begin("c", Action::Read, 20);
+        history.end(&late, found(seen), 21);
+        assert_eq!(history.check(), Ok(()));
     }
 }
 
 #[test]
-fn an_unknown_write_takes_effect_late_or_never_but_not_before_it_began_and_not_twice() {
+fn an_unknown_write_takes_effect_at_most_once_after_it_starts() {
     let unknown = Outcome::Unknown;
-    let mut late = Story::default();
+    let mut late = HistoryBuilder::default();
     late.then("a", write(1), unknown).then("b", Action::Read, ABSENT).then("b", write(2), DONE);
     late.then("b", Action::Read, found(2)).then("b", Action::Read, found(1)).then("b", replace(1, 3), DONE);
     assert_eq!(late.check(), Ok(()));
     late.then("b", Action::Read, found(1));
-    assert_eq!(explanation(&late).stuck.len(), 1);
+    assert_eq!(counterexample(&late).stuck.len(), 1);
 
-    let mut early = Story::default();
+    let mut early = HistoryBuilder::default();
     early.then("b", Action::Read, found(1)).then("a", write(1), unknown);
-    explanation(&early);
+    counterexample(&early);
 
-    let mut never = Story::default();
+    let mut never = HistoryBuilder::default();
     never.then("a", write(1), unknown).then("a", Action::Delete, unknown).then("a", replace(5, 6), unknown);
     never.then("b", Action::Read, ABSENT).then("b", Action::Read, ABSENT);
     assert_eq!(never.check(), Ok(()));
 }
 
 #[test]
-fn unknown_operations_follow_on_each_other() {
-    let mut story = Story::default();
-    story.then("a", write(1), Outcome::Unknown).then("a", replace(1, 2), Outcome::Unknown);
-    story.then("a", replace(2, 3), Outcome::Unknown).then("b", Action::Read, ABSENT);
-    let mut broken = Story(story.0.clone());
-    story.then("b", Action::Read, found(3)).then("b", replace(3, 4), DONE);
-    assert_eq!(story.check(), Ok(()));
+fn unknown_operations_can_be_chained() {
+    let mut history = HistoryBuilder::default();
+    history.then("a", write(1), Outcome::Unknown).then("a", replace(1, 2), Outcome::Unknown);
+    history.then("a", replace(2, 3), Outcome::Unknown).then("b", Action::Read, ABSENT);
+    let mut broken = HistoryBuilder(history.0.clone());
+    history.then("b", Action::Read, found(3)).then("b", replace(3, 4), DONE);
+    assert_eq!(history.check(), Ok(()));
     broken.then("b", Action::Read, found(3)).then("b", Action::Read, found(1));
-    explanation(&broken);
+    counterexample(&broken);
 }
 
 #[test]
 fn a_conflict_can_be_explained_by_an_unknown_operation_once() {
     let create = |new| Action::CompareAndSet { expected: CasPrecondition::Absent, new: Value(new) };
-    let mut story = Story::default();
-    story.then("a", write(1), Outcome::Unknown).then("b", create(2), CONFLICT);
-    assert_eq!(story.check(), Ok(()));
-    story.then("b", Action::Delete, DONE).then("b", create(3), CONFLICT);
-    explanation(&story);
+    let mut history = HistoryBuilder::default();
+    history.then("a", write(1), Outcome::Unknown).then("b", create(2), CONFLICT);
+    assert_eq!(history.check(), Ok(()));
+    history.then("b", Action::Delete, DONE).then("b", create(3), CONFLICT);
+    counterexample(&history);
 }
 
 #[test]
-fn a_revision_that_nobody_saw_can_only_be_an_unseen_value_s() {
+fn an_unseen_revision_matches_only_values_without_a_known_revision() {
     let replace = Action::CompareAndSet { expected: CasPrecondition::Revision(Revision(8)), new: Value(5) };
-    let mut possible = Story::default();
+    let mut possible = HistoryBuilder::default();
     possible.then("a", write(1), Outcome::Unknown).then("b", replace, DONE);
     assert_eq!(possible.check(), Ok(()));
-    let mut impossible = Story::default();
+    let mut impossible = HistoryBuilder::default();
     impossible.then("a", write(1), DONE).then("a", Action::Read, found_at(1, 7)).then("b", replace, DONE);
-    explanation(&impossible);
+    counterexample(&impossible);
 }
 
 #[test]
 fn a_stale_read_may_be_stale() {
-    let mut story = Story::default();
-    story.then("a", write(1), DONE).then("a", write(2), DONE).then("b", Action::StaleRead, found(1));
-    assert_eq!(story.check(), Ok(()));
+    let mut history = HistoryBuilder::default();
+    history.then("a", write(1), DONE).then("a", write(2), DONE).then("b", Action::StaleRead, found(1));
+    assert_eq!(history.check(), Ok(()));
 }
 
 #[test]
-fn an_answer_to_another_question_is_a_failure() {
-    let mut story = Story::default();
-    story.then("a", write(1), CONFLICT);
-    assert!(matches!(story.check(), Err(LinearizabilityFailure::WrongAnswer(_))));
+fn a_mismatched_response_fails() {
+    let mut history = HistoryBuilder::default();
+    history.then("a", write(1), CONFLICT);
+    assert!(matches!(history.check(), Err(LinearizabilityFailure::MismatchedResponse(_))));
 }
 
 #[test]
-fn a_history_without_a_quiescent_moment_is_too_long_at_a_limit_and_that_is_no_success() {
-    let story = |is_unknown: bool| {
-        let mut story = Story::default();
-        story.then("a", Action::Delete, if is_unknown { Outcome::Unknown } else { DONE });
+fn too_many_operations_without_a_quiescent_point_fail() {
+    let history = |is_unknown: bool| {
+        let mut history = HistoryBuilder::default();
+        history.then("a", Action::Delete, if is_unknown { Outcome::Unknown } else { DONE });
         for _ in 0..STRETCH_OPERATIONS_MAX {
-            story.then("a", Action::Read, ABSENT);
+            history.then("a", Action::Read, ABSENT);
         }
-        story.check()
+        history.check()
     };
-    assert_eq!(story(false), Ok(()));
+    assert_eq!(history(false), Ok(()));
     assert_eq!(
-        story(true),
+        history(true),
         Err(LinearizabilityFailure::TooLong { key: key(), operations: STRETCH_OPERATIONS_MAX + 1 })
     );
 }
 
-/// The shapes of the random histories.
-fn shape(seed: u64, operations: usize) -> HistoryParameters {
+/// Derives the parameters of a random history from its seed.
+fn parameters(seed: u64, operations: usize) -> HistoryParameters {
     HistoryParameters {
         clients: 1 + usize::try_from(seed % 12).unwrap(),
         operations,
@@ -225,10 +225,10 @@ fn shape(seed: u64, operations: usize) -> HistoryParameters {
 }
 
 #[test]
-fn what_a_correct_register_answers_passes() {
+fn generated_linearizable_histories_pass() {
     for seed in 0..150 {
-        let events = run(seed, shape(seed, 300));
-        assert_eq!(check_key(&key(), &operations(&events)), Ok(()), "{seed}");
+        let events = run(seed, parameters(seed, 300));
+        assert_eq!(check_key(&key(), &operations(&events)), Ok(()), "seed {seed}");
     }
 }
 
@@ -236,13 +236,14 @@ fn what_a_correct_register_answers_passes() {
 fn two_thousand_operations_of_twelve_clients_pass() {
     for seed in [11, 23, 47, 59, 83, 95] {
         for has_compare_and_set in [false, true] {
-            let shape = HistoryParameters { clients: 12, has_compare_and_set, ..shape(seed, 2_000) };
-            assert_eq!(check_key(&key(), &operations(&run(seed, shape))), Ok(()), "{seed}");
+            let parameters = HistoryParameters { clients: 12, has_compare_and_set, ..parameters(seed, 2_000) };
+            assert_eq!(check_key(&key(), &operations(&run(seed, parameters))), Ok(()), "seed {seed}");
         }
     }
 }
 
-/// Puts a value into the answer of a read that had certainly been replaced before the read began, if there is one.
+/// Changes one read to return a value that was overwritten before the read started. Returns `None` if the history has
+/// no suitable read.
 pub(in crate::oracle) fn with_a_stale_read(events: &[Event]) -> Option<Vec<Event>> {
     let operations = operations(events);
     let done = |operation: &&Operation| matches!(operation.outcome, Outcome::Ok(RegisterResponse::Done { .. }));
@@ -268,12 +269,12 @@ pub(in crate::oracle) fn with_a_stale_read(events: &[Event]) -> Option<Vec<Event
 fn a_read_of_a_replaced_value_never_passes() {
     let mut changed_count = 0;
     for seed in 0..150 {
-        let Some(changed) = with_a_stale_read(&run(seed, shape(seed, 300))) else { continue };
+        let Some(changed) = with_a_stale_read(&run(seed, parameters(seed, 300))) else { continue };
         changed_count += 1;
         let failure = check_key(&key(), &operations(&changed)).unwrap_err();
-        assert!(matches!(failure, LinearizabilityFailure::NotLinearizable(_)), "{seed}: {failure}");
+        assert!(matches!(failure, LinearizabilityFailure::NotLinearizable(_)), "seed {seed}: {failure}");
     }
-    assert!(changed_count > 140, "{changed_count}");
+    assert!(changed_count > 140, "expected more than 140 histories with a stale read, got {changed_count}");
 }
 
 #[test]
@@ -281,10 +282,10 @@ fn a_read_of_a_replaced_value_never_passes() {
 fn the_failure_of_a_long_history_is_found_before_the_limit() {
     for seed in [11, 23, 47, 59] {
         for has_compare_and_set in [false, true] {
-            let shape = HistoryParameters { clients: 12, has_compare_and_set, ..shape(seed, 2_000) };
-            let changed = with_a_stale_read(&run(seed, shape)).unwrap();
+            let parameters = HistoryParameters { clients: 12, has_compare_and_set, ..parameters(seed, 2_000) };
+            let changed = with_a_stale_read(&run(seed, parameters)).unwrap();
             let failure = check_key(&key(), &operations(&changed)).unwrap_err();
-            assert!(matches!(failure, LinearizabilityFailure::NotLinearizable(_)), "{seed}: {failure}");
+            assert!(matches!(failure, LinearizabilityFailure::NotLinearizable(_)), "seed {seed}: {failure}");
         }
     }
 }
