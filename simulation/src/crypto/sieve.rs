@@ -5,8 +5,8 @@ use bytes::Bytes;
 
 use super::{registry::KeyRegistry, search::ANCHOR_BYTES};
 
-/// The number of trailing bytes to keep after a possible match. It is sized for the longest secret in its longest
-/// encoding, a list of decimal numbers.
+/// The number of trailing bytes to keep after a possible match. A secret that is split across writes is found only if
+/// its encoding fits in this size.
 const SPLIT_BYTES_MAX: usize = 1024;
 
 /// A filter that selects the writes on one connection that may contain a secret.
