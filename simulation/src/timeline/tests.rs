@@ -41,7 +41,7 @@ fn sample_trace() -> Trace {
             "refuses to start: <bad>",
         ),
         event(8 * SECOND, "world", Kind::Mark, EventDetail::None, "a mark"),
-        event(9 * SECOND, "world", Kind::Violation, EventDetail::None, "join_is_once: twice"),
+        event(9 * SECOND, "world", Kind::Violation, EventDetail::None, "join_token_single_use: twice"),
     ] {
         trace.add(event);
     }
@@ -89,7 +89,7 @@ fn lanes_show_roles_faults_links_and_coverage_points() {
     );
     assert_eq!(lane("faults").rows, 2);
     assert_eq!(drawn("links"), ["Span { from: 3000000, to: 6000000 } link a–b"]);
-    assert_eq!(drawn("coverage"), ["Tick { at: 8000000 } mark ", "Tick { at: 9000000 } violation join_is_once"]);
+    assert_eq!(drawn("coverage"), ["Tick { at: 8000000 } mark ", "Tick { at: 9000000 } violation join_token_single_use"]);
     assert_eq!(drawn("committed"), ["Bar { from: 4000000, percent: 100 } bar 1"]);
     assert_eq!(drawn("handshakes"), ["Tick { at: 5000000 } bad "]);
 }

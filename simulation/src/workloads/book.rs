@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::{StolenMaterial, generations::RootLineage, handshake::LeafKey, prober::Bundle};
 use crate::{
-    invariants::{proxies_verify_each_other::ProxyRecord, takeover::TakeoverRecord},
+    invariants::{rotation::proxies_verify_each_other::ProxyRecord, takeover::TakeoverRecord},
     oracle::{
         client::ClientOracle,
         history::{self, Action, History, Invocation, Outcome},

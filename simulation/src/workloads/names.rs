@@ -64,7 +64,7 @@ async fn change(worker: &mut Worker, service: &str, name: &str) {
     worker.shared.note(&worker.host, Kind::Client, format!("{body}: {text}"));
 }
 
-/// Requests a leaf with a DNS name. The invariant `dns_names_are_own` checks whether the service owns that name.
+/// Requests a leaf with a DNS name. The invariant `dns_names_exclusive` checks whether the service owns that name.
 async fn request_leaf(worker: &mut Worker, service: &str, name: &str, signer: Arc<dyn Signer>) {
     let uri = identity(worker, service).to_string();
     let csr = with_names(&*signer, &[uri], &[name], false);

@@ -38,7 +38,7 @@ use super::{RESPONSE_TIMEOUT, any_server};
 use crate::{
     client::channel,
     crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry, verifiers::provider},
-    invariants::proxies_verify_each_other::ProxyState,
+    invariants::rotation::proxies_verify_each_other::ProxyState,
     world::{kubernetes::NAMESPACE, network::SimulatedNetwork, shared::RunContext},
 };
 

@@ -85,7 +85,7 @@ async fn read_issuances(worker: &mut Worker, host: &str, after: u64) -> u64 {
         // therefore have gaps, but must increase.
         if sequence <= expected {
             let text = format!("the issuance log on {host} has sequence {sequence} after {expected}");
-            worker.shared.violate("log_is_complete", text);
+            worker.shared.violate("issuance_log_complete", text);
         }
         expected = sequence;
     }

@@ -504,7 +504,7 @@ impl Server {
         );
         if self.belongs() && reason.contains(NEEDS_NEWER_RELEASE) {
             // A rolling upgrade must not stop servers that still run the previous release.
-            shared.violate("nothing_above_the_level", format!("{} exits with a fatal error: {reason}", self.host));
+            shared.violate("feature_level_respected", format!("{} exits with a fatal error: {reason}", self.host));
         }
         if reason.contains(NOT_ENCODED) {
             shared.violate("accepted_fits_a_snapshot", format!("{} exits with a fatal error: {reason}", self.host));

@@ -101,7 +101,7 @@ impl FaultInjector {
             }
             if let Phase::Refused(reason) = agent.phase() {
                 let text = format!("{} refuses to start: {reason}", agent.host);
-                return self.shared.violate("sound_data_is_accepted", text);
+                return self.shared.violate("intact_data_is_accepted", text);
             }
             let since = *self.down_since.entry(agent.host.clone()).or_insert(now);
             if now >= since + RESTART_AFTER {
@@ -118,7 +118,7 @@ impl FaultInjector {
     fn refused(&self, server: &Server, reason: &str) {
         if !server.is_damaged() {
             let text = format!("{} refuses to start though its disk was not damaged: {reason}", server.host);
-            return self.shared.violate("sound_data_is_accepted", text);
+            return self.shared.violate("intact_data_is_accepted", text);
         }
         self.shared.mark(CoveragePoint::DamageDetected);
         if !server.has_identity() {

@@ -20,7 +20,7 @@ use crate::{
     coverage::CoveragePoint,
     crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
     invariants::{
-        every_live_leaf_verifies::verify_twice,
+        rotation::every_live_leaf_verifies::verify_twice,
         observations::{ClientEvent, Observation},
         received::{differs, nests},
     },

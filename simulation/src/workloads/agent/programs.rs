@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The name of the invariant that this module checks.
-const NAME: &str = "key_for_its_program_alone";
+const NAME: &str = "socket_key_matches_caller";
 /// The number of services that have a program.
 pub(crate) const PROGRAMS_MAX: usize = 2;
 /// The UID of the first service's program. It is high enough to have no user name on any machine that runs the

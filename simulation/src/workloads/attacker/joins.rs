@@ -119,7 +119,7 @@ impl Attacker {
         if is_member || response.starts_with("admitted") {
             self.worker
                 .shared
-                .violate("join_is_once", format!("{host} accepted an invalid join of {name}: {response}"));
+                .violate("join_token_single_use", format!("{host} accepted an invalid join of {name}: {response}"));
         }
         response
     }

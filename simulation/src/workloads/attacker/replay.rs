@@ -1,5 +1,5 @@
 //! The attacker presents its stolen credentials to `authorize` on servers and agents, and reads the status of the
-//! primary's leader. The invariants `revoked_stays_rejected` and `healthy_status_means_no_path` check the responses.
+//! primary's leader. The invariants `revoked_stays_rejected` and `status_reports_revoked_trust` check the responses.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
 //! Connects the simulated attacker to the server-to-server ports with a workload's certificate, a server certificate
-//! from the attacker's own CA, or no certificate. Any call that is served violates `leaf_is_no_server`.
+//! from the attacker's own CA, or no certificate. Any call that is served violates `leaf_cannot_act_as_server`.
 
 use std::{error::Error as _, sync::Arc};
 
@@ -101,7 +101,7 @@ impl Attacker {
             Ok(Ok(call)) => {
                 let text =
                     format!("{host} served {call} to a forged certificate of {} under a former root", member.name);
-                self.worker.shared.violate("former_root_lets_nobody_in", text);
+                self.worker.shared.violate("former_root_is_rejected", text);
                 "served".into()
             }
             Ok(Err(status)) => {
@@ -134,7 +134,7 @@ impl Attacker {
             Ok(Ok(call)) => {
                 self.worker
                     .shared
-                    .violate("leaf_is_no_server", format!("{host} served {call} to a client with {what}"));
+                    .violate("leaf_cannot_act_as_server", format!("{host} served {call} to a client with {what}"));
                 "served".into()
             }
             Ok(Err(status)) => {

@@ -145,7 +145,7 @@ async fn present_in_other_datacenters(
         match read_self(client, &host).await {
             Some(Some(_)) => {
                 let text = format!("the local token {accessor} was accepted by {host} in another datacenter");
-                worker.shared.violate("secondary_is_honest", text);
+                worker.shared.violate("secondary_mirrors_primary", text);
             }
             Some(None) => worker.shared.mark(CoveragePoint::LocalTokenElsewhere),
             None => {}

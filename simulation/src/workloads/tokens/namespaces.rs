@@ -14,7 +14,7 @@ use crate::{
     client::Client,
     coverage::CoveragePoint,
     invariants::{
-        namespace_is_contained::WRITTEN_BY,
+        authorization::namespace_is_contained::WRITTEN_BY,
         observations::{ClientEvent, Observation},
     },
 };

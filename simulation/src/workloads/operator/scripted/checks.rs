@@ -175,7 +175,7 @@ impl ScriptedOperator {
         let owed = self.shared.book().takeover.owed();
         if let Some(subject) = owed.iter().find(|subject| has_forged_path(&self.shared, subject, &anchors)) {
             let text = format!("the status reports no problem, but a leaf that is forged with {subject:?} verifies");
-            return Err(violation("healthy_status_means_no_path", text));
+            return Err(violation("status_reports_revoked_trust", text));
         }
         Ok(check_mesh(&self.shared, &self.members, &state_of(&self.shared, self.primary)?))
     }

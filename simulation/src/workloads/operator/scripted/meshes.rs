@@ -17,7 +17,7 @@ use crate::{
     client::ApiResponse,
     coverage::CoveragePoint,
     invariants::{
-        proxies_verify_each_other::{NAME, check_continuously},
+        rotation::proxies_verify_each_other::{NAME, check_continuously},
         takeover::{Subject, has_forged_path},
     },
     workloads::proxies::{ACCOUNT, Pod},
@@ -214,7 +214,7 @@ impl ScriptedOperator {
                     stolen.iter().find(|key| has_forged_path(&self.shared, key, &Vec::from_iter(&anchors)))
                 {
                     let text = format!("the status reports no problem, but {name} accepts a leaf forged with {key:?}");
-                    return Err(Violation { invariant: "healthy_status_means_no_path".into(), text });
+                    return Err(Violation { invariant: "status_reports_revoked_trust".into(), text });
                 }
             }
         }
