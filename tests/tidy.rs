@@ -3,7 +3,7 @@
 
 mod tidy {
     pub(crate) mod advisories;
-    pub(crate) mod arrows;
+    pub(crate) mod dependencies;
     pub(crate) mod attributes;
     pub(crate) mod features;
     pub(crate) mod files;

@@ -3,7 +3,7 @@
 mod describe;
 mod mutants;
 mod one;
-mod patience;
+mod seed_timeout;
 mod progress;
 mod run;
 mod runner;

@@ -5,10 +5,10 @@
 pub mod entropy;
 pub mod failing;
 pub mod keys;
-pub mod outside;
+pub mod external_provider;
 pub mod registry;
 pub mod sealer;
-pub mod sieve;
+pub mod prefilter;
 pub mod verifiers;
 
 mod age_file;

@@ -3,24 +3,24 @@
 //! and of the end of the run. Checks are incremental: no step copies or hashes a whole state or log.
 
 pub(crate) mod authorization;
-pub mod decision;
+pub mod intention_model;
 pub(crate) mod federation;
 pub(crate) mod issuance;
 pub mod observations;
-mod path;
+mod path_validator;
 pub(crate) mod raft;
-pub mod received;
+pub mod received_leaf;
 pub(crate) mod revocation;
 pub(crate) mod rotation;
 pub(crate) mod secrets;
-mod situations;
+mod coverage_observer;
 pub(crate) mod state;
-pub mod stores;
+pub mod log_model;
 pub mod takeover;
 #[cfg(test)]
 mod testing;
 mod view;
-mod written;
+mod written_bytes;
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -3,10 +3,10 @@
 
 mod agent;
 mod attacker;
-mod book;
+mod record;
 mod configuration;
 mod convergence;
-mod generations;
+mod root_lineage;
 mod handshake;
 mod intentions;
 mod issue;
@@ -16,7 +16,7 @@ mod operator;
 mod prober;
 mod progress;
 pub(crate) mod proxies;
-mod questions;
+mod authorization;
 mod registers;
 mod svids;
 mod tokens;

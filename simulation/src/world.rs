@@ -5,7 +5,7 @@
 pub mod agent;
 pub mod clock;
 pub mod data_directory;
-mod ending;
+mod report;
 pub mod kubernetes;
 pub mod network;
 mod roles;

@@ -27,7 +27,7 @@ pub mod proxy;
 pub mod raw;
 pub mod released;
 pub mod renewal;
-pub mod resets;
+pub mod rapid_reset;
 pub mod script;
 pub mod server;
 pub mod small_disk;

@@ -5,7 +5,7 @@
 mod leaves;
 pub(super) mod programs;
 mod proxies;
-mod rest;
+mod convergence;
 mod revoked_upstream;
 mod roots;
 mod takeover;

@@ -2,7 +2,7 @@
 //! tokens and deleted ACL tokens, and also forges certificates, secrets and request bodies. Every attempt must be
 //! rejected.
 
-mod blind;
+mod insecure_client;
 mod bodies;
 mod joins;
 pub(super) mod replay;

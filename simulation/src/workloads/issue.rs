@@ -212,6 +212,6 @@ fn parse_leaf(response: &ApiResponse, holder: &str, signer: &Arc<dyn Signer>) ->
 }
 
 /// CSRs that must never be signed.
-mod bad;
+mod invalid_csrs;
 
 pub(super) use bad::with_names;

@@ -2,7 +2,7 @@
 //! data, transfers leadership, takes snapshots and halts issuance. At the end of the run, it checks that every
 //! datacenter can serve reads and writes.
 
-mod life;
+mod liveness;
 mod revocation;
 mod rotation;
 mod scripted;
