@@ -112,7 +112,7 @@ fn a_full_disk_fails_an_agents_join_but_not_a_retry_or_later_service() {
     let directory = TempDir::new().expect("a temporary directory");
     let token = cluster.agent_token("n1");
     let mut agent = Agent::new("n1", directory.path());
-    let full = agent.start_in_vain_on_full_disk(&token);
+    let full = agent.run_until_exit_on_full_disk(&token);
     assert_eq!(full.code, Some(1), "{}", full.errors);
     assert!(full.errors.contains("cannot be used") && full.errors.contains("File too large"), "{}", full.errors);
 

@@ -91,10 +91,10 @@ impl AgentWorker {
 
     fn has_just_resumed(&self) -> bool {
         let (agent, now) = (&self.agent, self.shared.clock.micros());
-        let is_first = agent.is_first_connection_since_it_woke();
+        let is_first = agent.is_first_connection_since_wake();
         match agent.connection() {
             Some(connection) => is_first && now < connection.since + EAGER_MICROS,
-            None => !agent.has_heard_since_it_woke() && now < agent.woke_at() + RECONNECT_MICROS,
+            None => !agent.has_connected_since_wake() && now < agent.woke_at() + RECONNECT_MICROS,
         }
     }
 

@@ -67,7 +67,7 @@ impl Invariant for DenyTakesEffect {
             }
             ClientEvent::AgentResponded { agent, what, token, asked_at, .. } => {
                 let agent = &context.shared.agents[agent];
-                if *asked_at >= agent.woke_at() && !agent.has_heard_since_it_woke() {
+                if *asked_at >= agent.woke_at() && !agent.has_connected_since_wake() {
                     let text = format!(
                         "{} served {what} without resyncing with a server after a restart or suspend",
                         agent.host
@@ -178,7 +178,7 @@ fn reference_window(context: &InvariantContext<'_>, host: &str, asked_at: u64) -
         return Some((connection.server, from));
     }
     // The agent's data came over this connection, because it had no usable cache before.
-    let is_first = agent.is_first_connection_since_it_woke() && asked_at >= agent.woke_at();
+    let is_first = agent.is_first_connection_since_wake() && asked_at >= agent.woke_at();
     is_first.then(|| (connection.server, from.max(connection.since.saturating_sub(PROMPT_MICROS))))
 }
 
