@@ -287,8 +287,13 @@ impl CliError {
         };
         let mut text = format!("{kind}: {}\n", sanitize(&redact(&self.to_string())));
         let causes = std::iter::successors(self.source(), |&error| error.source());
-        let details =
-            causes.map(|cause| ("because", readable_message(cause))).chain(self.advice().map(|next| ("next", next)));
+        // Status 503 has many causes, and the code distinguishes those that are worth a retry.
+        let code = match self {
+            Self::Refused { status: 503, ids, .. } => ids.code.clone().map(|code| ("code", code)),
+            _ => None,
+        };
+        let causes = causes.map(|cause| ("because", readable_message(cause)));
+        let details = causes.chain(code).chain(self.advice().map(|next| ("next", next)));
         text.extend(details.map(|(label, detail)| format!("  {label}: {}\n", single_line(&redact(&detail)))));
         text
     }
