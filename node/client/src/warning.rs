@@ -45,6 +45,7 @@ impl Warning {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct Warnings {
+    /// The human-readable text of each warning.
     #[serde(rename = "Warnings", skip_serializing_if = "Vec::is_empty")]
     pub messages: Vec<String>,
     /// The same warnings, each with its code. Older releases omit this field.
