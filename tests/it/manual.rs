@@ -7,7 +7,7 @@ use std::{
     process::{Child, Stdio},
 };
 
-use carrack_tests::{binary, command::Carrack, ports::free_offset, script, wait};
+use carrack_tests::{binary, cluster::Cluster, command::Carrack, ports::free_offset, script, wait};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 
@@ -122,4 +122,34 @@ fn the_servers_guide_forms_a_three_server_datacenter() {
     }
     let voters = printed.lines().filter(|line| line.contains("follower  yes    yes")).count();
     assert_eq!(voters, 2, "{printed}");
+}
+
+#[test]
+fn the_example_policy_grants_what_the_access_control_guide_says() {
+    let blocks = shell_blocks(include_str!("../../docs/guides/access-control.md"));
+    let [block] = &blocks[..] else { panic!("expected one shell block in the guide: {blocks:?}") };
+    let cluster = Cluster::form(1);
+    let environment = format!("export CARRACK_HTTP_ADDR=http://{} CARRACK_TOKEN={}", cluster.any().http, cluster.token);
+    let terminal = Terminal::open();
+    terminal.start("output", &format!("{environment}\n{block} --format json > token.json")).expect_success();
+    let token = fs::read(terminal.directory.path().join("token.json")).unwrap();
+    let token: serde_json::Value = serde_json::from_slice(&token).unwrap();
+
+    for (line, is_allowed) in [
+        ("leaf get payments-api --out files", true),
+        ("leaf get payments-ledger --out files", false),
+        ("leaf get web --out files", false),
+        ("intention create web payments-api --allow", true),
+        ("intention create web payments-ledger --allow", false),
+        ("intention create payments-api web --allow", false),
+        ("status", true),
+        ("ca halt", false),
+        ("acl token list", false),
+    ] {
+        let arguments: Vec<&str> = line.split(' ').chain(["--format", "json"]).collect();
+        let command = cluster.any().command(token["SecretID"].as_str().unwrap(), &arguments);
+        let result = command.directory(terminal.directory.path()).run();
+        let expected = if is_allowed { (Some(0), None) } else { (Some(1), Some("permission_denied".to_owned())) };
+        assert_eq!((result.code, result.error_code()), expected, "{result:?}");
+    }
 }
