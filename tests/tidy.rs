@@ -3,10 +3,11 @@
 
 mod tidy {
     pub(crate) mod advisories;
-    pub(crate) mod dependencies;
     pub(crate) mod attributes;
+    pub(crate) mod dependencies;
     pub(crate) mod features;
     pub(crate) mod files;
+    pub(crate) mod invariants;
     pub(crate) mod layers;
     pub(crate) mod links;
     pub(crate) mod names;
@@ -20,7 +21,9 @@ mod tidy {
 #[path = "../simulation/src/cli/mutants/catalog.rs"]
 mod mutants;
 
-use tidy::{advisories, arrows, attributes, features, files, layers, links, names, readers, stored, tiers};
+use tidy::{
+    advisories, attributes, dependencies, features, files, invariants, layers, links, names, readers, stored, tiers,
+};
 
 #[track_caller]
 fn assert_no_violations(violations: &[String]) {
@@ -29,12 +32,12 @@ fn assert_no_violations(violations: &[String]) {
 
 #[test]
 fn crates_depend_only_in_the_allowed_direction() {
-    assert_no_violations(&arrows::violations(&arrows::declared()));
+    assert_no_violations(&dependencies::violations(&dependencies::declared()));
 }
 
 #[test]
 fn the_authority_crate_has_only_allowed_dependencies() {
-    assert_no_violations(&arrows::unlisted_authority_dependencies(&arrows::declared()));
+    assert_no_violations(&dependencies::unlisted_authority_dependencies(&dependencies::declared()));
 }
 
 #[test]
@@ -66,6 +69,12 @@ fn each_edit_of_a_mutant_matches_exactly_once_and_the_table_is_current() {
     assert!(!mutants::mutated_files(&root, &all).unwrap().is_empty());
     let table = std::fs::read_to_string(root.join(mutants::TABLE)).unwrap();
     assert!(table == mutants::table(&all), "{} is stale: run `cargo simulate mutants --update`", mutants::TABLE);
+}
+
+#[test]
+fn the_page_of_invariants_is_current() {
+    let page = invariants::page(&files::rust_sources()).unwrap();
+    expect_test::expect_file!["../docs/internals/invariants.md"].assert_eq(&page);
 }
 
 #[test]
