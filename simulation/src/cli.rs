@@ -3,11 +3,11 @@
 mod describe;
 mod mutants;
 mod one;
-mod seed_timeout;
 mod progress;
 mod run;
 mod runner;
 mod saved;
+mod seed_timeout;
 mod shrink;
 mod summary;
 

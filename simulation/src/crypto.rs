@@ -3,12 +3,12 @@
 //! output.
 
 pub mod entropy;
+pub mod external_provider;
 pub mod failing;
 pub mod keys;
-pub mod external_provider;
+pub mod prefilter;
 pub mod registry;
 pub mod sealer;
-pub mod prefilter;
 pub mod verifiers;
 
 mod age_file;

@@ -18,8 +18,10 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use carrack_base::data_directory::{AUDIT, AuditFiles};
-use carrack_base::keys::store::KeyStore;
+use carrack_base::{
+    data_directory::{AUDIT, AuditFiles},
+    keys::store::KeyStore,
+};
 use carrack_raft::{OpenEngine, ports::Files};
 
 use self::{

@@ -3,9 +3,11 @@
 //! and of the end of the run. Checks are incremental: no step copies or hashes a whole state or log.
 
 pub(crate) mod authorization;
-pub mod intention_model;
+mod coverage_observer;
 pub(crate) mod federation;
+pub mod intention_model;
 pub(crate) mod issuance;
+pub mod log_model;
 pub mod observations;
 mod path_validator;
 pub(crate) mod raft;
@@ -13,9 +15,7 @@ pub mod received_leaf;
 pub(crate) mod revocation;
 pub(crate) mod rotation;
 pub(crate) mod secrets;
-mod coverage_observer;
 pub(crate) mod state;
-pub mod log_model;
 pub mod takeover;
 #[cfg(test)]
 mod testing;
@@ -28,9 +28,9 @@ use carrack_authority::id::NodeId;
 
 pub use self::observations::Observer;
 use self::{
+    log_model::LogModels,
     observations::{AppliedEntry, ClientEvent, InstalledSnapshot, Observation, PeerTraffic},
     raft::state_machine_safety::AppliedDigests,
-    stores::LogModels,
     view::ServerView,
 };
 use crate::{
@@ -133,7 +133,7 @@ impl DatacenterInvariants {
             Box::new(state::audit_log_complete::AuditLogComplete::default()),
             Box::new(state::queues_bounded::QueuesBounded),
             Box::new(raft::connected_majority_elects::ConnectedMajorityElects::default()),
-            Box::new(situations::CoverageObserver::default()),
+            Box::new(coverage_observer::CoverageObserver::default()),
         ];
         let (stores, views, digests) = Default::default();
         Self { number, stores, views, digests, invariants }
@@ -217,7 +217,7 @@ impl Invariants {
     }
 
     fn dispatch_observations(&mut self) {
-        for observation in self.shared.take_seen() {
+        for observation in self.shared.take_observations() {
             match observation {
                 Observation::Applied(applied) => {
                     let number = self.shared.servers[&*applied.host].datacenter;

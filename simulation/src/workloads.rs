@@ -3,10 +3,9 @@
 
 mod agent;
 mod attacker;
-mod record;
+mod authorization;
 mod configuration;
 mod convergence;
-mod root_lineage;
 mod handshake;
 mod intentions;
 mod issue;
@@ -16,8 +15,9 @@ mod operator;
 mod prober;
 mod progress;
 pub(crate) mod proxies;
-mod authorization;
+mod record;
 mod registers;
+mod root_lineage;
 mod svids;
 mod tokens;
 mod upgrade;
@@ -31,13 +31,13 @@ use tokio::time::sleep;
 #[cfg(test)]
 pub(crate) use self::handshake::LeafKey;
 pub(crate) use self::{
-    agent::start_agent_workloads, attacker::stolen::StolenMaterial, book::WorkloadRecord,
-    convergence::first_difference, large_records::ENVELOPE_BYTES,
+    agent::start_agent_workloads, attacker::stolen::StolenMaterial, convergence::first_difference,
+    large_records::ENVELOPE_BYTES, record::WorkloadRecord,
 };
 pub use self::{
     attacker::stolen::Credential,
-    book::Leaf,
     progress::{check_at_rest, check_live, check_stands_alone, is_formed, standing},
+    record::Leaf,
 };
 use crate::{
     client::Client,
@@ -96,7 +96,7 @@ async fn run_client(shared: Arc<RunContext>, number: usize) -> turmoil::Result {
         tokio::task::spawn_local(configuration::run(worker("configuration"))),
         tokio::task::spawn_local(intentions::write(worker("intentions"))),
         tokio::task::spawn_local(intentions::watch(worker("watch intentions"))),
-        tokio::task::spawn_local(questions::query_servers(worker("questions"))),
+        tokio::task::spawn_local(authorization::query_servers(worker("questions"))),
     ];
     let is_first = number < shared.scenario.datacenters();
     let upgrade =

@@ -5,9 +5,9 @@
 pub mod agent;
 pub mod clock;
 pub mod data_directory;
-mod report;
 pub mod kubernetes;
 pub mod network;
+mod report;
 mod roles;
 pub mod server;
 pub mod shared;
@@ -25,7 +25,7 @@ use carrack_base::config::{self, Config, HostPort, Layers, Purpose};
 use rand::RngExt;
 use tokio::time::Instant;
 
-pub use self::ending::Report;
+pub use self::report::Report;
 use self::{
     agent::AgentHost,
     clock::{HostClock, SimulationClock},
@@ -34,7 +34,7 @@ use self::{
     shared::{DriverRequest, OperatorJob, RunContext, Stage},
 };
 use crate::{
-    crypto::{outside::SimulatedExternalProvider, registry::KeyRegistry, verifiers},
+    crypto::{external_provider::SimulatedExternalProvider, registry::KeyRegistry, verifiers},
     disk::Disk,
     faults::FaultInjector,
     invariants::{Invariants, takeover::TakeoverInvariants},

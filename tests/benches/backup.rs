@@ -74,7 +74,7 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
     let allow = json!({ "Action": "allow" });
     intentions("PUT", Some(&allow))?;
 
-    let save = || cluster.leading().command(&cluster.token, &["snapshot", "save", &backup]);
+    let save = || cluster.leader_server().command(&cluster.token, &["snapshot", "save", &backup]);
     let (save_seconds, bytes) = (seconds(save())?, fs::metadata(&backup)?.len());
     let duration = Duration::from_secs(arguments.seconds);
     let idle = issue(&cluster, arguments.clients, duration)?;
@@ -87,7 +87,7 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
     });
     let saves = saves.ok().context("the thread that saves has panicked")??;
     intentions("DELETE", None)?;
-    let restore_seconds = seconds(cluster.leading().command(&cluster.token, &["snapshot", "restore", &backup]))?;
+    let restore_seconds = seconds(cluster.leader_server().command(&cluster.token, &["snapshot", "restore", &backup]))?;
 
     cluster.kill_all();
     let (mut server, began) = (Server::new("recovered", directory.path()), wait::now());
@@ -112,7 +112,7 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
 
 /// Creates the tokens and certificates, and returns the number of certificates.
 fn fill(cluster: &Cluster, arguments: &BackupArguments) -> anyhow::Result<usize> {
-    let (client, next) = (cluster.leading().client().with_token(&cluster.token), Arc::new(AtomicUsize::new(0)));
+    let (client, next) = (cluster.leader_server().client().with_token(&cluster.token), Arc::new(AtomicUsize::new(0)));
     let clients = (0..FILLING_CLIENTS).map(|_| create_service_tokens(client.clone(), next.clone(), arguments.tokens));
     runtime().block_on(try_join_all(clients))?;
     issue_at_least(cluster, arguments.certificates)

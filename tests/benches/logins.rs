@@ -89,7 +89,7 @@ fn kubernetes(clients: usize) -> IdentityProvider {
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let jwts = (0..clients).map(|client| {
         let name = format!("web-{client}");
-        kubernetes.make_account("shop", &name);
+        kubernetes.create_account("shop", &name);
         kubernetes.token("shop", &name, &[])
     });
     let jwts = jwts.collect();

@@ -86,7 +86,7 @@ fn name(number: usize) -> String {
     format!("team-{number:04}")
 }
 
-fn time(measure: impl Fn() -> Result<carrack_tests::http::Answer, String>) -> anyhow::Result<(Value, Latencies)> {
+fn time(measure: impl Fn() -> Result<carrack_tests::http::HttpResponse, String>) -> anyhow::Result<(Value, Latencies)> {
     let mut latencies = Vec::with_capacity(SAMPLES);
     let mut last = Value::Null;
     for _ in 0..SAMPLES {

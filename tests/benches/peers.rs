@@ -135,8 +135,8 @@ fn find_contenders(arguments: &PeersArguments) -> anyhow::Result<Vec<Contender>>
 }
 
 fn start_carrack(program: &std::path::Path) -> anyhow::Result<Deployment> {
-    let cluster = Cluster::form_of(program, SERVERS);
-    let leader = cluster.leading();
+    let cluster = Cluster::form_with_binary(program, SERVERS);
+    let leader = cluster.leader_server();
     let mut addresses = Vec::from_iter(cluster.servers.iter().map(|server| server.http));
     addresses.sort_by_key(|address| *address != leader.http);
     let tokens = create_tokens(&leader.client().with_token(&cluster.token))?;

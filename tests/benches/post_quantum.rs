@@ -47,7 +47,7 @@ fn measure(ca: KeyKind, leaf: KeyKind, add: &mut dyn FnMut(&str, f64)) -> anyhow
     let bits = ca.consul_bits().to_string();
     let cluster = Cluster::form_with(3, &["--private-key-type", ca.consul_type(), "--private-key-bits", &bits]);
     let directory = tempfile::tempdir()?;
-    let files = LeafFiles::make_of_kind(&cluster, "bench", leaf.as_str(), directory.path());
+    let files = LeafFiles::generate_with_key_type(&cluster, "bench", leaf.as_str(), directory.path());
     let body = json!({ "Csr": load::csr_with_key(&cluster, "bench", leaf) }).to_string();
     let request = http_load::request("PUT", "/v1/carrack/sign", &cluster.token, &body);
     let addresses = cluster.servers.iter().map(|server| server.http).collect();

@@ -76,7 +76,7 @@ pub(crate) fn run(arguments: &ScaleArguments) -> anyhow::Result<()> {
 
 fn measure(factor: usize, idle: Duration, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
     let mut primary = Cluster::form(5);
-    let operator = primary.leading().client().with_token(&primary.token);
+    let operator = primary.leader_server().client().with_token(&primary.token);
     progress(&format!("{factor} x: creating tokens and intentions"));
     let next = Arc::new(AtomicUsize::new(0));
     let clients = (0..CLIENTS).map(|_| create_service_tokens(operator.clone(), next.clone(), TOKENS * factor));

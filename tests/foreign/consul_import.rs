@@ -14,7 +14,7 @@ use carrack_tests::{
     http::Http,
     ports::free_address,
     program,
-    proxy::{Proxy, Talk, repeating_program},
+    proxy::{EchoClient, Proxy, start_echo_server},
     steady::SteadyLoad,
     vault_server::VaultServer,
     wait,
@@ -36,7 +36,7 @@ fn services_move_one_at_a_time_without_a_failed_handshake() {
     let consul = Consul::start(json!({}));
     let [web, db] = ["web", "db"].map(|name| consul.token(json!({ "ServiceIdentities": [{ "ServiceName": name }] })));
     consul.intention("web", "db", "allow");
-    let application = repeating_program().to_string();
+    let application = start_echo_server().to_string();
     let [old_web, old_db, new_web, new_db, new_web_to_old_db] = [(); 5].map(|()| free_address());
     let inbound = |agent, listen: SocketAddr| {
         consul::proxy(agent, &db, "db", &["-service-addr", &application, "-listen", &listen.to_string()])
@@ -44,10 +44,11 @@ fn services_move_one_at_a_time_without_a_failed_handshake() {
     let old_db_proxy = inbound(consul.address, old_db);
     consul.register_db(old_db);
     let old_web_proxy = consul::proxy(consul.address, &web, "web", &["-upstream", &format!("db:{}", old_web.port())]);
-    wait::until("Consul's proxies", || Talk::begin(old_web));
+    wait::until("Consul's proxies", || EchoClient::connect(old_web));
     let routes = Arc::new(RwLock::new(vec![old_web]));
     let current = routes.clone();
-    let load = SteadyLoad::start(move || current.read().unwrap().iter().try_for_each(|to| Talk::begin(*to).map(drop)));
+    let load =
+        SteadyLoad::start(move || current.read().unwrap().iter().try_for_each(|to| EchoClient::connect(*to).map(drop)));
     let route = |to: &[SocketAddr]| {
         *routes.write().unwrap() = to.into();
         load.wait_for(50);
@@ -86,7 +87,7 @@ fn services_move_one_at_a_time_without_a_failed_handshake() {
     let upstreams =
         [format!("--upstream=db={new_web}@{new_db}"), format!("--upstream=db={new_web_to_old_db}@{old_db}")];
     let _new_web_proxy = Proxy::start("web", &socket, &[&upstreams[0], &upstreams[1]]);
-    wait::until("the new proxy of web", || Talk::begin(new_web).and(Talk::begin(new_web_to_old_db)));
+    wait::until("the new proxy of web", || EchoClient::connect(new_web).and(EchoClient::connect(new_web_to_old_db)));
     route(&[old_web, new_web, new_web_to_old_db]);
     route(&[old_web, new_web]);
     drop(old_db_proxy);
@@ -236,7 +237,7 @@ fn a_root_in_vault_is_imported_without_a_snapshot() {
     for mount in ["root", "issuing"] {
         vault.mount(mount);
         let body = json!({ "common_name": mount, "ttl": "87000h", "key_type": "ec", "key_bits": 256 });
-        vault.ask("POST", &format!("{mount}/root/generate/internal"), Some(&body)).unwrap();
+        vault.send_request("POST", &format!("{mount}/root/generate/internal"), Some(&body)).unwrap();
     }
     let config = json!({ "address": vault.address, "token": vault.token("ca"), "root_pki_path": "root", "intermediate_pki_path": "issuing" });
     let consul = Consul::start(json!({ "ca_provider": "vault", "ca_config": config }));

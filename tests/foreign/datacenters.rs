@@ -33,7 +33,8 @@ fn leaves_of_either_datacenter_verify_at_the_other_before_during_and_after_an_ou
     let wan = Wan::new(DELAY);
     let mut primary = Cluster::form_primary(3, &wan);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
-    let (web, api) = (LeafFiles::make(&primary, "web", directory), LeafFiles::make(&secondary, "api", directory));
+    let (web, api) =
+        (LeafFiles::generate(&primary, "web", directory), LeafFiles::generate(&secondary, "api", directory));
     assert!(web.identity.contains("/dc/dc1/") && api.identity.contains("/dc/dc2/"), "{web:?} {api:?}");
     let before = roots(&primary, directory, "dc1-before.pem");
     assert_verified(&web, &roots(&secondary, directory, "dc2-before.pem"));
@@ -46,7 +47,7 @@ fn leaves_of_either_datacenter_verify_at_the_other_before_during_and_after_an_ou
     server.kill();
     server.start(Start::Again);
     server.wait_until_ready();
-    let during = LeafFiles::make(&secondary, "during", directory);
+    let during = LeafFiles::generate(&secondary, "during", directory);
     assert_verified(&web, &roots(&secondary, directory, "dc2-during.pem"));
     for leaf in [&api, &during] {
         assert_verified(leaf, &before);
@@ -55,7 +56,8 @@ fn leaves_of_either_datacenter_verify_at_the_other_before_during_and_after_an_ou
     wan.heal();
     primary.servers.iter_mut().for_each(Server::resume);
     primary.wait_until_all_issue();
-    let after = [LeafFiles::make(&primary, "after", directory), LeafFiles::make(&secondary, "after-too", directory)];
+    let after =
+        [LeafFiles::generate(&primary, "after", directory), LeafFiles::generate(&secondary, "after-too", directory)];
     let (of_primary, of_secondary) =
         (roots(&primary, directory, "dc1-after.pem"), roots(&secondary, directory, "dc2-after.pem"));
     for leaf in [&api, &during, &after[1]] {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use carrack_tests::{
     cluster::Cluster,
-    http::{Answer, Http},
+    http::{Http, HttpResponse},
     server::{Server, Start},
     small_disk::SmallDisk,
     wait,
@@ -52,7 +52,7 @@ impl Fixture {
         Ok(format!("/v1/acl/policy/{}", created.json()["ID"].as_str().expect("the policy has an ID")))
     }
 
-    fn put(&self, path: &str, number: usize) -> Result<Answer, String> {
+    fn put(&self, path: &str, number: usize) -> Result<HttpResponse, String> {
         let body = json!({ "Name": format!("p{number}"), "Rules": format!("# {}", "x".repeat(20_000)) });
         self.client().send("PUT", path, Some(&body))
     }
@@ -74,7 +74,7 @@ fn below_the_disk_reserve_creation_fails_but_snapshots_and_deletions_work() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let mut fixture = Fixture::start_server(directory.path(), &["--raft-snapshot-threshold", "100"]);
     let existing = fixture.create_policy().expect("a policy can be created while the disk has free space");
-    fixture.disk.leave(20 * MIB);
+    fixture.disk.fill_until_free(20 * MIB);
     let refused = wait::until("a new policy to be rejected with 503", || match fixture.create_policy() {
         Err(error) if error.starts_with("503") => Ok(error),
         other => Err(format!("{other:?}")),
@@ -89,7 +89,7 @@ fn below_the_disk_reserve_creation_fails_but_snapshots_and_deletions_work() {
     });
     let deleted = fixture.client().send("DELETE", &existing, None).expect("the server responds");
     assert_eq!(deleted.status, 200, "{deleted:?}");
-    fixture.disk.make_room();
+    fixture.disk.remove_filler();
     wait::until("a new policy", || fixture.create_policy());
     assert!(fixture.server.stop().success(), "{}", fixture.server.log_tail());
 }
@@ -99,25 +99,25 @@ fn a_server_exits_on_a_full_disk_and_restarts_without_data_loss() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let mut fixture = Fixture::start_server(directory.path(), &["--disk-reserve", "0MiB"]);
     let mut acknowledged = Vec::new();
-    fixture.disk.leave(MIB);
+    fixture.disk.fill_until_free(MIB);
     while let Ok(path) = fixture.create_policy() {
         acknowledged.push(path);
     }
     assert!(!acknowledged.is_empty(), "{}", fixture.server.log_tail());
-    let exit_status = fixture.server.wait_for_end();
+    let exit_status = fixture.server.wait_for_exit();
     assert_eq!(exit_status.code(), Some(STORE_FAILED), "{}", fixture.server.log_tail());
     assert!(fixture.server.log().contains("No space left on device"), "{}", fixture.server.log_tail());
 
     // While the disk is full, every start fails, and the log gives the cause.
     for _ in 0..3 {
-        fixture.disk.leave(0);
+        fixture.disk.fill_until_free(0);
         fixture.server.start(Start::Again);
-        let exit_status = fixture.server.wait_for_end();
+        let exit_status = fixture.server.wait_for_exit();
         assert!(!exit_status.success(), "{}", fixture.server.log_tail());
     }
     assert!(fixture.server.log_tail().contains("No space left on device"), "{}", fixture.server.log_tail());
 
-    fixture.disk.make_room();
+    fixture.disk.remove_filler();
     fixture.server.start(Start::Again);
     fixture.server.wait_until_ready();
     for path in &acknowledged {
@@ -145,7 +145,7 @@ fn elections_work_below_the_disk_reserve_and_a_leader_with_a_full_disk_is_replac
     let path = format!("/v1/acl/policy/{}", created["ID"].as_str().expect("the policy has an ID"));
     let change =
         |cluster: &Cluster, text: &str| put(cluster, &path, &json!({ "Name": "kept", "Description": text }), 200);
-    disks.values().for_each(|disk| disk.leave(20 * MIB));
+    disks.values().for_each(|disk| disk.fill_until_free(20 * MIB));
     put(&cluster, "/v1/acl/token", &json!({}), 503);
 
     let killed = cluster.leader();
@@ -158,15 +158,15 @@ fn elections_work_below_the_disk_reserve_and_a_leader_with_a_full_disk_is_replac
     let full = cluster.leader();
     let large = json!({ "Name": "kept", "Rules": format!("# {}", "x".repeat(20_000)) });
     wait::until("the leader with the full disk to exit", || {
-        disks[&full].leave(0);
+        disks[&full].fill_until_free(0);
         let written = cluster.server(&full).client().with_token(&secret).send("PUT", &path, Some(&large));
-        cluster.server(&full).ended().ok_or_else(|| format!("{:?}", written.map(|response| response.status)))
+        cluster.server(&full).exit_status().ok_or_else(|| format!("{:?}", written.map(|response| response.status)))
     });
-    let exit_status = cluster.server(&full).wait_for_end();
+    let exit_status = cluster.server(&full).wait_for_exit();
     assert_eq!(exit_status.code(), Some(STORE_FAILED), "{}", cluster.server(&full).log_tail());
     change(&cluster, "without it");
 
-    disks.values().for_each(SmallDisk::make_room);
+    disks.values().for_each(SmallDisk::remove_filler);
     cluster.server(&full).start(Start::Again);
     cluster.wait_until_caught_up();
     let read = cluster.server(&full).client().with_token(&secret).read(&format!("{path}?stale"));

@@ -34,9 +34,9 @@ impl Host {
         self.events += 1;
         let service = format!("new-{}", self.events);
         wait::until(&format!("a leaf for a new workload after {event}"), || self.request_leaf(&service));
-        let before = self.workloads.shaken();
+        let before = self.workloads.handshakes();
         wait::until(&format!("{HANDSHAKES} handshakes after {event}"), || {
-            let handshakes = self.workloads.shaken() - before;
+            let handshakes = self.workloads.handshakes() - before;
             wait::holds(handshakes >= HANDSHAKES, || {
                 format!("{handshakes} handshakes, {:?}", self.workloads.failures())
             })

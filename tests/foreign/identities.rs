@@ -79,7 +79,7 @@ fn spiffes_python_client_follows_a_rotation() {
     let linked_socket = link.join(socket.file_name().expect("the socket path has a file name"));
     let (address, ready_file) = (format!("unix://{}", linked_socket.display()), directory.path().join("rotate"));
     let result = std::thread::scope(|scope| {
-        let patience = wait::PATIENCE.as_secs().to_string();
+        let patience = wait::DEFAULT_TIMEOUT.as_secs().to_string();
         let file = ready_file.display().to_string();
         let script = scope.spawn(move || python.run(include_str!("spiffe_follows.py"), &[&address, &file, &patience]));
         wait::until("the client to have its first leaf", || {

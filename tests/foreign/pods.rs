@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use carrack_tests::{cluster::Cluster, http::Answer, kubernetes::Kubernetes};
+use carrack_tests::{cluster::Cluster, http::HttpResponse, kubernetes::Kubernetes};
 use serde_json::json;
 
 #[test]
@@ -14,19 +14,19 @@ fn a_server_in_a_pod_needs_only_the_name_of_the_auth_method() {
     fs::create_dir(&files).expect("the directory can be created");
     fs::write(files.join("ca.crt"), &kubernetes.ca).expect("the file can be written");
     fs::write(files.join("token"), &reviewer).expect("the file can be written");
-    let cluster = Cluster::form_of(&kubernetes.pod(&files), 1);
+    let cluster = Cluster::form_with_binary(&kubernetes.pod(&files), 1);
     let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     manage(&["acl", "auth-method", "create", "--type=kubernetes", "--name=k8s"]);
     let rule = ["acl", "binding-rule", "create", "--method=k8s", "--bind-type=service", "--bind-name=web"];
     assert!(manage(&rule).contains("matches service accounts in every Kubernetes namespace"));
 
     let login_request = json!({ "AuthMethod": "k8s", "BearerToken": kubernetes.token("shop", "web", &[]) });
-    let login = || -> Answer {
+    let login = || -> HttpResponse {
         cluster.any().client().send("POST", "/v1/acl/login", Some(&login_request)).expect("the server responds")
     };
     assert_eq!(login().status, 200);
     // Kubernetes rotates the service account token by rewriting its file.
-    kubernetes.end_token(&reviewer);
+    kubernetes.invalidate_token(&reviewer);
     let refused = login();
     assert!(refused.status == 503 && refused.body.contains("because of its own"), "{}", refused.body);
     fs::write(files.join("token"), kubernetes.token("carrack", "reviewer", &[])).expect("the file can be written");

@@ -14,12 +14,12 @@ use carrack_authority::{
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
-    command::Ended,
+    command::CommandResult,
     leaf::LeafFiles,
     mesh::{Leaf, Mesh},
     ports::free_address,
     program,
-    proxy::{Proxy, Talk, repeating_program},
+    proxy::{EchoClient, Proxy, start_echo_server},
     released,
     steady::SteadyLoad,
     wait,
@@ -27,7 +27,7 @@ use carrack_tests::{
 };
 use rustix::process::getuid;
 
-fn carrack(cluster: &Cluster, line: &str) -> Ended {
+fn carrack(cluster: &Cluster, line: &str) -> CommandResult {
     cluster.carrack(&Vec::from_iter(line.split(' ')))
 }
 
@@ -87,11 +87,11 @@ fn two_datacenters_rotate_to_ml_dsa_and_back_without_a_failed_handshake() {
     )
     .expect_output();
     carrack(&primary, "intention create --allow echo echo").expect_output();
-    let (inbound, outbound, application) = (free_address(), free_address(), repeating_program());
+    let (inbound, outbound, application) = (free_address(), free_address(), start_echo_server());
     let flags = format!("--listen={inbound} --to={application} --upstream=echo={outbound}@{inbound}");
     let _proxy = Proxy::start("echo", &directory.join("ml-dsa-65.sock"), &Vec::from_iter(flags.split(' ')));
-    wait::until("the proxy", || Talk::begin(outbound));
-    let load = SteadyLoad::start(move || Talk::begin(outbound).map(drop));
+    wait::until("the proxy", || EchoClient::connect(outbound));
+    let load = SteadyLoad::start(move || EchoClient::connect(outbound).map(drop));
 
     expect_refusal(&secondary, "ca rotate --key-type ml-dsa-65", "May break in dc2: clients of an agent");
     expect_refusal(&primary, "ca config PrivateKeyType=ml-dsa", "Envoy and SPIFFE libraries: echo");
@@ -129,7 +129,7 @@ fn two_datacenters_rotate_to_ml_dsa_and_back_without_a_failed_handshake() {
         }
     }
     load.expect_no_failure();
-    assert!(mesh.shaken() > 0);
+    assert!(mesh.handshakes() > 0);
     assert_eq!(mesh.failures(), Vec::<String>::new());
 }
 
@@ -143,7 +143,7 @@ fn a_return_to_a_classical_root_warns_if_chains_keep_an_ml_dsa_signature() {
         [plan, errors].map(|text| text.contains("cannot load them"))
     };
     let has_ml_dsa = || {
-        let leaf = LeafFiles::make(&cluster, "web", directory.path()).leaf;
+        let leaf = LeafFiles::generate(&cluster, "web", directory.path()).leaf;
         openssl(directory.path(), &format!("storeutl -noout -text {leaf}")).contains("ML-DSA")
     };
     rotate("--key-type ml-dsa-65 --yes");
@@ -192,7 +192,7 @@ fn a_full_bundle_of_imported_and_generated_ml_dsa_87_roots_fits_every_limit() {
     let mut agent = start_agent(&cluster, directory, "ml-dsa-87");
     let rotate = |command: &str| {
         // A certificate keeps the old root in the bundle.
-        LeafFiles::make_of_kind(&cluster, "web", "ml-dsa-44", tempfile::tempdir().unwrap().path());
+        LeafFiles::generate_with_key_type(&cluster, "web", "ml-dsa-44", tempfile::tempdir().unwrap().path());
         carrack(&cluster, command).expect_output();
         wait_for_rotation(&cluster);
     };

@@ -14,7 +14,7 @@ use carrack_tests::{
     leaf::LeafFiles,
     ports::free_address,
     renewal::Renewal,
-    steady::{SteadyLoad, ask_https},
+    steady::{SteadyLoad, request_over_mtls},
     wait,
 };
 use rustix::process::{Pid, Signal, getuid, kill_process};
@@ -86,7 +86,7 @@ impl Fixture {
         // Some programs read their files as a different user.
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))
             .expect("the directory's mode can be set");
-        let client = LeafFiles::make(&cluster, "client", directory.path());
+        let client = LeafFiles::generate(&cluster, "client", directory.path());
         Self { cluster, directory, client, address: free_address() }
     }
 
@@ -114,7 +114,7 @@ impl Fixture {
         load.wait_for(CONNECTIONS);
         let old_leaf = fs::read_to_string(renewal.leaf()).expect("the leaf file can be read");
         self.cluster.carrack(&["ca", "rotate"]).expect_output();
-        renewal.wait_for_other(&old_leaf);
+        renewal.wait_for_new_leaf(&old_leaf);
         wait::until("the program to present the new leaf", || {
             let presented = self.presented_leaf(protocol)?;
             let leaf = fs::read_to_string(renewal.leaf()).map_err(|error| error.to_string())?;
@@ -126,7 +126,7 @@ impl Fixture {
 
     fn https_probe(&self, renewal: &Renewal) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
         let (address, roots, client) = (self.address, renewal.file("roots.pem"), self.client.clone());
-        move || ask_https(address, &roots, &client)
+        move || request_over_mtls(address, &roots, &client)
     }
 
     #[track_caller]
@@ -159,7 +159,7 @@ fn nginx_serves_through_a_rotation() {
     // or when the files next change.
     let reload = format!("nginx -c {configuration} -s reload");
     let renewal = Renewal::start(&fixture.cluster, "web", Path::new(&directory), &["--exec", &reload]);
-    renewal.wait_for_other("");
+    renewal.wait_for_new_leaf("");
     let _nginx = Program::start(Command::new("nginx").args(["-c", &configuration]), &fixture.log(), "nginx");
     fixture.wait_until_served(fixture.https_probe(&renewal));
     fixture.rotate_under_load(SteadyLoad::start(fixture.https_probe(&renewal)), &renewal, &[]);
@@ -177,7 +177,7 @@ fn haproxy_serves_through_a_rotation() {
     fs::write(&configuration, page).expect("the file can be written");
     let pid = fixture.path("haproxy.pid");
     let renewal = Renewal::start(&fixture.cluster, "web", Path::new(&directory), &["--signal", &format!("USR2:{pid}")]);
-    renewal.wait_for_other("");
+    renewal.wait_for_new_leaf("");
     let mut haproxy = Command::new("haproxy");
     let _haproxy = Program::start(haproxy.args(["-W", "-p", &pid, "-f", &configuration]), &fixture.log(), "haproxy");
     fixture.wait_until_served(fixture.https_probe(&renewal));
@@ -251,7 +251,7 @@ fn postgresql_serves_through_a_rotation() {
     let owner = if postgres.user.is_some() { &["--owner", "postgres"][..] } else { &[] };
     let flags = [owner, &["--signal", &signal]].concat();
     let renewal = Renewal::start(&fixture.cluster, "db", Path::new(&directory), &flags);
-    renewal.wait_for_other("");
+    renewal.wait_for_new_leaf("");
     let _postgres = Program::start(postgres.command("postgres").args(["-D", &data]), &fixture.log(), "postgresql");
 
     let connection = substitute(
@@ -290,7 +290,7 @@ fn java_loads_the_pkcs12_key_store_unchanged() {
     fs::write(&password, "pass word 1\n").expect("the file can be written");
     let flags = ["--pkcs12-password-file", &password];
     let renewal = Renewal::start(&fixture.cluster, "web", Path::new(&directory), &flags);
-    renewal.wait_for_other("");
+    renewal.wait_for_new_leaf("");
     let page = substitute(
         &code_blocks(GUIDE, "Java")[0],
         &[("/etc/web/keystore.password", &password), ("/var/lib/carrack-certs/web/", &format!("{directory}/"))],

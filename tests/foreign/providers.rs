@@ -25,7 +25,7 @@ const PIN: &str = "471100";
 fn the_root_moves_between_all_providers_and_no_handshake_fails() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let (hsm, module) = (Hsm::new(directory.path()), softhsm());
-    let cluster = Cluster::form_of(&hsm.program, 3);
+    let cluster = Cluster::form_with_binary(&hsm.program, 3);
     let mut agent = Agent::new("host", directory.path());
     agent.start(Some(&cluster.agent_token("host")));
     agent.wait_until_ready();
@@ -49,7 +49,7 @@ fn the_root_moves_between_all_providers_and_no_handshake_fails() {
     let on_servers = fixture.move_to("the servers", &["Provider=consul"]);
     let roots = [at_openbao, at_vault, in_hsm, on_servers];
     assert!(roots.iter().all(|root| roots.iter().filter(|other| *other == root).count() == 1), "{roots:?}");
-    assert!(fixture.mesh.shaken() > 500, "{} handshakes", fixture.mesh.shaken());
+    assert!(fixture.mesh.handshakes() > 500, "{} handshakes", fixture.mesh.handshakes());
 }
 
 struct Fixture {
@@ -61,7 +61,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn carrack(&self, arguments: &[&str]) -> carrack_tests::command::Ended {
+    fn carrack(&self, arguments: &[&str]) -> carrack_tests::command::CommandResult {
         self.cluster.carrack(arguments)
     }
 
@@ -95,16 +95,18 @@ impl Fixture {
     fn move_to_vault(&self, vault: &VaultServer) -> String {
         vault.mount("company/mesh");
         let root = json!({ "common_name": "Example Mesh Root", "key_type": "ec", "key_bits": 384, "ttl": "87600h" });
-        vault.ask("POST", "company/mesh/root/generate/internal", Some(&root)).expect("a root");
+        vault.send_request("POST", "company/mesh/root/generate/internal", Some(&root)).expect("a root");
         let allowed =
             ["issuers\" { capabilities = [\"list\"] }", "issuer/*\" { capabilities = [\"read\", \"update\"] }"];
         vault.allow("mesh", &allowed.map(|rule| format!("path \"company/mesh/{rule}\n")).concat());
-        vault.ask("POST", "sys/auth/approle", Some(&json!({ "type": "approle" }))).expect("an auth method");
+        vault.send_request("POST", "sys/auth/approle", Some(&json!({ "type": "approle" }))).expect("an auth method");
         let role = json!({ "token_policies": ["mesh"], "token_ttl": "20s", "token_max_ttl": "40s" });
-        vault.ask("POST", "auth/approle/role/carrack", Some(&role)).expect("a role");
+        vault.send_request("POST", "auth/approle/role/carrack", Some(&role)).expect("a role");
         let id =
-            vault.ask("GET", "auth/approle/role/carrack/role-id", None).expect("a role ID")["data"]["role_id"].clone();
-        let secret = vault.ask("POST", "auth/approle/role/carrack/secret-id", Some(&json!({}))).expect("a secret");
+            vault.send_request("GET", "auth/approle/role/carrack/role-id", None).expect("a role ID")["data"]["role_id"]
+                .clone();
+        let secret =
+            vault.send_request("POST", "auth/approle/role/carrack/secret-id", Some(&json!({}))).expect("a secret");
         let secret = self.write("secret-id", secret["data"]["secret_id"].as_str().expect("the secret ID is a string"));
         let method = json!({ "Type": "approle", "Params": { "role_id": id, "secret_id_file_path": secret } });
         let (address, method) = (format!("Address={}", vault.address), format!("AuthMethod={method}"));
@@ -117,7 +119,7 @@ impl Fixture {
     /// Checks that issuance continues while Vault is unreachable, and that the status says for how long.
     fn expect_issuance_without(&self, vault: &VaultServer) {
         // Only the leader monitors the provider.
-        let status = || self.cluster.leading().carrack(&self.cluster.token, &["status"]).output_or_reason();
+        let status = || self.cluster.leader_server().carrack(&self.cluster.token, &["status"]).output_or_reason();
         vault.pause();
         let report = wait::until_within("the status to report the unreachable provider", PATIENCE, || {
             let status = status()?;
@@ -148,7 +150,7 @@ impl Fixture {
             let active = roots.iter().find(|root| root["Phase"] == "active").ok_or("no root is active")?;
             Ok(active["ID"].as_str().unwrap_or_default().to_owned())
         });
-        let (handshakes, failures) = (self.mesh.shaken(), self.mesh.failures());
+        let (handshakes, failures) = (self.mesh.handshakes(), self.mesh.failures());
         assert!(
             failures.is_empty(),
             "handshakes failed in the move to {provider}, after {handshakes} handshakes: {failures:#?}"

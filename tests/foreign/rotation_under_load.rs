@@ -80,13 +80,13 @@ fn no_handshake_fails_when_the_leader_is_killed_in_each_rotation_phase() {
     let mut fixture = Fixture { primary, secondary, mesh, python_arguments: Vec::new(), directory };
     for (number, (key, phase)) in ROTATIONS.into_iter().enumerate() {
         fixture.rotate(number, key, phase);
-        let (handshakes, failures) = (fixture.mesh.shaken(), fixture.mesh.failures());
+        let (handshakes, failures) = (fixture.mesh.handshakes(), fixture.mesh.failures());
         assert!(
             failures.is_empty(),
             "rotation {number} to {key}, {phase:?}, after {handshakes} handshakes: {failures:#?}"
         );
     }
-    let (handshakes, by_openssl) = (fixture.mesh.shaken(), by_openssl.stop());
+    let (handshakes, by_openssl) = (fixture.mesh.handshakes(), by_openssl.stop());
     assert!(handshakes > 1_000 && by_openssl > 10, "{handshakes} handshakes of rustls, {by_openssl} of OpenSSL");
     let arguments: Vec<&str> = fixture.python_arguments.iter().map(String::as_str).collect();
     python.run(include_str!("chains_verify.py"), &arguments).unwrap();

@@ -5,7 +5,7 @@ use std::path::Path;
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
-    command::Ended,
+    command::CommandResult,
     load::Load,
     released::{self, Release},
     server::{Server, Start},
@@ -42,7 +42,7 @@ fn level_2_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level
 #[ignore = "run by .ci/full upgrade"]
 fn leadership_and_snapshots_pass_between_releases_in_both_directions() {
     let released = &*released::LEVEL_3.carrack();
-    let mut cluster = Cluster::form_of(released, 2);
+    let mut cluster = Cluster::form_with_binary(released, 2);
     for (server, program) in cluster.servers.iter_mut().zip([Some(released), None]) {
         server.flags.extend(["--raft-snapshot-threshold", "100", "--raft-trailing-logs", "10"].map(str::to_owned));
         install(server, program);
@@ -71,7 +71,7 @@ fn leadership_and_snapshots_pass_between_releases_in_both_directions() {
 /// Upgrades five servers one at a time, while an agent and clients use them.
 fn upgrade_under_load(release: Release) {
     let released = &*release.carrack();
-    let mut cluster = Cluster::form_of(released, 5);
+    let mut cluster = Cluster::form_with_binary(released, 5);
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let mut agent = Agent::new("host", directory.path());
     agent.start(Some(&cluster.agent_token("host")));
@@ -234,13 +234,13 @@ fn upgrade(cluster: &Cluster) -> Value {
 }
 
 /// Runs `carrack upgrade finish` against the first server that runs the build under test.
-fn finish(cluster: &Cluster) -> Ended {
+fn finish(cluster: &Cluster) -> CommandResult {
     let new = cluster.servers.iter().find(|server| server.program.is_none()).expect("at least one server was upgraded");
     new.carrack(&cluster.token, &["upgrade", "finish"])
 }
 
 #[track_caller]
-fn expect_refused(finish: &Ended, older: &str, Release { level, .. }: Release) {
+fn expect_refused(finish: &CommandResult, older: &str, Release { level, .. }: Release) {
     assert_eq!(finish.code, Some(1), "{finish:?}");
     assert!(finish.errors.contains(&format!("cannot raise the feature level from {level} to")), "{finish:?}");
     assert!(finish.errors.contains(&format!(" {older} ({level})")), "{finish:?}");

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 
 use carrack_tests::{
     cluster::Cluster,
-    command::{Carrack, Ended},
+    command::{Carrack, CommandResult},
     kubernetes::Kubernetes,
     openssl::expect_openssl,
     program,
@@ -27,7 +27,7 @@ impl Vault<'_> {
         if token.is_empty() { command } else { command.env("VAULT_TOKEN", token) }
     }
 
-    fn run(&self, token: &str, arguments: &[&str]) -> Ended {
+    fn run(&self, token: &str, arguments: &[&str]) -> CommandResult {
         self.command(token, arguments).run()
     }
 

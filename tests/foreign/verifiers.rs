@@ -15,7 +15,7 @@ fn openssl_and_python_verify_leaves_of_each_key_type() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let cluster = Cluster::form(1);
     for kind in ["ec-p256", "ec-p384", "rsa-2048"] {
-        let issued = LeafFiles::make_of_kind(&cluster, "web", kind, directory.path());
+        let issued = LeafFiles::generate_with_key_type(&cluster, "web", kind, directory.path());
         assert_verified(&issued, &issued.roots);
         expect_openssl(&["x509", "-in", &issued.leaf, "-noout", "-checkend", "259000"]);
         assert_eq!(openssl(&["x509", "-in", &issued.leaf, "-noout", "-checkend", "260000"]).0, Some(1));

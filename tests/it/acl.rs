@@ -5,7 +5,7 @@ use carrack_tests::{
     cluster::Cluster,
     csr::{CsrKey, San, pem},
     grpc::Signer,
-    http::Answer,
+    http::HttpResponse,
     server::Server,
     wait,
 };
@@ -51,10 +51,10 @@ impl<'a> Fixture<'a> {
 
     fn csr(&self, service: &str) -> Vec<u8> {
         let id = format!("spiffe://{}/ns/default/dc/dc1/svc/{service}", self.trust_domain);
-        CsrKey::make().request(&[San::Uri(&id)])
+        CsrKey::generate().request(&[San::Uri(&id)])
     }
 
-    fn send(&self, server: &Server, token: &str, method: &str, path: &str, body: Option<&Value>) -> Answer {
+    fn send(&self, server: &Server, token: &str, method: &str, path: &str, body: Option<&Value>) -> HttpResponse {
         let client = if token.is_empty() { server.client() } else { server.client().with_token(token) };
         client.send(method, path, body).unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }
@@ -65,7 +65,7 @@ impl<'a> Fixture<'a> {
         if answer.body.is_empty() { Value::Null } else { answer.json() }
     }
 
-    fn sign(&self, server: &Server, token: &str, service: &str) -> Answer {
+    fn sign(&self, server: &Server, token: &str, service: &str) -> HttpResponse {
         let body = json!({ "Csr": pem(&self.csr(service)) });
         self.send(server, token, "PUT", "/v1/carrack/sign", Some(&body))
     }
@@ -163,7 +163,7 @@ impl<'a> Fixture<'a> {
         let (secret, accessor) = (text(&created, "SecretID"), text(&created, "AccessorID"));
         let leaf = self.send(second, secret, "GET", "/v1/agent/connect/ca/leaf/waits", None);
         let policies = self.send(third, secret, "GET", "/v1/acl/policies", None);
-        let index = |answer: &Answer| answer.header("x-consul-index").expect("an index").to_owned();
+        let index = |answer: &HttpResponse| answer.header("x-consul-index").expect("an index").to_owned();
         // The wait is longer than the client's timeout, so a query that is not woken fails.
         let queries = [
             (second, format!("/v1/agent/connect/ca/leaf/waits?wait=10m&index={}", index(&leaf))),
@@ -214,11 +214,11 @@ impl<'a> Fixture<'a> {
         ];
         for (token, method, path, body, status) in requests {
             let answers = self.servers().iter().map(|server| self.send(server, token, method, path, body));
-            let answers: Vec<Answer> = answers.collect();
+            let answers: Vec<HttpResponse> = answers.collect();
             for answer in &answers {
                 assert_eq!(answer.status, status, "{method} {path}: {}", answer.body);
                 assert_eq!(answer.body, answers[0].body, "{method} {path}");
-                let code = |answer: &Answer| answer.header("x-carrack-error-code").map(str::to_owned);
+                let code = |answer: &HttpResponse| answer.header("x-carrack-error-code").map(str::to_owned);
                 assert!(code(answer).is_some() && code(answer) == code(&answers[0]), "{method} {path}");
             }
         }

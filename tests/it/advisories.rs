@@ -8,9 +8,9 @@ use carrack_base::tls::client::ServerRoots;
 use carrack_tests::{
     cluster::Cluster,
     grpc::channel_to,
-    http::{Answer, Http, runtime},
+    http::{Http, HttpResponse, runtime},
     platform::Platform,
-    resets::{self, ENHANCE_YOUR_CALM},
+    rapid_reset::{self, ENHANCE_YOUR_CALM},
     server::{Server, Start},
     tls, wait,
     wan::Wan,
@@ -28,7 +28,7 @@ use crate::agent::{agent, expect_leaf, leaf_path};
 const PROTO_FILES: [&str; 2] =
     [include_str!("../../proto/proto/server.proto"), include_str!("../../proto/proto/agent.proto")];
 
-fn send(client: &Http, method: &str, path: &str, body: Option<&Value>) -> Answer {
+fn send(client: &Http, method: &str, path: &str, body: Option<&Value>) -> HttpResponse {
     client.send(method, path, body).unwrap_or_else(|error| panic!("{method} {path}: {error}"))
 }
 
@@ -178,8 +178,8 @@ fn rapid_reset_closes_the_connection_on_tls_ports() {
     let cluster = Cluster::form(1);
     let server = cluster.any();
     for address in [server.https, server.grpc] {
-        let answer = tls::answer_to(address, &resets::connection());
-        assert_eq!(resets::code_of_end(&answer), Some(ENHANCE_YOUR_CALM), "{address}");
+        let answer = tls::send_and_read(address, &rapid_reset::connection());
+        assert_eq!(rapid_reset::goaway_code(&answer), Some(ENHANCE_YOUR_CALM), "{address}");
     }
     expect_leaf(&server.client().with_token(&cluster.token), "web");
 }

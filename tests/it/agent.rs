@@ -10,7 +10,7 @@ use carrack_authority::x509::{
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
-    http::{Answer, Http},
+    http::{Http, HttpResponse},
     issuance::IssuanceLog,
     server::Start,
     wait,
@@ -24,7 +24,7 @@ pub(crate) fn leaf_path(service: &str) -> String {
     format!("/v1/agent/connect/ca/leaf/{service}")
 }
 
-pub(crate) fn get(client: &Http, path: &str) -> Answer {
+pub(crate) fn get(client: &Http, path: &str) -> HttpResponse {
     client.send("GET", path, None).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
@@ -168,17 +168,17 @@ fn an_agent_token_is_single_use_and_a_removed_agent_stops_serving() {
     let client = agent.client().with_token(&cluster.token);
     expect_leaf(&client, "web");
 
-    let token_reused = Agent::new("stranger", directory.path()).start_in_vain(Some(&token));
+    let token_reused = Agent::new("stranger", directory.path()).run_until_exit(Some(&token));
     assert_eq!(token_reused.code, Some(1));
     assert!(token_reused.errors.contains("already used by an agent with a different key"), "{}", token_reused.errors);
-    let tokenless = Agent::new("nobody", directory.path()).start_in_vain(None);
+    let tokenless = Agent::new("nobody", directory.path()).run_until_exit(None);
     assert!(
         tokenless.errors.contains("has not joined a datacenter yet")
             && tokenless.errors.contains("carrack token agent"),
         "{}",
         tokenless.errors
     );
-    let damaged = Agent::new("damaged", directory.path()).start_in_vain(Some("carrack-agent-1.x"));
+    let damaged = Agent::new("damaged", directory.path()).run_until_exit(Some("carrack-agent-1.x"));
     assert_eq!(damaged.code, Some(2), "{}", damaged.errors);
     assert!(agent.stop());
     // A service manager restarts the agent with the same command line, even if the token file no longer exists.

@@ -5,9 +5,9 @@ use carrack_base::open_files::OpenFileLimit;
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
-    http::{Answer, Http},
+    http::{Http, HttpResponse},
+    rapid_reset::{self, ENHANCE_YOUR_CALM},
     raw::{self, Raw},
-    resets::{self, ENHANCE_YOUR_CALM},
     server::Start,
     wait,
 };
@@ -20,7 +20,7 @@ const AUTHORIZE: &str = "/v1/agent/connect/authorize";
 /// Three times the connection limit for one remote client.
 const CONNECTIONS: usize = 600;
 
-fn get(client: &Http, path: &str) -> Answer {
+fn get(client: &Http, path: &str) -> HttpResponse {
     client.send("GET", path, None).expect("a response")
 }
 
@@ -55,8 +55,8 @@ fn a_flooded_agent_keeps_serving() {
     assert_eq!(serial(&client, "web"), before, "while {CONNECTIONS} connections are open");
     send_bad_requests(&agent, &cluster.token);
     for address in [agent.http, cluster.any().http] {
-        let answer = Raw::connect(address).write(resets::connection()).read_bytes_to_end();
-        assert_eq!(resets::code_of_end(&answer), Some(ENHANCE_YOUR_CALM), "{address}");
+        let answer = Raw::connect(address).write(rapid_reset::connection()).read_bytes_to_end();
+        assert_eq!(rapid_reset::goaway_code(&answer), Some(ENHANCE_YOUR_CALM), "{address}");
     }
     assert_eq!(serial(&client, "web"), before);
     let answer = slow_head.read_to_end();
@@ -69,7 +69,7 @@ fn a_flooded_agent_keeps_serving() {
 fn send_bad_requests(agent: &Agent, token: &str) {
     let ask = |line: &str, body: &[u8]| {
         let length = body.len().to_string();
-        raw::ask(agent.http, line, &[("X-Consul-Token", token), ("Content-Length", &length)], body)
+        raw::send_request(agent.http, line, &[("X-Consul-Token", token), ("Content-Length", &length)], body)
     };
     let deep = "[".repeat(30_000);
     for (what, body, words) in [
@@ -102,7 +102,7 @@ fn send_bad_requests(agent: &Agent, token: &str) {
     assert_eq!(status, 413, "{answer}");
     // A browser request from a page with a foreign origin, as in DNS rebinding.
     let page = [("X-Consul-Token", token), ("Origin", "http://page.example:8500"), ("Content-Length", "2")];
-    let (status, answer) = raw::ask(agent.http, &format!("POST {AUTHORIZE}"), &page, b"{}");
+    let (status, answer) = raw::send_request(agent.http, &format!("POST {AUTHORIZE}"), &page, b"{}");
     assert_eq!(status, 403, "{answer}");
 }
 

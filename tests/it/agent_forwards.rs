@@ -71,7 +71,7 @@ fn a_forwarded_blocking_query_may_wait_longer_than_the_request_timeout() {
     let index = read.header("x-consul-index").expect("the response has an index").to_owned();
     let started = Instant::now();
     let question = format!("GET /v1/acl/policies?index={index}&wait=62s");
-    let (status, waited) = raw::ask(agent.http, &question, &[("X-Consul-Token", &cluster.token)], b"");
+    let (status, waited) = raw::send_request(agent.http, &question, &[("X-Consul-Token", &cluster.token)], b"");
     assert_eq!(status, 200, "{waited}");
     assert!(waited.to_lowercase().contains(&format!("x-consul-index: {index}\r\n")), "{waited}");
     assert!(started.elapsed().as_secs() >= 62, "the query returned before its 62 s wait had elapsed");

@@ -30,7 +30,7 @@ fn a_reload_applies_log_settings_and_keeps_the_agent_running() {
         ("[log]\nlevel = \"=,,[\"\n", "keeping the current settings"),
     ] {
         fs::write(&configuration, text).expect("a file can be written");
-        agent.hang_up();
+        agent.send_sighup();
         wait::until("the reload to be logged", || wait::holds(agent.log().contains(message), || agent.log()));
     }
     expect_leaf(&agent.client().with_token(&cluster.token), "web");

@@ -12,7 +12,7 @@ use std::{
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
-    http::{Answer, Http},
+    http::{Http, HttpResponse},
     platform::Platform,
     server::{Server, Start},
     wait,
@@ -38,13 +38,13 @@ pub(crate) fn one(cluster: &Cluster, flags: &[&str]) -> Value {
 }
 
 #[track_caller]
-pub(crate) fn put(client: &Http, path: &str, body: &Value) -> Answer {
+pub(crate) fn put(client: &Http, path: &str, body: &Value) -> HttpResponse {
     let answer = client.send("PUT", path, Some(body)).expect("the server responds");
     assert_eq!(answer.status, 200, "{path}: {}", answer.body);
     answer
 }
 
-pub(crate) fn request_id(answer: &Answer) -> &str {
+pub(crate) fn request_id(answer: &HttpResponse) -> &str {
     answer.header("x-carrack-request-id").expect("every response has a request ID")
 }
 

@@ -10,7 +10,13 @@ mod withdrawals;
 use std::{fs, path::Path};
 
 use carrack_base::keys::sealing::{AgeSealer, Sealer};
-use carrack_tests::{cluster::Cluster, command::Carrack, command::Ended, http::Http, server::Start, wait};
+use carrack_tests::{
+    cluster::Cluster,
+    command::{Carrack, CommandResult},
+    http::Http,
+    server::Start,
+    wait,
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -46,14 +52,14 @@ impl Operator {
         self.path(name)
     }
 
-    fn inspect(&self, backup: &str) -> Ended {
+    fn inspect(&self, backup: &str) -> CommandResult {
         let key = self.path("recovery.key");
         Carrack::new(["snapshot", "inspect", backup, "--recovery-key", &key, "--format", "json"]).run()
     }
 }
 
 #[track_caller]
-pub(crate) fn expect_failure(ended: &Ended, phrase: &str) {
+pub(crate) fn expect_failure(ended: &CommandResult, phrase: &str) {
     assert!(ended.code == Some(1) && ended.errors.contains(phrase), "expected `{phrase}`: {ended:?}");
 }
 

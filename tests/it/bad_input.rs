@@ -11,7 +11,7 @@ mod secrets;
 use carrack_tests::{
     cluster::Cluster,
     csr::{CsrKey, San, pem},
-    http::{Answer, Http},
+    http::{Http, HttpResponse},
     server::Server,
 };
 use serde_json::{Value, json};
@@ -62,7 +62,7 @@ impl Target {
     }
 
     fn issue(&self) {
-        let csr = pem(&CsrKey::make().request(&[San::Uri(&self.id("web"))]));
+        let csr = pem(&CsrKey::generate().request(&[San::Uri(&self.id("web"))]));
         let answer = self.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": csr })));
         let answer = answer.expect("a response");
         assert_eq!(answer.status, 200, "{}", answer.body);
@@ -84,13 +84,13 @@ impl Target {
         self.issue();
         let log = self.server().log();
         assert!(!log.contains("panicked"), "{log}");
-        assert!(self.cluster.servers[0].ended().is_none(), "the server has exited");
+        assert!(self.cluster.servers[0].exit_status().is_none(), "the server has exited");
     }
 }
 
 /// Asserts that the response has this status and a printable one-line error message that contains `words`.
 #[track_caller]
-fn assert_refused(what: &str, answer: &Answer, status: u16, words: &str) {
+fn assert_refused(what: &str, answer: &HttpResponse, status: u16, words: &str) {
     assert_eq!(answer.status, status, "{what}: {}", answer.body);
     if answer.header("content-type") == Some("application/json") {
         // Vault's clients expect errors as JSON.

@@ -262,7 +262,7 @@ fn the_initial_token_and_auth_methods_apply_only_once() {
     for (text, error) in [(r#"{"AuthMethods": [{"Name": "local"}]}"#, "Type is required"), ("", "has no AuthMethods")] {
         site.write("auth", text);
         site.start_all();
-        assert_eq!(site.servers[0].wait_for_end().code(), Some(1));
+        assert_eq!(site.servers[0].wait_for_exit().code(), Some(1));
         assert!(site.servers[0].log().contains(error), "{}", site.servers[0].log_tail());
     }
     let rule = json!({ "AuthMethod": "local", "BindType": "service", "BindName": "${unix.user}" });

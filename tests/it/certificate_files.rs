@@ -52,7 +52,7 @@ fn files_are_renewed_after_a_rotation_and_kept_while_the_servers_are_down() {
     let hook_log = scratch.path().join("told");
     let command = format!("sh -c 'env >> \"{0}\"; echo told >> \"{0}\"'", hook_log.display());
     let renewal = Renewal::start(&cluster, "web", &directory, &["--exec", &command]);
-    let first = renewal.wait_for_other(&plain);
+    let first = renewal.wait_for_new_leaf(&plain);
     assert_files_consistent(&directory);
     let hook_runs = || fs::read_to_string(&hook_log).unwrap_or_default().lines().filter(|line| *line == "told").count();
     wait::until("the reload hook to run", || wait::holds(hook_runs() == 1, || renewal.log()));
@@ -65,7 +65,7 @@ fn files_are_renewed_after_a_rotation_and_kept_while_the_servers_are_down() {
     });
 
     rotate(&cluster);
-    renewal.wait_for_other(&first);
+    renewal.wait_for_new_leaf(&first);
     wait::until("the reload hook to run again", || wait::holds(hook_runs() >= 2, || renewal.log()));
     wait::until("roots.pem to contain both roots", || {
         let roots = fs::read_to_string(directory.join("roots.pem")).map_err(|error| error.to_string())?;
@@ -108,7 +108,7 @@ fn permanent_errors_exit_and_a_failing_reload_hook_is_logged() {
 
     let renewal =
         Renewal::start(&cluster, "web", &scratch.path().join("tls"), &["--signal", &format!("HUP:{}", path("no.pid"))]);
-    renewal.wait_for_other("");
+    renewal.wait_for_new_leaf("");
     wait::until("the log to report the failed reload signal", || {
         let log = renewal.log();
         wait::holds(
@@ -141,14 +141,14 @@ fn an_agent_renews_files_and_reports_their_errors() {
     let wait_for_errors = |what: &str, condition: &dyn Fn(&str) -> bool| {
         wait::until(what, || {
             let cache: Value = agent.client().with_token(&cluster.token).read("/v1/carrack/agent/cache")?;
-            let trouble = cache["Trouble"].as_str().unwrap_or_default();
-            wait::holds(condition(trouble), || format!("{wait_for_errors}\n{}", agent.log()))
+            let errors = cache["Trouble"].as_str().unwrap_or_default();
+            wait::holds(condition(errors), || format!("{errors}\n{}", agent.log()))
         });
     };
-    wait_for_errors("the agent to report the reload hook and the missing token file", &|trouble| {
-        trouble.contains("the new certificate files of web in")
-            && trouble.contains("failed with exit status: 1")
-            && trouble.contains("token-of-api")
+    wait_for_errors("the agent to report the reload hook and the missing token file", &|errors| {
+        errors.contains("the new certificate files of web in")
+            && errors.contains("failed with exit status: 1")
+            && errors.contains("token-of-api")
     });
     let metrics = agent.client().send("GET", "/metrics", None).expect("the metrics").body;
     assert!(
@@ -171,8 +171,8 @@ fn an_agent_renews_files_and_reports_their_errors() {
     );
 
     fs::copy(path("token"), path("token-of-api")).expect("the token file can be copied");
-    wait_for_errors("the token file error to clear", &|trouble| {
-        trouble.contains("files of web") && !trouble.contains("files of api")
+    wait_for_errors("the token file error to clear", &|errors| {
+        errors.contains("files of web") && !errors.contains("files of api")
     });
     rotate(&cluster);
     wait::until("the files to contain a leaf under the new root", || {

@@ -99,26 +99,26 @@ async fn a_one_hour_clock_skew_affects_neither_tokens_nor_certificate_validity()
     let datacenter = Datacenter::form(3).await?;
     for (round, hours) in [1, -1].into_iter().enumerate() {
         let wrong = round + 1;
-        let token = token(datacenter.places[0].running(), round as u128, Duration::from_secs(600)).await?;
-        datacenter.places[wrong].clock.set_ahead(hours * HOUR);
+        let token = token(datacenter.nodes[0].running(), round as u128, Duration::from_secs(600)).await?;
+        datacenter.nodes[wrong].clock.set_ahead(hours * HOUR);
         // Make the skewed server the leader. It must use the median of a majority's clocks instead of its own.
-        let server = datacenter.places[wrong].running();
+        let server = datacenter.nodes[wrong].running();
         let leader = datacenter.leader().await?;
         if leader != wrong {
             let deadline = Instant::now() + Duration::from_secs(10);
             let node = server.context().identity.node;
-            datacenter.places[leader].running().context().replica.transfer_leadership(node, deadline).await?;
+            datacenter.nodes[leader].running().context().replica.transfer_leadership(node, deadline).await?;
             until("the skewed server is the leader", || server.context().replica.status().leadership.is_ready_leader())
                 .await?;
         }
-        for place in &datacenter.places {
+        for place in &datacenter.nodes {
             assert_validity_period(&issue(place.running(), &token).await?, SystemClock.now());
         }
         let applied = server.context().replica.state();
         assert!(applied.state.acl().token(token.accessor, applied.state.now()).is_some(), "the token expired early");
         let off = applied.cluster_time().since(SystemClock.now()).max(SystemClock.now().since(applied.cluster_time()));
         assert!(off <= TOLERANCE, "cluster time differs from real time by {} s", off.as_secs());
-        datacenter.places[wrong].clock.set_ahead(0);
+        datacenter.nodes[wrong].clock.set_ahead(0);
     }
     Ok(())
 }
@@ -151,7 +151,7 @@ async fn rotate(server: &Server, is_cross_signed: bool) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() -> anyhow::Result<()> {
     let mut datacenter = Datacenter::form(3).await?;
-    let server = datacenter.places[0].running();
+    let server = datacenter.nodes[0].running();
     let state = server.context().replica.state().state.clone();
     let stored = state.ca_config();
     let year = Duration::from_secs(365 * 86_400);
@@ -160,15 +160,15 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
     let deadline = Instant::now() + Duration::from_secs(10);
     server.context().replica.propose(command, deadline).await?.outcome.into_result()?;
     rotate(server, true).await?;
-    for place in &mut datacenter.places {
+    for place in &mut datacenter.nodes {
         place.stop().await;
         place.clock.set_ahead(400 * DAY);
     }
-    for place in &mut datacenter.places {
+    for place in &mut datacenter.nodes {
         place.start(StartMode::Restart).await?;
     }
     datacenter.leader().await?;
-    let server = datacenter.places[0].running();
+    let server = datacenter.nodes[0].running();
     let token = token(server, 11, Duration::from_secs(600)).await?;
     // The server restarts with the old cluster time and activates its issuer. A background task deactivates it later.
     until("the expired issuer is deactivated", || server.context().issuance_service.issuer().is_none()).await?;
@@ -179,7 +179,7 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
     );
     rotate(server, false).await?;
     let now = SystemClock.now().plus(Duration::from_secs(400 * 86_400));
-    for place in &datacenter.places {
+    for place in &datacenter.nodes {
         // Wait until this server signs with an issuer under the new root.
         let replica = &place.running().context().replica;
         until("an issuer under the active root", || {
@@ -198,11 +198,11 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
 async fn a_cluster_whose_server_certificates_all_expired_starts_and_renews_them() -> anyhow::Result<()> {
     let mut datacenter = Datacenter::form(3).await?;
     let before: Vec<_> = certificate_expiries(&datacenter);
-    for place in &mut datacenter.places {
+    for place in &mut datacenter.nodes {
         place.stop().await;
         place.clock.set_ahead(40 * DAY);
     }
-    for place in &mut datacenter.places {
+    for place in &mut datacenter.nodes {
         place.start(StartMode::Restart).await?;
     }
     datacenter.wait_until_all_issue().await?;
@@ -211,10 +211,10 @@ async fn a_cluster_whose_server_certificates_all_expired_starts_and_renews_them(
         certificate_expiries(&datacenter).iter().zip(&before).all(|(after, before)| after > before && *after > now)
     })
     .await?;
-    let accepted: u64 = datacenter.places.iter().map(|place| place.running().context().metrics.expired_peers()).sum();
+    let accepted: u64 = datacenter.nodes.iter().map(|place| place.running().context().metrics.expired_peers()).sum();
     assert!(accepted > 0, "the metrics did not count any peer that was accepted with an expired certificate");
-    let token = token(datacenter.places[0].running(), 9, Duration::from_secs(600)).await?;
-    for place in &datacenter.places {
+    let token = token(datacenter.nodes[0].running(), 9, Duration::from_secs(600)).await?;
+    for place in &datacenter.nodes {
         // The wait for the renewals may have taken longer than `TOLERANCE`.
         let now = SystemClock.now().plus(Duration::from_secs(40 * 86_400));
         assert_validity_period(&issue(place.running(), &token).await?, now);
@@ -224,7 +224,7 @@ async fn a_cluster_whose_server_certificates_all_expired_starts_and_renews_them(
 
 /// Returns the expiry time of each member's certificate, according to the first server's state.
 fn certificate_expiries(datacenter: &Datacenter) -> Vec<Timestamp> {
-    let applied = datacenter.places[0].running().context().replica.state();
+    let applied = datacenter.nodes[0].running().context().replica.state();
     let members = applied.state.members();
     members.filter_map(|member| member.certificate.as_ref()).map(|certificate| certificate.not_after).collect()
 }

@@ -103,7 +103,7 @@ fn names_outside_the_constraints_of_any_ca_in_the_chain_are_refused() {
 
     let status = cluster.any().status(&cluster.token).expect("a status");
     let id = format!("spiffe://{}/ns/default/dc/dc1/svc/db", status["TrustDomain"].as_str().expect("a trust domain"));
-    let request = csr::pem(&CsrKey::make().request(&[San::Uri(&id), San::Dns("db.internal")]));
+    let request = csr::pem(&CsrKey::generate().request(&[San::Uri(&id), San::Dns("db.internal")]));
     for (path, field) in [("/v1/carrack/sign", "Csr"), ("/v1/pki/sign/db", "csr")] {
         let client = cluster.any().client().with_token(&cluster.token);
         let response = client.send("PUT", path, Some(&json!({ field: request }))).expect("a response");
@@ -185,7 +185,7 @@ fn a_compromise_response_announces_and_reports_that_it_replaces_the_company_root
     cluster.carrack(&["ca", "import", &company.path("chain.p7b")]).expect_output();
     company.wait_until_trusted(&cluster);
     cluster
-        .carrack(&["leaf", "revoke", "--spiffe-id", &LeafFiles::make(&cluster, "db", company.0.path()).identity])
+        .carrack(&["leaf", "revoke", "--spiffe-id", &LeafFiles::generate(&cluster, "db", company.0.path()).identity])
         .expect_output();
     let notes = cluster.carrack(&["ca", "revoke", "--server", "b"]).errors;
     assert!(notes.contains("replaces it with a self-signed root"), "{notes}");

@@ -4,7 +4,7 @@
 use carrack_authority::x509::{CertificateFacts, pem};
 use carrack_tests::{
     cluster::Cluster,
-    http::{Answer, Http},
+    http::{Http, HttpResponse},
     wait,
 };
 use serde_json::{Value, json};
@@ -25,13 +25,13 @@ fn management_client(cluster: &Cluster, position: usize) -> Http {
     cluster.servers[position].client().with_token(&cluster.token)
 }
 
-fn get(client: &Http, path: &str, status: u16) -> Answer {
+fn get(client: &Http, path: &str, status: u16) -> HttpResponse {
     let answer = client.send("GET", path, None).unwrap_or_else(|error| panic!("{path}: {error}"));
     assert_eq!(answer.status, status, "{path}: {}", answer.body);
     answer
 }
 
-fn index(answer: &Answer) -> u64 {
+fn index(answer: &HttpResponse) -> u64 {
     answer.header("x-consul-index").and_then(|index| index.parse().ok()).expect("the response has an index")
 }
 
@@ -272,6 +272,8 @@ fn stale_reads_and_monitoring_work_without_a_quorum(cluster: &mut Cluster) {
         // These requests block while they wait for a leader, so run them concurrently with the other checks.
         let read = scope.spawn(|| get(&client, "/v1/connect/ca/roots", 503));
         let unrecorded = scope.spawn(|| get(&client, "/v1/agent/connect/ca/leaf/new", 503));
+        let command = cluster.servers[0].command(&cluster.token, &["acl", "token", "list"]);
+        let listed = scope.spawn(|| command.run());
         let stale = get(&client, "/v1/connect/ca/roots?stale", 200);
         assert_eq!(stale.header("x-consul-knownleader"), Some("false"));
         assert_eq!(stale.header("x-consul-effective-consistency"), Some("stale"));
@@ -283,6 +285,8 @@ fn stale_reads_and_monitoring_work_without_a_quorum(cluster: &mut Cluster) {
         assert_eq!(get(&client, "/v1/agent/connect/ca/leaf/kept", 200).json(), cached, "expected the cached leaf");
         let refused = read.join().expect("a response");
         assert_eq!((&*refused.body, refused.header("retry-after")), ("No cluster leader", Some("1")));
+        let listed = listed.join().expect("a result");
+        assert_eq!(listed.error_code().as_deref(), Some("no_leader"), "{listed:?}");
         let unrecorded = unrecorded.join().expect("a response");
         assert!(!unrecorded.body.contains("BEGIN"), "an unrecorded leaf was returned: {}", unrecorded.body);
         assert!(unrecorded.header("retry-after").is_some(), "{:?}", unrecorded.headers);

@@ -50,7 +50,7 @@ fn a_server_starts_on_a_kubernetes_volume_and_makes_it_private() {
 
     fs::set_permissions(data.join("keys/server.key"), Permissions::from_mode(0o664)).expect("the mode can be set");
     server.start(Start::Again);
-    assert_eq!(server.wait_for_end().code(), Some(1), "a key that every user could read is refused");
+    assert_eq!(server.wait_for_exit().code(), Some(1), "a key that every user could read is refused");
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_server_and_an_agent_notify_systemd() {
     let directory = TempDir::new().expect("a temporary directory");
     let (path, program) = (directory.path().join("notify"), directory.path().join("unit"));
     let socket = UnixDatagram::bind(&path).expect("a socket");
-    socket.set_read_timeout(Some(wait::PATIENCE)).expect("a timeout");
+    socket.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("a timeout");
     let expect = |wanted: &str| {
         wait::until(wanted, || {
             let mut message = [0; 4096];
@@ -83,7 +83,7 @@ fn a_server_and_an_agent_notify_systemd() {
     server.program = Some(program);
     server.start(Start::Again);
     ["WATCHDOG=1", "READY=1\nSTATUS=server a"].into_iter().for_each(expect);
-    server.hang_up();
+    server.send_sighup();
     ["RELOADING=1", "READY=1", "WATCHDOG=1"].into_iter().for_each(expect);
     server.stop();
     expect("STOPPING=1");

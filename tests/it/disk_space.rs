@@ -3,7 +3,7 @@
 
 use carrack_tests::{
     cluster::Cluster,
-    http::Answer,
+    http::HttpResponse,
     server::{Server, Start},
     wait,
 };
@@ -103,12 +103,12 @@ fn wait_for_problem(cluster: &Cluster, name: &str, words: &str, advice: &str) {
 }
 
 #[track_caller]
-fn send(server: &Server, token: &str, method: &str, path: &str, body: &Value) -> Answer {
+fn send(server: &Server, token: &str, method: &str, path: &str, body: &Value) -> HttpResponse {
     server.client().with_token(token).send(method, path, Some(body)).expect("a response")
 }
 
 #[track_caller]
-fn expect_disk_full(answer: &Answer) {
+fn expect_disk_full(answer: &HttpResponse) {
     assert_eq!((answer.status, answer.header("x-carrack-error-code")), (503, Some("no_room")), "{answer:?}");
     assert!(answer.body.contains("nearly full") && answer.body.contains("disk_reserve"), "{answer:?}");
 }

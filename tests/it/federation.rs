@@ -10,8 +10,8 @@ use carrack_base::{
 };
 use carrack_tests::{
     cluster::Cluster,
-    command::Ended,
-    http::{Answer, runtime},
+    command::CommandResult,
+    http::{HttpResponse, runtime},
     leaf::LeafFiles,
     server::{Server, Start},
     wait,
@@ -26,7 +26,7 @@ const KEY_PART_BYTES: usize = 16;
 
 /// Creates a workload in this datacenter, with a leaf from `carrack leaf get`.
 fn service(cluster: &Cluster, name: &str, directory: &Path) -> Workload {
-    let created = LeafFiles::make(cluster, name, directory);
+    let created = LeafFiles::generate(cluster, name, directory);
     let text = |file: &str| fs::read_to_string(file).expect("the file was written");
     let key = AwsLcKeyFactory.import(&text(&created.key)).expect("the key is PEM");
     let credential = ServerCredential { key, chain_pem: text(&created.leaf) };
@@ -77,7 +77,7 @@ fn count_full_resyncs(cluster: &Cluster) -> usize {
     cluster.servers.iter().map(|server| server.log().matches("starting a full resync").count()).sum()
 }
 
-fn create_token(server: &Server, token: &str, body: &Value) -> Answer {
+fn create_token(server: &Server, token: &str, body: &Value) -> HttpResponse {
     let answer = server.client().with_token(token).send("PUT", "/v1/acl/token", Some(body));
     answer.expect("a response")
 }
@@ -172,7 +172,7 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
 /// bypass the encryption.
 #[track_caller]
 fn assert_no_plaintext_key_on_wan(wan: &Wan, clusters: &[&Cluster]) {
-    let carried = wan.carried();
+    let carried = wan.recorded_traffic();
     assert!(carried.len() > 10_000, "only {} bytes of WAN traffic were captured", carried.len());
     let mut keys = 0;
     for server in clusters.iter().flat_map(|cluster| &cluster.servers) {
@@ -217,7 +217,7 @@ fn an_issuer_is_signed_although_the_primarys_leader_is_killed_meanwhile() {
 }
 
 #[track_caller]
-fn assert_refused(ended: &Ended, reason: &str) {
+fn assert_refused(ended: &CommandResult, reason: &str) {
     assert_eq!(ended.code, Some(1), "{}", ended.errors);
     assert!(ended.errors.contains(reason), "{}", ended.errors);
 }
@@ -260,7 +260,7 @@ fn an_invalid_join_is_refused_with_a_reason_and_leaves_no_identity() {
             server.flags.extend(["--trust-domain".into(), trust_domain.into()]);
         }
         server.start(Start::BootstrapSecondary(token));
-        assert_eq!(server.wait_for_end().code(), Some(1), "{}", server.log_tail());
+        assert_eq!(server.wait_for_exit().code(), Some(1), "{}", server.log_tail());
         assert!(server.log().contains(reason), "{}", server.log_tail());
         assert!(!server.data_directory().join("identity.toml").exists(), "the failed join left identity.toml");
     }
@@ -324,7 +324,8 @@ fn any_server_forwards_reads_and_writes_to_other_datacenters() {
     let unknown = "/v1/acl/token/00000000-0000-4000-8000-000000000009";
     for (path, token) in [(unknown, &*primary.token), ("/v1/acl/token/x", &*primary.token), ("/v1/acl/tokens", "")] {
         let (direct, passed) = (send(&here, token, "GET", path), send(&there, token, "GET", &format!("{path}?dc=dc1")));
-        let error_of = |answer: &Answer| (answer.status, answer.header("x-carrack-error-code").map(str::to_owned));
+        let error_of =
+            |answer: &HttpResponse| (answer.status, answer.header("x-carrack-error-code").map(str::to_owned));
         assert_eq!((error_of(&direct), &direct.body), (error_of(&passed), &passed.body), "{path}");
     }
     let token = json!({"Policies": [{"Name": "readers"}]});
@@ -355,7 +356,7 @@ fn a_stopping_primary_does_not_wait_for_replication_streams() {
 }
 
 /// Requests another datacenter's status through `server`.
-fn request_remote_status(server: &Server, token: &str, datacenter: &str) -> Answer {
+fn request_remote_status(server: &Server, token: &str, datacenter: &str) -> HttpResponse {
     let path = format!("/v1/carrack/status?dc={datacenter}");
     server.client().with_token(token).send("GET", &path, None).expect("a response")
 }

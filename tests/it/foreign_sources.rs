@@ -150,7 +150,7 @@ fn a_partners_chain_must_lead_to_the_partners_own_bundle() {
     federation.expect(PARTNER_API, true);
     let impostor = Cluster::form_with(1, &["--trust-domain", "partner.test"]);
     for (issuer, expected) in [(&federation.partner, true), (&impostor, false)] {
-        let leaf = LeafFiles::make(issuer, "api", &federation.directory.path().join(expected.to_string()));
+        let leaf = LeafFiles::generate(issuer, "api", &federation.directory.path().join(expected.to_string()));
         let chain = fs::read_to_string(leaf.leaf).expect("the leaf is saved");
         let question = json!({ "Target": "web", "ClientCertURI": PARTNER_API, "ClientCert": chain });
         assert_eq!(federation.authorize(&question), [expected; 2]);
@@ -164,7 +164,7 @@ fn ext_authz_verifies_a_partners_leaf_that_was_presented_without_intermediates()
     let federation = Federation::form("deny");
     federation.run(&format!("intention create --allow {PARTNER_API} web"));
     federation.expect(PARTNER_API, true);
-    let files = LeafFiles::make(&federation.partner, "api", federation.directory.path());
+    let files = LeafFiles::generate(&federation.partner, "api", federation.directory.path());
     let chain = fs::read_to_string(files.leaf).expect("the leaf is saved");
     let leaf = chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("a certificate");
     let encode = |pem: &str| pem.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();

@@ -9,7 +9,7 @@ use carrack_tests::{
 #[tokio::test(flavor = "multi_thread")]
 async fn three_servers_form_a_datacenter_in_which_each_issues() -> anyhow::Result<()> {
     let datacenter = Datacenter::form(3).await?;
-    for place in &datacenter.places {
+    for place in &datacenter.nodes {
         assert!(place.running().context().issuance_service.issuer().is_some(), "{}", place.name);
     }
     Ok(())

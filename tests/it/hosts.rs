@@ -133,7 +133,7 @@ fn a_trust_domain_that_go_cannot_parse_needs_an_override() {
     let mut server = Server::new("a", directory.path());
     server.flags = vec!["--without-recovery".into(), "--trust-domain=example.org.".into()];
     server.start(Start::Bootstrap);
-    assert!(!server.wait_for_end().success() && server.log().contains("trailing"), "{}", server.log());
+    assert!(!server.wait_for_exit().success() && server.log().contains("trailing"), "{}", server.log());
     server.flags.push("--bootstrap-any-trust-domain".into());
     server.start(Start::Bootstrap);
     server.wait_until_ready();

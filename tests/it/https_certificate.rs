@@ -10,7 +10,7 @@ use std::{
 
 use carrack_tests::{
     cluster::Cluster,
-    command::{Carrack, Ended},
+    command::{Carrack, CommandResult},
     openssl::expect_openssl,
     renewal::Renewal,
     server::{Server, Start},
@@ -18,7 +18,7 @@ use carrack_tests::{
 };
 use tempfile::TempDir;
 
-fn request(server: &Server, ca: &Path, name: &str) -> Ended {
+fn request(server: &Server, ca: &Path, name: &str) -> CommandResult {
     let command = Carrack::new(["ca", "roots", "--http-addr", &format!("https://{}", server.https)]);
     command.env("CARRACK_CACERT", ca).env("CONSUL_TLS_SERVER_NAME", name).run()
 }
@@ -73,7 +73,7 @@ fn an_operators_certificate_is_reloaded_unless_it_is_invalid() {
     verifies_with("first").expect("the operator's certificate");
 
     fs::copy(path("second"), path("cert")).expect("a file can be copied");
-    server.hang_up();
+    server.send_sighup();
     wait::until("the mismatch to be logged", || {
         wait::holds(server.log().contains("does not belong"), || server.log_tail())
     });
@@ -85,7 +85,7 @@ fn an_operators_certificate_is_reloaded_unless_it_is_invalid() {
     expect_openssl(&["x509", "-in", &path("second"), "-signkey", &path("key"), "-days", "0", "-out", &path("cert")]);
     wait::until("the expiry to be logged", || {
         let is_refused = server.log().contains("is valid only from");
-        server.hang_up();
+        server.send_sighup();
         wait::holds(is_refused, || server.log_tail())
     });
     verifies_with("second").expect("the previous certificate");
@@ -134,7 +134,7 @@ fn long_running_commands_reread_the_ca_file_and_survive_a_restart() {
     let mut cluster = Cluster::form_with(1, &["--https-cert-file", &cert, "--https-key-file", &key]);
     let flags = ["--http-addr", &format!("https://{}", cluster.any().https), "--cacert", &cert];
     let renewal = Renewal::start(&cluster, "web", &directory.path().join("tls"), &flags);
-    let first = renewal.wait_for_other("");
+    let first = renewal.wait_for_new_leaf("");
     let follow = cluster.any().command(&cluster.token, &[&["issuance", "export", "--follow"], &flags[..]].concat());
     let mut follow = follow.into_command().stdout(Stdio::piped()).spawn().expect("the command starts");
     let mut records = BufReader::new(follow.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
@@ -146,7 +146,7 @@ fn long_running_commands_reread_the_ca_file_and_survive_a_restart() {
     server.start(Start::Again);
     server.wait_until_ready();
     cluster.carrack(&["ca", "rotate"]).expect_output();
-    renewal.wait_for_other(&first);
+    renewal.wait_for_new_leaf(&first);
     assert!(records.any(|record| record.contains("svc/web")));
     follow.kill().and_then(|()| follow.wait()).expect("the command can be stopped");
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use carrack_tests::{
     cluster::Cluster,
-    http::{Answer, Http},
+    http::{Http, HttpResponse},
     server::Server,
     wait,
     wan::Wan,
@@ -22,7 +22,7 @@ fn client_with_token(server: &Server, token: &str) -> Http {
 }
 
 #[track_caller]
-fn send(client: &Http, method: &str, path: &str, body: Option<&Value>, status: u16) -> Answer {
+fn send(client: &Http, method: &str, path: &str, body: Option<&Value>, status: u16) -> HttpResponse {
     let answer = client.send(method, path, body).unwrap_or_else(|error| panic!("{method} {path}: {error}"));
     assert_eq!(answer.status, status, "{method} {path}: {}", answer.body);
     answer
@@ -234,7 +234,7 @@ fn a_secondary_forwards_and_replicates_writes_and_authorizes_without_the_primary
 /// A blocking query in the secondary must not wake up when the primary writes an intention for another destination.
 fn check_unrelated_write_does_not_wake_query(dc1: &Http, dc2: &Http) {
     let path = "/v1/connect/intentions/match?by=destination&name=db";
-    let index = |answer: &Answer| answer.header("x-consul-index").expect("an index").to_owned();
+    let index = |answer: &HttpResponse| answer.header("x-consul-index").expect("an index").to_owned();
     let before = send(dc2, "GET", path, None, 200);
     let blocked = format!("{path}&wait=3s&index={}", index(&before));
     std::thread::scope(|scope| {

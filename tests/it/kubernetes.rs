@@ -6,20 +6,20 @@ use std::{fs, path::Path};
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
-    http::Answer,
+    http::HttpResponse,
     kubernetes::{Fault, Kubernetes},
     server::Server,
     wait,
 };
 use serde_json::{Value, json};
 
-fn login(server: &Server, token: &str) -> Answer {
+fn login(server: &Server, token: &str) -> HttpResponse {
     let body = json!({ "AuthMethod": "k8s", "BearerToken": token, "Meta": { "pod": "web-1" } });
     server.client().send("POST", "/v1/acl/login", Some(&body)).expect("the server responds")
 }
 
 #[track_caller]
-fn assert_refused(answer: &Answer, status: u16, words: &str) {
+fn assert_refused(answer: &HttpResponse, status: u16, words: &str) {
     assert!(answer.status == status && answer.body.contains(words), "{words}: {} {}", answer.status, answer.body);
     if status == 503 {
         assert_eq!(answer.header("x-carrack-error-reason"), Some("platform_unavailable"), "{}", answer.body);
@@ -122,7 +122,7 @@ fn a_pod_gets_its_service_identity_until_its_service_account_is_deleted() {
     kubernetes.fail(None);
     kubernetes.delete_account("shop", "web");
     assert_refused(&login(cluster.any(), &old), 403, "the service account web of the namespace shop has been deleted");
-    kubernetes.make_account("shop", "web");
+    kubernetes.create_account("shop", "web");
     assert_refused(&login(cluster.any(), &old), 403, "was deleted and recreated after this credential was issued");
     wait::until("the deleted account's login token to be rejected", || {
         let answer = own()?;
@@ -146,7 +146,7 @@ fn each_error_names_the_token_or_the_kubernetes_failure() {
         client.send("PUT", "/v1/acl/auth-method", Some(&body)).expect("the server responds")
     };
     // A reviewer without permissions is rejected, and the error includes the RBAC manifest to apply.
-    kubernetes.make_account("carrack", "nobody");
+    kubernetes.create_account("carrack", "nobody");
     let refused = put(&kubernetes.token("carrack", "nobody", &[]), &json!({}));
     assert_refused(&refused, 400, "lacks the cluster-wide permission to create tokenreviews and get serviceaccounts");
     assert_refused(&refused, 400, "- kind: ServiceAccount\n  namespace: carrack\n  name: nobody\n");
@@ -201,7 +201,7 @@ fn each_error_names_the_token_or_the_kubernetes_failure() {
         (Fault::User("system:serviceaccount:shop:../../secrets/x".into()), 403, "does not belong to a service account"),
         (Fault::Status(500), 503, "responded with HTTP status 500"),
         (Fault::Status(404), 503, "is it a Kubernetes API server?"),
-        (Fault::Silence, 503, "the request timed out"),
+        (Fault::Hang, 503, "the request timed out"),
     ] {
         kubernetes.fail(Some(fault));
         let refused = login(server, &good);
@@ -222,9 +222,9 @@ fn each_error_names_the_token_or_the_kubernetes_failure() {
         403,
         "TokenReview API rejected the token",
     );
-    kubernetes.end_token(&good);
+    kubernetes.invalidate_token(&good);
     assert_refused(&login(server, &good), 403, "the auth method `k8s` refuses this token");
-    kubernetes.end_token(&reviewer);
+    kubernetes.invalidate_token(&reviewer);
     let good = kubernetes.token("shop", "web", &["carrack"]);
     assert_refused(&login(server, &good), 503, "reviewer token (ServiceAccountJWT): Kubernetes returned HTTP 401");
 }
@@ -251,7 +251,7 @@ fn same_named_accounts_in_two_namespaces_are_different_services() {
         &json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "${serviceaccount.name}" }),
     );
     for (theirs, ours) in [("shop", "shop"), ("billing", "k-billing")] {
-        kubernetes.make_account(theirs, "web");
+        kubernetes.create_account(theirs, "web");
         let created = login(cluster.any(), &kubernetes.token(theirs, "web", &[])).json();
         assert_eq!(created["Namespace"], json!(ours), "{created}");
         let own =
@@ -260,7 +260,7 @@ fn same_named_accounts_in_two_namespaces_are_different_services() {
         let uri = leaf["ServiceURI"].as_str().expect("a URI");
         assert!(uri.contains(&format!("/ns/{ours}/")), "{uri}");
     }
-    kubernetes.make_account("other", "web");
+    kubernetes.create_account("other", "web");
     assert_refused(&login(cluster.any(), &kubernetes.token("other", "web", &[])), 403, "no binding rule");
 }
 
@@ -315,7 +315,7 @@ fn an_agent_joins_with_its_pod_token_and_is_named_after_its_host() {
         .map(Into::into)
         .into();
     // A binding rule that grants only a service identity does not let an agent join.
-    let refused = agent.start_in_vain(None).output_or_reason().expect_err("no binding rule grants a node identity");
+    let refused = agent.run_until_exit(None).output_or_reason().expect_err("no binding rule grants a node identity");
     assert!(refused.contains("--bind-type node --bind-name '${pod.uid}'"), "{refused}");
     let rule = json!({ "AuthMethod": "k8s", "BindType": "node", "BindName": "${pod.node}",
         "Selector": "serviceaccount.namespace == shop and pod.name == \"web-1\"" });

@@ -5,7 +5,7 @@ use std::fs;
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
-    command::Ended,
+    command::CommandResult,
     kubernetes::{Fault, Kubernetes},
     ports::free_address,
     wait,
@@ -58,7 +58,7 @@ impl Setup {
     }
 
     #[track_caller]
-    fn method(&self, arguments: &[&str]) -> Ended {
+    fn method(&self, arguments: &[&str]) -> CommandResult {
         let ended = self.cluster.carrack(&[&["acl", "auth-method"], arguments].concat());
         assert_eq!(ended.code, Some(0), "{ended:?}");
         ended
@@ -66,7 +66,7 @@ impl Setup {
 
     #[track_caller]
     fn login(&self, namespace: &str, account: &str) -> Value {
-        self.kubernetes.make_account(namespace, account);
+        self.kubernetes.create_account(namespace, account);
         let body = json!({ "AuthMethod": "k8s", "BearerToken": self.kubernetes.token(namespace, account, &[]) });
         let response = self.cluster.any().client().send("POST", "/v1/acl/login", Some(&body)).expect("a response");
         assert_eq!(response.status, 200, "{}", response.body);
@@ -178,7 +178,7 @@ fn a_displaced_or_removed_agent_logs_in_again_when_restarted() {
     let mut setup = Setup::new(json!({}));
     let (mut first, mut second) = (setup.agent("first", "web"), setup.agent("second", "web"));
     let selector = r#"serviceaccount.namespace == "shop" and serviceaccount.name == "web""#;
-    let advice = first.start_in_vain(None).errors;
+    let advice = first.run_until_exit(None).errors;
     assert!(
         advice.contains(&format!("--selector '{selector}' --bind-type node --bind-name '${{pod.uid}}'")),
         "{advice}"

@@ -87,17 +87,17 @@ async fn a_blocked_removal_is_reported_and_completes_when_a_voter_returns() -> a
     let leader = datacenter.leader().await?;
     let others: Vec<usize> = (0..3).filter(|position| *position != leader).collect();
     let (down, leaving) = (others[0], others[1]);
-    let first = datacenter.places[leader].client().send_async("PUT", "/v1/acl/bootstrap", None).await;
+    let first = datacenter.nodes[leader].client().send_async("PUT", "/v1/acl/bootstrap", None).await;
     let token = first.map_err(anyhow::Error::msg)?.json()["SecretID"].as_str().expect("a secret").to_owned();
-    datacenter.places[down].stop().await;
+    datacenter.nodes[down].stop().await;
 
-    let context = datacenter.places[leader].running().context().clone();
-    let node = datacenter.places[leaving].running().context().identity.node;
+    let context = datacenter.nodes[leader].running().context().clone();
+    let node = datacenter.nodes[leaving].running().context().identity.node;
     let proposed = context.replica.propose(Command::RequestRemoval { node }, Instant::now() + Duration::from_secs(20));
     proposed.await?.outcome.into_result()?;
 
-    let (name, down_name) = (datacenter.places[leaving].name.clone(), datacenter.places[down].name.clone());
-    let addresses = [leader, leaving].map(|place| datacenter.places[place].running().config().listen.http);
+    let (name, down_name) = (datacenter.nodes[leaving].name.clone(), datacenter.nodes[down].name.clone());
+    let addresses = [leader, leaving].map(|place| datacenter.nodes[place].running().config().listen.http);
     let addresses = addresses.map(|address| address.expect("the server has a plain HTTP listener"));
     let command_at = |address: SocketAddr, arguments: &[&str]| {
         let command = Carrack::new(arguments).env("CARRACK_HTTP_ADDR", format!("http://{address}"));
@@ -117,7 +117,7 @@ async fn a_blocked_removal_is_reported_and_completes_when_a_voter_returns() -> a
     };
     until("the leader's status reports the blocked removal", || addresses.into_iter().any(says_why)).await?;
 
-    datacenter.places[down].start(StartMode::Restart).await?;
+    datacenter.nodes[down].start(StartMode::Restart).await?;
     until("the server is no longer a member", || context.replica.state().state.member(node).is_none()).await?;
     let removed = command(&["members", "remove", &node.to_string()]);
     assert!(removed.expect_output().contains("Wipe its data directory"));

@@ -1,6 +1,6 @@
 //! Follows `docs/guides/namespaces.md` with the CLI, servers and an agent: two teams each have a service named `web`.
 
-use carrack_tests::{cluster::Cluster, command::Ended, wait};
+use carrack_tests::{cluster::Cluster, command::CommandResult, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -8,7 +8,7 @@ use super::agent::{agent, get, leaf_path};
 
 mod commands;
 
-fn json_field(ended: Ended, field: &str) -> String {
+fn json_field(ended: CommandResult, field: &str) -> String {
     let json: Value = ended.expect_json();
     json[field].as_str().unwrap_or_else(|| panic!("no {field} in {json}")).to_owned()
 }

@@ -47,7 +47,7 @@ fn a_server_at_its_connection_limit_keeps_issuing() {
     let full_at = written_at(limited);
     let signer = wait::until("the gRPC port to respond", || Signer::of(limited).map_err(|error| format!("{error:#}")));
     wait::until("the server to write a file while at its connection limit", || {
-        let signed = signer.sign(&cluster.token, &CsrKey::make().request(&[San::Uri(&id)]));
+        let signed = signer.sign(&cluster.token, &CsrKey::generate().request(&[San::Uri(&id)]));
         signed.map_err(|status| status.to_string())?;
         wait::holds(written_at(limited) > full_at, || "the high-water file has not been rewritten".into())
     });
@@ -59,7 +59,7 @@ fn a_server_at_its_connection_limit_keeps_issuing() {
     let refused = "reason=\"made_room\"";
     assert!(metrics.body.lines().any(|line| line.contains(refused) && !line.ends_with(" 0")), "{}", metrics.body);
     assert!(!limited.log().contains("Too many open files"), "{}", limited.log_tail());
-    assert!(cluster.servers[0].ended().is_none(), "{}", cluster.servers[0].log_tail());
+    assert!(cluster.servers[0].exit_status().is_none(), "{}", cluster.servers[0].log_tail());
     cluster.issuance_logs();
 }
 

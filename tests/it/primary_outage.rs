@@ -6,8 +6,8 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{federation::Table, issuer::IssuerPhase, time::Timestamp};
 use carrack_startup::{Agent, AgentOptions, AgentPorts, StartMode};
 use carrack_tests::{
-    http::{Answer, Http},
-    in_process::{Datacenter, WrongClock, until},
+    http::{Http, HttpResponse},
+    in_process::{Datacenter, SkewedClock, until},
     ports::free_address,
 };
 use serde_json::{Value, json};
@@ -16,37 +16,37 @@ use tempfile::TempDir;
 const DAY: i64 = 86_400;
 const LEAF: &str = "/v1/agent/connect/ca/leaf/web";
 
-async fn send(client: &Http, method: &str, path: &str) -> anyhow::Result<Answer> {
+async fn send(client: &Http, method: &str, path: &str) -> anyhow::Result<HttpResponse> {
     client.send_async(method, path, None).await.map_err(anyhow::Error::msg)
 }
 
 /// Bootstraps ACLs in the primary and waits for the token to replicate. Returns a client of the secondary that uses it.
 async fn bootstrap_acls(primary: &Datacenter, secondary: &Datacenter) -> anyhow::Result<Http> {
-    let created = send(&primary.places[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
-    let replica = &secondary.places[0].running().context().replica;
+    let created = send(&primary.nodes[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
+    let replica = &secondary.nodes[0].running().context().replica;
     until("the secondary knows the token", || replica.state().state.acl().token_count() == 1).await?;
-    Ok(secondary.places[0].client().with_token(created["SecretID"].as_str().expect("a secret")))
+    Ok(secondary.nodes[0].client().with_token(created["SecretID"].as_str().expect("a secret")))
 }
 
 /// Restarts every server with its clock set `day` days ahead of real time.
 async fn restart_on_day(datacenter: &mut Datacenter, day: i64) -> anyhow::Result<()> {
-    for place in &mut datacenter.places {
+    for place in &mut datacenter.nodes {
         place.stop().await;
         place.clock.set_ahead(day * DAY);
     }
-    for place in &mut datacenter.places {
+    for place in &mut datacenter.nodes {
         place.start(StartMode::Restart).await?;
     }
     datacenter.leader().await.map(drop)
 }
 
 fn all_have_issuers(datacenter: &Datacenter) -> bool {
-    datacenter.places.iter().all(|place| place.running().context().issuance_service.issuer().is_some())
+    datacenter.nodes.iter().all(|place| place.running().context().issuance_service.issuer().is_some())
 }
 
 /// Waits until an issuer request to the primary has failed. Returns the status fields `Problems` and `Secondary`.
 async fn problems(datacenter: &Datacenter, client: &Http) -> anyhow::Result<(String, Value)> {
-    let context = datacenter.places[0].running().context();
+    let context = datacenter.nodes[0].running().context();
     until("an issuer request to the primary has failed", || {
         context.secondary.borrow().as_ref().is_some_and(|known| !known.unsigned.is_empty())
     })
@@ -61,13 +61,13 @@ async fn issuers_that_expire_while_the_primary_is_down_are_reported_and_replaced
     let mut primary = Datacenter::form(1).await?;
     let mut secondary = Datacenter::form_secondary(1, "dc2", &[], &primary).await?;
     let client = bootstrap_acls(&primary, &secondary).await?;
-    let issuer = secondary.places[0].running().context().issuance_service.issuer();
-    primary.places[0].stop().await;
+    let issuer = secondary.nodes[0].running().context().issuance_service.issuer();
+    primary.nodes[0].stop().await;
 
     // Day 300: the issuer is overdue for renewal, but still valid.
     restart_on_day(&mut secondary, 300).await?;
     until("the secondary has a valid issuer", || all_have_issuers(&secondary)).await?;
-    assert_eq!(secondary.places[0].running().context().issuance_service.issuer(), issuer);
+    assert_eq!(secondary.nodes[0].running().context().issuance_service.issuer(), issuer);
     let leaf = send(&client, "GET", LEAF).await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
     let (message, secondary_status) = problems(&secondary, &client).await?;
@@ -87,7 +87,7 @@ async fn issuers_that_expire_while_the_primary_is_down_are_reported_and_replaced
     let left = secondary_status["IssuesForSeconds"].as_i64().expect("a number");
     assert!((63 * DAY..=65 * DAY).contains(&left), "{secondary_status}");
     until("the metric counts one unsigned issuer", || {
-        let metrics = secondary.places[0].running().context().metrics.encode(Timestamp::EPOCH);
+        let metrics = secondary.nodes[0].running().context().metrics.encode(Timestamp::EPOCH);
         metrics.is_ok_and(|text| text.contains("carrack_federation_unsigned_issuers 1"))
     })
     .await?;
@@ -110,12 +110,12 @@ async fn issuers_that_expire_while_the_primary_is_down_are_reported_and_replaced
     );
 
     // The primary restarts, and the secondary recovers without an operator.
-    primary.places[0].clock.set_ahead(400 * DAY);
-    primary.places[0].start(StartMode::Restart).await?;
+    primary.nodes[0].clock.set_ahead(400 * DAY);
+    primary.nodes[0].start(StartMode::Restart).await?;
     until("the secondary has a new issuer", || all_have_issuers(&secondary)).await?;
     let leaf = send(&client, "GET", "/v1/agent/connect/ca/leaf/other").await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
-    let context = secondary.places[0].running().context();
+    let context = secondary.nodes[0].running().context();
     until("the issuer request is no longer reported as failed", || {
         context.secondary.borrow().as_ref().is_some_and(|known| known.unsigned.is_empty())
     })
@@ -137,7 +137,7 @@ async fn a_secondary_past_token_staleness_max_accepts_only_local_tokens() -> any
     let local = global.with_token(local.json()["SecretID"].as_str().expect("a secret"));
     let status = send(&global, "GET", "/v1/carrack/status").await?.json();
     assert_eq!(status["Secondary"]["TokenStalenessMax"], "24h", "{status}");
-    primary.places[0].stop().await;
+    primary.nodes[0].stop().await;
 
     restart_on_day(&mut secondary, 2).await?;
     until("the secondary has a valid issuer", || all_have_issuers(&secondary)).await?;
@@ -149,9 +149,9 @@ async fn a_secondary_past_token_staleness_max_accepts_only_local_tokens() -> any
     let leaf = send(&local, "GET", LEAF).await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
 
-    primary.places[0].clock.set_ahead(2 * DAY);
-    primary.places[0].start(StartMode::Restart).await?;
-    let replica = &secondary.places[0].running().context().replica;
+    primary.nodes[0].clock.set_ahead(2 * DAY);
+    primary.nodes[0].start(StartMode::Restart).await?;
+    let replica = &secondary.nodes[0].running().context().replica;
     let now = replica.cluster_time();
     until("token replication has resumed", || {
         replica.state().state.replication_progress(Table::Tokens).heard_at >= now
@@ -178,7 +178,7 @@ async fn a_secondary_past_halt_staleness_max_stops_issuing_until_it_reaches_the_
     let settings = [("ca.halt_staleness_max", "24h")];
     let mut secondary = Datacenter::form_secondary(1, "dc2", &settings, &primary).await?;
     let client = bootstrap_acls(&primary, &secondary).await?;
-    let clock = WrongClock::default();
+    let clock = SkewedClock::default();
     let (agent, workload, _directory) = agent(&secondary, &client, &clock).await?;
     let workload = workload.with_token(client.token().expect("the client has a token"));
     let cached = wait_for_leaf(&workload, "web").await?;
@@ -186,10 +186,10 @@ async fn a_secondary_past_halt_staleness_max_stops_issuing_until_it_reaches_the_
     assert_eq!(status["Secondary"]["HaltStalenessMax"], "24h", "{status}");
     let left = status["Secondary"]["IssuesForSeconds"].as_i64().expect("a number");
     assert!((DAY - 600..=DAY).contains(&left), "ca.halt_staleness_max must limit IssuesForSeconds: {status}");
-    primary.places[0].stop().await;
+    primary.nodes[0].stop().await;
 
     // Stop the server before the agent's clock advances, or the agent could still renew its certificate.
-    secondary.places[0].stop().await;
+    secondary.nodes[0].stop().await;
     clock.set_ahead(2 * DAY);
     restart_on_day(&mut secondary, 2).await?;
     until("the secondary has a valid issuer", || all_have_issuers(&secondary)).await?;
@@ -203,7 +203,7 @@ async fn a_secondary_past_halt_staleness_max_stops_issuing_until_it_reaches_the_
     assert_eq!((&status["Halted"], &status["Secondary"]["HaltUnknown"]), (&Value::from(false), &Value::from(true)));
     let status = send(&client, "GET", "/v1/carrack/ca").await?.json();
     assert!(status["HaltUnknown"].as_str().is_some_and(|reason| reason.starts_with(NO_CONTACT)), "{status}");
-    let metrics = secondary.places[0].running().context().metrics.encode(Timestamp::EPOCH)?;
+    let metrics = secondary.nodes[0].running().context().metrics.encode(Timestamp::EPOCH)?;
     assert!(metrics.contains(r#"carrack_issuance_rejections_total{reason="halt_unknown"}"#), "{metrics}");
 
     // The secondary's agent keeps serving its cached leaf, and reports why it cannot get a new one.
@@ -212,8 +212,8 @@ async fn a_secondary_past_halt_staleness_max_stops_issuing_until_it_reaches_the_
     assert!(message.starts_with(NO_CONTACT), "{message}");
     assert_eq!(code, "halt_unknown");
 
-    primary.places[0].clock.set_ahead(2 * DAY);
-    primary.places[0].start(StartMode::Restart).await?;
+    primary.nodes[0].clock.set_ahead(2 * DAY);
+    primary.nodes[0].start(StartMode::Restart).await?;
     wait_for_leaf(&client, "api").await?;
     wait_for_leaf(&workload, "api").await?;
     let status = send(&client, "GET", "/v1/carrack/status").await?.json();
@@ -228,8 +228,8 @@ async fn a_halt_in_the_primary_stops_issuance_in_a_secondary_until_it_is_lifted(
     let secondary = Datacenter::form_secondary(1, "dc2", &[], &primary).await?;
     let client = bootstrap_acls(&primary, &secondary).await?;
     wait_for_leaf(&client, "web").await?;
-    let in_primary = primary.places[0].client().with_token(client.token().expect("the client has a token"));
-    let replica = &secondary.places[0].running().context().replica;
+    let in_primary = primary.nodes[0].client().with_token(client.token().expect("the client has a token"));
+    let replica = &secondary.nodes[0].running().context().replica;
     for halted in [true, false] {
         let set = send_body(&in_primary, "PUT", "/v1/carrack/halt", &json!({ "Halted": halted })).await?;
         assert_eq!(set.status, 200, "{}", set.body);
@@ -249,19 +249,19 @@ async fn a_halt_in_the_primary_stops_issuance_in_a_secondary_until_it_is_lifted(
 async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_lifetime() -> anyhow::Result<()> {
     let mut primary = Datacenter::form(1).await?;
     let mut secondary = Datacenter::form_secondary(1, "dc2", &[], &primary).await?;
-    let issuer = secondary.places[0].running().context().issuance_service.issuer();
+    let issuer = secondary.nodes[0].running().context().issuance_service.issuer();
     // The renewal time is derived from the issuer's key, and lies between 45% and 55% of its one-year lifetime.
     restart_on_day(&mut primary, 160).await?;
     restart_on_day(&mut secondary, 160).await?;
     until("the secondary has a valid issuer", || all_have_issuers(&secondary)).await?;
     assert_eq!(
-        secondary.places[0].running().context().issuance_service.issuer(),
+        secondary.nodes[0].running().context().issuance_service.issuer(),
         issuer,
         "the issuer was renewed too early"
     );
     restart_on_day(&mut primary, 205).await?;
     restart_on_day(&mut secondary, 205).await?;
-    let context = secondary.places[0].running().context();
+    let context = secondary.nodes[0].running().context();
     until("the secondary has a renewed issuer", || {
         context.issuance_service.issuer().is_some_and(|renewed| Some(renewed) != issuer)
     })
@@ -273,11 +273,11 @@ async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_lifetime() -> any
 }
 
 /// Starts an agent that joins a single-server datacenter and uses `clock` as its wall clock.
-async fn agent(datacenter: &Datacenter, client: &Http, clock: &WrongClock) -> anyhow::Result<(Agent, Http, TempDir)> {
+async fn agent(datacenter: &Datacenter, client: &Http, clock: &SkewedClock) -> anyhow::Result<(Agent, Http, TempDir)> {
     let created = send_body(client, "PUT", "/v1/carrack/agent-token", &json!({ "NodeName": "n1" })).await?.json();
     let token = created["Token"].as_str().expect("a token").parse()?;
     let (directory, http) = (TempDir::new()?, free_address());
-    assert_eq!(datacenter.places.len(), 1);
+    assert_eq!(datacenter.nodes.len(), 1);
     let options = AgentOptions {
         data_dir: directory.path().join("agent"),
         http,
@@ -292,7 +292,7 @@ async fn agent(datacenter: &Datacenter, client: &Http, clock: &WrongClock) -> an
     Ok((Agent::start(options, ports).await?, Http::new(http), directory))
 }
 
-async fn send_body(client: &Http, method: &str, path: &str, body: &Value) -> anyhow::Result<Answer> {
+async fn send_body(client: &Http, method: &str, path: &str, body: &Value) -> anyhow::Result<HttpResponse> {
     client.send_async(method, path, Some(body)).await.map_err(anyhow::Error::msg)
 }
 
@@ -313,15 +313,15 @@ async fn wait_for_leaf(client: &Http, service: &str) -> anyhow::Result<Value> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_suspended_past_certificate_expiry_serves_no_expired_leaf_and_recovers() -> anyhow::Result<()> {
     let mut datacenter = Datacenter::form(1).await?;
-    let created = send(&datacenter.places[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
+    let created = send(&datacenter.nodes[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
     let secret = created["SecretID"].as_str().expect("a secret").to_owned();
-    let client = datacenter.places[0].client().with_token(&secret);
-    let clock = WrongClock::default();
+    let client = datacenter.nodes[0].client().with_token(&secret);
+    let clock = SkewedClock::default();
     let (agent, workload, _directory) = agent(&datacenter, &client, &clock).await?;
     let workload = workload.with_token(&secret);
     let before = wait_for_leaf(&workload, "web").await?;
 
-    datacenter.places[0].stop().await;
+    datacenter.nodes[0].stop().await;
     clock.set_ahead(10 * DAY);
     let refused = async {
         loop {

@@ -159,7 +159,7 @@ fn linkerd_proxies_get_certificates_with_their_pod_token_and_complete_mtls() {
     let address = free_address();
     let cluster = Cluster::form_with(1, &["--listen-linkerd", &address.to_string()]);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
-    kubernetes.make_account("shop", "api");
+    kubernetes.create_account("shop", "api");
     let status = cluster.any().status(&cluster.token).expect("a status");
     let trust_domain = status["TrustDomain"].as_str().expect("the status has the trust domain");
     let anchors = anchors(&cluster);

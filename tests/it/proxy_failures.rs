@@ -19,7 +19,7 @@ use carrack_tests::{
     cluster::Cluster,
     leaf::LeafFiles,
     ports::free_address,
-    proxy::{Proxy, Talk, repeating_program},
+    proxy::{EchoClient, Proxy, start_echo_server},
     wait,
 };
 use rustix::process::getuid;
@@ -73,7 +73,7 @@ impl Host {
     /// Issues a certificate for `service` that is never renewed.
     fn credential(&self, service: &str) -> Credential {
         let directory = tempfile::tempdir_in(self.directory.path()).expect("a directory");
-        Credential::read(&LeafFiles::make(&self.cluster, service, directory.path()))
+        Credential::read(&LeafFiles::generate(&self.cluster, service, directory.path()))
     }
 }
 
@@ -124,8 +124,8 @@ fn localhost_reaches_a_program_on_either_loopback_address() {
     let host = Host::form();
     let (inbound, outbound) = (free_address(), free_address());
     let _api = host.proxy("api", &format!("--upstream web={outbound}@{inbound}"));
-    let web = host.proxy("web", &format!("--listen {inbound} --to localhost:{}", repeating_program().port()));
-    Talk::begin(outbound).expect("a program on 127.0.0.1 is reached");
+    let web = host.proxy("web", &format!("--listen {inbound} --to localhost:{}", start_echo_server().port()));
+    EchoClient::connect(outbound).expect("a program on 127.0.0.1 is reached");
     drop(web);
     // A machine can have IPv6 disabled.
     let Ok(program) = TcpListener::bind(("::1", free_address().port())) else {

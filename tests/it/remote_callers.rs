@@ -22,18 +22,18 @@ async fn call(from: &Datacenter, to: &str, path: &str, caller: AttestedCaller) -
         body: bytes::Bytes::new(),
         caller: Some(caller),
     };
-    let response = from.places[0].running().context().others.call(to, request, Duration::from_secs(60)).await;
+    let response = from.nodes[0].running().context().others.call(to, request, Duration::from_secs(60)).await;
     Ok(response.map_err(|error| anyhow::anyhow!("{error:?}"))?.status.as_u16())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> anyhow::Result<()> {
     let dc1 = Datacenter::form(1).await?;
-    let created = dc1.places[0].client().send_async("PUT", "/v1/acl/bootstrap", None).await;
+    let created = dc1.nodes[0].client().send_async("PUT", "/v1/acl/bootstrap", None).await;
     let secret = created.map_err(anyhow::Error::msg)?.json()["SecretID"].as_str().expect("a secret").parse()?;
     let dc2 = Datacenter::form_secondary(1, "dc2", &[], &dc1).await?;
     let dc3 = Datacenter::form_secondary(1, "dc3", &[], &dc1).await?;
-    let state = |datacenter: &Datacenter| datacenter.places[0].running().context().replica.state().state.clone();
+    let state = |datacenter: &Datacenter| datacenter.nodes[0].running().context().replica.state().state.clone();
     until("every datacenter to know the token and the others", || {
         let states = [&dc1, &dc2, &dc3].map(state);
         states.iter().all(|it| it.acl().token_count() == 1 && it.datacenters().count() == 2)

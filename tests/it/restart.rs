@@ -2,7 +2,7 @@
 
 use carrack_tests::{
     cluster::Cluster,
-    http::Answer,
+    http::HttpResponse,
     issuance::IssuanceLog,
     load::{Load, Received, csr},
     ports::free_address,
@@ -120,7 +120,7 @@ fn expect_all_recorded(logs: &[IssuanceLog], received: &[Received]) {
     }
 }
 
-fn sign(cluster: &Cluster, position: usize, secret: &str) -> Answer {
+fn sign(cluster: &Cluster, position: usize, secret: &str) -> HttpResponse {
     let body = json!({ "Csr": csr(cluster, "web") });
     let client = cluster.servers[position].client().with_token(secret);
     client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server responds")

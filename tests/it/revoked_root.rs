@@ -16,7 +16,7 @@ fn a_revoked_root_is_rejected_once_its_cross_signer_is_removed_too() {
         // The certificate keeps the active root in the bundle after a rotation.
         let issue = |service: &str| {
             cluster.wait_until_all_issue();
-            let leaf = LeafFiles::make(&cluster, service, directory.path());
+            let leaf = LeafFiles::generate(&cluster, service, directory.path());
             let roots = cluster.any().client().read("/v1/connect/ca/roots").unwrap();
             (roots["ActiveRootID"].as_str().unwrap().to_owned(), leaf)
         };

@@ -116,11 +116,11 @@ fn renewal_rereads_its_token_file() {
     let old = write_token();
     let flags = ["--token", &format!("@{}", file.display())];
     let renewal = Renewal::start(&cluster, "web", &directory.path().join("tls"), &flags);
-    let first = renewal.wait_for_other("");
+    let first = renewal.wait_for_new_leaf("");
     write_token();
     cluster.carrack(&["acl", "token", "delete", &old]).expect_output();
     cluster.carrack(&["ca", "rotate"]).expect_output();
-    renewal.wait_for_other(&first);
+    renewal.wait_for_new_leaf(&first);
 }
 
 #[test]

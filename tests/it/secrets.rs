@@ -179,7 +179,7 @@ fn key_and_request(cluster: &Cluster, service: &str) -> (Vec<u8>, String) {
     let leaf = client.read(&format!("/v1/agent/connect/ca/leaf/{service}")).expect("a leaf is issued");
     let key = leaf["PrivateKeyPEM"].as_str().expect("a leaf comes with its key").to_owned();
     let id = leaf["ServiceURI"].as_str().expect("a leaf has its identity").to_owned();
-    (CsrKey::make().request(&[San::Uri(&id)]), key)
+    (CsrKey::generate().request(&[San::Uri(&id)]), key)
 }
 
 /// Issues JWT-SVIDs and leaves, both with server-generated keys and from the test's own CSRs.

@@ -102,7 +102,7 @@ fn revoking_a_server_replaces_the_server_ca_root_once() {
 async fn an_operator_replaces_an_expired_server_ca() -> anyhow::Result<()> {
     const ELEVEN_YEARS: i64 = 11 * 365 * 86_400;
     let mut datacenter = Datacenter::form(1).await?;
-    let place = &mut datacenter.places[0];
+    let place = &mut datacenter.nodes[0];
     let created = block_in_place(|| place.client().send("PUT", "/v1/acl/bootstrap", None)).expect("a response").json();
     let token = created["SecretID"].as_str().expect("a management token");
     place.stop().await;

@@ -86,7 +86,7 @@ fn an_agent_renews_its_leaf_when_the_dns_names_change() {
 fn a_request_gets_the_names_of_its_service_and_of_no_other() {
     let cluster = Cluster::form(1);
     names(&cluster, &["web", "--dns", "web.internal", "--dns", "www.internal"]);
-    let (web, key) = (identity(&cluster, "web"), CsrKey::make());
+    let (web, key) = (identity(&cluster, "web"), CsrKey::generate());
     let client = cluster.any().client().with_token(&cluster.token);
     let sign = |path: &str, field: &str, dns: &[&str]| {
         let names: Vec<San<'_>> = [San::Uri(&web)].into_iter().chain(dns.iter().map(|name| San::Dns(name))).collect();

@@ -7,7 +7,7 @@ use carrack_tests::{
     http::Http,
     platform::Platform,
     ports::free_address,
-    proxy::{Proxy, Talk, repeating_program},
+    proxy::{EchoClient, Proxy, start_echo_server},
     wait,
 };
 use rustix::process::getuid;
@@ -41,7 +41,7 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
         bind(&cluster, service);
     }
     let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
-    let (program, inbound, outbound, wrong) = (repeating_program(), free_address(), free_address(), free_address());
+    let (program, inbound, outbound, wrong) = (start_echo_server(), free_address(), free_address(), free_address());
     let metrics = free_address();
     let listen_flags = ["--listen", &inbound.to_string(), "--to", &program.to_string()];
     let web = Proxy::start("web", &socket, &[&listen_flags[..], &["--listen-metrics", &metrics.to_string()]].concat());
@@ -53,13 +53,13 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
 
     // No intention allows it.
     wait::until("the client to be denied", || {
-        assert!(Talk::begin(outbound).is_err());
+        assert!(EchoClient::connect(outbound).is_err());
         wait::holds(web.log().contains("denied a client connection"), || web.log())
     });
     manage(&["intention", "create", "--allow", "api", "web"]);
-    let mut talk = wait::until("the client to be allowed", || Talk::begin(outbound));
+    let mut talk = wait::until("the client to be allowed", || EchoClient::connect(outbound));
     // The upstream `db` points to the proxy of `web`, so the identity check fails.
-    Talk::begin(wrong).map(drop).unwrap_err();
+    EchoClient::connect(wrong).map(drop).unwrap_err();
     wait::until("the proxy to log the identity mismatch", || {
         wait::holds(api.log().contains("the service db was expected, but the peer is spiffe://"), || api.log())
     });
@@ -70,11 +70,11 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
         wait::holds(status["LastRotation"]["ID"] == rotated["ID"], || status["Rotation"].to_string())
     });
-    talk.say("still here").expect("an open connection outlives a rotation");
-    wait::until("a new connection under the new root", || Talk::begin(outbound));
+    talk.echo("still here").expect("an open connection outlives a rotation");
+    wait::until("a new connection under the new root", || EchoClient::connect(outbound));
 
     manage(&["intention", "create", "--deny", "api", "web"]);
-    let error = talk.hear().expect_err("the open connection is reset");
+    let error = talk.receive_line().expect_err("the open connection is reset");
     assert!(error.contains("reset"), "{error}: {}", web.log());
     assert!(web.log().contains("because the client is now denied"), "{}", web.log());
     let counted = Http::new(metrics).send("GET", "/metrics", None).expect("the server responds").body;
@@ -92,7 +92,7 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
         manage(&["acl", "token", "delete", token["AccessorID"].as_str().expect("an ID")]);
     }
     wait::until("the proxy to log why it cannot authorize a client", || {
-        drop(Talk::begin(outbound));
+        drop(EchoClient::connect(outbound));
         let log = web.log();
         let mut undecided = log.lines().filter(|line| line.contains("no authorization decision"));
         wait::holds(undecided.any(|line| line.contains("no binding rule of the auth method")), || log.clone())
@@ -105,10 +105,10 @@ fn a_denial_closes_an_open_connection_while_the_agent_cannot_issue() {
     let (cluster, mut agent, _directory, socket) = form();
     bind(&cluster, "web");
     cluster.carrack(&["intention", "create", "--allow", "web", "web"]).expect_output();
-    let (program, inbound, outbound) = (repeating_program().to_string(), free_address().to_string(), free_address());
+    let (program, inbound, outbound) = (start_echo_server().to_string(), free_address().to_string(), free_address());
     let upstream = format!("web={outbound}@{inbound}");
     let proxy = Proxy::start("web", &socket, &["--listen", &inbound, "--to", &program, "--upstream", &upstream]);
-    let mut talk = wait::until("a connection", || Talk::begin(outbound));
+    let mut talk = wait::until("a connection", || EchoClient::connect(outbound));
     // A restarted agent has no cached certificate, and a halted CA issues none.
     cluster.carrack(&["ca", "halt"]).expect_output();
     agent.kill();
@@ -116,9 +116,9 @@ fn a_denial_closes_an_open_connection_while_the_agent_cannot_issue() {
     wait::until("the proxy to be refused a certificate", || {
         wait::holds(proxy.log().contains("halted"), || proxy.log())
     });
-    talk.say("still open").expect("the connection is still allowed");
+    talk.echo("still open").expect("the connection is still allowed");
     cluster.carrack(&["intention", "create", "--deny", "web", "web"]).expect_output();
-    wait::until("the connection to be reset", || wait::holds(talk.say("again").is_err(), || proxy.log()));
+    wait::until("the connection to be reset", || wait::holds(talk.echo("again").is_err(), || proxy.log()));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_rotation_is_not_watched_for_leaves_that_a_restarted_agent_has_abandoned() {
 #[test]
 fn a_program_has_no_identity_until_a_binding_rule_matches() {
     let (cluster, agent, _directory, socket) = form();
-    let (program, inbound) = (repeating_program().to_string(), free_address().to_string());
+    let (program, inbound) = (start_echo_server().to_string(), free_address().to_string());
     let proxy = Proxy::start("web", &socket, &["--listen", &inbound, "--to", &program]);
     wait::until("the proxy to log that no binding rule matches", || {
         let log = proxy.log();
@@ -201,7 +201,7 @@ fn socket_clients_get_the_identity_from_the_pods_bearer_token() {
     agent.flags.extend(flags.map(str::to_owned));
     agent.start(None);
     agent.wait_until_ready();
-    let (program, inbound) = (repeating_program().to_string(), free_address().to_string());
+    let (program, inbound) = (start_echo_server().to_string(), free_address().to_string());
     let proxy = Proxy::start("web", &socket, &["--listen", &inbound, "--to", &program]);
     wait::until("the proxy to get the identity web", || {
         wait::holds(proxy.log().contains("proxy of web"), || proxy.log() + &agent.log())

@@ -242,7 +242,7 @@ fn https_web_checks_the_system_trust_store_and_the_host_name() {
     // with ETXTBSY.
     let install = ["-c", r#"printf %s "$0" >"$1" && chmod +x "$1""#, &script];
     assert!(Command::new("sh").args(install).arg(&program).status().expect("a shell").success());
-    let cluster = Cluster::form_of(&program, 1);
+    let cluster = Cluster::form_with_binary(&program, 1);
 
     let (front, back) = (public_ca.endpoint("127.0.0.1", &TLS13), public_ca.endpoint("127.0.0.1", &TLS12));
     back.publish(&[partner.root_entry(), partner.key_entry()], None);

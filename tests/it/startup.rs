@@ -42,7 +42,7 @@ fn a_server_restarts_with_its_recorded_address_unless_its_port_changed() {
 
     server.raft.set_port(free_address().port());
     server.start(Start::Again);
-    assert!(!server.wait_for_end().success());
+    assert!(!server.wait_for_exit().success());
     wait_for_log(
         &server,
         &format!("this server is recorded at {recorded} in the cluster membership, but now listens on port"),
@@ -83,7 +83,7 @@ fn a_restart_warns_about_tokens_and_settings_without_effect() {
 
     set_flags(server, &["--datacenter", "dc9"]);
     server.start(Start::Again);
-    assert!(!server.wait_for_end().success());
+    assert!(!server.wait_for_exit().success());
     wait_for_log(server, "datacenter is set to `dc9`, but the data directory has the datacenter `dc1`");
 }
 

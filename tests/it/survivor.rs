@@ -36,7 +36,7 @@ fn the_last_server_recovers_alone_once_and_new_servers_join_it() {
     cluster.server("b").start(Start::Again);
     wait_until_listening(cluster.server("b"));
     cluster.server("c").start(Start::Again);
-    assert!(!cluster.server("c").wait_for_end().success());
+    assert!(!cluster.server("c").wait_for_exit().success());
     let log = cluster.server("c").log();
     assert!(log.contains("so it is not lost: stop it permanently first"), "{log}");
     cluster.server("b").kill();
@@ -68,7 +68,7 @@ fn the_last_server_recovers_alone_once_and_new_servers_join_it() {
     cluster.server("c").start(Start::Again);
     cluster.server("c").wait_until_ready();
     let listed = cluster.server("c").carrack(&token, &["members", "list"]).expect_output();
-    assert!(listed.contains('d'), "{listed}");
+    assert!(listed.lines().any(|row| row.split_whitespace().any(|cell| cell == "d")), "{listed}");
 }
 
 #[test]
@@ -84,6 +84,6 @@ fn recovery_is_refused_while_a_peer_responds_at_a_new_address() {
     fs::write(last.data_directory().join("go-on-alone"), "").expect("a file can be written");
     last.flags.extend(["--server-address".to_owned(), address.clone()]);
     last.start(Start::Again);
-    assert!(!last.wait_for_end().success());
+    assert!(!last.wait_for_exit().success());
     assert!(last.log().contains(&format!("reachable at {address}, so it is not lost")), "{}", last.log_tail());
 }

@@ -10,7 +10,7 @@ use carrack_authority::{
 use carrack_tests::{
     cluster::Cluster,
     csr::{self, CsrKey, San},
-    http::Answer,
+    http::HttpResponse,
     kubernetes::Kubernetes,
     leaf::LeafFiles,
     openssl::{assert_verified, expect_openssl},
@@ -23,14 +23,14 @@ use serde_json::{Value, json};
 const DURATION: &str = "2160h0m0s";
 const SIGN: &str = "/v1/pki/sign/web";
 
-fn vault_request(server: &Server, token: Option<&str>, method: &str, path: &str, body: &Value) -> Answer {
+fn vault_request(server: &Server, token: Option<&str>, method: &str, path: &str, body: &Value) -> HttpResponse {
     let client = server.client().with_header("X-Vault-Request", "true");
     let client = token.map_or_else(|| client.clone(), |token| client.with_header("X-Vault-Token", token));
     client.send(method, path, Some(body).filter(|body| !body.is_null())).expect("the server responds")
 }
 
 #[track_caller]
-fn assert_refused(answer: &Answer, status: u16, words: &str) {
+fn assert_refused(answer: &HttpResponse, status: u16, words: &str) {
     let errors = answer.json()["errors"].clone();
     let has_message =
         errors.as_array().is_some_and(|errors| errors.len() == 1) && errors[0].to_string().contains(words);
@@ -58,7 +58,7 @@ fn cluster_with_auth_method(kubernetes: &Kubernetes, reviewer: &str, size: usize
 
 /// Logs in as cert-manager does before each request. The service account token has cert-manager's default audiences and
 /// one from the Issuer's `audiences` field.
-fn log_in(server: &Server, kubernetes: &Kubernetes, role: &str) -> Answer {
+fn log_in(server: &Server, kubernetes: &Kubernetes, role: &str) -> HttpResponse {
     let jwt = kubernetes.token("shop", "web", &["carrack", "vault://shop/carrack", "https://carrack.example.org:8501"]);
     vault_request(server, None, "POST", "/v1/auth/kubernetes/login", &json!({ "role": role, "jwt": jwt }))
 }
@@ -219,7 +219,7 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
     let cluster = cluster_with_auth_method(&kubernetes, &reviewer, 1);
     let server = cluster.any();
     let (web, db) = (identity(&cluster, "web"), identity(&cluster, "db"));
-    let (token, key) = (token(server, &kubernetes), CsrKey::make());
+    let (token, key) = (token(server, &kubernetes), CsrKey::generate());
     let sign = |path: &str, names: &[San<'_>]| {
         vault_request(server, Some(&token), "POST", path, &request(&csr::pem(&key.request(names)), "", ""))
     };

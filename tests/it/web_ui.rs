@@ -4,7 +4,7 @@ use std::process::Command;
 
 use carrack_tests::{
     cluster::Cluster,
-    http::{Answer, Http},
+    http::{Http, HttpResponse},
     server::Server,
     wait,
 };
@@ -19,12 +19,12 @@ fn from_own_page(server: &Server) -> Http {
 }
 
 #[track_caller]
-fn get(client: &Http, path: &str) -> Answer {
+fn get(client: &Http, path: &str) -> HttpResponse {
     client.send("GET", path, None).expect("the server responds")
 }
 
 #[track_caller]
-fn cookie(response: &Answer) -> String {
+fn cookie(response: &HttpResponse) -> String {
     let header = response.header("set-cookie").unwrap_or_else(|| panic!("{}", response.body));
     assert!(header.contains("; HttpOnly; SameSite=Strict"), "{header}");
     header.split(';').next().expect("the cookie has a value").into()

@@ -12,7 +12,7 @@ use crate::{
 
 /// Returns the codes of the problems about trust that the leader reports.
 pub(crate) fn problems(cluster: &Cluster) -> Vec<String> {
-    let status = cluster.leading().status(&cluster.token).expect("a status");
+    let status = cluster.leader_server().status(&cluster.token).expect("a status");
     let codes = status["ProblemDetails"].as_array().expect("a list").iter().filter_map(|it| it["Code"].as_str());
     codes.filter(|code| code.ends_with("_trusted") || code.contains("root_")).map(str::to_owned).collect()
 }

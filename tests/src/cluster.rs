@@ -16,14 +16,8 @@ use crate::{
 
 /// The names of the servers, in the order in which they join.
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
-/// Fragments of the errors that a command reports during an election.
-const LEADER_LOST: [&str; 4] = [
-    "No cluster leader",
-    "the leader did not respond in time",
-    // The same error from the level 2 release, which the upgrade test runs.
-    "the leader did not answer in time",
-    "was not recorded within",
-];
+/// The error codes with which a request can fail during an election.
+const ELECTION_CODES: [&str; 2] = ["no_leader", "outcome_unknown"];
 
 /// A datacenter of real servers.
 pub struct Cluster {
@@ -232,7 +226,7 @@ impl Cluster {
     pub fn carrack(&self, arguments: &[&str]) -> CommandResult {
         wait::until("the leader to respond", || {
             let result = self.any().carrack(&self.token, arguments);
-            let hit_election = result.code == Some(1) && LEADER_LOST.iter().any(|words| result.errors.contains(words));
+            let hit_election = result.error_code().is_some_and(|code| ELECTION_CODES.contains(&code.as_str()));
             // A single server never loses an election, so these errors indicate a bug and are not retried.
             if hit_election && self.servers.len() > 1 { Err(format!("{result:?}")) } else { Ok(result) }
         })

@@ -107,6 +107,13 @@ impl Carrack {
 }
 
 impl CommandResult {
+    /// Returns the error code from standard error. In the text format, only a response with status 503 shows its code.
+    pub fn error_code(&self) -> Option<String> {
+        self.errors.lines().rev().find_map(|line| match line.strip_prefix("  code: ") {
+            Some(code) => Some(code.to_owned()),
+            None => Some(serde_json::from_str::<Value>(line).ok()?["Code"].as_str()?.to_owned()),
+        })
+    }
     /// Returns the standard output on success, or else a description of the failure.
     pub fn output_or_reason(self) -> Result<String, String> {
         match self.code {

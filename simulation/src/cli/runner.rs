@@ -10,7 +10,7 @@ use tokio::{
 
 use super::{
     one::RunSpec,
-    patience::{SEED_TIMEOUT, TimeoutVerdict, check_timeout, cpu_wait_time},
+    seed_timeout::{SEED_TIMEOUT, TimeoutVerdict, check_timeout, cpu_wait_time},
 };
 use crate::world::{Report, shared::Violation};
 

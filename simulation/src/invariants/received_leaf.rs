@@ -17,7 +17,7 @@ use carrack_authority::{
 use super::rotation::every_live_leaf_verifies::{self, verify_twice};
 use crate::{
     client::ApiResponse,
-    workloads::{ANSWER_WITHIN, Leaf},
+    workloads::{Leaf, RESPONSE_TIMEOUT},
     world::shared::RunContext,
 };
 
@@ -49,7 +49,7 @@ pub fn validate_received_leaf(
     let intermediates: Vec<&[u8]> = leaf.chain.iter().map(|der| der.as_bytes()).collect();
     // If the simulation was suspended while the response was in flight, the leaf may have expired since.
     let now = shared.clock.now();
-    let now = if now.since(requested_at) > ANSWER_WITHIN * 2 { requested_at } else { now };
+    let now = if now.since(requested_at) > RESPONSE_TIMEOUT * 2 { requested_at } else { now };
     // With only two clocks to compare, a leader uses the earlier one. It may then issue a leaf that has already
     // expired, so validate the leaf at its expiry.
     let now = if was_any_clock_behind(shared) { now.min(leaf.not_after) } else { now };
@@ -68,7 +68,7 @@ pub fn validate_received_leaf(
 
 /// Includes recently corrected clocks, because a response in flight may predate the correction.
 fn was_any_clock_behind(shared: &RunContext) -> bool {
-    shared.servers.values().any(|server| server.belongs() && server.clock.was_far_behind(ANSWER_WITHIN * 2))
+    shared.servers.values().any(|server| server.belongs() && server.clock.was_far_behind(RESPONSE_TIMEOUT * 2))
 }
 
 /// Describes how a leaf differs from the request or from the leaf profile, if it does.
@@ -116,7 +116,7 @@ pub fn check_chain_nesting(shared: &RunContext, facts: &CertificateFacts, leaf: 
 /// cannot start earlier. The new root and its issuers can start earlier if a clock was behind. That is harmless,
 /// because no path to the old root is valid at that time anyway.
 fn is_earliest_cross_cert(shared: &RunContext, facts: &CertificateFacts) -> bool {
-    let begin_of = |root: Option<KeyId>| shared.book().generations.begin_of(&root?);
+    let begin_of = |root: Option<KeyId>| shared.book().generations.not_before_of(&root?);
     begin_of(facts.key_id).is_some() && begin_of(facts.authority_key_id) == Some(facts.not_before)
 }
 

@@ -112,7 +112,7 @@ impl TakeoverInvariants {
     pub fn step(&mut self, shared: &RunContext) {
         let disks = shared.servers.values().map(|it| &it.disk).chain(shared.agents.values().map(|it| &it.disk));
         disks.for_each(|disk| drop(disk.journal()));
-        for seen in shared.take_seen() {
+        for seen in shared.take_observations() {
             let Observation::Applied(applied) = seen else { continue };
             let server = &shared.servers[&*applied.host];
             let is_new =

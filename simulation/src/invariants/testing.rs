@@ -24,8 +24,8 @@ use carrack_raft::{Role, engine::Slot};
 
 use super::{
     Invariant, InvariantContext,
+    log_model::{LeaderTerm, LogModels},
     observations::{AppliedEntry, ClientEvent, digest_of},
-    stores::{LeaderTerm, LogModels},
     view::ServerView,
 };
 use crate::{

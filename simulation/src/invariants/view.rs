@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use carrack_authority::State;
 use carrack_raft::{MembershipId, Replica, Role};
 
-use super::stores::{LogModels, Voters};
+use super::log_model::{LogModels, Voters};
 
 /// The Raft status and replicated state of one server at one point in time.
 #[derive(Clone, Debug)]

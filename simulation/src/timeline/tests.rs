@@ -89,7 +89,10 @@ fn lanes_show_roles_faults_links_and_coverage_points() {
     );
     assert_eq!(lane("faults").rows, 2);
     assert_eq!(drawn("links"), ["Span { from: 3000000, to: 6000000 } link a–b"]);
-    assert_eq!(drawn("coverage"), ["Tick { at: 8000000 } mark ", "Tick { at: 9000000 } violation join_token_single_use"]);
+    assert_eq!(
+        drawn("coverage"),
+        ["Tick { at: 8000000 } mark ", "Tick { at: 9000000 } violation join_token_single_use"]
+    );
     assert_eq!(drawn("committed"), ["Bar { from: 4000000, percent: 100 } bar 1"]);
     assert_eq!(drawn("handshakes"), ["Tick { at: 5000000 } bad "]);
 }

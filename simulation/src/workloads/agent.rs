@@ -2,10 +2,10 @@
 //! authorization decisions: individually, with blocking queries, and in a burst after the agent recovers. They start
 //! and stop with the host.
 
+mod convergence;
 mod leaves;
 pub(super) mod programs;
 mod proxies;
-mod convergence;
 mod revoked_upstream;
 mod roots;
 mod takeover;
@@ -16,8 +16,8 @@ use std::{sync::Arc, time::Duration};
 use rand::RngExt;
 use tokio::time::sleep;
 
-pub(crate) use self::rest::has_reconnected;
-use super::{POLL_INTERVAL, attacker::replay, is_formed, questions};
+pub(crate) use self::convergence::has_reconnected;
+use super::{POLL_INTERVAL, attacker::replay, authorization, is_formed};
 use crate::{
     client::{ApiRequest, ApiResponse, Client, RequestFailure},
     invariants::observations::{ClientEvent, Observation},
@@ -47,9 +47,9 @@ pub(crate) async fn start_agent_workloads(shared: &Arc<RunContext>, agent: &Arc<
     }
     tokio::task::spawn_local(leaves::run(worker("leaves")));
     tokio::task::spawn_local(roots::run(worker("roots")));
-    tokio::task::spawn_local(questions::query_agent(worker("questions")));
+    tokio::task::spawn_local(authorization::query_agent(worker("questions")));
     tokio::task::spawn_local(tokens::run(worker("tokens")));
-    tokio::task::spawn_local(rest::run(worker("rest")));
+    tokio::task::spawn_local(convergence::run(worker("rest")));
     tokio::task::spawn_local(replay::present_to_agent(worker("stolen credentials")));
     if shared.scenario.has_programs() {
         tokio::task::spawn_local(programs::run(worker("programs")));
@@ -147,7 +147,7 @@ impl AgentWorker {
     pub(crate) fn report_served(&self, what: &str, token: Option<carrack_authority::acl::AccessorId>, asked_at: u64) {
         let (datacenter, agent) = (self.agent.datacenter, self.agent.host.clone());
         let what = what.to_owned();
-        self.shared.saw(Observation::Told(ClientEvent::Served { datacenter, agent, what, token, asked_at }));
+        self.shared.saw(Observation::Client(ClientEvent::AgentResponded { datacenter, agent, what, token, asked_at }));
     }
 }
 

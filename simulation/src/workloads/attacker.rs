@@ -2,8 +2,8 @@
 //! tokens and deleted ACL tokens, and also forges certificates, secrets and request bodies. Every attempt must be
 //! rejected.
 
-mod insecure_client;
 mod bodies;
+mod insecure_client;
 mod joins;
 pub(super) mod replay;
 mod server_ports;

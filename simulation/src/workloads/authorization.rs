@@ -192,7 +192,7 @@ impl AuthorizationProbe {
         match &self.question {
             Some(question) => {
                 let (host, question) = (host.to_owned(), question.clone());
-                shared.saw(Observation::Told(ClientEvent::Authorized {
+                shared.saw(Observation::Client(ClientEvent::Authorized {
                     datacenter,
                     host,
                     question,

@@ -8,9 +8,8 @@ use carrack_authority::{
     federation::{Datacenter, Table},
     id::{FeatureLevel, KeyId, Revision},
     intention::Intention,
-    levels::EXPOSURE,
     levels::{
-        ROLES, SERVICE_NAMES,
+        EXPOSURE, ROLES, SERVICE_NAMES,
         readers::{is_readable, is_token_readable},
     },
     revocation::Revocation,

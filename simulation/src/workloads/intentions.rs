@@ -207,7 +207,13 @@ pub(super) async fn watch(mut worker: Worker) {
             }
             *known = index;
             let (datacenter, host, destination) = (worker.datacenter, host.clone(), destination.clone());
-            worker.shared.saw(Observation::Told(ClientEvent::Woken { datacenter, host, destination, after, index }));
+            worker.shared.saw(Observation::Client(ClientEvent::BlockingQueryReturned {
+                datacenter,
+                host,
+                destination,
+                after,
+                index,
+            }));
         }
     }
 }

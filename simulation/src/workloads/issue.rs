@@ -21,7 +21,7 @@ use crate::{
     crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
     invariants::{
         observations::{ClientEvent, Observation},
-        received,
+        received_leaf,
     },
     trace::{EventDetail, Kind},
     world::{
@@ -104,8 +104,9 @@ impl ClientKeys {
     /// Sends an invalid CSR. Reports a violation if a server signs it.
     async fn send_invalid_csr(&mut self, worker: &mut Worker, service: &str) {
         let signer = self.signer(service, KeyKind::EcP256);
-        let number = worker.random.random_range(0..bad::KINDS);
-        let (what, csr) = bad::request(number, &*signer, worker.shared.scenario.identities, &identity(worker, service));
+        let number = worker.random.random_range(0..invalid_csrs::KINDS);
+        let (what, csr) =
+            invalid_csrs::request(number, &*signer, worker.shared.scenario.identities, &identity(worker, service));
         let response = sign(worker, service, &csr).await;
         match &response {
             Ok(response) if response.is_success() => {
@@ -136,7 +137,7 @@ impl PendingLeafRequest {
     /// Starts a request for a service's leaf with the given key, and reports the request to the invariants.
     pub(super) fn new(shared: &RunContext, datacenter: usize, service: &str, signer: Arc<dyn Signer>) -> Self {
         let identity = identity_of(shared, datacenter, service);
-        shared.saw(Observation::Told(ClientEvent::LeafAsked { identity: identity.to_string() }));
+        shared.saw(Observation::Client(ClientEvent::LeafRequested { identity: identity.to_string() }));
         let (at, when) = (shared.clock.micros(), shared.clock.now());
         Self { datacenter, signer, identity, at, when, skipped: shared.clock.skipped() }
     }
@@ -167,10 +168,17 @@ impl PendingLeafRequest {
             return None;
         };
         let serial = CertificateFacts::read(leaf.certificate.as_bytes()).map(|facts| facts.serial);
-        received::examine(shared, &leaf, &self.identity, self.signer.public_key(), response, self.when);
+        received_leaf::validate_received_leaf(
+            shared,
+            &leaf,
+            &self.identity,
+            self.signer.public_key(),
+            response,
+            self.when,
+        );
         let (identity, certificate) = (self.identity.to_string(), leaf.certificate.clone());
         let (datacenter, asked_at) = (self.datacenter, self.at);
-        shared.saw(Observation::Told(ClientEvent::LeafReceived { datacenter, identity, certificate, asked_at }));
+        shared.saw(Observation::Client(ClientEvent::LeafReceived { datacenter, identity, certificate, asked_at }));
         Some((serial.expect("parse_leaf has already parsed the certificate"), leaf))
     }
 }
@@ -214,4 +222,4 @@ fn parse_leaf(response: &ApiResponse, holder: &str, signer: &Arc<dyn Signer>) ->
 /// CSRs that must never be signed.
 mod invalid_csrs;
 
-pub(super) use bad::with_names;
+pub(super) use invalid_csrs::with_names;

@@ -80,7 +80,7 @@ impl Operator {
         self.clients[PRIMARY].set_bootstrap_secret(None);
         let secret =
             response.json()["SecretID"].as_str().ok_or_else(|| format!("bootstrap: {}", response.text()))?.to_owned();
-        self.shared.saw(Observation::Told(ClientEvent::secret("the operator's token", &secret)));
+        self.shared.saw(Observation::Client(ClientEvent::secret("the operator's token", &secret)));
         self.clients[PRIMARY].set_token(Some(secret.clone()));
         self.shared.set_operator_token(secret);
         self.shared.book().trust_domain = first.context().map(|context| context.identity.trust_domain.clone());
@@ -96,7 +96,7 @@ impl Operator {
                 sleep(POLL_INTERVAL).await;
             }
             if !self.shared.scenario.is_scripted() {
-                tokio::task::spawn_local(life::check(self.shared.clone(), datacenter));
+                tokio::task::spawn_local(liveness::check(self.shared.clone(), datacenter));
             }
         }
         self.join_agents().await?;
@@ -129,7 +129,7 @@ impl Operator {
         let token: FederationTokenText = response.json()["Token"].as_str().unwrap_or_default().parse()?;
         let (what, bytes) = ("a federation token".to_owned(), token.secret.to_vec());
         let text = token.expose_text().to_string();
-        self.shared.saw(Observation::Told(ClientEvent::SecretLearnt { what, bytes, text }));
+        self.shared.saw(Observation::Client(ClientEvent::SecretReceived { what, bytes, text }));
         let first = self.shared.servers_of(secondary).next().ok_or("a datacenter has no server")?.clone();
         first.will_join_primary(token);
         self.shared.order(DriverRequest::Start(first.host.clone()));
@@ -158,7 +158,7 @@ impl Operator {
                 response.json()["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
             let (what, bytes) = ("an agent token".to_owned(), token.secret.to_vec());
             let text = token.expose_text().to_string();
-            self.shared.saw(Observation::Told(ClientEvent::SecretLearnt { what, bytes, text }));
+            self.shared.saw(Observation::Client(ClientEvent::SecretReceived { what, bytes, text }));
             agent.will_join(token);
             self.shared.order(DriverRequest::Start(agent.host.clone()));
             while agent.knows().is_none() {
@@ -185,7 +185,7 @@ impl Operator {
         let deadline = self.job_deadline();
         let response = self.retry_until_success(PRIMARY, deadline, "PUT", "/v1/acl/token", Some(body)).await?;
         let secret = response.json()["SecretID"].as_str().ok_or("the response has no SecretID")?.to_owned();
-        self.shared.saw(Observation::Told(ClientEvent::secret("a service's token", &secret)));
+        self.shared.saw(Observation::Client(ClientEvent::secret("a service's token", &secret)));
         self.shared.book().service_tokens.insert(service.to_owned(), secret);
         Ok(())
     }
@@ -326,9 +326,9 @@ impl Operator {
         let token: JoinTokenText =
             response.json()["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
         let (what, bytes, text) = ("a join token".to_owned(), token.secret.to_vec(), token.expose_text().to_string());
-        self.shared.saw(Observation::Told(ClientEvent::SecretLearnt { what, bytes, text }));
+        self.shared.saw(Observation::Client(ClientEvent::SecretReceived { what, bytes, text }));
         self.shared.order(DriverRequest::Wipe(server.host.clone()));
-        let expires_at = self.shared.log_time(server.datacenter).map(|now| now.plus(TOKEN_TTL_DEFAULT));
+        let expires_at = self.shared.cluster_time(server.datacenter).map(|now| now.plus(TOKEN_TTL_DEFAULT));
         server.will_join(token.clone(), expires_at);
         self.shared.order(DriverRequest::Start(server.host.clone()));
         let deadline = Instant::now() + JOIN_TIMEOUT * self.shared.scenario.slowness();
@@ -369,11 +369,11 @@ impl Operator {
 
     async fn halt(&mut self, datacenter: usize, is_halted: bool, deadline: Instant) -> Result<(), String> {
         if !is_halted {
-            self.shared.saw(Observation::Told(ClientEvent::ResumeAsked { datacenter }));
+            self.shared.saw(Observation::Client(ClientEvent::ResumeRequested { datacenter }));
         }
         self.retry_until_success(datacenter, deadline, "PUT", "/v1/carrack/halt", Some(json!({"Halted": is_halted})))
             .await?;
-        self.shared.saw(Observation::Told(ClientEvent::HaltAcknowledged { datacenter, is_halted }));
+        self.shared.saw(Observation::Client(ClientEvent::HaltAcknowledged { datacenter, is_halted }));
         if is_halted {
             self.shared.mark(CoveragePoint::Halted);
         }

@@ -15,8 +15,8 @@ use tokio::time::sleep;
 
 use super::{
     Leaf, POLL_INTERVAL, RESPONSE_TIMEOUT, Worker,
-    book::WorkloadRecord,
     handshake::{HandshakePeer, perform_handshake},
+    record::WorkloadRecord,
 };
 use crate::{
     client::ApiRequest,

@@ -12,7 +12,7 @@ use carrack_authority::{
 use carrack_daemon::server::context::ServerContext;
 use carrack_raft::Role;
 
-use super::{agent::has_reconnected, book::WorkloadRecord, convergence::not_converged, tokens::pods::is_orphan};
+use super::{agent::has_reconnected, convergence::not_converged, record::WorkloadRecord, tokens::pods::is_orphan};
 use crate::world::{
     agent::AgentHost,
     datacenter_name,

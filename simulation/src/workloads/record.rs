@@ -14,7 +14,7 @@ use carrack_authority::{
 use carrack_daemon::server::enroll::join_token::JoinTokenText;
 use serde_json::Value;
 
-use super::{StolenMaterial, generations::RootLineage, handshake::LeafKey, prober::Bundle};
+use super::{StolenMaterial, handshake::LeafKey, prober::Bundle, root_lineage::RootLineage};
 use crate::{
     invariants::{rotation::proxies_verify_each_other::ProxyRecord, takeover::TakeoverRecord},
     oracle::{

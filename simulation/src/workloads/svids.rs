@@ -26,7 +26,7 @@ pub(super) async fn run(mut worker: Worker) {
         let text = response.as_ref().map_or_else(ToString::to_string, |response| response.status.to_string());
         worker.shared.note(&worker.host, Kind::Client, format!("a JWT-SVID from {host}: {text}"));
         if let Some(key) = response.ok().filter(|_| is_done).and_then(|response| key_of(&response.json())) {
-            worker.shared.saw(Observation::Told(ClientEvent::JwtSigned { key }));
+            worker.shared.saw(Observation::Client(ClientEvent::JwtSigned { key }));
         }
     }
 }

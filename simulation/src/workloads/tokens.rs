@@ -72,7 +72,7 @@ async fn create_token(worker: &mut Worker, service: &str) -> Option<(String, Str
     worker.shared.count_operation("create token", is_created);
     let json = response.ok().filter(|response| response.is_success())?.json();
     let (accessor, secret) = (json["AccessorID"].as_str()?, json["SecretID"].as_str()?);
-    worker.shared.saw(Observation::Told(ClientEvent::secret("a short-lived token", secret)));
+    worker.shared.saw(Observation::Client(ClientEvent::secret("a short-lived token", secret)));
     Some((accessor.to_owned(), secret.to_owned()))
 }
 

@@ -315,7 +315,7 @@ impl AgentHost {
             EventDetail::Life(ProcessLifecycle::Serving),
             "serves as an agent",
         );
-        workloads::beside_agent(&shared, &self).await;
+        workloads::start_agent_workloads(&shared, &self).await;
         // The process runs until its host is crashed.
         std::future::pending().await
     }

@@ -43,12 +43,12 @@ use super::{
 use crate::{
     crypto::{
         entropy::{ProcessIncarnation, SeededEntropy},
+        external_provider::SimulatedExternalProvider,
         failing::{FailingKeyFactory, FailingSwitch},
         keys::SeededKeyFactory,
-        outside::SimulatedExternalProvider,
+        prefilter::SecretPrefilter,
         registry::KeyRegistry,
         sealer::SeededSealer,
-        sieve::SecretPrefilter,
     },
     disk::Disk,
     invariants::{
@@ -524,7 +524,7 @@ fn taps(host: &str, shared: &Arc<RunContext>, keys: KeyRegistry) -> TapFactory {
         let (host, shared, mut sieve) = (host.clone(), shared.clone(), SecretPrefilter::new(keys.clone()));
         Box::new(move |written| {
             if let Some(bytes) = sieve.take(written) {
-                shared.saw(Observation::Said(PeerTraffic { host: host.clone(), port, bytes }));
+                shared.saw(Observation::Peer(PeerTraffic { host: host.clone(), port, bytes }));
             }
         })
     })

@@ -42,7 +42,7 @@ impl Fleet {
     pub(super) fn connect(cluster: &Cluster, agents: usize) -> anyhow::Result<Self> {
         OpenFileLimit::raise();
         let roots = &ServerRoots::from_pem(&fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"))?)?;
-        let (operator, secret) = (&cluster.leading().client().with_token(&cluster.token), cluster.token.parse()?);
+        let (operator, secret) = (&cluster.leader_server().client().with_token(&cluster.token), cluster.token.parse()?);
         let join = |number: usize| async move {
             let body = json!({ "NodeName": format!("host-{number}") });
             let created =
@@ -60,7 +60,7 @@ impl Fleet {
                 let destination = format!("service-{}", streams.len() % DESTINATIONS);
                 streams.spawn(follow(channel, secret, vec![destination], tracker.clone()));
             }
-            timeout(wait::PATIENCE, tracker.complete(agents))
+            timeout(wait::DEFAULT_TIMEOUT, tracker.complete(agents))
                 .await
                 .context("the agents did not receive their state")??;
             Ok(Self { tracker, streams })

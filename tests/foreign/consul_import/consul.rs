@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf, process::Command};
 
 use anyhow::{Error, ensure};
 use carrack_tests::{
-    cluster::Cluster, command::Ended, http::Http, ports::free_address, processes::ServerProcesses, program,
+    cluster::Cluster, command::CommandResult, http::Http, ports::free_address, processes::ServerProcesses, program,
 };
 use serde_json::{Value, json};
 
@@ -112,7 +112,7 @@ impl Consul {
         Cluster::form_with(size, &["--trust-domain", &self.trust_domain])
     }
 
-    pub(crate) fn import_snapshot(&self, cluster: &Cluster, flags: &[&str]) -> Ended {
+    pub(crate) fn import_snapshot(&self, cluster: &Cluster, flags: &[&str]) -> CommandResult {
         let directory = tempfile::tempdir().expect("a directory can be created");
         let file = directory.path().join("consul.snap").display().to_string();
         let save = ["snapshot", "save", "-http-addr", &self.address.to_string(), "-token", MANAGEMENT, &file];

@@ -9,7 +9,7 @@ use std::{
 
 use carrack_tests::{
     ports::free_address,
-    proxy::{Talk, repeating_program},
+    proxy::{EchoClient, start_echo_server},
     steady::SteadyLoad,
     wait,
 };
@@ -136,10 +136,10 @@ fn has_keepalive(column: usize, port: u16) -> bool {
 
 #[test]
 fn every_connection_of_envoy_has_tcp_keepalive() {
-    let (mesh, program) = (open_mesh(), repeating_program());
+    let (mesh, program) = (open_mesh(), start_echo_server());
     let (_web, inbound) = mesh.web(&program.to_string(), &["--protocol", "tcp"]);
     let (_api, [outbound]) = mesh.api([("web", &inbound)]);
-    let _open = wait::until("a connection", || Talk::begin(outbound));
+    let _open = wait::until("a connection", || EchoClient::connect(outbound));
     for (column, address) in [(1, outbound), (2, inbound), (1, inbound), (2, program)] {
         wait::until("a keep-alive timer", || {
             wait::holds(has_keepalive(column, address.port()), || format!("none in column {column} for {address}"))

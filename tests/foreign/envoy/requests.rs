@@ -43,7 +43,7 @@ fn requests_succeed_during_a_rotation_and_intentions_apply_to_each_request() {
 /// The status of a request whose target and `Host` header are sent exactly as given.
 fn status_of(address: SocketAddr, host: &str, target: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("Envoy listens");
-    stream.set_read_timeout(Some(wait::PATIENCE)).expect("the timeout is valid");
+    stream.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("the timeout is valid");
     stream.write_all(format!("GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes()).expect("Envoy reads");
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line).expect("Envoy responds");
@@ -112,7 +112,7 @@ fn websocket_program() -> SocketAddr {
 /// Opens a WebSocket and sends a message. Returns the response status and the reply.
 fn websocket(address: SocketAddr) -> std::io::Result<(String, String)> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(wait::PATIENCE))?;
+    stream.set_read_timeout(Some(wait::DEFAULT_TIMEOUT))?;
     let request = "GET /chat HTTP/1.1\r\nhost: web\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
     stream.write_all(request.as_bytes())?;
     let mut lines = BufReader::new(stream.try_clone()?).lines();

@@ -43,7 +43,7 @@ impl Verifiers {
     fn steal_from(&self, server: &Server) -> Stolen {
         let (cluster, token) = (&self.mesh.cluster, &self.mesh.cluster.token);
         // This certificate is never renewed, so the first root cannot be drained.
-        LeafFiles::make(cluster, "forgotten", self.mesh.directory.path());
+        LeafFiles::generate(cluster, "forgotten", self.mesh.directory.path());
         rotate(cluster);
         let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("the roots");
         let root = roots["ActiveRootID"].as_str().expect("a root is active").to_owned();
@@ -93,7 +93,7 @@ impl Verifiers {
 
     fn accept_a_new_certificate(&self) {
         self.mesh.cluster.wait_until_all_issue();
-        self.wait_for(&LeafFiles::make(&self.mesh.cluster, "api", self.mesh.directory.path()), [true; 4]);
+        self.wait_for(&LeafFiles::generate(&self.mesh.cluster, "api", self.mesh.directory.path()), [true; 4]);
     }
 
     /// Removes each tainted root without waiting for its drain, until the status is healthy. Then checks the verifiers.
@@ -149,7 +149,7 @@ fn a_revoked_server_of_a_secondary_is_rejected() {
     let stolen = verifiers.steal_from(&secondary.servers[1]);
     verifiers.mesh.run(&["ca", "revoke", "--server", "dc2/b"]);
     verifiers.finish(&stolen);
-    verifiers.wait_for(&LeafFiles::make(&secondary, "db", verifiers.mesh.directory.path()), [true; 4]);
+    verifiers.wait_for(&LeafFiles::generate(&secondary, "db", verifiers.mesh.directory.path()), [true; 4]);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn a_revoked_datacenter_is_rejected() {
     let secondary = Cluster::form_secondary(1, "dc2", &verifiers.mesh.cluster);
     let stolen = verifiers.steal_from(secondary.any());
     // The secondary stops issuing if it replicates its own revocation before the primary closes the connection.
-    let under_active_root = LeafFiles::make(&secondary, "db", verifiers.mesh.directory.path());
+    let under_active_root = LeafFiles::generate(&secondary, "db", verifiers.mesh.directory.path());
     verifiers.wait_for(&under_active_root, [true; 4]);
     verifiers.mesh.run(&["ca", "revoke", "--datacenter", "dc2"]);
     verifiers.finish(&stolen);

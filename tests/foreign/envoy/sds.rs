@@ -38,7 +38,7 @@ impl Stream {
     }
 
     fn next(&mut self) -> Result<DiscoveryResponse, Status> {
-        let next = runtime().block_on(async { timeout(wait::PATIENCE, self.responses.message()).await });
+        let next = runtime().block_on(async { timeout(wait::DEFAULT_TIMEOUT, self.responses.message()).await });
         next.expect("the agent responds").map(|response| response.expect("the stream is open"))
     }
 }

@@ -23,7 +23,7 @@ fn greeting_program() -> String {
 
 fn connect(address: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(address).expect("Envoy listens");
-    stream.set_read_timeout(Some(wait::PATIENCE)).expect("the timeout is valid");
+    stream.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("the timeout is valid");
     stream
 }
 

@@ -205,7 +205,7 @@ impl Setup {
     }
 
     fn post(&self, path: &str, body: &Value) -> Value {
-        self.vault.ask("POST", path, Some(body)).expect("Vault accepts the request")
+        self.vault.send_request("POST", path, Some(body)).expect("Vault accepts the request")
     }
 
     fn path(&self, name: &str) -> String {

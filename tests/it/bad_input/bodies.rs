@@ -1,7 +1,7 @@
 //! Malformed request bodies. Every route that takes a body explains the error and enforces a size limit.
 
 use carrack_api::http::routes::{ROUTES, Route};
-use carrack_tests::{http::Answer, raw};
+use carrack_tests::{http::HttpResponse, raw};
 use serde_json::{Value, json};
 
 use super::{Target, assert_refused};
@@ -27,7 +27,7 @@ fn every_route_refuses_a_malformed_body() {
         let ask = |body: &[u8]| {
             let length = body.len().to_string();
             let headers = [("X-Consul-Token", &*target.cluster.token), ("Content-Length", &length)];
-            raw::ask(target.server().http, &line, &headers, body)
+            raw::send_request(target.server().http, &line, &headers, body)
         };
         let deep = "[".repeat(30_000);
         let deep_objects = r#"{"a":"#.repeat(10_000);
@@ -139,8 +139,9 @@ fn check_invalid_fields(target: &Target) {
 #[test]
 fn a_wrong_method_gets_405_with_the_allowed_methods() {
     let mut target = Target::new();
-    let ask =
-        |method: &str, path: &str| -> Answer { target.management().send(method, path, None).expect("a response") };
+    let ask = |method: &str, path: &str| -> HttpResponse {
+        target.management().send(method, path, None).expect("a response")
+    };
     for path in ROUTES.iter().map(|route| route.path) {
         let allowed: Vec<&str> =
             ROUTES.iter().filter(|route| route.path == path).map(|route| route.method.as_str()).collect();

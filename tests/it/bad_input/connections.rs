@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use carrack_tests::{
-    raw::{Raw, ask, status},
+    raw::{Raw, send_request, status},
     tls::{Credential, is_served_http_2},
 };
 
@@ -82,12 +82,12 @@ fn send_garbage(plain: SocketAddr, secured: &[SocketAddr]) {
     }
     let many: Vec<String> = (0..200).map(|number| format!("x-{number}")).collect();
     let many: Vec<(&str, &str)> = many.iter().map(|name| (&**name, "a")).collect();
-    let (found, answer) = ask(plain, "GET /v1/status/leader", &many, &[]);
+    let (found, answer) = send_request(plain, "GET /v1/status/leader", &many, &[]);
     assert_eq!(found, 431, "{answer}");
     let long = "a".repeat(100_000);
-    let (found, answer) = ask(plain, "GET /v1/status/leader", &[("x-long", &long)], &[]);
+    let (found, answer) = send_request(plain, "GET /v1/status/leader", &[("x-long", &long)], &[]);
     assert!([400, 431].contains(&found), "{answer}");
-    let (found, answer) = ask(plain, &format!("GET /v1/status/leader?{}", "a=b&".repeat(2500)), &[], &[]);
+    let (found, answer) = send_request(plain, &format!("GET /v1/status/leader?{}", "a=b&".repeat(2500)), &[], &[]);
     assert_eq!(found, 400, "{answer}");
     assert!(answer.contains("the query has more than"), "{answer}");
 }

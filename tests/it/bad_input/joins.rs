@@ -22,7 +22,7 @@ use carrack_proto::{
     agent::{self, agents_client::AgentsClient},
     server::{self, cluster_client::ClusterClient},
 };
-use carrack_tests::{command::Carrack, grpc::channel_to, http::runtime, tls::serve_as};
+use carrack_tests::{command::Carrack, grpc::channel_to, http::runtime, tls::start_impostor};
 use serde_json::{Value, json};
 use tokio::task::{JoinSet, block_in_place};
 use tonic::Code;
@@ -136,7 +136,7 @@ fn a_joining_server_sends_no_plaintext() {
 #[test]
 fn a_joining_server_and_the_cli_reject_a_self_signed_server() {
     let target = Target::new();
-    let impostor = serve_as(&["server.dc1.consul", "localhost"]);
+    let impostor = start_impostor(&["server.dc1.consul", "localhost"]);
     let ended = join(&with_address(&target.cluster.join_token("b"), impostor.address));
     assert_ne!(ended.code, Some(0), "{ended:?}");
     assert!(ended.errors.contains("none of the presented certificates is the pinned server CA root"), "{ended:?}");
@@ -148,10 +148,10 @@ fn a_joining_server_and_the_cli_reject_a_self_signed_server() {
         .env("CONSUL_HTTP_TOKEN", &target.cluster.token)
         .run();
     assert_ne!(ended.code, Some(0), "{ended:?}");
-    assert_eq!(impostor.heard(), Vec::<u8>::new(), "the impostor received application data");
+    assert_eq!(impostor.received_bytes(), Vec::<u8>::new(), "the impostor received application data");
 }
 
-fn join(token: &str) -> carrack_tests::command::Ended {
+fn join(token: &str) -> carrack_tests::command::CommandResult {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let data = directory.path().join("data").display().to_string();
     let port = || carrack_tests::ports::free_address().to_string();

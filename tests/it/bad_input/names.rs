@@ -43,14 +43,14 @@ fn names_that_need_escaping_are_refused_on_every_route() {
     let in_paths = IN_PATHS.iter().copied().chain([(&*long, 400, "at most 128")]);
     for (name, status, words) in in_paths {
         let line = format!("GET /v1/agent/connect/ca/leaf/{name}");
-        let (found, answer) = raw::ask(address, &line, &headers, &[]);
+        let (found, answer) = raw::send_request(address, &line, &headers, &[]);
         assert_eq!(found, status, "{name}: {answer}");
         assert!(answer.contains(words), "{name}: {answer}");
         assert!(!answer.to_lowercase().contains("\nx-injected"), "{name}: {answer}");
     }
     // Characters that are illegal in a URL path are rejected before routing.
     for line in ["GET /v1/agent/connect/ca/leaf/we\"b\u{1}", "GET /v1/agent/connect/ca/leaf/w\u{435}b"] {
-        let (found, answer) = raw::ask(address, line, &headers, &[]);
+        let (found, answer) = raw::send_request(address, line, &headers, &[]);
         assert_eq!(found, 400, "{line}: {answer}");
     }
     check_names_in_bodies(&target);

@@ -20,7 +20,7 @@ const EXPONENT: &[u8] = &[1, 0, 1];
 fn a_csr_needs_exactly_one_local_service_id_and_an_acceptable_key() {
     let mut target = Target::new();
     let signer = Signer::of(target.server()).expect("the gRPC port is reachable");
-    let key = CsrKey::make();
+    let key = CsrKey::generate();
     let bad = [bad_names(&target, &key), bad_uris(&target, &key), bad_keys(&target, &key), bad_bytes(&target, &key)];
     for (what, csr, words) in bad.into_iter().flatten() {
         let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&csr) })));
@@ -110,7 +110,7 @@ fn bad_keys(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
     let accepted = "accepted key types are EC P-256, EC P-384, Ed25519, ML-DSA, and RSA";
     vec![
         ("a changed signature", tampered, "not signed with its own key"),
-        ("another key", of(&CsrKey::make().spki()), "not signed with its own key"),
+        ("another key", of(&CsrKey::generate().spki()), "not signed with its own key"),
         ("EC P-224", of(&ec_spki(P224)), accepted),
         ("EC P-521", of(&ec_spki(P521)), accepted),
         ("RSA 1024", of(&rsa_spki(1024, true, EXPONENT)), "1024 bits"),
@@ -149,7 +149,7 @@ fn bad_bytes(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
 #[test]
 fn text_that_is_not_exactly_one_pem_csr_is_refused() {
     let mut target = Target::new();
-    let good = pem(&CsrKey::make().request(&[San::Uri(&target.id("web"))]));
+    let good = pem(&CsrKey::generate().request(&[San::Uri(&target.id("web"))]));
     let middle = good.len() / 2;
     for (what, text, words) in [
         ("truncated PEM", good[..middle].to_owned(), "the CSR is invalid"),

@@ -17,7 +17,7 @@ use super::{Target, assert_error_message, assert_refused};
 fn invalid_secrets_are_refused_and_a_token_signs_only_for_its_service() {
     let mut target = Target::new();
     let signer = Signer::of(target.server()).expect("the gRPC port is reachable");
-    let csr = CsrKey::make().request(&[San::Uri(&target.id("web"))]);
+    let csr = CsrKey::generate().request(&[San::Uri(&target.id("web"))]);
     let body = json!({ "Csr": pem(&csr) });
     let token = target.token_of("db");
     let text = |field: &str| token[field].as_str().expect("the token has the field").to_owned();
@@ -56,7 +56,7 @@ fn invalid_secrets_are_refused_and_a_token_signs_only_for_its_service() {
     assert_refused("an empty secret", &empty.expect("a response"), 403, "Permission denied: anonymous token");
     assert_eq!(signer.sign("", &csr).expect_err("no secret").code(), Code::Unauthenticated);
     let headers = [("X-Consul-Token", "\u{1}\u{7f}"), ("Content-Length", "0")];
-    assert_eq!(raw::ask(target.server().http, "PUT /v1/carrack/sign", &headers, &[]).0, 400);
+    assert_eq!(raw::send_request(target.server().http, "PUT /v1/carrack/sign", &headers, &[]).0, 400);
 
     let lacks = format!("token with AccessorID '{accessor}' lacks permission 'service:write' on \"web\"");
     let other = target.server().client().with_token(&secret);
@@ -68,7 +68,7 @@ fn invalid_secrets_are_refused_and_a_token_signs_only_for_its_service() {
     assert_eq!(status.code(), Code::PermissionDenied);
     assert_error_message("another service's token", status.message(), &lacks);
     let dns = format!("web.default.serviceaccount.identity.linkerd.{}", target.trust_domain);
-    let linkerd = json!({ "Csr": pem(&CsrKey::make().request(&[San::Dns(&dns)])) });
+    let linkerd = json!({ "Csr": pem(&CsrKey::generate().request(&[San::Dns(&dns)])) });
     let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&linkerd)).expect("a response");
     assert_refused("a Linkerd name", &answer, 403, "not to DNS names");
     target.assert_unharmed();

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
-    command::{Carrack, Ended},
+    command::{Carrack, CommandResult},
     ports::free_address,
-    proxy::{Proxy, Talk, repeating_program},
+    proxy::{EchoClient, Proxy, start_echo_server},
     wait,
 };
 use rustix::process::getuid;
@@ -19,7 +19,7 @@ fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-fn manage(cluster: &Cluster, line: &str) -> Ended {
+fn manage(cluster: &Cluster, line: &str) -> CommandResult {
     cluster.carrack(&words(line))
 }
 
@@ -39,7 +39,7 @@ fn agent_with_socket(cluster: &Cluster, directory: &TempDir) -> (Agent, PathBuf)
 }
 
 #[track_caller]
-fn expect_usage_error(ended: &Ended, reason: &str) {
+fn expect_usage_error(ended: &CommandResult, reason: &str) {
     assert!(ended.code == Some(2) && ended.errors.contains(reason), "{ended:?}");
 }
 
@@ -81,7 +81,7 @@ fn proxies_use_the_named_namespace_for_their_service_and_upstreams() {
         cluster.carrack(&[&create[..], &["--selector", &selector, "--bind-name", service]].concat()).expect_output();
     }
     manage(&cluster, "--namespace team-a intention create --allow api web").expect_output();
-    let (program, inbound, outbound) = (repeating_program(), free_address(), free_address());
+    let (program, inbound, outbound) = (start_echo_server(), free_address(), free_address());
     let start = |service: &str, line: String| {
         let proxy = Proxy::start(service, &socket, &words(&format!("--namespace team-a {line}")));
         let ready = format!("proxy of team-a/{service}");
@@ -91,7 +91,7 @@ fn proxies_use_the_named_namespace_for_their_service_and_upstreams() {
     let _web = start("web", format!("--listen {inbound} --to {program}"));
     let upstreams = format!("--upstream web={outbound}@{inbound} --upstream default/db={}@{inbound}", free_address());
     let api = start("api", upstreams);
-    wait::until("a connection through both proxies", || Talk::begin(outbound));
+    wait::until("a connection through both proxies", || EchoClient::connect(outbound));
     wait::until("the list of upstreams", || wait::holds(api.log().contains("=> default/db at"), || api.log()));
     assert!(!api.log().contains("note:"), "{}", api.log());
 }
@@ -99,7 +99,7 @@ fn proxies_use_the_named_namespace_for_their_service_and_upstreams() {
 #[test]
 fn envoy_bootstrap_pins_upstreams_to_the_named_namespace() {
     let bootstrap = |line: &str| Carrack::new(words(&format!("envoy bootstrap {line}=127.0.0.1:1@127.0.0.1:2")));
-    let pins = |ended: &Ended, namespace: &str| {
+    let pins = |ended: &CommandResult, namespace: &str| {
         // The matcher is a regular expression in JSON, in which `-` is escaped.
         ended.output.replace('\\', "").contains(&format!("/ns/{namespace}/dc/[^/]+/svc/web"))
     };

@@ -51,7 +51,7 @@ fn a_partner_is_accepted_only_by_its_full_id_and_its_own_bundle() {
     let (partner, third) = (PartnerCa::federate(&host, "partner.test"), PartnerCa::federate(&host, "third.test"));
     host.run(&format!("intention create --allow {BILLING} web"));
     let (inbound, metrics) = (free_address(), free_address());
-    let mut line = format!("--listen {inbound} --to {} --listen-metrics {metrics}", repeating_program());
+    let mut line = format!("--listen {inbound} --to {} --listen-metrics {metrics}", start_echo_server());
     let upstreams = [
         (BILLING, partner.issue(BILLING), true),
         (PARTNER_WEB, partner.issue(PARTNER_WEB), true),
@@ -99,7 +99,7 @@ fn connections_with_a_partner_are_reset_when_its_root_is_withdrawn() {
         let billing = PartnerCa::federate(&host, "partner.test").issue(BILLING);
         host.run(&format!("intention create --allow {BILLING} web"));
         let (inbound, outbound, program, remote) =
-            (free_address(), free_address(), repeating_program(), billing.serve(""));
+            (free_address(), free_address(), start_echo_server(), billing.serve(""));
         let _web =
             host.proxy("web", &format!("--listen {inbound} --to {program} --upstream {BILLING}={outbound}@{remote}"));
         let mut client = wait::until("the partner's client to be allowed", || billing.reach(inbound));

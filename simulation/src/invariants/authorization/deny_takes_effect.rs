@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use carrack_authority::{Command, State, acl::AccessorId, id::Serial, time::Timestamp};
 
-use crate::invariants::{
-    Invariant, InvariantContext,
-    decision::IntentionModel,
-    observations::{AppliedEntry, ClientEvent, ConnectionQuery, InstalledSnapshot},
+use crate::{
+    invariants::{
+        Invariant, InvariantContext,
+        intention_model::IntentionModel,
+        observations::{AppliedEntry, ClientEvent, ConnectionQuery, InstalledSnapshot},
+    },
+    world::agent::AgentHost,
 };
-use crate::world::agent::AgentHost;
 
 const NAME: &str = "deny_takes_effect";
 /// The name under which a wrongly denied connection is reported.

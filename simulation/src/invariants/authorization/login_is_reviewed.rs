@@ -3,11 +3,13 @@
 //! This guards against two vulnerabilities of Vault's Kubernetes auth method: the audience was not checked, and deleted
 //! accounts could still log in.
 
-use crate::invariants::{
-    Invariant, InvariantContext,
-    observations::{ClientEvent, Login},
+use crate::{
+    invariants::{
+        Invariant, InvariantContext,
+        observations::{ClientEvent, Login},
+    },
+    world::kubernetes::AUDIENCE,
 };
-use crate::world::kubernetes::AUDIENCE;
 
 const NAME: &str = "login_is_reviewed";
 

@@ -9,7 +9,7 @@ const NAME: &str = "namespace_is_contained";
 
 /// A command does not record its author. So an administrator starts each token's description with this, followed by its
 /// own namespace.
-pub const WRITTEN_BY: &str = "written by the administrator of ";
+pub(crate) const WRITTEN_BY: &str = "written by the administrator of ";
 
 pub(crate) struct NamespaceIsContained;
 

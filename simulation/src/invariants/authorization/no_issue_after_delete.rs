@@ -18,9 +18,9 @@ use carrack_authority::{
 };
 use carrack_daemon::server::issuance::service::ISSUE_TIMEOUT;
 
-use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 use crate::{
     coverage::CoveragePoint,
+    invariants::{Invariant, InvariantContext, observations::AppliedEntry},
     world::{PRIMARY, datacenter_name},
 };
 

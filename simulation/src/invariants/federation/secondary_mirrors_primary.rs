@@ -17,9 +17,9 @@ use carrack_authority::{
     x509::CertificateFacts,
 };
 
-use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 use crate::{
-    workloads::what_differs,
+    invariants::{Invariant, InvariantContext, observations::AppliedEntry},
+    workloads::first_difference,
     world::{PRIMARY, datacenter_name},
 };
 
@@ -142,7 +142,7 @@ impl SecondaryMirrorsPrimary {
             return Ok(());
         }
         let Some((_, primary)) = self.states.range(..=to.revision.0).next_back() else { return Ok(()) };
-        let differs = |reads| what_differs(primary, secondary, update.table, reads);
+        let differs = |reads| first_difference(primary, secondary, update.table, reads);
         match differs(FeatureLevel::SUPPORTED) {
             None => Ok(()),
             // During an upgrade, the secondary may not yet have the records that only the newer release can read.

@@ -241,7 +241,7 @@ mod tests {
     use crate::{
         crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
         invariants::{
-            received::check_chain_nesting,
+            received_leaf::check_chain_nesting,
             testing::{InvariantFixture, roots},
         },
         random::Seed,

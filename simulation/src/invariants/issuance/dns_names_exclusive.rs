@@ -14,10 +14,12 @@ use carrack_authority::{
     x509::{CertificateFacts, dns_name::DnsName},
 };
 
-use crate::coverage::CoveragePoint;
-use crate::invariants::{
-    Invariant, InvariantContext,
-    observations::{AppliedEntry, ClientEvent},
+use crate::{
+    coverage::CoveragePoint,
+    invariants::{
+        Invariant, InvariantContext,
+        observations::{AppliedEntry, ClientEvent},
+    },
 };
 
 const NAME: &str = "dns_names_exclusive";

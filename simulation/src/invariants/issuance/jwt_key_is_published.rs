@@ -6,10 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{Command, WatchKey, id::KeyId, spiffe::Name};
 
-use crate::coverage::CoveragePoint;
-use crate::invariants::{
-    Invariant, InvariantContext,
-    observations::{AppliedEntry, ClientEvent},
+use crate::{
+    coverage::CoveragePoint,
+    invariants::{
+        Invariant, InvariantContext,
+        observations::{AppliedEntry, ClientEvent},
+    },
 };
 
 const NAME: &str = "jwt_key_is_published";

@@ -15,12 +15,12 @@ use carrack_authority::{
 };
 use carrack_daemon::server::issuance::service::ISSUE_TIMEOUT;
 
-use crate::invariants::{
-    Invariant, InvariantContext,
-    observations::{AppliedEntry, ClientEvent},
-};
 use crate::{
     coverage::CoveragePoint,
+    invariants::{
+        Invariant, InvariantContext,
+        observations::{AppliedEntry, ClientEvent},
+    },
     world::{PRIMARY, datacenter_name},
 };
 

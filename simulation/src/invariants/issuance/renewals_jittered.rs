@@ -7,8 +7,10 @@ use std::{collections::BTreeSet, ops::Range, time::Duration};
 use carrack_authority::{Command, id::Serial, time::Timestamp};
 use carrack_daemon::agent::leaf_cache::CachedLeafInfo;
 
-use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
-use crate::world::agent::AgentHost;
+use crate::{
+    invariants::{Invariant, InvariantContext, observations::AppliedEntry},
+    world::agent::AgentHost,
+};
 
 const NAME: &str = "renewals_jittered";
 /// Fractions of a lifetime are measured in thousandths.
@@ -78,7 +80,7 @@ fn planned(context: &InvariantContext<'_>, agent: &AgentHost) -> Vec<u128> {
     let fraction = |listed: &CachedLeafInfo| {
         let lifetime = listed.leaf.not_before..listed.leaf.not_after;
         let recorded_at = context.shared.book().recorded_at.get(&listed.leaf.serial).copied();
-        fraction(lifetime, listed.renew_at, recorded_at, agent.clock.most_wrong())
+        fraction(lifetime, listed.renew_at, recorded_at, agent.clock.max_error())
     };
     planned.map(fraction).collect()
 }

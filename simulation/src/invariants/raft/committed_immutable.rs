@@ -4,11 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::disk::DiskEvent;
-use crate::invariants::{
-    Invariant, InvariantContext,
-    stores::{LeaderTerm, LogModel},
-    view::ServerView,
+use crate::{
+    disk::DiskEvent,
+    invariants::{
+        Invariant, InvariantContext,
+        log_model::{LeaderTerm, LogModel},
+        view::ServerView,
+    },
 };
 
 const NAME: &str = "committed_immutable";

@@ -5,8 +5,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::coverage::CoveragePoint;
-use crate::invariants::{Invariant, InvariantContext, view::ServerView};
+use crate::{
+    coverage::CoveragePoint,
+    invariants::{Invariant, InvariantContext, view::ServerView},
+};
 
 const NAME: &str = "connected_majority_elects";
 /// The interval between checks, in simulation steps.
@@ -45,7 +47,7 @@ impl ConnectedMajorityElects {
         if self.running != running {
             (self.running, self.unchanged_since) = (running, now);
         }
-        let stable_since = self.unchanged_since.max(context.shared.upset_at());
+        let stable_since = self.unchanged_since.max(context.shared.elections_disrupted_at());
         let voters = VoterConnectivity::from_context(context);
         if voters.has_reachable_leader() {
             let has_waited = self.waits_since.take().is_some_and(|since| since >= stable_since);
@@ -192,7 +194,7 @@ mod tests {
         let (fixture, mut invariant) = (partial_partition(), ConnectedMajorityElects::default());
         for _ in 0..3 {
             advance(&fixture, &mut invariant, ELECTION_TIMEOUTS_MAX - 1);
-            fixture.shared.upset();
+            fixture.shared.record_election_disruption();
         }
         fixture.assert_holds();
         fixture.shared.set_open("c", "d", false);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::invariants::{
     Invariant, InvariantContext,
-    stores::{LeaderTerm, LogModels, Voters},
+    log_model::{LeaderTerm, LogModels, Voters},
     view::ServerView,
 };
 

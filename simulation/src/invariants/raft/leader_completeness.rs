@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::invariants::{Invariant, InvariantContext, stores::LeaderTerm, view::ServerView};
+use crate::invariants::{Invariant, InvariantContext, log_model::LeaderTerm, view::ServerView};
 
 const NAME: &str = "leader_completeness";
 

@@ -4,8 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::disk::DiskEvent;
-use crate::invariants::{Invariant, InvariantContext, stores::LeaderTerm};
+use crate::{
+    disk::DiskEvent,
+    invariants::{Invariant, InvariantContext, log_model::LeaderTerm},
+};
 
 const NAME: &str = "log_matching";
 

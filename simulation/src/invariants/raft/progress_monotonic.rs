@@ -4,8 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::disk::{DiskEvent, DiskFault};
-use crate::invariants::{Invariant, InvariantContext, view::ServerView};
+use crate::{
+    disk::{DiskEvent, DiskFault},
+    invariants::{Invariant, InvariantContext, view::ServerView},
+};
 
 const NAME: &str = "progress_monotonic";
 

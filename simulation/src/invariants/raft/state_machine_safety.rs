@@ -4,8 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::invariants::observations::{AppliedEntry, DIGEST_BYTES};
-use crate::world::shared::RunContext;
+use crate::{
+    invariants::observations::{AppliedEntry, DIGEST_BYTES},
+    world::shared::RunContext,
+};
 
 const NAME: &str = "state_machine_safety";
 

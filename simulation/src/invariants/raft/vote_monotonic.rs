@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 
 use carrack_proto::stored::v1::Vote;
 
-use crate::disk::DiskEvent;
-use crate::invariants::{Invariant, InvariantContext, view::ServerView};
+use crate::{
+    disk::DiskEvent,
+    invariants::{Invariant, InvariantContext, view::ServerView},
+};
 
 const NAME: &str = "vote_monotonic";
 

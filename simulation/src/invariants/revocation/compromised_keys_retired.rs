@@ -12,8 +12,11 @@ use carrack_authority::{
     root::{Ca, RootPhase},
 };
 
-use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
-use crate::{coverage::CoveragePoint, world::datacenter_name};
+use crate::{
+    coverage::CoveragePoint,
+    invariants::{Invariant, InvariantContext, observations::AppliedEntry},
+    world::datacenter_name,
+};
 
 const NAME: &str = "compromised_keys_retired";
 

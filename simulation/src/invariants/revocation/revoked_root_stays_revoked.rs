@@ -10,8 +10,10 @@ use carrack_authority::{
     root::{Ca, RootPhase},
 };
 
-use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
-use crate::world::PRIMARY;
+use crate::{
+    invariants::{Invariant, InvariantContext, observations::AppliedEntry},
+    world::PRIMARY,
+};
 
 const NAME: &str = "revoked_root_stays_revoked";
 

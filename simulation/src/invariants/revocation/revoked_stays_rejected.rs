@@ -4,11 +4,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::invariants::{
-    Invariant, InvariantContext,
-    observations::{AppliedEntry, ClientEvent, Verdict},
+use crate::{
+    coverage::CoveragePoint,
+    invariants::{
+        Invariant, InvariantContext,
+        observations::{AppliedEntry, ClientEvent, Verdict},
+    },
+    workloads::Credential,
 };
-use crate::{coverage::CoveragePoint, workloads::Credential};
 
 const NAME: &str = "revoked_stays_rejected";
 /// The interval between checks of the agents' trust bundles.

@@ -7,8 +7,10 @@ use std::collections::BTreeSet;
 use carrack_authority::key::Der;
 use carrack_client::status::StatusResponse;
 
-use crate::coverage::CoveragePoint;
-use crate::invariants::{Invariant, InvariantContext, observations::ClientEvent};
+use crate::{
+    coverage::CoveragePoint,
+    invariants::{Invariant, InvariantContext, observations::ClientEvent},
+};
 
 const NAME: &str = "status_reports_revoked_trust";
 /// The problem codes that report that a revoked key is still trusted. The last two replace all other problems of a

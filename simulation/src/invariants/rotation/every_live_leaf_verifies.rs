@@ -15,11 +15,13 @@ use carrack_authority::{
     },
 };
 
-use crate::invariants::{Invariant, InvariantContext, path, view::ServerView};
-use crate::workloads::Leaf;
+use crate::{
+    invariants::{Invariant, InvariantContext, path_validator, view::ServerView},
+    workloads::Leaf,
+};
 
 /// The name under which violations are reported.
-pub const NAME: &str = "every_live_leaf_verifies";
+pub(crate) const NAME: &str = "every_live_leaf_verifies";
 /// The simulated time between checks. Each check verifies one leaf.
 const INTERVAL_MICROS: u64 = 2_000_000;
 /// The maximum number of leaves that are checked at the end of the run.
@@ -102,11 +104,16 @@ fn check(context: &InvariantContext<'_>, leaf: &Leaf) {
 
 /// Verifies a chain with carrack's validator, for client authentication, and with the independent validator, which also
 /// requires server authentication.
-pub fn verify_twice(leaf: &[u8], intermediates: &[&[u8]], anchors: &[&[u8]], now: Timestamp) -> Result<(), String> {
+pub(crate) fn verify_twice(
+    leaf: &[u8],
+    intermediates: &[&[u8]],
+    anchors: &[&[u8]],
+    now: Timestamp,
+) -> Result<(), String> {
     verify_path(leaf, intermediates, anchors, now, Usage::Client).map_err(|error| error.to_string())?;
     let chain: Vec<&[u8]> = std::iter::once(leaf).chain(intermediates.iter().copied()).collect();
     let seconds = i64::try_from(now.seconds()).map_err(|_| "the time is out of range for X.509")?;
-    path::validate(&chain, anchors, seconds)
+    path_validator::validate(&chain, anchors, seconds)
         .map_err(|error| format!("the independent validator rejects the chain: {error}"))
 }
 

@@ -12,8 +12,11 @@ use carrack_authority::{
     time::Timestamp,
 };
 
-use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
-use crate::{coverage::CoveragePoint, world::PRIMARY};
+use crate::{
+    coverage::CoveragePoint,
+    invariants::{Invariant, InvariantContext, observations::AppliedEntry},
+    world::PRIMARY,
+};
 
 const NAME: &str = "partner_wait_observed";
 /// The leader estimates cluster time between entries, so its estimate can be slightly ahead of the next timestamp.

@@ -9,8 +9,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use carrack_authority::{key::Der, mesh::MeshKind, time::Timestamp};
 use tokio::time::sleep;
 
-use crate::invariants::rotation::every_live_leaf_verifies::verify_twice;
-use crate::world::shared::RunContext;
+use crate::{invariants::rotation::every_live_leaf_verifies::verify_twice, world::shared::RunContext};
 
 pub(crate) const NAME: &str = "proxies_verify_each_other";
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -14,8 +14,10 @@ use carrack_authority::{
     x509::CertificateFacts,
 };
 
-use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
-use crate::world::PRIMARY;
+use crate::{
+    invariants::{Invariant, InvariantContext, observations::AppliedEntry},
+    world::PRIMARY,
+};
 
 const NAME: &str = "prune_after_dependants";
 
@@ -44,7 +46,7 @@ impl Invariant for PruneAfterDependants {
         let mut removed = applied.before.roots(Ca::Mesh).bundle();
         removed.retain(|root| applied.after.roots(Ca::Mesh).find(&root.made.id).is_none());
         // A secondary also removes a root when it replicates the primary's revocation of it.
-        removed.retain(|root| !context.shared.book().generations.is_given_up(&root.made.id));
+        removed.retain(|root| !context.shared.book().generations.is_removed_as_compromised(&root.made.id));
         let is_revoked_leaf =
             |serial: &Serial| self.newest.values().any(|it| it.revocations().find_by_serial(serial).is_some());
         for root in removed.iter().filter(|root| !is_revoked(applied, &root.made.id)) {

@@ -10,8 +10,10 @@ use carrack_authority::{
     rotation::{LastRotation, Rotation, RotationCause, RotationEnd},
 };
 
-use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
-use crate::world::PRIMARY;
+use crate::{
+    invariants::{Invariant, InvariantContext, observations::AppliedEntry},
+    world::PRIMARY,
+};
 
 const NAME: &str = "rotation_resumes";
 

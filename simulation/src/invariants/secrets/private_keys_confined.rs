@@ -5,14 +5,14 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use crate::invariants::{
-    Invariant, InvariantContext,
-    observations::{ClientEvent, PeerTraffic},
-    written::{WrittenBytes, written},
-};
 use crate::{
     crypto::registry::{KeyRegistry, SecretOccurrence, SecretOwner},
     disk::DiskEvent,
+    invariants::{
+        Invariant, InvariantContext,
+        observations::{ClientEvent, PeerTraffic},
+        written_bytes::{WrittenBytes, written},
+    },
     world::shared::RunContext,
 };
 

@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use crate::invariants::{
-    Invariant, InvariantContext,
-    observations::ClientEvent,
-    written::{WrittenBytes, written},
-};
 use crate::{
     crypto::registry::{KeyRegistry, Secret, SecretOwner},
     disk::DiskEvent,
+    invariants::{
+        Invariant, InvariantContext,
+        observations::ClientEvent,
+        written_bytes::{WrittenBytes, written},
+    },
     world::shared::RunContext,
 };
 

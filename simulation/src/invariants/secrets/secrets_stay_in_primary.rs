@@ -3,12 +3,12 @@
 
 use carrack_authority::levels::{TOKEN_DIGESTS, readers::Reader};
 
-use crate::invariants::{
-    Invariant, InvariantContext,
-    observations::{ClientEvent, PeerTraffic},
-};
 use crate::{
     crypto::registry::{KeyRegistry, Secret, SecretOwner},
+    invariants::{
+        Invariant, InvariantContext,
+        observations::{ClientEvent, PeerTraffic},
+    },
     world::PRIMARY,
 };
 

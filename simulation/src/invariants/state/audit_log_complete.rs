@@ -11,8 +11,10 @@ use carrack_daemon::audit::{
     verify::Verifier,
 };
 
-use crate::disk::DiskEvent;
-use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
+use crate::{
+    disk::DiskEvent,
+    invariants::{Invariant, InvariantContext, observations::AppliedEntry},
+};
 
 const NAME: &str = "audit_log_complete";
 /// A change that was applied this recently may still be waiting for the periodic flush.

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use carrack_authority::Command;
 
-use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
-use crate::world::clock::SimulationClock;
+use crate::{
+    invariants::{Invariant, InvariantContext, observations::AppliedEntry},
+    world::clock::SimulationClock,
+};
 
 const NAME: &str = "cluster_time_monotonic";
 /// A clock that is at most this far ahead counts as correct. Faults move clocks by whole seconds, or make them drift.

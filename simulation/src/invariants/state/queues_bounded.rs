@@ -2,8 +2,10 @@
 //! The only remaining watchers belong to background tasks and to queries that clients left open. The log is within the
 //! size that the snapshot settings allow.
 
-use crate::invariants::{Invariant, InvariantContext, view::ServerView};
-use crate::scenario::Scenario;
+use crate::{
+    invariants::{Invariant, InvariantContext, view::ServerView},
+    scenario::Scenario,
+};
 
 const NAME: &str = "queues_bounded";
 /// The maximum number of watchers on an idle server: 64 for the clients' last blocking queries, and 64 for the tables

@@ -8,11 +8,13 @@ use carrack_authority::{State, id::Digest};
 use carrack_proto::stored::state_digest;
 use rand::RngExt;
 
-use crate::invariants::{
-    Invariant, InvariantContext,
-    observations::{AppliedEntry, InstalledSnapshot},
+use crate::{
+    invariants::{
+        Invariant, InvariantContext,
+        observations::{AppliedEntry, InstalledSnapshot},
+    },
+    random::Seed,
 };
-use crate::random::Seed;
 
 const NAME: &str = "same_index_same_state";
 /// The number of recent states that are kept for comparison with snapshots, which are rarely older. This is cheap,

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::{AgentWorker, leaves};
 use crate::{
     client::{ApiRequest, ApiResponse},
-    invariants::decision::IntentionModel,
+    invariants::intention_model::IntentionModel,
     trace::Kind,
     workloads::{POLL_INTERVAL, issue::identity_of},
     world::{

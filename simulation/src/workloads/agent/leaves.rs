@@ -20,9 +20,9 @@ use crate::{
     coverage::CoveragePoint,
     crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
     invariants::{
-        rotation::every_live_leaf_verifies::verify_twice,
         observations::{ClientEvent, Observation},
-        received::{differs, nests},
+        received_leaf::{check_chain_nesting, find_mismatch},
+        rotation::every_live_leaf_verifies::verify_twice,
     },
     trace::Kind,
     workloads::{Leaf, handshake::LeafKey, issue::identity_of},
@@ -156,13 +156,13 @@ impl AgentLeafRequest {
 
     fn validate(&self, service: &str, found: &ServedLeaf) -> Result<(), (&'static str, String)> {
         let identity = identity_of(&self.shared, self.agent.datacenter, service);
-        if let Some(text) = differs(&found.facts, &identity, found.signer.public_key()) {
+        if let Some(text) = find_mismatch(&found.facts, &identity, found.signer.public_key()) {
             return Err(("exactly_one_identity", text));
         }
         if found.identity != identity.to_string() {
             return Err((NAME, format!("the response reports the identity {}; expected {identity}", found.identity)));
         }
-        nests(&self.shared, &found.facts, &self.leaf(found));
+        check_chain_nesting(&self.shared, &found.facts, &self.leaf(found));
         // The agent's clock may have jumped, or its host may have been suspended, while the response was in flight.
         let times = [self.started_by_agent_clock, agent_time(&self.agent)];
         let is_valid_at = |at: &Timestamp| found.facts.not_before <= *at && *at < found.facts.not_after;
@@ -248,7 +248,7 @@ impl AgentLeafRequest {
         let text = format!("leaf of {}: {serial}, expires {}", found.identity, found.facts.not_after);
         shared.note(&self.agent.host, Kind::Issued, text);
         let (datacenter, identity, certificate) = (self.agent.datacenter, found.identity, found.certificate);
-        shared.saw(Observation::Told(ClientEvent::LeafOfAgent { datacenter, identity, certificate }));
+        shared.saw(Observation::Client(ClientEvent::AgentLeafReceived { datacenter, identity, certificate }));
     }
 }
 

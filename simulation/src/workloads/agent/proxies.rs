@@ -17,7 +17,7 @@ use super::{AgentWorker, programs::programs, revoked_upstream};
 use crate::{
     coverage::CoveragePoint,
     invariants::{
-        decision::IntentionModel,
+        intention_model::IntentionModel,
         observations::{ClientEvent, ConnectionQuery, Observation},
     },
     trace::Kind,
@@ -133,7 +133,7 @@ async fn send_messages(worker: &mut AgentWorker, route: &ProxyRoute, connection:
                 ConnectionQuery { source: route.source.clone(), destination: route.destination.clone(), serial: None };
             let text = format!("{} to {} through proxies: echo received", route.source, route.destination);
             shared.note(&worker.agent.host, Kind::Client, text);
-            shared.saw(Observation::Told(ClientEvent::Authorized {
+            shared.saw(Observation::Client(ClientEvent::Authorized {
                 datacenter: route.other.datacenter,
                 host: route.other.host.clone(),
                 question,

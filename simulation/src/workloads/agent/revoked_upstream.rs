@@ -105,7 +105,7 @@ async fn send(
     let has_arrived = matches!(timeout(LOCAL_TIMEOUT, sending).await, Ok(Ok(_)));
     if has_arrived && !agent.is_asleep() && agent.woke_at() == woke_at {
         let (host, sent_at) = (agent.host.clone(), sent_at.saturating_sub(REAUTHORIZE_MICROS));
-        shared.saw(Observation::Told(ClientEvent::UpstreamReached {
+        shared.saw(Observation::Client(ClientEvent::UpstreamReached {
             datacenter: agent.datacenter,
             host,
             serial: leaf.serial,

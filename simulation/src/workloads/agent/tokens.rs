@@ -42,7 +42,7 @@ async fn create_token(worker: &mut AgentWorker, servers: &mut Client, service: &
     let call = ApiRequest { method: "PUT", path: "/v1/acl/token", body: Some(body), within: RESPONSE_TIMEOUT };
     let json = servers.call(&host, call).await.ok().filter(ApiResponse::is_success)?.json();
     let (accessor, secret) = (json["AccessorID"].as_str()?, json["SecretID"].as_str()?);
-    worker.shared.saw(Observation::Told(ClientEvent::secret("a short-lived token", secret)));
+    worker.shared.saw(Observation::Client(ClientEvent::secret("a short-lived token", secret)));
     Some((AccessorId(accessor.parse().ok()?), secret.to_owned()))
 }
 

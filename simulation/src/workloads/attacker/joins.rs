@@ -81,7 +81,7 @@ impl Attacker {
 
     /// Returns whether cluster time, taken from the newest applied entry, is past `time`. Server clocks are ignored.
     fn has_passed(&self, time: &str) -> bool {
-        let newest = self.worker.shared.log_time(self.worker.datacenter);
+        let newest = self.worker.shared.cluster_time(self.worker.datacenter);
         newest.is_some_and(|newest| newest.to_string().get(..SECONDS_PREFIX_LEN) > time.get(..SECONDS_PREFIX_LEN))
     }
 

@@ -63,7 +63,7 @@ pub(super) async fn watch_status(shared: Arc<RunContext>) {
             continue;
         };
         let status = serde_json::from_slice(&response.body).expect("the status has the documented format");
-        shared.saw(Observation::Told(ClientEvent::StatusRead { index, status: Box::new(status) }));
+        shared.saw(Observation::Client(ClientEvent::StatusRead { index, status: Box::new(status) }));
     }
 }
 
@@ -107,6 +107,6 @@ impl Verifier<'_> {
             return;
         };
         let verifier = format!("`authorize` on {}", self.name);
-        shared.saw(Observation::Told(ClientEvent::StolenCredentialChecked { verifier, credential, verdict }));
+        shared.saw(Observation::Client(ClientEvent::StolenCredentialChecked { verifier, credential, verdict }));
     }
 }

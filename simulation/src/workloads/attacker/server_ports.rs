@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tonic::{Code, Status};
 
-use super::{Attacker, GRPC_TIMEOUT, blind::client};
+use super::{Attacker, GRPC_TIMEOUT, insecure_client::client};
 use crate::{
     client::channel,
     coverage::CoveragePoint,

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{Operator, REFUSAL_STATUSES};
 use crate::{
     client::ApiResponse,
-    crypto::outside::OUTSIDE,
+    crypto::external_provider::OUTSIDE,
     faults::RotationKeyType,
     world::{PRIMARY, datacenter_name},
 };
@@ -72,7 +72,7 @@ impl Operator {
     ) -> Result<(), String> {
         let path = &format!("/v1/connect/ca/configuration?dc={}&allow-post-quantum=true", datacenter_name(PRIMARY));
         let mut configuration = self.retry_until_success(datacenter, deadline, "GET", path, None).await?.json();
-        let (kind, bits) = key.in_consuls_words();
+        let (kind, bits) = key.consul_type_and_bits();
         configuration["Config"]["PrivateKeyType"] = json!(kind);
         configuration["Config"]["PrivateKeyBits"] = json!(bits);
         let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{Operator, REFUSAL_STATUSES};
-use crate::{client::ApiResponse, crypto::outside::OUTSIDE, faults::FaultTarget, world::PRIMARY};
+use crate::{client::ApiResponse, crypto::external_provider::OUTSIDE, faults::FaultTarget, world::PRIMARY};
 
 const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(20);
 

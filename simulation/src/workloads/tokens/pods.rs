@@ -25,7 +25,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
     if !create_auth_method(worker, &service).await {
         return;
     }
-    shared.kubernetes.make_account(datacenter, &service, shared.clock.micros());
+    shared.kubernetes.create_account(datacenter, &service, shared.clock.micros());
     let audience = if worker.random.random_ratio(1, 3) { "vault" } else { AUDIENCE };
     let bearer_token = shared.kubernetes.sign(datacenter, &service, audience);
     if let Some(secret) = log_in(worker, &service, &bearer_token).await {
@@ -34,7 +34,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
         shared.kubernetes.delete_account(datacenter, &service, shared.clock.micros());
         shared.mark(CoveragePoint::AccountDeleted);
         if worker.random.random_ratio(1, 2) {
-            shared.kubernetes.make_account(datacenter, &service, shared.clock.micros());
+            shared.kubernetes.create_account(datacenter, &service, shared.clock.micros());
         }
         log_in(worker, &service, &bearer_token).await;
         request_leaf(worker, holder, &service).await;
@@ -80,12 +80,12 @@ async fn log_in(worker: &mut Worker, service: &str, bearer_token: &str) -> Optio
     }
     let token = token?;
     let secret = token["SecretID"].as_str()?.to_owned();
-    shared.saw(Observation::Told(ClientEvent::secret("the token of a pod", &secret)));
+    shared.saw(Observation::Client(ClientEvent::secret("the token of a pod", &secret)));
     let granted = token["ServiceIdentities"].as_array().into_iter().flatten();
     let granted = granted.filter_map(|identity| identity["ServiceName"].as_str()).map(Into::into).collect();
     let truth = shared.kubernetes.truth(worker.datacenter, bearer_token);
     let login = Login { service: service.into(), granted, truth, asked_at };
-    shared.saw(Observation::Told(ClientEvent::LoggedIn { datacenter: worker.datacenter, login: Box::new(login) }));
+    shared.saw(Observation::Client(ClientEvent::LoggedIn { datacenter: worker.datacenter, login: Box::new(login) }));
     Some(secret)
 }
 

@@ -24,7 +24,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client) {
     }
     let (accessor, secret) = (uuid(worker), uuid(worker));
     let chosen = ClientEvent::PrimarySecretChosen(secret.parse().expect("the secret is a UUID"));
-    worker.shared.saw(Observation::Told(chosen));
+    worker.shared.saw(Observation::Client(chosen));
     let body = json!({ "AccessorID": accessor, "SecretID": secret, "Policies": [{ "Name": "global-management" }] });
     let [create, status, own] =
         ["acl/token", "carrack/remote/status", "acl/token/self"].map(|route| format!("/v1/{route}?dc={secondary}"));

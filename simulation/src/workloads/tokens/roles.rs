@@ -23,7 +23,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
     if let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(token)).await
         && let Some(secret) = token["SecretID"].as_str()
     {
-        worker.shared.saw(Observation::Told(ClientEvent::secret("a token with a role", secret)));
+        worker.shared.saw(Observation::Client(ClientEvent::secret("a token with a role", secret)));
         holder.set_token(Some(secret.to_owned()));
         request_leaf(worker, holder, &service).await;
         let path = format!("/v1/acl/role/{}", role["ID"].as_str().unwrap_or_default());

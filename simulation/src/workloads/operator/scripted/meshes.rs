@@ -61,7 +61,7 @@ impl ScriptedOperator {
     /// Creates each datacenter's auth method, and starts the pods of one or both meshes in random datacenters.
     async fn install_meshes(&mut self) -> Outcome<Vec<Pod>> {
         for datacenter in self.members.clone() {
-            self.shared.kubernetes.make_account(datacenter, ACCOUNT, self.shared.clock.micros());
+            self.shared.kubernetes.create_account(datacenter, ACCOUNT, self.shared.clock.micros());
             let reviewer = self.shared.kubernetes.sign(datacenter, "reviewer", "https://kubernetes.default.svc");
             let config = json!({"Host": Kubernetes::url(datacenter), "ServiceAccountJWT": reviewer});
             let method = json!({"Name": "k8s", "Type": "kubernetes", "Config": config});
