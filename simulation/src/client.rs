@@ -234,8 +234,8 @@ impl Client {
     }
 }
 
-/// A copy of `server-ca.pem` survives two replacements of the server CA (docs/operations/rotation.md). After a third,
-/// clients copy the file again.
+/// Returns the current server CA bundle if the client's original `server-ca.pem` is outdated. That file stays valid for
+/// two replacements of the server CA (docs/operations/rotation.md), but not for a third.
 fn server_ca_if_outdated(shared: &RunContext, host: &str) -> Option<String> {
     const REPLACEMENTS_MAX: u64 = 2;
     let applied = shared.servers.get(host)?.context()?.replica.state();
@@ -246,7 +246,7 @@ fn server_ca_if_outdated(shared: &RunContext, host: &str) -> Option<String> {
 
 fn dialer(shared: &RunContext, server_ca: &str) -> ClientDialer {
     let clock = shared.clock.clone();
-    let roots = ServerRoots::from_pem(server_ca).expect("the server CA bundle should be valid PEM");
+    let roots = ServerRoots::from_pem(server_ca).expect("failed to parse the server CA bundle as PEM");
     ClientDialer::new(Arc::new(SimulatedNetwork), roots, &TlsClock::new(move || clock.now()), Alpn::Http1)
 }
 

@@ -39,11 +39,11 @@ coverage_points! {
     /// In a partial partition, the old leader kept sending heartbeats to a server whose vote the connected majority
     /// needed. The majority still elected a leader.
     HeldVoteWon = "a majority elected a leader despite an old leader's heartbeats",
-    /// A root was activated after the full waiting period for federation partners.
+    /// A root was activated after the full waiting period that lets federation partners fetch the new trust bundle.
     PartnerWaitElapsed = "a rotation waited for federation partners",
     /// A follower installed a snapshot from the leader.
     SnapshotInstalled = "a snapshot was installed",
-    /// A server loaded a snapshot whose policies exceed the smallest storage envelope.
+    /// A server loaded a snapshot whose ACL policies exceed the smallest size limit of a storage record (envelope).
     LargeSnapshotRead = "a snapshot with a table larger than one envelope was loaded",
     /// A server purged old entries from its Raft log.
     Purged = "the Raft log was purged",
@@ -55,22 +55,23 @@ coverage_points! {
     TokenDeletedInFlight = "a token was deleted between authorization and commit",
     /// The Raft membership changed while only a bare majority of voters was running.
     MembershipAtTheEdge = "the membership changed with a bare quorum",
-    /// A secondary served a request that the primary forwarded with a token's digest.
+    /// A secondary accepted a request that the primary forwarded with the digest of the caller's token instead of its
+    /// secret.
     DigestAccepted = "a secondary accepted a token's digest",
     /// A request was rejected by the rate limit.
     RateLimited = "a request was rate limited",
     /// An operator halted issuance.
     Halted = "issuance was halted",
-    /// A secondary received the primary's halt or resume late, after a partition.
+    /// A secondary learned only after a network partition that the primary had halted or resumed issuance.
     HaltHeardLate = "a secondary received a halt or resume after a partition",
-    /// A secondary lost contact with the primary for longer than the halt staleness limit, refused to issue, and
-    /// reported the reason.
+    /// A secondary lost contact with the primary for longer than `ca.halt_staleness_max`, refused to issue
+    /// certificates, and reported the reason.
     HaltUnknown = "a secondary with a stale halt status refused to issue",
     /// A clock jump expired a datacenter's server certificates, and the datacenter recovered.
     SleptPastCertificates = "a datacenter recovered from expired server certificates",
     /// A linearizable read was rejected because leadership could not be confirmed.
     ReadRefused = "a read was rejected because leadership was unconfirmed",
-    /// A server was added or removed under faults.
+    /// A server was added to or removed from a datacenter while faults were being injected.
     MembersChanged = "a server was added or removed",
     /// A server lost its disk and rejoined with a new node ID.
     RejoinedUnderNewId = "a server that lost its disk rejoined with a new ID",
@@ -120,11 +121,12 @@ coverage_points! {
     RotatedToMlDsa = "a root was rotated to ML-DSA",
     /// A root was activated without a cross-signed certificate from the previous root.
     RotatedWithoutBridge = "a root was rotated without cross-signing",
-    /// The leader completed the response to a compromised server.
+    /// The leader finished revoking a server that the operator had reported as compromised.
     ServerRevoked = "a compromised server was revoked",
     /// A verifier rejected a leaf that the attacker forged with a revoked key.
     ForgedLeafRejected = "a leaf that was forged with a revoked key was rejected",
-    /// The leader's status reported no remaining trust after a key was revoked, and the agents' bundles were checked.
+    /// After a key was revoked, the leader's status reported that nothing trusts the key any more, and the simulator
+    /// checked that claim against the agents' trust bundles.
     HealthyAfterRevocation = "the status was healthy again after a revocation",
     /// A root from a different CA provider was activated.
     ProviderChanged = "the CA provider was changed",
@@ -187,19 +189,21 @@ coverage_points! {
     DatacenterRecovered = "a datacenter was recovered from a backup",
     /// A secondary replaced a lost primary, and the mesh worked again.
     SecondaryPromoted = "a secondary was promoted",
-    /// Two secondaries were promoted, and both reported it.
+    /// Two secondaries were both promoted to primary, and each reported the conflict.
     TwoPrimariesMerged = "two promoted datacenters reported each other",
-    /// A lost server returned after a takeover, and was fenced.
+    /// A server of a lost primary came back after its datacenter had been replaced, and refused to serve requests.
     LostServerFenced = "a lost server was fenced",
-    /// A recovered datacenter stopped waiting for another datacenter.
+    /// A datacenter that was recovered from a backup stopped waiting for another datacenter to return the state that
+    /// the backup lacks.
     HoldExpired = "a recovered datacenter stopped waiting for a handback",
-    /// An agent had a revocation that no datacenter had, and the status reported it.
+    /// An agent knew of a revocation that every datacenter had lost, and the cluster status reported the lost
+    /// revocation.
     LostRevocationReported = "the status reported a revocation that only an agent had",
     /// A rotation paused until the operator had given Linkerd new trust anchors.
     RotationPausedForLinkerd = "a rotation paused for Linkerd",
     /// A rotation waited for an Istio proxy with an old trust bundle.
     RotationWaitedForIstio = "a rotation waited for Istio",
-    /// The status reported remaining trust after a root was revoked under mesh proxies.
+    /// The cluster status warned that a revoked root was still trusted, in a run with Linkerd and Istio proxies.
     MeshTrustedRevokedRoot = "the status reported a revoked root under mesh proxies",
 }
 

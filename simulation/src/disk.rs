@@ -38,9 +38,9 @@ pub use self::{
 };
 use crate::random::Seed;
 
-/// The name of the disk part that holds the Raft log and its metadata slots.
+/// The name that selects the Raft log and its metadata in `wipe_part` and `is_filled`.
 const LOG: &str = "log";
-/// The name of the disk part that holds the key store.
+/// The name that selects the key store in `wipe_part` and `is_filled`.
 const KEYS: &str = "keys";
 
 /// A simulated disk. Clones refer to the same disk.
@@ -65,7 +65,7 @@ impl Disk {
         DiskEngine::opener(self.clone())
     }
 
-    /// Returns the current process's handle to a directory. The high-water file is in `snapshots`.
+    /// Returns the current process's handle to the directory `area`, such as `snapshots` or `root`.
     pub fn files(&self, area: &str) -> Arc<dyn Files> {
         Arc::new(DiskFiles::new(self.clone(), area))
     }
@@ -117,12 +117,12 @@ impl Disk {
         self.lock().faults = faults;
     }
 
-    /// Injects a one-off fault. Returns `false` if the fault corrupts data and there is no such data.
+    /// Injects a one-off disk fault. Returns `false` if the disk has no data of the kind that the fault corrupts.
     pub fn once(&self, fault: DiskFault) -> bool {
         self.lock().order(fault)
     }
 
-    /// Removes and returns the events since the last call.
+    /// Removes and returns the disk events that were recorded since the last call.
     pub fn journal(&self) -> Vec<DiskEvent> {
         self.lock().journal.take()
     }
@@ -161,7 +161,7 @@ impl Disk {
     }
 
     fn lock(&self) -> MutexGuard<'_, DiskState> {
-        self.state.lock().expect("no code panics while it holds this lock")
+        self.state.lock().expect("the simulated disk's lock is poisoned")
     }
 
     /// Locks the disk on behalf of a process. Fails if that process has exited.

@@ -19,8 +19,8 @@ use crate::{
 
 const RUNS: usize = 40;
 const FAULTY_STEPS: usize = 600;
-/// The number of fault-free rounds, which is enough to release a commitment, commit again, found the datacenter and
-/// join all servers.
+/// The number of fault-free probe rounds after the faults end. It is enough for the servers to withdraw their
+/// commitment to a founding server, commit again, create the datacenter and join it.
 const HEALTHY_ROUNDS: usize = 10;
 
 /// Runs the simulation for one seed, and returns the first violation of an invariant.
@@ -38,7 +38,7 @@ pub fn run(seed: Seed) -> Result<(), Violation> {
 struct Host {
     store: StoreId,
     commitment: Option<Commitment>,
-    /// The founder of the datacenter that the server belongs to.
+    /// The store ID of the server that founded this server's datacenter. `None` until this server founds or joins one.
     datacenter: Option<StoreId>,
     is_up: bool,
     /// The side of the network partition that the host is on. Only hosts on the same side can reach each other.
@@ -53,9 +53,9 @@ struct FormationModel<'a> {
     hosts: Vec<Host>,
     /// The founders of the datacenters that have created a CA.
     authorities: BTreeSet<StoreId>,
-    /// Whether the CA is published in the marker file. Without a marker, at least one disk must survive.
+    /// Whether the run uses a marker file, which records that a CA exists. Without it, at least one disk must survive.
     has_marker: bool,
-    /// The host that keeps its disk if there is no marker.
+    /// The index of the host that never loses its disk in a run without a marker file.
     survivor: usize,
     disk_losses_left: usize,
     has_lost_disks: bool,
@@ -146,7 +146,7 @@ impl<'a> FormationModel<'a> {
         Ok(())
     }
 
-    /// Models the leader's initial setup. Every member counts as a voter, which is the earliest that it can be one.
+    /// Models how a new leader creates the CA. The model counts a member as a voter as soon as it joins.
     fn create_ca(&mut self, founder: StoreId) -> Result<(), Violation> {
         let voters = self.hosts.iter().filter(|host| host.datacenter == Some(founder)).count();
         if may_create_ca(voters, self.hosts.len()) {
@@ -165,7 +165,7 @@ impl<'a> FormationModel<'a> {
     fn report(&self, number: usize) -> EmptyServer {
         let host = &self.hosts[number];
         EmptyServer {
-            name: Name::parse("node name", &format!("server-{number}")).expect("the name is valid"),
+            name: Name::parse("node name", &format!("server-{number}")).expect("the generated node name is invalid"),
             store: host.store,
             settings: String::new(),
             founder: host.commitment.as_ref().map(|commitment| commitment.founder),

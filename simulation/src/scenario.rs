@@ -31,7 +31,7 @@ const SLOW_LINKS_EVERY: u64 = 32;
 /// server certificates have a TTL of at most 30 days.
 pub(crate) const PAST_EVERY_CERTIFICATE: Duration = Duration::from_secs(31 * 86_400);
 
-/// The baseline tick for [`Scenario::slowness`]. Any tick below twice this value has a slowness of 1.
+/// The reference duration of a simulation step (tick). [`Scenario::slowness`] scales timeouts relative to it.
 const BASELINE_TICK: Duration = Duration::from_millis(10);
 
 /// The trust bundle's refresh hint, which is short enough for several rotations to fit in one run.
@@ -78,10 +78,11 @@ pub struct Scenario {
     /// The agents and the default intention policy. Older scenario files omit this field and have no agents.
     #[serde(default)]
     pub mesh: MeshScenario,
-    /// Whether the operator loses and replaces whole datacenters, instead of running the usual workloads.
+    /// Whether the run loses whole datacenters and the operator replaces them, instead of running the usual workloads.
     #[serde(default)]
     pub has_takeover: bool,
-    /// Whether the operator rotates and revokes under Linkerd and Istio proxies, instead of running the usual workloads.
+    /// Whether the operator rotates and revokes roots while Linkerd and Istio proxies run, instead of the usual
+    /// workloads.
     #[serde(default)]
     pub has_proxies: bool,
     /// The faults to inject, sorted by start time.
@@ -170,7 +171,7 @@ impl Scenario {
         // Each datacenter has at least one client.
         scenario.clients = scenario.clients.max(scenario.datacenters());
         scenario.mesh = mesh(&mut Seed(seed).stream("mesh"), scenario.datacenters());
-        // The choice uses no random number, so it does not affect the scenarios of other seeds.
+        // Selecting slow links by seed number draws no random number, so the scenarios of other seeds stay the same.
         if seed.is_multiple_of(SLOW_LINKS_EVERY) {
             scenario.slow_down_links(&mut Seed(seed).stream("slow links"));
         }
@@ -183,8 +184,8 @@ impl Scenario {
         let one_way = if random.random_ratio(1, 2) { 100 } else { random.random_range(40..100) };
         self.server_latency = Some(Duration::from_millis(one_way));
         let default = |name| {
-            let setting = key::SERVER.find(name).expect("the setting exists");
-            duration::parse(setting.default).expect("its default is a duration")
+            let setting = key::SERVER.find(name).expect("a Raft timeout setting is missing from the server settings");
+            duration::parse(setting.default).expect("the default of a Raft timeout setting is not a valid duration")
         };
         self.raft.heartbeat_interval = default("raft.heartbeat_interval");
         self.raft.election_timeout_min = default("raft.election_timeout_min");
@@ -196,9 +197,9 @@ impl Scenario {
         self.has_takeover || self.has_proxies
     }
 
-    /// Returns whether the servers start with the previous release and are upgraded under load. This and the following
-    /// features depend directly on the seed. Drawing a random number would change every other scenario, including those
-    /// of the seeds that are known to catch bugs.
+    /// Returns whether the servers start with the previous release and are upgraded under load. Like the `has_*`
+    /// methods, it uses the seed number directly. Drawing a random number would change every other scenario, including
+    /// those of the seeds that are known to catch bugs.
     pub const fn is_upgraded(&self) -> bool {
         self.seed % 16 == 4 && !self.is_scripted()
     }
@@ -244,8 +245,8 @@ impl Scenario {
         self.seed % 32 == 16 && !self.is_scripted()
     }
 
-    /// Returns the factor by which to scale timeouts: the ratio of this scenario's tick to the baseline tick, rounded
-    /// down, and at least 1.
+    /// Returns the factor by which to scale timeouts: the duration of this scenario's simulation step divided by
+    /// `BASELINE_TICK`, rounded down, and at least 1.
     pub fn slowness(&self) -> u32 {
         u32::try_from(self.tick.as_millis() / BASELINE_TICK.as_millis()).unwrap_or(u32::MAX).max(1)
     }
@@ -290,7 +291,7 @@ fn federation(random: &mut Stream, ca: &CaConfig) -> FederationScenario {
     FederationScenario {
         secondaries,
         wan_latency: Duration::from_millis(random.random_range(5..=120)),
-        // The caller sets this from a separate random stream.
+        // The caller sets `halt_staleness_max` from a separate random stream.
         halt_staleness_max: None,
         token_staleness_max: random.random_ratio(1, 3).then(|| Duration::from_secs(random.random_range(60..=600))),
         followed_records: if random.random_ratio(1, 2) { random.random_range(1..=12) } else { 0 },

@@ -26,14 +26,14 @@ fn ensure(holds: bool, invariant: &str, text: impl FnOnce() -> String) -> Result
     if holds { Ok(()) } else { Err(Violation { invariant: invariant.into(), text: text() }) }
 }
 
-/// The scenarios propose only commands that must succeed.
+/// A rejected command is a violation, because the state scenarios propose only valid commands.
 impl From<Rejection> for Violation {
     fn from(rejection: Rejection) -> Self {
         Self { invariant: "valid_command_succeeds".into(), text: rejection.to_string() }
     }
 }
 
-/// Restores random backups between changes of DNS names.
+/// Changes DNS names and restores random backups, and checks that each restore brings back the backup's names.
 fn restore(seed: Seed) -> Result<(), Violation> {
     let random = &mut seed.stream("restores");
     let primary = &mut Datacenter::new(random, START)?;
@@ -46,7 +46,7 @@ fn restore(seed: Seed) -> Result<(), Violation> {
         match random.random_range(0..4) {
             0 => backups.push(primary.state.clone()),
             1 => {
-                let backup = backups.choose(random).expect("the list starts with one backup");
+                let backup = backups.choose(random).expect("there is no backup to restore");
                 Operator { primary, random, now: START }.restore(backup)?;
                 let (found, saved) = (names(&primary.state), names(backup));
                 ensure(found == saved, "restore_is_exact", || {

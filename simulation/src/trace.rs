@@ -71,7 +71,7 @@ pub enum EventDetail {
     Role(Role, u64),
     /// A fault started.
     Began {
-        /// The fault's number in the plan.
+        /// The fault's number in the scenario's fault plan.
         number: usize,
         /// The fault's class, such as `partition`.
         class: &'static str,

@@ -47,8 +47,8 @@ use crate::{
 /// The index of the primary datacenter.
 pub const PRIMARY: usize = 0;
 const SERVER_NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
-/// How long expiry is suspended after a large jump in cluster time. The production value of an hour would outlast a
-/// run.
+/// How long servers postpone expiring records after a large jump in cluster time. The production value of an hour would
+/// outlast a run.
 const CLOCK_JUMP_GRACE: Duration = Duration::from_secs(20);
 /// How long a disconnected agent still counts as live. A restarted server waits this long for agents before a root is
 /// activated. It exceeds the agent's retry interval.
@@ -61,7 +61,7 @@ const WITHOUT_PRIMARY_WITHIN: Duration = Duration::from_secs(60);
 /// How long the healed servers may take to elect a leader and serve writes and reads, in addition to ten election
 /// timeouts.
 const LIVE_WITHIN: Duration = Duration::from_secs(60);
-/// How long the system may take to converge once it is live. It allows for the operator's remaining jobs.
+/// How long the servers may take to converge once they serve requests again. It includes the operator's remaining jobs.
 const DONE_WITHIN: Duration = Duration::from_secs(180);
 
 /// One simulation run, with its hosts, fault injector and invariants.
@@ -70,17 +70,18 @@ pub struct SimulationRun {
     shared: Arc<RunContext>,
     injector: FaultInjector,
     invariants: Invariants,
-    /// Replaces `invariants` in a scripted run, because those assume that no committed entry is ever lost.
+    /// The invariants for a run with an operator script. They replace `invariants`, which assume that no committed
+    /// entry is ever lost.
     takeover: Option<TakeoverInvariants>,
     roles: RoleTracker,
     random: Stream,
 }
 
-/// Returns limits that are small enough for a short run to reach.
+/// Returns carrack's internal limits, reduced so that a short simulation run can reach them.
 fn parameters(scenario: &Scenario) -> Parameters {
     let default = Parameters::DEFAULT;
     let or_default = |chosen: usize, default: usize| if chosen == 0 { default } else { chosen };
-    // A secondary can receive one command of 2 MiB, which needs the default envelope size.
+    // A secondary can receive a single command of 2 MiB, which needs the default size limit for storage records.
     let has_small_envelopes = scenario.has_large_records() && scenario.datacenters() == 1;
     Parameters {
         records_per_change: or_default(scenario.federation.followed_records, default.records_per_change),
@@ -104,7 +105,7 @@ impl SimulationRun {
         let seed = Seed(scenario.seed);
         carrack_raft::runtime::seed(scenario.seed);
         verifiers::install();
-        Parameters::install(parameters(&scenario)).expect("a process builds only one simulation run");
+        Parameters::install(parameters(&scenario)).expect("this process has already built a simulation run");
         let mut sim = turmoil::Builder::new()
             .rng_seed(scenario.seed)
             .enable_random_order()
@@ -196,7 +197,8 @@ impl SimulationRun {
         }
     }
 
-    /// Injects the planned faults until the operator has finished. Each of the operator's steps has a deadline.
+    /// Injects the planned faults until the simulated operator has finished its script. Each script step has a
+    /// deadline.
     fn run_script(&mut self) {
         self.injector.begin(self.sim.elapsed());
         while self.shared.holds() && !self.shared.book().takeover.is_finished {
@@ -250,8 +252,8 @@ impl SimulationRun {
         }
     }
 
-    /// In some runs, the operator finally revokes a secondary. The federation does not recover from that, so it comes
-    /// after all other checks.
+    /// In some runs, the operator revokes a secondary datacenter. The revocation is permanent, so it comes after all
+    /// other checks.
     fn revoke_a_datacenter(&mut self) {
         let last = self.shared.scenario.datacenters() - 1;
         if last != PRIMARY && self.shared.holds() && self.random.random_ratio(1, 3) {
@@ -451,7 +453,7 @@ fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Con
     }
     let layers = Layers { file: None, environment: BTreeMap::new(), flags, ..Layers::default() };
     let mut config =
-        config::load(&layers, Purpose::Bootstrap).expect("the simulated server's configuration is valid").config;
+        config::load(&layers, Purpose::Bootstrap).expect("failed to load the simulated server's configuration").config;
     config.raft = scenario.raft;
     config.ca = scenario.ca;
     if scenario.forms_by_join_secret() && datacenter == PRIMARY {

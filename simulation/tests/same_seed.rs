@@ -6,12 +6,12 @@ use serde_json::Value;
 
 fn simulator(arguments: &[&str]) -> Output {
     let command = Command::new(env!("CARGO_BIN_EXE_carrack-simulation")).args(arguments).output();
-    command.expect("the simulator binary should start")
+    command.expect("failed to start the simulator binary")
 }
 
 fn report(arguments: &[&str]) -> Value {
     let output = simulator(&[&["one"], arguments].concat());
-    serde_json::from_slice(&output.stdout).expect("the simulator should print its report as JSON")
+    serde_json::from_slice(&output.stdout).expect("failed to parse the simulator's report as JSON")
 }
 
 #[test]

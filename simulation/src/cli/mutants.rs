@@ -27,14 +27,14 @@ pub(super) struct MutantsArgs {
     /// The number of seeds to try if a mutant's recorded seed does not catch it
     #[arg(long, default_value_t = 500)]
     seeds: u64,
-    /// The first seed to try if a mutant's recorded seed does not catch it; by default, the first with the same kind of
-    /// scenario
+    /// The first seed to try if a mutant's recorded seed does not catch it; by default, the start of the recorded
+    /// seed's block of 1,000,000 seeds
     #[arg(long)]
     from: Option<u64>,
     /// The number of seeds to run in parallel; by default, one per CPU core
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
-    /// Record the seeds and invariants that caught the mutants, and regenerate the table
+    /// Write the seed and invariant that caught each mutant to its file, and regenerate simulation/mutants/README.md
     #[arg(long)]
     update: bool,
 }
@@ -74,7 +74,8 @@ impl MutantsArgs {
         Ok(caught == chosen.len())
     }
 
-    /// The first seed that fails with the mutant and passes without it. The recorded seed is tried first.
+    /// Returns the first seed that fails with the mutant and passes without it. The seed in the mutant's file is tried
+    /// first.
     async fn find_seed(&self, build: &MutatedBuild, mutant: &Mutant) -> anyhow::Result<Option<MutantDetection>> {
         let jobs = self.jobs.map_or_else(|| available_parallelism().map_or(1, NonZeroUsize::get), NonZeroUsize::get);
         let from = self.from.unwrap_or((mutant.seed - mutant.seed % SEEDS_PER_BLOCK).max(1));
@@ -84,7 +85,8 @@ impl MutantsArgs {
         let mut results = pin!(runner::run_in_order(specs, jobs));
         let found = loop {
             let Some(result) = results.next().await.transpose()? else { return Ok(None) };
-            // A process that exited without a report does not count, because it identifies no violated invariant.
+            // A seed whose process exits without a report has not caught the mutant, because it names no violated
+            // invariant.
             if let Some(violation) = result.violation().filter(|violation| violation.invariant != runner::PROCESS) {
                 break MutantDetection { seed: result.spec.seed, invariant: violation.invariant.clone() };
             }

@@ -34,12 +34,12 @@ pub(super) fn check_timeout(elapsed: Duration, cpu_wait: Duration) -> TimeoutVer
 /// Returns how long a process has been runnable but waiting for a CPU. Only Linux reports this, so the result is zero
 /// on other systems.
 pub(super) fn cpu_wait_time(process: Option<u32>) -> Duration {
-    // The file describes the main thread, which runs the simulation.
+    // `/proc/PID/schedstat` describes only the main thread, which is the thread that runs the simulation.
     let schedstat = process.and_then(|id| std::fs::read_to_string(format!("/proc/{id}/schedstat")).ok());
     schedstat.as_deref().and_then(read_schedstat).unwrap_or_default()
 }
 
-/// Parses the second of the three fields: the time spent on a run queue, in nanoseconds (Linux,
+/// Parses the time spent waiting for a CPU, in nanoseconds, from the second field of `/proc/PID/schedstat` (Linux,
 /// Documentation/scheduler/sched-stats.rst).
 fn read_schedstat(text: &str) -> Option<Duration> {
     text.split_whitespace().nth(1)?.parse().ok().map(Duration::from_nanos)

@@ -23,7 +23,7 @@ const ONLY_CHUNK_NONCE: [u8; 12] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
 pub(super) fn identity_text(private: &[u8; 32]) -> (Zeroizing<String>, usize) {
     const PREFIX: &str = "age-secret-key-";
     let encoded = bech32::encode_upper::<Bech32>(Hrp::parse_unchecked(PREFIX), private);
-    (Zeroizing::new(encoded.expect("32 bytes are within the Bech32 length limit")), PREFIX.len() + 1)
+    (Zeroizing::new(encoded.expect("failed to encode the age identity as Bech32")), PREFIX.len() + 1)
 }
 
 /// Decodes the X25519 public key of an age recipient.

@@ -31,7 +31,7 @@ pub(super) const fn scalar_bytes(kind: KeyKind) -> usize {
 /// Builds a private key from a scalar. Returns `None` if the scalar is zero or not less than the curve's order.
 pub(super) fn key_from_scalar(kind: KeyKind, scalar: &[u8]) -> Option<SecretKey> {
     let key = agreement::PrivateKey::from_private_key(curve_of(kind), scalar).ok()?;
-    let pkcs8: Pkcs8V1Der<'_> = key.as_der().expect("a key of a named curve has a PKCS#8 form");
+    let pkcs8: Pkcs8V1Der<'_> = key.as_der().expect("failed to encode the EC private key as PKCS#8");
     Some(SecretKey::from_checked_pkcs8(kind, Zeroizing::new(pkcs8.as_ref().to_vec())))
 }
 
@@ -147,7 +147,7 @@ mod tests {
         CurveSigner::new(&key, public_key).unwrap().sign(message).unwrap()
     }
 
-    /// RFC 6979 appendix A.2.5.
+    /// Checks the P-256 test vector of RFC 6979 appendix A.2.5.
     #[test]
     fn p256_matches_the_rfc_6979_test_vectors() {
         let scalar = "C9AFA9D845BA75166B5C215767B1D6934E50C3DB36E89B127B8A622B120F6721";
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(sign(KeyKind::EcP256, scalar, b"test"), of_test);
     }
 
-    /// RFC 6979 appendix A.2.6.
+    /// Checks the P-384 test vector of RFC 6979 appendix A.2.6.
     #[test]
     fn p384_matches_the_rfc_6979_test_vectors() {
         let scalar = "6B9D3DAD2E1B8C1C05B19875B6659F4DE23C3B667BF297BA9AA47740787137D8

@@ -35,9 +35,9 @@ use crate::{
 pub const OUTSIDE: &str = "outside";
 /// The maximum latency of a request, in milliseconds.
 const LATENCY_MAX_MILLIS: u64 = 900;
-/// One request in this many fails.
+/// The simulated CA provider fails one request in this many.
 const FAILS_ONE_IN: u32 = 6;
-/// One request in this many never gets a response.
+/// The simulated CA provider never responds to one request in this many.
 const HANGS_ONE_IN: u32 = 40;
 
 /// A simulated external CA provider.

@@ -51,7 +51,7 @@ impl<M: KeyFactory> KeyFactory for FailingKeyFactory<M> {
     }
 }
 
-/// The reason in the error of a signer while its fault is active.
+/// The error text that a signer returns while an injected signing fault is active.
 pub const INJECTED_FAILURE: &str = "the device that holds the key is unreachable";
 
 struct FailingSigner {

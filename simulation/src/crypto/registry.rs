@@ -12,8 +12,8 @@ use carrack_authority::{id::KeyId, key::Signer};
 pub use super::search::SecretEncoding;
 use super::search::{SearchTarget, SecretIndex};
 
-/// The maximum number of secrets in a run. The one-year scenario generates about 10,000 keys, and an index of 100 MB is
-/// acceptable.
+/// The maximum number of secrets in a run. The one-year scenario generates about 10,000 keys. At this limit, the search
+/// index takes about 100 MB.
 const SECRETS_MAX: usize = 100_000;
 
 /// The owner of a secret, which determines where the secret is allowed to appear.

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::prelude::{BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD};
 
-/// The minimum length of a secret. Shorter secrets would match by chance, and their encodings would be too short for
-/// two anchors.
+/// The minimum length of a secret, in bytes. Shorter secrets would match by chance, and their encodings would be too
+/// short for two indexed eight-byte fragments (anchors).
 pub(super) const SECRET_BYTES_MIN: usize = 16;
 /// The length of an anchor: an indexed fragment of an encoded secret. A matching anchor triggers a full comparison.
 pub(super) const ANCHOR_BYTES: usize = 8;
-/// The offsets of the two anchors in a text encoding. PEM lines have 64 characters, so a line break can split at most
-/// one of them.
+/// The offsets of the two indexed fragments (anchors) in a secret's text encoding. PEM lines have 64 characters, so a
+/// line break can split at most one fragment.
 const TEXT_ANCHORS: [usize; 2] = [0, ANCHOR_BYTES];
 /// The base-2 logarithm of the number of bits in the Bloom filter that is checked before the index. The filter's 128
 /// KiB fit in a CPU cache, and a thousand secrets set 2% of its bits.
@@ -103,7 +103,7 @@ pub(super) struct SecretMatch {
     pub(super) secret: usize,
     /// The encoding that matched.
     pub(super) form: SecretEncoding,
-    /// The offset of the matching anchor in the input.
+    /// The byte offset in the input at which an indexed fragment of the secret matched.
     pub(super) offset: usize,
 }
 
@@ -134,7 +134,7 @@ impl SecretIndex {
         for form in SecretEncoding::ALL {
             let Some(encoded) = form.encode(&secret) else { continue };
             for &at in form.anchors() {
-                let word = word_at(&encoded[at..]).expect("each encoding is long enough for its anchors");
+                let word = word_at(&encoded[at..]).expect("the encoded secret is too short to index");
                 self.anchors.insert((word, self.secrets.len(), form, at));
                 let bit = filter_bit(word);
                 self.filter[bit / 64] |= 1 << (bit % 64);
@@ -167,7 +167,7 @@ impl SecretIndex {
         found.into_values().take(FINDINGS_MAX).collect()
     }
 
-    /// Returns whether `haystack` contains any anchor. If it does not, [`Self::search`] finds nothing.
+    /// Returns whether `haystack` contains an indexed fragment of any secret. If not, [`Self::search`] finds nothing.
     pub(super) fn has_anchor(&self, haystack: &[u8]) -> bool {
         let mut words = haystack.windows(ANCHOR_BYTES).filter_map(word_at);
         words.any(|word| self.may_contain(word) && self.anchors_of(word).next().is_some())
@@ -205,7 +205,8 @@ fn word_at(bytes: &[u8]) -> Option<u64> {
 fn filter_bit(word: u64) -> usize {
     // Fibonacci hashing (Knuth, The Art of Computer Programming 6.4): the product's highest bits depend on every bit.
     let product = word.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    usize::try_from(product >> (u64::BITS - FILTER_BITS_LOG2)).expect("20 bits fit in a usize")
+    usize::try_from(product >> (u64::BITS - FILTER_BITS_LOG2))
+        .expect("the Bloom filter position does not fit in a usize")
 }
 
 /// Returns whether `text` starts with `expected`, ignoring white space and escaped line breaks.

@@ -37,7 +37,7 @@ pub fn install() {
     if CryptoProvider::get_default().is_none() {
         CryptoProvider::clone(&provider())
             .install_default()
-            .expect("no other thread should install a crypto provider concurrently");
+            .expect("another thread has already installed a rustls crypto provider");
     }
 }
 

@@ -7,11 +7,11 @@ use rand::{RngExt, seq::IndexedRandom};
 
 use super::{DiskEvent, DiskFault, file_table::Content, log::PageLocation, state::DiskState};
 
-/// The directory of the snapshots and of the high-water file.
+/// The directory of the snapshots and of the high-water file, which records the Raft vote and last durable index.
 const SNAPSHOTS: &str = "snapshots";
 /// The prefix of snapshot file names.
 const SNAPSHOT: &str = "snapshot-";
-/// The file with the vote and the last durable index.
+/// The name of the file that records the Raft vote and the last durable log index.
 const HIGH_WATER: &str = "high-water";
 
 impl DiskState {
@@ -54,8 +54,8 @@ impl DiskState {
         }
     }
 
-    /// Picks a random durable entry, excluding the last `spared`. Returns `None` if there is none or the chosen one is
-    /// torn.
+    /// Picks a random durable log entry, excluding the last `spared` entries. Returns `None` if there is none or the
+    /// chosen entry is only partly written.
     fn durable_entry(&mut self, spared: usize) -> Option<u64> {
         let entries = &self.log.durable.entries;
         let choices = entries.len().checked_sub(spared).filter(|choices| *choices > 0)?;

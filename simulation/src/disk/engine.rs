@@ -108,7 +108,8 @@ impl Engine for DiskEngine {
     fn sync(&mut self) -> BoxFuture<'_, Result<(), EngineError>> {
         async {
             let pause = self.state("flush")?.sync_time();
-            // If the process dies during this pause, the crash decides which writes survive.
+            // If the process is killed during the simulated sync latency, the writes are still unsynced and may be
+            // lost.
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }

@@ -20,7 +20,7 @@ impl Rate {
 /// The error rates, latencies and capacity of a disk. The default is a healthy disk with no latency.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskFaults {
-    /// The rate at which log syncs fail. The next crash decides which unsynced writes survive.
+    /// The rate at which syncs of the Raft log fail. The unsynced writes may then be lost in the next crash.
     pub sync_error: Rate,
     /// The rate at which log writes fail. A failed write may be partly applied.
     pub write_error: Rate,
@@ -67,16 +67,16 @@ pub enum DiskFault {
     StorageFull,
     /// The next sync of the log reports success and makes nothing durable.
     LyingSync,
-    /// This many of the next syncs are slow.
+    /// Slows down this many of the next syncs of the Raft log.
     SlowSyncs(u32),
 
     /// Flips one bit of a durable log entry.
     FlipBit,
-    /// Flips one bit of a metadata slot.
+    /// Flips one bit of a metadata record (slot) in the Raft log store.
     FlipBitInSlot(Slot),
     /// Flips one bit of the newest snapshot.
     FlipBitInSnapshot,
-    /// Flips one bit of the high-water file.
+    /// Flips one bit of the high-water file, which records the Raft vote and the last durable log index.
     FlipBitInHighWater,
     /// Overwrites a durable log entry with a copy of another entry.
     MisdirectedWrite,
@@ -87,7 +87,7 @@ pub enum DiskFault {
     CutTail(u64),
     /// Deletes the newest snapshot and restores the most recently deleted one.
     RestoreOldSnapshotFile,
-    /// Deletes the high-water file.
+    /// Deletes the high-water file, which records the Raft vote and the last durable log index.
     RemoveHighWater,
 }
 

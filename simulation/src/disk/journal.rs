@@ -8,7 +8,7 @@ use carrack_raft::engine::Slot;
 
 use super::DiskFault;
 
-/// The maximum number of queued events. It is far more than one simulation step produces.
+/// The maximum number of events in a disk's journal. One simulation step produces far fewer.
 const EVENTS_MAX: usize = 16_384;
 /// The maximum size of the entries and files that queued events reference. It bounds memory use if the journal is never
 /// collected.
@@ -24,7 +24,7 @@ pub enum DiskEvent {
     },
     /// A process opened the log.
     Opened,
-    /// An entry was written; it is durable after the next `Synced`.
+    /// A Raft log entry was written. It is durable after the next `Synced` event.
     Appended {
         /// The entry's log index.
         index: u64,
@@ -52,9 +52,9 @@ pub enum DiskEvent {
     Synced,
     /// A file was replaced or appended to.
     FileReplaced {
-        /// The directory.
+        /// The directory that contains the written file.
         area: String,
-        /// The file.
+        /// The name of the written file.
         name: String,
         /// The new contents, or only the new bytes for an append.
         bytes: Arc<[u8]>,
@@ -63,14 +63,14 @@ pub enum DiskEvent {
     },
     /// A file was deleted.
     FileRemoved {
-        /// The directory.
+        /// The directory that contained the deleted file.
         area: String,
-        /// The file.
+        /// The name of the deleted file.
         name: String,
     },
     /// A key was written.
     KeyWritten {
-        /// The slot that was written.
+        /// The key store slot that the key was written to.
         slot: KeySlot,
     },
     /// A key was moved.
@@ -82,7 +82,7 @@ pub enum DiskEvent {
     },
     /// A key was deleted.
     KeyDeleted {
-        /// The slot that was emptied.
+        /// The key store slot that held the deleted key.
         slot: KeySlot,
     },
     /// The process was killed or the host lost power.
@@ -118,8 +118,8 @@ impl DiskEvent {
 }
 
 impl fmt::Debug for DiskEvent {
-    /// Prints only the length of any contents. Contents would make the trace unreadable, and files in `root` hold
-    /// secrets.
+    /// Prints the length of written data instead of the data. The data would make the trace unreadable, and files in
+    /// the `root` directory hold secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Forgotten { events } => write!(f, "Forgotten({events})"),

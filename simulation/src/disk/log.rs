@@ -21,7 +21,7 @@ const PENDING_MAX: usize = 65_536;
 pub(super) struct Page {
     checksum: u32,
     pub(super) bytes: Arc<[u8]>,
-    /// Whether the value was written completely. False if a crash tore it.
+    /// Whether the value was written completely. False if a crash interrupted the write.
     pub(super) is_whole: bool,
 }
 
@@ -30,7 +30,7 @@ impl Page {
         Self { checksum: checksum(place, &bytes), bytes, is_whole: true }
     }
 
-    /// Returns a torn copy of the page, which lacks a random prefix.
+    /// Returns a copy of the stored value without a random prefix, to simulate a torn write.
     fn torn(&self, random: &mut Stream) -> Self {
         let from = random.random_range(1..=self.bytes.len().max(1)).min(self.bytes.len());
         Self { checksum: self.checksum, bytes: self.bytes[from..].into(), is_whole: false }
@@ -213,7 +213,7 @@ impl Log {
         Ok(entries)
     }
 
-    /// Makes everything durable.
+    /// Makes all unsynced changes to the Raft log durable.
     pub(super) fn sync(&mut self) {
         for (place, page) in self.pending.drain(..) {
             self.durable.set(place, page);
@@ -252,7 +252,7 @@ impl Log {
         settled
     }
 
-    /// Applies the write or deletion of an entry partially, which leaves a torn page.
+    /// Applies the write or deletion of a log entry only partly, to simulate a torn write.
     fn tear(&mut self, change: &Change, random: &mut Stream) {
         let &(PageLocation::Entry(index), ref page) = change else { return };
         let half = match (page, self.written.entries.get(&index)) {

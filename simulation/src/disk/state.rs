@@ -20,7 +20,7 @@ pub(super) type Keys = BTreeMap<KeySlot, Zeroizing<Vec<u8>>>;
 pub(super) struct DiskState {
     pub(super) name: String,
     pub(super) random: Stream,
-    /// The number of the process that currently owns the disk. Handles of earlier processes are invalid.
+    /// The incarnation number of the process that currently owns the disk. Handles of earlier processes are invalid.
     pub(super) process: u64,
     pub(super) is_log_open: bool,
     /// Whether a sync has failed. Unsynced data may then be lost even without a power loss.

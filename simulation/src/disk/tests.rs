@@ -29,5 +29,5 @@ fn entries(indexes: std::ops::RangeInclusive<u64>) -> Vec<IndexedEntry> {
 
 /// Syncs the engine of a disk that has no sync latency.
 fn sync(engine: &mut Box<dyn Engine>) {
-    engine.sync().now_or_never().expect("a sync without latency completes immediately").unwrap();
+    engine.sync().now_or_never().expect("the sync did not complete immediately on a disk without latency").unwrap();
 }

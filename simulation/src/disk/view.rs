@@ -30,7 +30,7 @@ pub struct DiskView {
 pub struct DiskContent {
     /// The raw log entries by index, including damaged ones.
     pub log: BTreeMap<u64, Arc<[u8]>>,
-    /// The remains of the entries that a crash tore.
+    /// The partly written log entries that a crash left behind, by index.
     pub torn: BTreeMap<u64, Arc<[u8]>>,
     /// The log store's metadata slots.
     pub slots: BTreeMap<Slot, Arc<[u8]>>,
@@ -84,7 +84,7 @@ pub struct DiskImage {
 }
 
 impl DiskImage {
-    /// Returns the incarnations that the server had stored.
+    /// Returns the incarnation numbers that the server had stored in its `starts` file when the image was taken.
     pub fn starts(&self) -> Option<StoredIncarnations> {
         stored::decode(Kind::Incarnations, self.files.get("snapshots", "starts")?).ok()
     }

@@ -7,7 +7,8 @@ use rand::RngExt;
 use super::{FederationScenario, ROOT_TTL, Scenario, takeover::SEEDS_PER_BLOCK};
 use crate::{faults::plan_for_script, random::Seed};
 
-/// Returns whether a seed has mesh proxies. Every eighth block of seeds does, starting at 2,000,000.
+/// Returns whether a seed runs Linkerd and Istio proxies. Every eighth block of 1,000,000 seeds does, starting at seed
+/// 2,000,000.
 pub(super) const fn is_proxy_seed(seed: u64) -> bool {
     seed / SEEDS_PER_BLOCK % 8 == 2
 }

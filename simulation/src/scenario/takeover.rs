@@ -12,10 +12,11 @@ use crate::{
     random::Seed,
 };
 
-/// Seeds have the same kind of scenario within a block of this size.
+/// The number of consecutive seeds that share a kind of scenario: ordinary, datacenter loss or mesh proxies.
 pub const SEEDS_PER_BLOCK: u64 = 1_000_000;
 
-/// Returns whether a seed has a takeover. Every eighth block of seeds does, starting at 1,000,000.
+/// Returns whether a seed loses and replaces a whole datacenter (a takeover). Every eighth block of 1,000,000 seeds
+/// does, starting at seed 1,000,000.
 pub const fn is_takeover_seed(seed: u64) -> bool {
     seed / SEEDS_PER_BLOCK % 8 == 1
 }
@@ -50,6 +51,6 @@ impl Scenario {
     pub fn recovery_key(&self) -> SealingIdentity {
         let sealer =
             SeededSealer::new(Seed(self.seed), &ProcessIncarnation::new("operator", 0), KeyRegistry::default());
-        sealer.generate().expect("the seeded sealer does not fail")
+        sealer.generate().expect("failed to generate the operator's recovery key")
     }
 }

@@ -28,7 +28,7 @@ pub(super) const DAY: Duration = Duration::from_secs(86_400);
 const MANAGEMENT: AccessorId = AccessorId(Uuid::from_u128(1 << 100));
 
 pub(super) fn name(text: &str) -> Name {
-    Name::parse("name", text).expect("the simulation's names are valid")
+    Name::parse("name", text).expect("a name in the state scenario is invalid")
 }
 
 pub(super) fn new_root(random: &mut Stream, now: Timestamp) -> NewRoot {
@@ -81,7 +81,7 @@ impl Datacenter {
         let bootstrap = Box::new(Bootstrap {
             cluster: Uuid::from_u128(random.random()),
             datacenter: name("dc1"),
-            trust_domain: "example.org".parse().expect("the trust domain is valid"),
+            trust_domain: "example.org".parse().expect("failed to parse the trust domain"),
             feature_level: FeatureLevel::SUPPORTED,
             recovery: None,
             member: new_member(random, own.node),
@@ -113,7 +113,7 @@ impl Datacenter {
     }
 
     pub(super) fn cluster(&self) -> &Cluster {
-        self.state.cluster().expect("the datacenter is bootstrapped")
+        self.state.cluster().expect("the datacenter is not bootstrapped")
     }
 
     pub(super) fn add_issuer(&mut self, random: &mut Stream, now: Timestamp, root: KeyId) -> Result<KeyId, Rejection> {

@@ -20,15 +20,15 @@ use super::{
 use crate::{random::Seed, world::shared::Violation};
 
 const STEPS: u32 = 120;
-/// The step at which the operator stops Consul.
+/// The scenario step at which the operator stops Consul, so that no further imports follow.
 const LAST_IMPORT: u32 = 80;
 
 pub(super) fn run(seed: Seed) -> Result<(), Violation> {
     let random = &mut seed.stream("migration");
     let primary = &mut Datacenter::new(random, START)?;
-    let root = primary.state.roots(Ca::Mesh).active().expect("the primary has a root").made.id;
+    let root = primary.state.roots(Ca::Mesh).active().expect("the primary has no active root").made.id;
     let (tokens, mut deleted) = ([(); 4].map(|()| new_token(random)), BTreeSet::new());
-    // Each step takes 30 s, because a longer gap counts as a clock jump.
+    // Each step advances cluster time by 30 s, because the state machine treats a longer gap as a clock jump.
     let tick = DAY / 2880;
     let leaf_ttl = tick * random.random_range(1..STEPS - LAST_IMPORT);
     for step in 0..STEPS {
@@ -50,7 +50,10 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
                 primary.apply(now, Command::DeleteToken { accessor })?;
                 deleted.insert(accessor);
             }
-            2 => primary.state = State::from_records(primary.state.to_records()).expect("the snapshot is valid"),
+            2 => {
+                primary.state = State::from_records(primary.state.to_records())
+                    .expect("failed to reload the state from its snapshot")
+            }
             3 | 4 => drop(Operator { primary, random, now }.prune()?),
             _ => Operator { primary, random, now }.rotate()?,
         }

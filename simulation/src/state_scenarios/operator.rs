@@ -28,10 +28,10 @@ impl Operator<'_> {
         self.primary.apply(self.now, command).map(drop)
     }
 
-    /// Takes the next step of a forced rotation, or starts one.
+    /// Takes the next step of a forced root rotation, or starts a rotation if none is in progress.
     pub(super) fn rotate(&mut self) -> Result<(), Rejection> {
         let (state, roots) = (&self.primary.state, self.primary.state.roots(Ca::Mesh));
-        let active = roots.active().expect("the primary has a root").made.id;
+        let active = roots.active().expect("the primary has no active root").made.id;
         let Some(running) = state.rotation() else {
             if state.check_may_rotate().is_err() {
                 return Ok(());
@@ -75,7 +75,7 @@ impl Operator<'_> {
     pub(super) fn assign_name(&mut self) -> Result<(), Rejection> {
         let service = name(&format!("service-{}", self.random.random_range(0..3)));
         let dns_name = format!("name-{}.example.org", self.random.random_range(0..4));
-        let names = BTreeSet::from([dns_name.parse().expect("the DNS name is valid")]);
+        let names = BTreeSet::from([dns_name.parse().expect("the generated DNS name is invalid")]);
         let current = self.primary.state.named_services().all().find(|record| record.service == service);
         let expected =
             current.filter(|record| !record.names.is_empty()).map(|record| record.modified).unwrap_or_default();
@@ -90,6 +90,9 @@ impl Operator<'_> {
         let changes = restore::plan(&self.primary.state, backup, &|method| Ok(method.clone())).changes;
         let id = Uuid::from_u128(self.random.random());
         let commands = carrack_daemon::backup::restore::commands(&self.primary.state, id, changes);
-        commands.expect("the changes can be encoded").into_iter().try_for_each(|command| self.apply(command))
+        commands
+            .expect("failed to encode the commands that restore the backup")
+            .into_iter()
+            .try_for_each(|command| self.apply(command))
     }
 }

@@ -1,5 +1,5 @@
-//! Simulates a signer of pod certificates whose API server stores bundles late, during planned and forced rotations.
-//! The rotations alternate between classical and ML-DSA roots.
+//! Simulates pod certificate issuance during planned and forced root rotations, while Kubernetes stores each new trust
+//! bundle late. The rotations alternate between classical and ML-DSA roots.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -51,16 +51,20 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
                 let bundle = PodBundle { method: name("k8s"), expected, roots: Some(stored.clone()) };
                 primary.apply(now, Command::RecordPodBundle(bundle))?;
             }
-            1 => primary.state = State::from_records(primary.state.to_records()).expect("the snapshot is valid"),
-            // This activates without consulting the plan, like a forced rotation.
+            1 => {
+                primary.state = State::from_records(primary.state.to_records())
+                    .expect("failed to reload the state from its snapshot")
+            }
+            // Like a forced rotation, this activates the new root without asking the rotation planner whether it is
+            // ready.
             2..=4 => Operator { primary, random, now }.rotate()?,
             _ => {
-                let active = roots.active().expect("the primary has a root").made.id;
+                let active = roots.active().expect("the primary has no active root").made.id;
                 let issuer = primary.add_issuer(random, now, active)?;
                 let result =
                     primary.record_leaf(random, now, issuer, (grant.clone(), Keeper::Pod("shop/web-1".into())));
                 ensure(result.is_ok() == stored.contains(&active), "pod_certificate_needs_bundle", || {
-                    format!("step {step}: issuance must succeed if and only if the bundle has the root; got {result:?}")
+                    format!("step {step}: expected issuance exactly when the bundle has the root; got {result:?}")
                 })?;
             }
         }
@@ -79,10 +83,10 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
         }
         let plan = rotate(&primary.state, now, &BTreeSet::new(), None);
         let activates = matches!(plan.step, Some(RotationStep::Activate { .. }));
-        // A secondary sends this report to the primary.
+        // A secondary would send this value to the primary, to report that it is ready for the new root.
         let reports_ready = primary.state.own_standing(|_| false).for_root(&next).is_some_and(|it| it.is_acknowledged);
         ensure([activates, reports_ready] == [stored.contains(&next); 2], "rotation_waits_for_pod_bundle", || {
-            format!("step {step}: the new root must be ready if and only if the pod bundle has it; plan: {plan:?}")
+            format!("step {step}: expected the new root to be ready exactly when the pod bundle has it; {plan:?}")
         })?;
     }
     Ok(())

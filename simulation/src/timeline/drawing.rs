@@ -9,14 +9,14 @@ use super::{
     lanes::{Lane, Shape, ShapeGeometry},
 };
 
-/// The height of a row, in pixels. `GAP` is the space between two rows.
+/// The height of a timeline row, in pixels. `GAP` is the space between two rows.
 const ROW: usize = 18;
 const GAP: usize = 4;
-/// The space between two lanes.
+/// The vertical space between two timeline lanes (labeled groups of rows), in pixels.
 const LANE_GAP: usize = 10;
-/// The height of the time axis above the first lane.
+/// The height of the timeline's time axis, in pixels.
 const AXIS_HEIGHT: usize = 22;
-/// The width of the drawing before it is zoomed.
+/// The width of the timeline's SVG before zooming, in pixels.
 pub(super) const WIDTH: u64 = 1200;
 /// The target distance between two labels on the time axis before zooming, in pixels.
 const AXIS_LABEL_SPACING: u64 = 60;
@@ -30,7 +30,7 @@ pub(super) struct Drawing {
 }
 
 impl Drawing {
-    /// Draws the lanes of a run that lasts `ends_at` microseconds.
+    /// Draws the timeline's lanes as SVG, for a run that lasts `ends_at` microseconds.
     pub(super) fn from_lanes(lanes: &[Lane], ends_at: u64) -> Self {
         let milliseconds = (ends_at / 1000).max(1);
         let (mut shapes, mut texts, mut names) = (String::new(), String::new(), String::new());
@@ -124,5 +124,5 @@ fn grid(milliseconds: u64, height: usize) -> (String, String) {
 }
 
 fn line(into: &mut String, text: std::fmt::Arguments<'_>) {
-    writeln!(into, "{text}").expect("writing to a String cannot fail");
+    writeln!(into, "{text}").expect("failed to format the timeline's SVG");
 }

@@ -1,4 +1,5 @@
-//! Converts trace events into timeline lanes of spans, ticks and bars. Each shape refers back to its event.
+//! Converts trace events into the lanes (labeled horizontal sections) of the HTML timeline. Each box, line or bar in a
+//! lane links to its trace event.
 
 use std::collections::BTreeMap;
 
@@ -17,20 +18,20 @@ pub(super) struct Lane {
     pub(super) shapes: Vec<Shape>,
 }
 
-/// A shape in a timeline lane that represents one trace event.
+/// A box, line or bar that represents one trace event on the HTML timeline.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     pub(super) row: usize,
     pub(super) form: ShapeGeometry,
-    /// The CSS class, which determines the color.
+    /// The CSS class that determines this timeline element's color.
     pub(super) class: &'static str,
-    /// The text inside the shape.
+    /// The text that is drawn inside this timeline element.
     pub(super) label: String,
-    /// The index of the shape's event in the trace.
+    /// The index of the trace event that this timeline element represents.
     pub(super) event: usize,
 }
 
-/// The kind and time range of a timeline shape.
+/// The geometry of a timeline element: its kind, and its time range in simulated microseconds.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ShapeGeometry {
     /// A full-height box that covers a time range.
@@ -43,7 +44,7 @@ pub(super) enum ShapeGeometry {
     Bar { from: u64, percent: u64 },
 }
 
-/// Builds all lanes, from top to bottom.
+/// Builds all lanes (labeled horizontal sections) of the timeline, from top to bottom.
 pub(super) fn lanes(events: &[&Event], ends_at: u64) -> Vec<Lane> {
     let faults = faults(events, ends_at);
     let mut lanes = vec![coverage_lane(events), fault_lane(&faults), link_lane(&faults)];
@@ -138,7 +139,7 @@ fn directions(links: &[(String, String)]) -> String {
     texts.collect::<Vec<_>>().join(" ")
 }
 
-/// Builds a lane with enough rows that no two spans overlap.
+/// Builds a timeline lane with enough rows that the boxes of concurrent faults do not overlap.
 fn stacked(
     name: &str,
     description: &'static str,

@@ -106,7 +106,8 @@ fn list(events: &[&Event]) -> String {
     let mut list = String::new();
     for (number, event) in events.iter().enumerate() {
         let (kind, text) = (event.kind.name(), escape(&event.to_string()));
-        writeln!(list, "<li id=\"e{number}\" class=\"{kind}\">{text}</li>").expect("writing to a String cannot fail");
+        writeln!(list, "<li id=\"e{number}\" class=\"{kind}\">{text}</li>")
+            .expect("failed to format the timeline's event list");
     }
     list
 }

@@ -38,8 +38,8 @@ use crate::{
 
 /// The directory in which an agent stores its identity. It is empty until the agent has joined.
 const ROOT: &str = "root";
-/// An agent checks its clock once a second. A backward clock step within this time of a wake-up can hide the suspension
-/// from it.
+/// An agent detects that its host was suspended by checking its clock once a second. If the clock is set back within
+/// this many microseconds of resuming, the agent may miss the suspension.
 const SUSPENSION_CHECK_MICROS: u64 = 2_000_000;
 /// The port of the HTTP API that an agent serves to local workloads.
 pub const HTTP_PORT: u16 = 8500;
@@ -76,17 +76,17 @@ struct Process {
     tracked: AgentConnections,
     /// When the agent last started or woke from suspension, in simulated microseconds.
     woke_at: u64,
-    /// The agent's connection count at `woke_at`.
+    /// The number of server connections that the agent had opened when it last started or resumed.
     connections_at_wake: u32,
     /// The values of `woke_at` and `connections_at_wake` before the last suspension.
     before_sleep: Option<(u64, u32)>,
     /// The number of server connections across all restarts.
     all_connections: u32,
-    /// When the host's clock was last stepped backward.
+    /// When the host's clock was last set back, in simulated microseconds.
     set_back_at: u64,
     /// Whether the host is suspended.
     is_asleep: bool,
-    /// When a fault last affected this host or its links.
+    /// When a fault last affected this host or its network links, in simulated microseconds.
     disturbed_at: u64,
 }
 
@@ -138,7 +138,7 @@ impl AgentHost {
         self.process().servers.push(format!("{host}:8503"));
     }
 
-    /// Whether the operator has ever given the agent a token.
+    /// Whether the operator has ever given the agent a join token.
     pub fn belongs(&self) -> bool {
         self.process().token.is_some()
     }
@@ -201,7 +201,8 @@ impl AgentHost {
         if milliseconds < 0 {
             let mut process = self.process();
             process.set_back_at = now;
-            // A backward step before the agent's next clock check also hides the suspension from it.
+            // If the clock is set back before the agent's next clock check, the agent misses that its host was
+            // suspended.
             if let Some(before) =
                 process.before_sleep.take().filter(|_| now < process.woke_at + SUSPENSION_CHECK_MICROS)
             {
@@ -225,7 +226,7 @@ impl AgentHost {
         self.process().is_asleep
     }
 
-    /// Marks the host as suspended. The caller must cut its links.
+    /// Marks the host as suspended. The caller must also cut the host's network links.
     pub fn fall_asleep(&self) {
         self.process().is_asleep = true;
     }
@@ -251,7 +252,7 @@ impl AgentHost {
         }
     }
 
-    /// Records a new incarnation. Call this just before starting the host.
+    /// Counts a new start (incarnation) of the agent process. Call this just before starting the host.
     pub(super) fn starting(&self, now: u64) {
         let mut process = self.process();
         process.starts += 1;
@@ -285,9 +286,9 @@ impl AgentHost {
             Ok(agent) => {
                 if shared.scenario.has_programs() {
                     let (path, auth_method) =
-                        (SOCKET.into(), Name::parse("auth method", "unix").expect("the auth method name is valid"));
+                        (SOCKET.into(), Name::parse("auth method", "unix").expect("the auth method name is invalid"));
                     let socket = SocketSettings { path, auth_method, bearer_token_file: None };
-                    agent.serve_socket(socket, &ports).expect("the agent's socket path is free");
+                    agent.serve_socket(socket, &ports).expect("failed to listen on the agent's Unix socket");
                     agent.report_traffic();
                 }
                 self.serve(shared, &agent).await;

@@ -60,8 +60,8 @@ pub struct HostClock {
     drift: Arc<AtomicI64>,
     /// When the drift rate was last set, in simulated microseconds.
     drifts_since: Arc<AtomicU64>,
-    /// When the clock was last adjusted while it was far behind, in simulated microseconds. Zero if that never
-    /// happened.
+    /// When the clock was last adjusted while it was more than 30 minutes behind, in simulated microseconds. Zero if
+    /// that never happened.
     left_far_behind_at: Arc<AtomicU64>,
     /// The largest error that the clock had before any adjustment, in milliseconds.
     max_error: Arc<AtomicU64>,

@@ -44,7 +44,7 @@ struct Cluster {
     /// The deletion time of each deleted account, by UID.
     deleted: BTreeMap<String, u64>,
     signed: BTreeMap<String, ServiceAccountToken>,
-    /// When a token was last reviewed.
+    /// When the API server last handled a `TokenReview` for each token, in simulated microseconds.
     reviewed: BTreeMap<String, u64>,
 }
 
@@ -61,13 +61,13 @@ enum ApiServerBehavior {
 /// The simulated cluster's ground truth about a service account token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenGroundTruth {
-    /// The account's uid.
+    /// The UID of the token's service account.
     pub uid: String,
     /// The token's audience.
     pub audience: String,
-    /// When the account was deleted, if it was.
+    /// When the service account was deleted, in simulated microseconds. `None` if it still exists.
     pub deleted_at: Option<u64>,
-    /// When the token was reviewed last.
+    /// When the API server last handled a `TokenReview` for the token, in simulated microseconds.
     pub reviewed_at: Option<u64>,
 }
 

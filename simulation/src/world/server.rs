@@ -99,13 +99,13 @@ struct ServerCondition {
     is_damaged: bool,
     /// The server has lost durable Raft state, so it must not serve under its old ID.
     has_lost_durable_state: bool,
-    /// The last log index of the stale copy that replaced the server's disk, if any.
+    /// The last log index of the outdated disk image that was restored on this server, if any.
     copy_ends_at: Option<u64>,
-    /// The operator is about to rejoin the server.
+    /// Whether the operator is about to rejoin the server under a new node ID.
     is_rejoining: bool,
     /// When the server's join token expires, in cluster time. `None` if unknown.
     join_token_expires_at: Option<Timestamp>,
-    /// The server is among those that are healed at the end of the run.
+    /// Whether the server is one of those whose faults are repaired at the end of the run. The others stay down.
     is_core: bool,
     /// The feature level that the installed release supports. `None` means the newest release.
     release: Option<FeatureLevel>,
@@ -218,23 +218,23 @@ impl Server {
         self.process().condition.has_lost_durable_state = true;
     }
 
-    /// Records that the server's disk was replaced by a stale copy whose log ends at index `ends_at`.
+    /// Records that the server's disk was restored from an outdated image whose Raft log ends at index `ends_at`.
     pub fn set_copy(&self, ends_at: Option<u64>) {
         self.process().condition.copy_ends_at = Some(ends_at.unwrap_or_default());
     }
 
-    /// Returns the last log index of the stale copy that replaced the server's disk, if any.
+    /// Returns the last log index of the outdated disk image that was restored on this server, if any.
     pub fn copy_ends_at(&self) -> Option<u64> {
         self.process().condition.copy_ends_at
     }
 
-    /// Whether the server runs from a stale copy and reports that its peers reject it.
+    /// Whether the server runs from an outdated disk image and reports that its peers reject it.
     pub fn is_refused_copy(&self) -> bool {
         let is_refused = |context: Arc<ServerContext>| context.replica.exclusion_reason().is_some();
         self.copy_ends_at().is_some() && self.context().is_some_and(is_refused)
     }
 
-    /// Whether the operator is about to rejoin the server.
+    /// Whether the operator is about to rejoin the server under a new node ID.
     pub fn is_rejoining(&self) -> bool {
         self.process().condition.is_rejoining
     }
@@ -244,12 +244,12 @@ impl Server {
         self.process().condition.is_rejoining = is_rejoining;
     }
 
-    /// Whether the server is among those that are healed at the end of the run.
+    /// Whether the server is one of those whose faults are repaired at the end of the run. The others stay down.
     pub fn is_core(&self) -> bool {
         self.process().condition.is_core
     }
 
-    /// Sets whether the server is among those that are healed at the end of the run.
+    /// Sets whether the server's faults are repaired at the end of the run.
     pub fn set_core(&self, is_core: bool) {
         self.process().condition.is_core = is_core;
     }
@@ -350,7 +350,7 @@ impl Server {
         }
     }
 
-    /// Records a new incarnation. Call this just before starting the host.
+    /// Counts a new start (incarnation) of the server process. Call this just before starting the host.
     pub(super) fn starting(&self) {
         let mut process = self.process();
         process.starts += 1;
@@ -434,7 +434,7 @@ impl Server {
         let serves = format!("serves as server {}", node.context().identity.node);
         shared.note_detail(&self.host, Kind::Process, EventDetail::Life(ProcessLifecycle::Serving), serves);
         if stopped.await.is_err() {
-            // The sender is only dropped when the process is killed.
+            // The sender of the shutdown signal is dropped only when the process is killed.
             return std::future::pending().await;
         }
         {
@@ -517,7 +517,7 @@ impl Server {
     }
 }
 
-/// Returns taps that pass a server's outgoing traffic to the invariants if it may contain a private key.
+/// Returns network hooks that pass a server's outgoing traffic to the invariants if it may contain a private key.
 fn taps(host: &str, shared: &Arc<RunContext>, keys: KeyRegistry) -> TapFactory {
     let (host, shared): (Arc<str>, _) = (host.into(), shared.clone());
     Arc::new(move |port| {

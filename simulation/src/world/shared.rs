@@ -31,7 +31,7 @@ use crate::{
 /// The maximum number of violations to keep. The first one ends the run, but one step may find several.
 const VIOLATIONS_MAX: usize = 16;
 
-/// How long after the clocks are corrected a leaf may still be dated by the wrong time.
+/// How long after a clock fault ends a new leaf may still get wrong validity dates, in microseconds.
 const WRONG_CLOCK_EFFECT_MICROS: u64 = 60 * 1_000_000;
 
 /// A violation of an invariant.
@@ -54,10 +54,10 @@ pub enum DriverRequest {
     Wipe(String),
 }
 
-/// A trigger that kills the leader after it commits a given step.
+/// A trigger that kills the leader right after it commits a chosen kind of command (a `LeaderStep`).
 #[derive(Default)]
 struct LeaderKillTrigger {
-    /// The datacenter and the step that the trigger is armed for.
+    /// The datacenter whose leader is to be killed, and the kind of command that triggers the kill.
     set: Option<(usize, LeaderStep)>,
     triggered_host: Option<String>,
 }
@@ -68,7 +68,7 @@ struct LeaderKillTrigger {
 pub enum Stage {
     /// Workloads are running and faults may be injected.
     Living = 0,
-    /// The secondaries are healed and the primary is lost.
+    /// The secondaries' faults have ended, and all servers of the primary are down.
     Alone = 1,
     /// All faults have ended, and the operator verifies that reads and writes succeed.
     Proving = 2,
@@ -98,9 +98,9 @@ pub struct Counts {
     pub operations: BTreeMap<String, u64>,
     /// Client operations that failed or timed out, by kind.
     pub failures: BTreeMap<String, u64>,
-    /// Entries that were checked when they were applied.
+    /// The number of Raft log entries that the invariants checked when a server applied them.
     pub applied: u64,
-    /// Handshakes between workloads.
+    /// The number of TLS handshakes between workloads.
     pub handshakes: u64,
 }
 
@@ -156,7 +156,7 @@ pub struct RunContext {
     cut: Mutex<BTreeSet<(String, String)>>,
     /// When a fault last may have disrupted elections: a server fault was active, or a link was cut or restored.
     elections_disrupted_at: AtomicU64,
-    /// Until when wrong clocks may still affect certificate dates.
+    /// The simulated time, in microseconds, until which a clock fault may still affect certificate dates.
     wrong_clocks_until: AtomicU64,
 }
 
@@ -209,7 +209,7 @@ impl RunContext {
         self.trace().add(Event { at, subject: subject.into(), kind, text: text.into(), detail });
     }
 
-    /// Records an invariant violation. The run ends after this step.
+    /// Records an invariant violation. The run ends after the current simulation step.
     pub fn violate(&self, invariant: &str, text: impl Into<String>) {
         let text = text.into();
         self.note("world", Kind::Violation, format!("{invariant}: {text}"));
@@ -226,7 +226,7 @@ impl RunContext {
         }
     }
 
-    /// Queues an observation, which the invariants check after this step.
+    /// Queues an observation, which the invariants check after the current simulation step.
     pub fn saw(&self, observation: Observation) {
         lock(&self.observations).push(observation);
     }
@@ -251,7 +251,7 @@ impl RunContext {
         lock(&self.trace)
     }
 
-    /// Queues a request, which the driver executes after this step.
+    /// Queues a request to start, kill or wipe a host. The driver executes it after the current simulation step.
     pub fn order(&self, order: DriverRequest) {
         lock(&self.orders).push_back(order);
     }
@@ -282,12 +282,13 @@ impl RunContext {
         self.open_jobs.load(Ordering::Relaxed)
     }
 
-    /// Arms a trigger that kills a datacenter's leader when it next applies the given step. `None` disarms the trigger.
+    /// Arms a trigger that kills a datacenter's leader when it next applies the given kind of command. `None` disarms
+    /// the trigger.
     pub fn arm_kill_trigger(&self, set: Option<(usize, LeaderStep)>) {
         *lock(&self.kill_trigger) = LeaderKillTrigger { set, triggered_host: None };
     }
 
-    /// Fires the leader kill trigger if `host` is the leader and the applied entry contains the armed step.
+    /// Fires the leader kill trigger if `host` is the leader and the applied entry has the trigger's kind of command.
     pub fn check_kill_trigger(&self, host: &str, commands: &Entry) {
         let mut kill_trigger = lock(&self.kill_trigger);
         let Some((datacenter, step)) = kill_trigger.set else { return };
@@ -402,7 +403,7 @@ impl RunContext {
         lock(&self.disturbed).get(server).copied().unwrap_or(0)
     }
 
-    /// The agents of a datacenter that the operator has given a token.
+    /// The agents of a datacenter that the operator has given a join token.
     pub fn agents_of(&self, datacenter: usize) -> impl Iterator<Item = &Arc<AgentHost>> {
         self.agents.values().filter(move |agent| agent.datacenter == datacenter && agent.belongs())
     }

@@ -11,15 +11,15 @@ use anyhow::{Context, ensure};
 
 use super::catalog::{self, Mutant};
 
-/// Relative to the root of the workspace. The copy has its own target directory, so no ordinary build can reuse mutated
-/// code.
+/// The directory for the mutated copy of the source, relative to the workspace root. The copy has its own target
+/// directory, so no ordinary build can reuse mutated code.
 const SCRATCH: &str = "target/mutants";
 
 /// A simulator that contains all mutants.
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct MutatedBuild {
     pub(super) program: PathBuf,
-    /// The name of the active mutant, or empty.
+    /// The name of the active mutant, or an empty string if no mutant is active.
     active: String,
 }
 
@@ -32,7 +32,11 @@ impl MutatedBuild {
         cargo.args(["build", "--locked", "--profile", "simulation", "--package", "carrack-simulation"]);
         cargo.arg("--manifest-path").arg(source.join("Cargo.toml")).arg("--target-dir").arg(&target);
         let status = cargo.current_dir(root).status().context("cannot start cargo")?;
-        ensure!(status.success(), "the mutated copy in {} does not compile; fix the edit", source.display());
+        ensure!(
+            status.success(),
+            "the mutated copy in {} does not compile; fix the mutant's [[edit]]",
+            source.display()
+        );
         Ok(Self { program: target.join("simulation/carrack-simulation"), active: String::new() })
     }
 

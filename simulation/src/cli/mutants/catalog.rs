@@ -6,15 +6,15 @@ use std::{collections::BTreeMap, fs, path::Path};
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 
-/// Relative to the root of the workspace.
+/// The directory of the mutant files, relative to the workspace root.
 pub(crate) const DIRECTORY: &str = "simulation/mutants";
-/// The generated table, relative to the root of the workspace.
+/// The path of the generated Markdown table of mutants, relative to the workspace root.
 pub(crate) const TABLE: &str = "simulation/mutants/README.md";
 /// The environment variable that names the active mutant in a mutated build.
 pub(crate) const VARIABLE: &str = "CARRACK_MUTANT";
-/// In a replacement, a `bool` expression that is true while the mutant is active.
+/// A placeholder in a mutant's replacement text. It expands to a `bool` that is true while the mutant is active.
 const PLACEHOLDER: &str = "$ACTIVE";
-/// Every crate that has mutants depends on this one, so the switch is appended here.
+/// The file to which `is_mutant_active` is appended. Every crate that has mutants depends on this file's crate.
 const SWITCH_FILE: &str = "authority/src/lib.rs";
 
 /// A deliberate bug that the simulator must catch.
@@ -61,7 +61,7 @@ fn read(path: &Path) -> anyhow::Result<String> {
 
 fn parse(name: &str, text: &str) -> anyhow::Result<Mutant> {
     let mutant = Mutant { name: name.to_owned(), ..toml::from_str(text)? };
-    ensure!(!mutant.edits.is_empty(), "it needs at least one [[edit]]");
+    ensure!(!mutant.edits.is_empty(), "a mutant needs at least one [[edit]]");
     ensure!(
         mutant.edits.iter().all(|edit| edit.replace.contains(PLACEHOLDER)),
         "each `replace` must contain {PLACEHOLDER}, or the bug would be active in the runs of all mutants"
@@ -100,7 +100,7 @@ pub fn is_mutant_active(name: &str) -> bool {{
     )
 }
 
-/// Each edit is paired with the name of its mutant. All edits are matched against the original text.
+/// Applies edits, each paired with its mutant's name, to `source`. All edits are matched against the original text.
 fn apply(source: &str, edits: &[(&str, &Edit)]) -> anyhow::Result<String> {
     let mut located = Vec::new();
     for &(name, edit) in edits {
@@ -122,7 +122,7 @@ fn apply(source: &str, edits: &[(&str, &Edit)]) -> anyhow::Result<String> {
     Ok(text + &source[end..])
 }
 
-/// The content of [`TABLE`].
+/// Renders the Markdown table of mutants that is stored in [`TABLE`].
 pub(crate) fn table(mutants: &[Mutant]) -> String {
     let rows = mutants.iter().map(|Mutant { name, description, invariant, seed, .. }| {
         format!("| [{name}]({name}.toml) | {description} | `{invariant}` | {seed} |\n")

@@ -95,11 +95,14 @@ fn a_crash_loses_only_unsynced_changes_and_leaves_no_gap() {
                 nothing += u32::from(found == model.synced);
                 everything += u32::from(found == model.now());
             }
-            // Recovery's deletions are unsynced, but recovery repeats them after the next crash.
+            // Log recovery deletes torn entries without syncing. If they reappear after a crash, it deletes them again.
             model = Model { synced: found, since: Vec::new() };
         }
     }
-    assert!(torn > 100 && nothing > 100 && everything > 100, "{torn} torn, {nothing} lost all, {everything} lost none");
+    assert!(
+        torn > 100 && nothing > 100 && everything > 100,
+        "expected over 100 crashes each: {torn} tore a write, {nothing} lost all writes, {everything} lost none"
+    );
 }
 
 #[test]
@@ -144,7 +147,7 @@ fn handles_of_a_dead_process_return_errors_and_change_nothing() {
         assert!(disk.view() == before);
         let next = opened(&disk);
         drop(engine);
-        assert!(disk.engine()().is_err(), "dropping a stale handle must not close the next process's log");
+        assert!(disk.engine()().is_err(), "dropping a stale handle closed the next process's log");
         drop(next);
     }
 }
@@ -165,7 +168,7 @@ async fn a_crash_during_a_sync_may_keep_or_lose_the_entry() {
             _ => kept += 1,
         }
     }
-    assert!(kept > 5 && lost > 5, "expected over 5 each: {kept} seeds kept the entry, {lost} lost it");
+    assert!(kept > 5 && lost > 5, "expected over 5 seeds each to keep and lose the unsynced entry: {kept} and {lost}");
 }
 
 #[test]

@@ -94,7 +94,7 @@ fn one_process_has_the_log_open_at_a_time() {
     let disk = disk(1);
     let engine = opened(&disk);
     assert!(matches!(disk.engine()(), Err(EngineError::Open { .. })));
-    assert!(matches!(disk.engine()(), Err(EngineError::Open { .. })), "a failed open must not release the lock");
+    assert!(matches!(disk.engine()(), Err(EngineError::Open { .. })), "a failed open released the log's lock");
     drop(engine);
     opened(&disk);
 }

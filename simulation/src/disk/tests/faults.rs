@@ -31,7 +31,7 @@ fn recovery_detects_every_kind_of_log_damage() {
                 _ => assert!(matches!(&error, EngineError::Damaged { place, .. } if place.starts_with("entry "))),
             }
             disk.crash();
-            assert!(opened(&disk).recover(Some(10)).is_err(), "the log must still be damaged after a crash");
+            assert!(opened(&disk).recover(Some(10)).is_err(), "expected the log to remain damaged after a crash");
         }
     }
 }
@@ -63,7 +63,7 @@ fn a_cut_tail_is_gone_when_the_log_is_opened_again() {
     assert!(disk.once(DiskFault::CutTail(2)));
     engine.append(&entries(38..=38)).unwrap();
     sync(&mut engine);
-    assert_eq!(engine.recover(Some(10)).unwrap().len(), 28, "the tail must not be cut while the log is open");
+    assert_eq!(engine.recover(Some(10)).unwrap().len(), 28, "the log was truncated while it was open");
     drop(engine);
     assert_eq!(opened(&disk).recover(Some(10)).unwrap(), entries(11..=36));
 }
@@ -96,18 +96,22 @@ fn a_failed_sync_stops_the_engine_and_may_lose_unsynced_entries() {
         engine.append(&entries(1..=1)).unwrap();
         disk.once(DiskFault::SyncError);
         assert!(engine.sync().now_or_never().unwrap().is_err());
-        assert!(engine.sync().now_or_never().unwrap().is_err(), "a sync after a failed sync must also fail");
+        assert!(engine.sync().now_or_never().unwrap().is_err(), "expected a sync after a failed sync to fail too");
         assert!(engine.append(&entries(2..=2)).is_err());
         disk.kill();
         let found = opened(&disk).recover(None).unwrap();
         disk.crash();
-        assert_eq!(opened(&disk).recover(None).unwrap(), found, "entries read after a failed sync must be durable");
+        assert_eq!(
+            opened(&disk).recover(None).unwrap(),
+            found,
+            "the log entries read after a failed sync were not durable"
+        );
         match found.len() {
             0 => lost += 1,
             _ => kept += 1,
         }
     }
-    assert!(kept > 5 && lost > 5, "expected over 5 each: {kept} seeds kept the entry, {lost} lost it");
+    assert!(kept > 5 && lost > 5, "expected over 5 seeds each to keep and lose the unsynced entry: {kept} and {lost}");
 }
 
 #[test]

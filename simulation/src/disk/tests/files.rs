@@ -23,7 +23,7 @@ fn file_replacement_is_atomic() {
     files.replace("a", b"three").unwrap();
     let mut old = String::new();
     reader.read_to_string(&mut old).unwrap();
-    assert_eq!(old, "one", "an open file keeps its contents when it is replaced");
+    assert_eq!(old, "one", "expected an open file to keep its old contents after it was replaced");
     assert_eq!(files.read("a").unwrap().unwrap(), b"three");
     assert_eq!(disk.files("snapshots").list().unwrap(), [""; 0]);
     files.remove("a").unwrap();
@@ -51,7 +51,11 @@ fn a_crash_keeps_replacements_but_may_undo_deletions() {
         files.remove("b").unwrap();
         files.replace("a", b"four").unwrap();
         disk.crash();
-        assert_eq!(disk.files("root").list().unwrap(), ["a"], "a replacement makes earlier deletions durable");
+        assert_eq!(
+            disk.files("root").list().unwrap(),
+            ["a"],
+            "expected a file write to make earlier deletions durable"
+        );
     }
     assert!((10..40).contains(&returned), "expected 10 to 39 deleted files to reappear, found {returned}");
 }

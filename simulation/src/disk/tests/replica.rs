@@ -83,7 +83,12 @@ async fn open(disk: &Disk, may_create: bool) -> Result<Replica, OpenError> {
 async fn lead(replica: &Replica) {
     let mut leadership = replica.subscribe();
     let leads = leadership.wait_for(Leadership::is_ready_leader);
-    drop(tokio::time::timeout(Duration::from_secs(60), leads).await.expect("a single server elects itself").unwrap());
+    drop(
+        tokio::time::timeout(Duration::from_secs(60), leads)
+            .await
+            .expect("the only server did not become leader within 60 s")
+            .unwrap(),
+    );
 }
 
 /// Returns the disk of a replica that has become leader four times and crashed each time.
@@ -128,7 +133,7 @@ fn a_replica_refuses_a_disk_with_damaged_or_lost_data() {
     let image = disk.copy();
     disk.once(DiskFault::FlipBit);
     let Some(OpenError::DataLost { lost, .. }) = runtime().block_on(open(&disk, false)).err() else {
-        panic!("expected OpenError::DataLost")
+        panic!("expected opening a corrupt log to fail with OpenError::DataLost")
     };
     assert!(matches!(lost.downcast_ref::<LogError>(), Some(LogError::Engine(EngineError::Damaged { .. }))));
     disk.restore(&image);

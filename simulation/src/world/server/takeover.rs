@@ -17,7 +17,7 @@ use crate::{crypto::failing::INJECTED_FAILURE, trace::Kind, world::shared::RunCo
 /// The operator's additions to a server's command line. A supervisor passes them on every start.
 #[derive(Default)]
 pub(super) struct Arguments {
-    /// If set, the next process is `carrack snapshot recover`.
+    /// The backup to recover from. If set, the host's next process runs `carrack snapshot recover` instead of a server.
     backup: Option<Arc<UnlockedBackup>>,
     join_primary: Option<FederationTokenText>,
     server_addresses: Vec<HostPort>,
@@ -70,7 +70,8 @@ impl Server {
         };
         let recovered = loop {
             match recover(&backup, &options, ports).await {
-                // The operator repeats the command, as its error message advises.
+                // After an injected signing failure, the operator reruns `carrack snapshot recover`, as its error
+                // advises.
                 Err(error) if format_chain(&error).contains(INJECTED_FAILURE) => sleep(Duration::from_secs(1)).await,
                 recovered => break recovered,
             }
