@@ -38,10 +38,10 @@ struct Fixture<'a> {
 
 impl<'a> Fixture<'a> {
     fn of(cluster: &'a Cluster) -> Self {
-        let status = cluster.any().status(&cluster.token).expect("the server's status");
+        let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
         Self {
             cluster,
-            trust_domain: status["TrustDomain"].as_str().expect("the status has a trust domain").to_owned(),
+            trust_domain: status["TrustDomain"].as_str().expect("the status has no trust domain").to_owned(),
         }
     }
 
@@ -61,7 +61,7 @@ impl<'a> Fixture<'a> {
 
     fn put(&self, server: &Server, path: &str, body: &Value) -> Value {
         let answer = self.send(server, &self.cluster.token, "PUT", path, Some(body));
-        assert_eq!(answer.status, 200, "PUT {path}: {}", answer.body);
+        assert_eq!(answer.status, 200, "PUT {path} failed: {}", answer.body);
         if answer.body.is_empty() { Value::Null } else { answer.json() }
     }
 
@@ -87,8 +87,8 @@ impl<'a> Fixture<'a> {
             for server in self.servers() {
                 let signed = self.sign(server, secret, "web");
                 assert_eq!(signed.status, 200, "{}: {}", server.name, signed.body);
-                let signer = Signer::of(server).expect("the gRPC port is reachable");
-                signer.sign(secret, &self.csr("web")).expect("a leaf is issued");
+                let signer = Signer::of(server).expect("failed to connect to the gRPC port");
+                signer.sign(secret, &self.csr("web")).expect("failed to obtain a leaf certificate");
                 let leaf = self.send(server, secret, "GET", "/v1/agent/connect/ca/leaf/web", None);
                 assert_eq!(leaf.status, 200, "{}: {}", server.name, leaf.body);
             }
@@ -101,8 +101,8 @@ impl<'a> Fixture<'a> {
             for server in self.servers() {
                 let refused = self.sign(server, secret, "web");
                 assert_eq!(refused.status, 403, "{}: {}", server.name, refused.body);
-                let signer = Signer::of(server).expect("the gRPC port is reachable");
-                let status = signer.sign(secret, &self.csr("web")).expect_err("a deleted token must be refused");
+                let signer = Signer::of(server).expect("failed to connect to the gRPC port");
+                let status = signer.sign(secret, &self.csr("web")).expect_err("a deleted token was accepted");
                 assert_eq!(status.code(), Code::PermissionDenied, "{}: {status}", server.name);
                 wait::until("the request for the cached leaf to be refused", || {
                     let leaf = self.send(server, secret, "GET", "/v1/agent/connect/ca/leaf/web", None);
@@ -118,14 +118,14 @@ impl<'a> Fixture<'a> {
     /// Counts the issuance log records that the token with this accessor authorized.
     fn issuances_of(&self, accessor: &str) -> usize {
         let client = self.cluster.any().client().with_token(&self.cluster.token);
-        let page = client.read("/v1/carrack/issuance").expect("the issuance log is read");
-        let records = page["Records"].as_array().expect("the page has a list of records");
+        let page = client.read("/v1/carrack/issuance").expect("failed to read the issuance log");
+        let records = page["Records"].as_array().expect("the issuance log page has no list of records");
         records.iter().filter(|record| text(record, "Grant").contains(accessor)).count()
     }
 
     /// A policy change applies on every server, including servers on which the token was already used.
     fn permissions_follow_policy_changes(&self) {
-        let [first, second, third] = self.servers() else { panic!("there are three servers") };
+        let [first, second, third] = self.servers() else { panic!("expected a cluster of three servers") };
         let rules = r#"service_prefix "team-" { policy = "write" } operator = "read""#;
         let policy = self.put(first, "/v1/acl/policy", &json!({ "Name": "team", "Rules": rules }));
         let path = format!("/v1/acl/policy/{}", text(&policy, "ID"));
@@ -158,13 +158,16 @@ impl<'a> Fixture<'a> {
 
     /// CVE-2022-3867 (Nomad): a stream stayed open after its token expired.
     fn a_blocking_query_fails_when_its_token_is_deleted(&self) {
-        let [first, second, third] = self.servers() else { panic!("there are three servers") };
+        let [first, second, third] = self.servers() else { panic!("expected a cluster of three servers") };
         let created = self.put(first, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }] }));
         let (secret, accessor) = (text(&created, "SecretID"), text(&created, "AccessorID"));
         let leaf = self.send(second, secret, "GET", "/v1/agent/connect/ca/leaf/waits", None);
         let policies = self.send(third, secret, "GET", "/v1/acl/policies", None);
-        let index = |answer: &HttpResponse| answer.header("x-consul-index").expect("an index").to_owned();
-        // The wait is longer than the client's timeout, so a query that is not woken fails.
+        let index = |answer: &HttpResponse| {
+            answer.header("x-consul-index").expect("the response has no valid X-Consul-Index header").to_owned()
+        };
+        // The blocking queries wait longer than the client's timeout, so the test fails if the server does not wake
+        // one.
         let queries = [
             (second, format!("/v1/agent/connect/ca/leaf/waits?wait=10m&index={}", index(&leaf))),
             (third, format!("/v1/acl/policies?wait=10m&index={}", index(&policies))),
@@ -177,7 +180,7 @@ impl<'a> Fixture<'a> {
             let path = format!("/v1/acl/token/{accessor}");
             assert_eq!(self.send(first, &self.cluster.token, "DELETE", &path, None).body, "true");
             for query in waiting {
-                let answer = query.join().expect("a response");
+                let answer = query.join().expect("the blocking query's thread panicked");
                 assert_eq!((answer.status, &*answer.body), (403, "ACL not found"));
             }
         });
@@ -230,8 +233,10 @@ impl<'a> Fixture<'a> {
             let refused = self.sign(server, &self.cluster.token, "web");
             assert_eq!(refused.status, 503, "{}: {}", server.name, refused.body);
             assert_eq!(refused.header("x-carrack-error-code"), Some("halted"), "{}", refused.body);
-            let signer = Signer::of(server).expect("the gRPC port is reachable");
-            let status = signer.sign(&self.cluster.token, &self.csr("web")).expect_err("issuing is halted");
+            let signer = Signer::of(server).expect("failed to connect to the gRPC port");
+            let status = signer
+                .sign(&self.cluster.token, &self.csr("web"))
+                .expect_err("a CSR was signed although issuance is halted");
             assert_eq!(status.code(), Code::FailedPrecondition, "{}: {status}", server.name);
         }
         self.put(&self.servers()[2], "/v1/carrack/halt", &json!({ "Halted": false }));
@@ -254,16 +259,26 @@ impl<'a> Fixture<'a> {
             assert_eq!(refused.status, 429, "{}: {}", server.name, refused.body);
             assert!(refused.body.starts_with("Rate limit reached, try again later"), "{}", refused.body);
             assert_eq!(refused.header("x-carrack-error-code"), Some("rate_limited"));
-            assert_eq!(refused.header("retry-after"), Some("1"), "each server may sign one CSR per second");
-            // The limiter may admit another request by now. Cached leaves bypass it, so each attempt uses a new
+            assert_eq!(
+                refused.header("retry-after"),
+                Some("1"),
+                "expected Retry-After: 1 at a limit of one CSR per second"
+            );
+            // The rate limiter may admit another request by now. Cached leaves bypass it, so each attempt uses a new
             // service.
             let mut services = (0..).map(|number| format!("/v1/agent/connect/ca/leaf/limited-{number}"));
             let leaf = wait::until("the rate limit to reject a leaf request", || {
-                let answer = self.send(server, &self.cluster.token, "GET", &services.next().expect("a name"), None);
+                let answer = self.send(
+                    server,
+                    &self.cluster.token,
+                    "GET",
+                    &services.next().expect("ran out of service names"),
+                    None,
+                );
                 wait::holds(answer.status != 200, || "the leaf was issued".into()).map(|()| answer)
             });
             assert_eq!((leaf.status, leaf.header("retry-after")), (429, Some("1")), "{}", leaf.body);
-            let signer = Signer::of(server).expect("the gRPC port is reachable");
+            let signer = Signer::of(server).expect("failed to connect to the gRPC port");
             let status = wait::until("the rate limit to reject a gRPC request", || {
                 signer.sign(&self.cluster.token, &self.csr("web")).err().ok_or_else(|| "the CSR was signed".into())
             });

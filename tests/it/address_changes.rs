@@ -22,7 +22,7 @@ fn add_server_address(server: &mut Server, other: &str) {
 
 /// Opens the Raft log of a stopped server.
 fn log_of(server: &Server) -> SledEngine {
-    SledEngine::open(&server.data_directory().join("log")).expect("the log opens")
+    SledEngine::open(&server.data_directory().join("log")).expect("failed to open the Raft log")
 }
 
 fn start_all(cluster: &mut Cluster) {
@@ -67,7 +67,7 @@ fn servers_that_all_moved_report_it_and_reconnect_through_server_address() {
     let own = format!("This server is recorded at {raft}, and configured to be at {}.", cluster.servers[0].raft);
     let other = format!("b is recorded at {grpc}, but does not respond there");
     for words in [own.as_str(), other.as_str(), "`--server-address HOST[:8503]`", "Keep every data directory"] {
-        assert!(reported.contains(words), "{words} is not in: {reported}");
+        assert!(reported.contains(words), "expected `{words}` in the reported problem: {reported}");
     }
     wait::until("the log to report the unreachable address", || {
         wait::holds(cluster.servers[0].log().contains(&other), || cluster.servers[0].log_tail())
@@ -80,8 +80,12 @@ fn servers_that_all_moved_report_it_and_reconnect_through_server_address() {
     // Two servers get the first server's new address. The first server gets no address.
     let first = cluster.servers[0].grpc.to_string();
     cluster.kill_all();
-    let committed =
-        |server| log_of(server).get(Slot::Committed).expect("the log is readable").expect("a commit index is stored");
+    let committed = |server| {
+        log_of(server)
+            .get(Slot::Committed)
+            .expect("failed to read the Raft log")
+            .expect("the Raft log has no commit index")
+    };
     let committed: Vec<Vec<u8>> = cluster.servers.iter().map(committed).collect();
     cluster.servers[1..].iter_mut().for_each(|server| add_server_address(server, &first));
     start_all(&mut cluster);
@@ -91,11 +95,11 @@ fn servers_that_all_moved_report_it_and_reconnect_through_server_address() {
     // The new addresses are now in the Raft log, so `--server-address` is no longer needed, even after a crash that
     // loses the latest commit index.
     cluster.kill_all();
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("the runtime starts");
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("failed to start the Tokio runtime");
     for (server, committed) in cluster.servers.iter().zip(committed) {
         let mut log = log_of(server);
-        log.put(Slot::Committed, &committed).expect("the log can be written");
-        runtime.block_on(log.sync()).expect("the log can be synced");
+        log.put(Slot::Committed, &committed).expect("failed to write to the Raft log");
+        runtime.block_on(log.sync()).expect("failed to sync the Raft log");
     }
     cluster.servers[1..].iter_mut().for_each(|server| server.flags.clear());
     start_all(&mut cluster);
@@ -134,7 +138,7 @@ fn a_server_removed_while_down_learns_of_its_removal_from_a_peer() {
 fn a_secondary_and_an_agent_find_a_fully_replaced_primary_through_server_address() {
     let mut primary = Cluster::form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut agent = Agent::new("n1", directory.path());
     agent.start(Some(&primary.agent_token("n1")));
     agent.wait_until_ready();
@@ -163,7 +167,8 @@ fn a_secondary_and_an_agent_find_a_fully_replaced_primary_through_server_address
     secondary.servers[0].start(Start::Again);
     secondary.wait_until_known(&new_token(&primary));
 
-    // Both have received the servers' new addresses, which are replicated separately from the tokens.
+    // Before the next restart, the secondary and the agent must receive the servers' new addresses, which are
+    // replicated separately from the tokens.
     wait::until("the secondary to store the primary's new address", || {
         let known = secondary.any().client().with_token(&token).read("/v1/carrack/federation")?.to_string();
         wait::holds(known.contains(&primary.servers[0].wan.to_string()), || known)
@@ -182,5 +187,5 @@ fn a_secondary_and_an_agent_find_a_fully_replaced_primary_through_server_address
 fn new_token(primary: &Cluster) -> String {
     let arguments = ["acl", "token", "create", "--description", "new", "--format", "json"];
     let created = primary.carrack(&arguments).expect_json();
-    created["SecretID"].as_str().expect("a secret").to_owned()
+    created["SecretID"].as_str().expect("the token has no SecretID").to_owned()
 }

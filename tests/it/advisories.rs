@@ -91,7 +91,11 @@ fn malformed_claims_bind_no_service_or_node_identity() {
         assert_eq!(login(path, "web", "shop").status, 200, "{path}");
     }
     let tokens = cluster.any().client().with_token(&cluster.token).read("/v1/acl/tokens?authmethod=platform");
-    assert_eq!(tokens.expect("the token list").as_array().map(Vec::len), Some(1), "expected one login token");
+    assert_eq!(
+        tokens.expect("failed to list the tokens").as_array().map(Vec::len),
+        Some(1),
+        "expected one login token"
+    );
 }
 
 /// CVE-2020-12797, CVE-2020-13170, CVE-2019-8336 (Consul): a secondary did not replicate rule changes, accepted the
@@ -104,7 +108,8 @@ fn a_secondary_enforces_replicated_rules_and_accepts_only_valid_tokens() {
     let rules =
         |service: &str| json!({ "Name": "team", "Rules": format!("service \"{service}\" {{ policy = \"write\" }}") });
     let policy = put(&primary, "/v1/acl/policy", &rules("web"));
-    // Create the local token first. Once the global token has replicated, the stream has passed the local one too.
+    // Tokens replicate in creation order. Create the local token first, so that if it wrongly replicated, it would
+    // reach the secondary before the global token that the test waits for.
     let local =
         put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }], "Local": true }));
     let token = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "team" }] }));
@@ -113,7 +118,7 @@ fn a_secondary_enforces_replicated_rules_and_accepts_only_valid_tokens() {
     let own = "/v1/acl/token/self";
     for (client, status) in [(primary.any().client(), 200), (there.clone(), 403)] {
         let answer = send(&client.with_token(text(&local, "SecretID")), "GET", own, None);
-        assert_eq!(answer.status, status, "a local token: {}", answer.body);
+        assert_eq!(answer.status, status, "unexpected HTTP status for a local token: {}", answer.body);
     }
     for marker in ["<hidden>", "<HIDDEN>", "00000000-0000-0000-0000-000000000000"] {
         let answer = send(&there.with_token(marker), "GET", own, None);
@@ -140,7 +145,7 @@ fn removals_and_revocations_do_not_affect_the_same_name_in_another_datacenter() 
     let wan = Wan::new(Duration::ZERO);
     let mut primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
-    let directories = [(); 2].map(|()| TempDir::new().expect("a temporary directory"));
+    let directories = [(); 2].map(|()| TempDir::new().expect("failed to create a temporary directory"));
     // Both datacenters have a server `a`, an agent `n1` and a service `web`.
     let [here, there] = [(&primary, &directories[0]), (&secondary, &directories[1])]
         .map(|(cluster, directory)| agent(cluster, "n1", directory));
@@ -167,7 +172,8 @@ fn removals_and_revocations_do_not_affect_the_same_name_in_another_datacenter() 
     server.kill();
     server.start(Start::Again);
     server.wait_until_ready();
-    let agents = server.client().with_token(&primary.token).read("/v1/carrack/agents").expect("a list");
+    let agents =
+        server.client().with_token(&primary.token).read("/v1/carrack/agents").expect("failed to list the agents");
     assert_eq!(agents[0]["NodeName"], "n1", "{agents}");
     assert!(!server.log().contains("panicked"), "{}", server.log_tail());
 }
@@ -189,16 +195,18 @@ fn rapid_reset_closes_the_connection_on_tls_ports() {
 fn every_grpc_method_refuses_unauthenticated_clients() {
     let cluster = Cluster::form(1);
     let server = cluster.any();
-    let roots = fs::read_to_string(server.data_directory().join("server-ca.pem")).expect("server-ca.pem exists");
+    let roots =
+        fs::read_to_string(server.data_directory().join("server-ca.pem")).expect("failed to read server-ca.pem");
     let calls: Vec<String> = PROTO_FILES.into_iter().flat_map(method_paths).collect();
     assert!(calls.len() >= 9 && calls.contains(&"/carrack.server.v1.Certificates/Sign".into()), "{calls:?}");
     runtime().block_on(async {
-        let roots = ServerRoots::from_pem(&roots).expect("a valid PEM bundle");
-        let channel = channel_to(&server.grpc.to_string(), roots).await.expect("an anonymous TLS connection");
+        let roots = ServerRoots::from_pem(&roots).expect("failed to parse server-ca.pem");
+        let channel =
+            channel_to(&server.grpc.to_string(), roots).await.expect("failed to open an anonymous TLS connection");
         for path in calls {
             let status = status_of(channel.clone(), &path).await;
             let is_refused = [Code::PermissionDenied, Code::Unauthenticated].contains(&status.code());
-            // Only the WAN port serves reports between datacenters.
+            // The gRPC port lacks the `Reports` service, which datacenters call only on the WAN port.
             let is_absent = path.starts_with("/carrack.server.v1.Reports/") && status.code() == Code::Unimplemented;
             assert!(is_refused || is_absent, "{path}: {status}");
         }
@@ -211,7 +219,8 @@ fn method_paths(source: &str) -> Vec<String> {
         let rest = line.trim().strip_prefix(before)?;
         Some(rest.split([';', ' ', '(', '{']).next().unwrap_or_default().to_owned())
     };
-    let package = source.lines().find_map(|line| word(line, "package ")).expect("the protobuf file declares a package");
+    let package =
+        source.lines().find_map(|line| word(line, "package ")).expect("the protobuf file declares no package");
     let (mut service, mut found) = (String::new(), Vec::new());
     for line in source.lines() {
         service = word(line, "service ").unwrap_or(service);
@@ -224,10 +233,12 @@ fn method_paths(source: &str) -> Vec<String> {
 async fn status_of(channel: Channel, path: &str) -> Status {
     const EMPTY: &[u8] = &[0; 5];
     let request = Request::post(path).header("content-type", "application/grpc").header("te", "trailers");
-    let request = request.body(Body::new(Full::new(Bytes::from_static(EMPTY)))).expect("a valid request");
+    let request =
+        request.body(Body::new(Full::new(Bytes::from_static(EMPTY)))).expect("failed to build the gRPC request");
     let answer = channel.oneshot(request).await.unwrap_or_else(|error| panic!("{path}: {error}"));
     let (head, body) = answer.into_parts();
-    let trailers = body.collect().await.expect("a complete response body").trailers().cloned().unwrap_or_default();
+    let trailers =
+        body.collect().await.expect("failed to read the response body").trailers().cloned().unwrap_or_default();
     let status = Status::from_header_map(&head.headers).or_else(|| Status::from_header_map(&trailers));
-    status.unwrap_or_else(|| panic!("{path}: no status in {head:?} {trailers:?}"))
+    status.unwrap_or_else(|| panic!("{path}: no gRPC status in {head:?} {trailers:?}"))
 }

@@ -44,22 +44,23 @@ pub(crate) fn agent(cluster: &Cluster, node: &str, directory: &TempDir) -> Agent
 
 /// Verifies the leaf against the agent's roots, as a workload would, and checks its SPIFFE ID.
 fn expect_verified(client: &Http, leaf: &Value) {
-    let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("a chain")).expect("PEM");
+    let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("the leaf has no CertPEM"))
+        .expect("failed to decode the certificate chain");
     let roots = get(client, "/v1/agent/connect/ca/roots?pem=true").body;
-    let roots = pem::decode_certificates(&roots).expect("PEM");
+    let roots = pem::decode_certificates(&roots).expect("failed to decode the trust bundle");
     let chain: Vec<&[u8]> = certificates[1..].iter().map(|der| der.as_bytes()).collect();
     let anchors: Vec<&[u8]> = roots.iter().map(|der| der.as_bytes()).collect();
     let now = carrack_base::system::SystemClock;
     let now = carrack_raft::ports::WallClock::now(&now);
-    let named =
-        verify_chain(certificates[0].as_bytes(), &chain, &anchors, now, Usage::Server).expect("the chain verifies");
+    let named = verify_chain(certificates[0].as_bytes(), &chain, &anchors, now, Usage::Server)
+        .expect("failed to verify the chain against the trust bundle");
     assert_eq!(leaf["ServiceURI"], named.to_string());
 }
 
 #[test]
 fn an_agent_caches_leaves_fails_over_and_survives_the_loss_of_all_servers() {
     let mut cluster = Cluster::form(3);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
 
@@ -71,16 +72,22 @@ fn an_agent_caches_leaves_fails_over_and_survives_the_loss_of_all_servers() {
         (Some("HIT"), first["SerialNumber"].clone())
     );
     let log = IssuanceLog::of(cluster.any(), &cluster.token);
-    assert!(log.by_serial().contains_key(first["SerialNumber"].as_str().expect("a serial")), "no issuance record");
+    assert!(
+        log.by_serial().contains_key(first["SerialNumber"].as_str().expect("the leaf has no serial number")),
+        "the leaf is not in the issuance log"
+    );
     let output = agent.command(&cluster.token, &["agent", "cache", "--format", "json"]).run().expect_json();
     assert_eq!((&output["Leaves"][0]["Service"], &output["Tokens"]), (&json!("web"), &json!(1)), "{output}");
     let listed = cluster.any().command(&cluster.token, &["agent", "list", "--format", "json"]).run().expect_json();
     assert_eq!(listed[0]["NodeName"], "n1", "{listed}");
 
     // Kill the server that the agent is connected to.
-    let connected_to = output["Server"].as_str().expect("a server").to_owned();
-    let dead =
-        cluster.servers.iter_mut().find(|server| server.grpc.to_string() == connected_to).expect("a known server");
+    let connected_to = output["Server"].as_str().expect("the agent's output names no server").to_owned();
+    let dead = cluster
+        .servers
+        .iter_mut()
+        .find(|server| server.grpc.to_string() == connected_to)
+        .expect("the agent's server is not in the cluster");
     dead.kill();
     wait::until("a leaf from another server", || {
         let answer = client.send("GET", &leaf_path("api"), None)?;
@@ -123,12 +130,12 @@ fn an_agent_caches_leaves_fails_over_and_survives_the_loss_of_all_servers() {
 #[test]
 fn an_agent_refuses_deleted_and_unknown_tokens() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
     let server = cluster.any().client().with_token(&cluster.token);
     let body = json!({ "ServiceIdentities": [{ "ServiceName": "web" }] });
-    let created = server.send("PUT", "/v1/acl/token", Some(&body)).expect("a response").json();
-    let client = agent.client().with_token(created["SecretID"].as_str().expect("a secret"));
+    let created = server.send("PUT", "/v1/acl/token", Some(&body)).expect("the HTTP request failed").json();
+    let client = agent.client().with_token(created["SecretID"].as_str().expect("the token has no SecretID"));
 
     let leaf = expect_leaf(&client, "web");
     let denied = get(&client, &leaf_path("db"));
@@ -141,26 +148,34 @@ fn an_agent_refuses_deleted_and_unknown_tokens() {
     );
     let anonymous = get(&agent.client(), &leaf_path("web"));
     assert_eq!(anonymous.status, 403, "{}", anonymous.body);
-    assert_eq!(get(&agent.client(), ROOTS).status, 200, "roots are public");
+    assert_eq!(get(&agent.client(), ROOTS).status, 200, "expected the roots to be readable without a token");
 
     // Deleting the token immediately fails both a pending blocking query and new requests.
-    let index = get(&client, &leaf_path("web")).header("x-consul-index").expect("an index").to_owned();
+    let index = get(&client, &leaf_path("web"))
+        .header("x-consul-index")
+        .expect("the response has no valid X-Consul-Index header")
+        .to_owned();
     let waiting = {
         let (client, path) = (client.clone(), format!("{}?index={index}&wait=5m", leaf_path("web")));
         thread::spawn(move || get(&client, &path))
     };
-    let accessor = created["AccessorID"].as_str().expect("an id");
-    let deleted = server.send("DELETE", &format!("/v1/acl/token/{accessor}"), None).expect("a response");
+    let accessor = created["AccessorID"].as_str().expect("the token has no AccessorID");
+    let deleted = server.send("DELETE", &format!("/v1/acl/token/{accessor}"), None).expect("the HTTP request failed");
     assert_eq!(deleted.status, 200, "{}", deleted.body);
-    let woken = waiting.join().expect("the blocking query returns");
-    assert_eq!((woken.status, woken.body.as_str()), (403, "ACL not found"), "after {}", leaf["SerialNumber"]);
+    let woken = waiting.join().expect("the blocking query's thread panicked");
+    assert_eq!(
+        (woken.status, woken.body.as_str()),
+        (403, "ACL not found"),
+        "expected the blocking query on leaf {} to fail after the token's deletion",
+        leaf["SerialNumber"]
+    );
     assert_eq!(get(&client, &leaf_path("web")).status, 403);
 }
 
 #[test]
 fn an_agent_token_is_single_use_and_a_removed_agent_stops_serving() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let token = cluster.agent_token("n1");
     let mut agent = Agent::new("n1", directory.path());
     agent.start(Some(&token));
@@ -196,9 +211,9 @@ fn an_agent_token_is_single_use_and_a_removed_agent_stops_serving() {
     let unknown = cluster.carrack(&["agent", "remove", "n1"]);
     assert!(unknown.errors.contains("no agent is named `n1`"), "{}", unknown.errors);
 
-    // The host joins again with an empty data directory and a new token.
+    // The agent joins again with an empty data directory and a new token.
     agent.kill();
-    fs::remove_dir_all(agent.data_directory()).expect("the data directory can be removed");
+    fs::remove_dir_all(agent.data_directory()).expect("failed to remove the agent's data directory");
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
     expect_leaf(&client, "web");
@@ -208,13 +223,13 @@ fn an_agent_token_is_single_use_and_a_removed_agent_stops_serving() {
 #[test]
 fn an_agent_authorizes_from_its_cache_and_applies_each_change() {
     let mut cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     let server = cluster.any().client().with_token(&cluster.token);
     let set_intention = |action: &str| {
         let path = "/v1/connect/intentions/exact?source=web&destination=db";
-        let written = server.send("PUT", path, Some(&json!({ "Action": action }))).expect("a response");
+        let written = server.send("PUT", path, Some(&json!({ "Action": action }))).expect("the HTTP request failed");
         assert_eq!(written.status, 200, "{}", written.body);
     };
     let leaf = expect_leaf(&client, "web");
@@ -243,15 +258,16 @@ fn an_agent_authorizes_from_its_cache_and_applies_each_change() {
 
     cluster.servers[0].kill();
     expect(true, "Action: ALLOW");
-    let answered = client.send("POST", "/v1/agent/connect/authorize", Some(&question)).expect("a response");
+    let answered =
+        client.send("POST", "/v1/agent/connect/authorize", Some(&question)).expect("the HTTP request failed");
     assert_eq!(answered.header("x-cache"), Some("HIT"));
     cluster.servers[0].start(Start::Again);
     cluster.servers[0].wait_until_ready();
-    let serial = leaf["SerialNumber"].as_str().expect("a serial");
+    let serial = leaf["SerialNumber"].as_str().expect("the leaf has no serial number");
     let revoked = cluster.carrack(&["leaf", "revoke", serial]);
     assert!(revoked.expect_output().contains("is revoked"));
     expect(false, "is revoked");
-    let wrong = client.send("GET", "/v1/agent/connect/authorize", None).expect("a response");
+    let wrong = client.send("GET", "/v1/agent/connect/authorize", None).expect("the HTTP request failed");
     assert_eq!((wrong.status, wrong.header("allow")), (405, Some("POST, PUT")));
 }
 
@@ -259,7 +275,7 @@ fn an_agent_authorizes_from_its_cache_and_applies_each_change() {
 #[test]
 fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
     let mut cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let _awake = agent(&cluster, "n1", &directory);
     let mut asleep = agent(&cluster, "n2", &directory);
     let token = cluster.token.clone();
@@ -267,10 +283,11 @@ fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
         let bundle = cluster.any().status(&token)?["Bundle"].clone();
         let all = bundle["Servers"].as_array().cloned().unwrap_or_default();
         let is_done = !all.is_empty() && all.iter().all(|server| server["Acknowledged"] == bundle["Revision"]);
-        wait::holds(is_done, || bundle.to_string()).map(|()| bundle["Revision"].as_u64().expect("a number"))
+        wait::holds(is_done, || bundle.to_string())
+            .map(|()| bundle["Revision"].as_u64().expect("the trust bundle has no revision"))
     };
     wait::until("the first bundle to be acknowledged", || acknowledged(&cluster).map(drop));
-    let first = acknowledged(&cluster).expect("the bundle is acknowledged");
+    let first = acknowledged(&cluster).expect("the trust bundle was not acknowledged");
 
     // Adding a server changes the bundle: the root keys are resealed, and the bundle lists the new address.
     asleep.pause();
@@ -289,7 +306,7 @@ fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
 
     asleep.resume();
     wait::until("the new bundle to be acknowledged", || acknowledged(&cluster).map(drop));
-    assert!(acknowledged(&cluster).expect("the bundle is acknowledged") > first);
+    assert!(acknowledged(&cluster).expect("the trust bundle was not acknowledged") > first);
     let output = cluster.any().command(&token, &["status"]).run().expect_output();
     assert!(output.contains("every agent has it") && !output.contains("have not applied"), "{output}");
 }
@@ -299,7 +316,7 @@ fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
 #[test]
 fn leaves_of_a_revoked_issuer_are_renewed_and_the_old_ones_are_denied() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     let server = cluster.any();
@@ -312,14 +329,18 @@ fn leaves_of_a_revoked_issuer_are_renewed_and_the_old_ones_are_denied() {
         if sends_cert {
             question["ClientCert"] = leaf["CertPEM"].clone();
         }
-        let answer = client.send("POST", "/v1/agent/connect/authorize", Some(&question)).expect("a response");
+        let answer =
+            client.send("POST", "/v1/agent/connect/authorize", Some(&question)).expect("the HTTP request failed");
         assert_eq!(answer.status, 200, "{}", answer.body);
-        (answer.json()["Authorized"] == true, answer.json()["Reason"].as_str().expect("a reason").to_owned())
+        (
+            answer.json()["Authorized"] == true,
+            answer.json()["Reason"].as_str().expect("the authorize response has no Reason").to_owned(),
+        )
     };
     assert!(authorize(&before, false).0 && authorize(&before, true).0);
 
-    let status = server.status(&cluster.token).expect("a status");
-    let issuer = status["Ca"]["Issuers"][0]["Id"].as_str().expect("an issuer").to_owned();
+    let status = server.status(&cluster.token).expect("failed to read the server's status");
+    let issuer = status["Ca"]["Issuers"][0]["Id"].as_str().expect("the status lists no issuer").to_owned();
     let revoke = |more: &[&str]| {
         let arguments = [&["ca", "revoke", "--issuer", &issuer, "--reason", "lost disk"], more].concat();
         server.carrack(&cluster.token, &arguments)
@@ -349,7 +370,7 @@ fn leaves_of_a_revoked_issuer_are_renewed_and_the_old_ones_are_denied() {
         json!({ "Target": "db", "ClientCertURI": after["ServiceURI"], "ClientCertSerial": after["SerialNumber"] });
     let on_server =
         server.client().with_token(&cluster.token).send("POST", "/v1/agent/connect/authorize", Some(&on_server));
-    let on_server = on_server.expect("a response").json();
+    let on_server = on_server.expect("the HTTP request failed").json();
     assert!(on_server["Reason"].as_str().is_some_and(|why| why.contains("is revoked: lost disk")), "{on_server}");
     let output = server.command(&cluster.token, &["ca", "revoked", "--wide"]).run().expect_output();
     assert!(output.contains(&issuer) && output.contains("lost disk"), "{output}");
@@ -359,16 +380,19 @@ fn leaves_of_a_revoked_issuer_are_renewed_and_the_old_ones_are_denied() {
 #[test]
 fn leaves_of_a_removed_server_are_renewed_by_the_others() {
     let mut cluster = Cluster::form(3);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     let services: Vec<String> = (0..8).map(|number| format!("service-{number}")).collect();
     let serials: Vec<Value> =
         services.iter().map(|service| expect_leaf(&client, service)["SerialNumber"].clone()).collect();
     let output = agent.command(&cluster.token, &["agent", "cache", "--format", "json"]).run().expect_json();
-    let connected_to = output["Server"].as_str().expect("a server").to_owned();
-    let signer =
-        cluster.servers.iter_mut().find(|server| server.grpc.to_string() == connected_to).expect("a known server");
+    let connected_to = output["Server"].as_str().expect("the agent's output names no server").to_owned();
+    let signer = cluster
+        .servers
+        .iter_mut()
+        .find(|server| server.grpc.to_string() == connected_to)
+        .expect("the agent's server is not in the cluster");
     signer.kill();
     let name = signer.name.clone();
     wait::until("the removal", || cluster.carrack(&["members", "remove", &name]).output_or_reason());

@@ -11,7 +11,7 @@ use crate::agent::{agent, expect_leaf, get, leaf_path};
 fn metric(agent: &Agent, series: &str) -> u64 {
     let metrics = get(&agent.client(), "/metrics").body;
     let value = metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
-    value.map_or(0, |value| value.parse().expect("a count"))
+    value.map_or(0, |value| value.parse().expect("the metric's value is not an integer"))
 }
 
 fn follows(agent: &Agent, cluster: &Cluster, server: usize) -> Result<(), String> {
@@ -26,7 +26,7 @@ fn an_agent_stays_while_no_server_can_sign_and_fails_over_when_one_can() {
     // Servers that join a secondary while the primary is down get no issuer.
     let mut primary = Cluster::form_primary(1, &Wan::new(Duration::ZERO));
     let mut cluster = Cluster::form_secondary(1, "dc2", &primary);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     primary.kill_all();
     cluster.add("b");
     cluster.add("c");
@@ -59,7 +59,7 @@ fn an_agent_stays_while_no_server_can_sign_and_fails_over_when_one_can() {
     wait::until("a certificate from a", || client.read(&leaf_path("web")));
     wait::until("the agent to follow a", || follows(&agent, &cluster, 0));
 
-    cluster.carrack(&["ca", "halt"]).output_or_reason().expect("issuance is halted");
+    cluster.carrack(&["ca", "halt"]).output_or_reason().expect("`ca halt` failed");
     wait::until("a refusal because of the halt", || {
         assert_ne!(get(&client, &leaf_path("db")).status, 200);
         let refusals = metric(&agent, r#"carrack_agent_issuance_failures_total{reason="halted"}"#);
@@ -71,9 +71,9 @@ fn an_agent_stays_while_no_server_can_sign_and_fails_over_when_one_can() {
 #[test]
 fn a_removed_agent_reports_its_removal_in_readyz() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
-    cluster.carrack(&["agent", "remove", "n1"]).output_or_reason().expect("the agent is removed");
+    cluster.carrack(&["agent", "remove", "n1"]).output_or_reason().expect("`agent remove` failed");
     wait::until("/readyz to report the removal", || {
         let answer = get(&agent.client(), "/readyz");
         wait::holds(answer.status == 503 && answer.body.starts_with("this agent was removed"), || answer.body.clone())

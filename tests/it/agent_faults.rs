@@ -21,7 +21,7 @@ const AUTHORIZE: &str = "/v1/agent/connect/authorize";
 const CONNECTIONS: usize = 600;
 
 fn get(client: &Http, path: &str) -> HttpResponse {
-    client.send("GET", path, None).expect("a response")
+    client.send("GET", path, None).expect("the HTTP request failed")
 }
 
 /// Requests a leaf and returns its serial number.
@@ -36,7 +36,7 @@ fn serial(client: &Http, service: &str) -> Value {
 #[test]
 fn a_flooded_agent_keeps_serving() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     let before = serial(&client, "web");
@@ -52,7 +52,7 @@ fn a_flooded_agent_keeps_serving() {
     let mut slow_head = slow("GET /v1/agent/self HTTP/1.1\r\nHo");
     let mut slow_body =
         slow("POST /v1/agent/connect/authorize HTTP/1.1\r\nHost: localhost\r\nContent-Length: 90\r\n\r\n{\"T");
-    assert_eq!(serial(&client, "web"), before, "while {CONNECTIONS} connections are open");
+    assert_eq!(serial(&client, "web"), before, "expected the cached leaf while {CONNECTIONS} connections are open");
     send_bad_requests(&agent, &cluster.token);
     for address in [agent.http, cluster.any().http] {
         let answer = Raw::connect(address).write(rapid_reset::connection()).read_bytes_to_end();
@@ -109,7 +109,7 @@ fn send_bad_requests(agent: &Agent, token: &str) {
 #[test]
 fn a_full_disk_fails_an_agents_join_but_not_a_retry_or_later_service() {
     let mut cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let token = cluster.agent_token("n1");
     let mut agent = Agent::new("n1", directory.path());
     let full = agent.run_until_exit_on_full_disk(&token);
@@ -144,7 +144,7 @@ fn a_full_disk_fails_an_agents_join_but_not_a_retry_or_later_service() {
 #[test]
 fn an_agent_reports_an_unresponsive_server_and_serves_from_its_cache() {
     let mut cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     let leaf = get(&client, &leaf_path("web")).json();
@@ -161,10 +161,14 @@ fn an_agent_reports_an_unresponsive_server_and_serves_from_its_cache() {
     assert_eq!(refused.status, 503, "{}", refused.body);
     let uncached_token = agent.client().with_token("11111111-2222-3333-4444-555555555555");
     let unknown = get(&uncached_token, &leaf_path("web"));
-    assert_eq!(unknown.status, 503, "an uncached token cannot be resolved: {}", unknown.body);
+    assert_eq!(unknown.status, 503, "expected 503 for a token that the agent has not cached: {}", unknown.body);
     let question = json!({ "Target": "db", "ClientCertURI": leaf["ServiceURI"], "ClientCertSerial": before });
-    let undecided = client.send("POST", AUTHORIZE, Some(&question)).expect("a response");
-    assert_eq!(undecided.status, 503, "the intentions of `db` are not cached: {}", undecided.body);
+    let undecided = client.send("POST", AUTHORIZE, Some(&question)).expect("the HTTP request failed");
+    assert_eq!(
+        undecided.status, 503,
+        "expected 503, because the intentions of `db` are not cached: {}",
+        undecided.body
+    );
 
     cluster.servers[0].resume();
     wait::until("another leaf", || {

@@ -18,14 +18,14 @@ fn send(client: &Http, method: &str, path: &str, body: Option<&Value>, status: u
 #[test]
 fn an_agent_forwards_requests_that_it_cannot_handle() {
     let mut cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
 
     let rules = format!("service \"web\" {{ policy = \"write\" }}\n{}", "# a long comment\n".repeat(3000));
     send(&client, "PUT", "/v1/acl/policy", Some(&json!({ "Name": "web", "Rules": rules })), 200);
     let created = send(&client, "PUT", "/v1/acl/token", Some(&json!({ "Policies": [{ "Name": "web" }] })), 200);
-    let own = agent.client().with_token(created["SecretID"].as_str().expect("a new token shows its secret"));
+    let own = agent.client().with_token(created["SecretID"].as_str().expect("the token has no SecretID"));
     assert_eq!(send(&own, "GET", "/v1/acl/token/self", None, 200)["AccessorID"], created["AccessorID"]);
     let refused = send(&own, "GET", "/v1/acl/tokens", None, 403);
     assert!(refused.to_string().contains("lacks permission 'acl:read'"), "expected an ACL error: {refused}");
@@ -37,7 +37,7 @@ fn an_agent_forwards_requests_that_it_cannot_handle() {
         (&json!(agent.http.port()), &json!("node"))
     );
     assert_eq!((&about["Stats"]["consul"]["server"], &about["Member"]["Status"]), (&json!("false"), &json!(1)));
-    let roots = client.send("GET", "/v1/connect/ca/roots", None).expect("a response");
+    let roots = client.send("GET", "/v1/connect/ca/roots", None).expect("the HTTP request failed");
     assert_eq!((roots.header("x-consul-lastcontact"), roots.header("x-consul-knownleader")), (Some("0"), Some("true")));
     let elsewhere = send(&client, "GET", "/v1/acl/tokens?dc=dc9", None, 500);
     assert!(elsewhere.to_string().contains("No path to datacenter"), "{elsewhere}");
@@ -63,12 +63,12 @@ fn an_agent_forwards_requests_that_it_cannot_handle() {
 #[ignore = "run by .ci/full slow"]
 fn a_forwarded_blocking_query_may_wait_longer_than_the_request_timeout() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     wait::until("the agent to reach its server", || client.read("/v1/acl/policies"));
-    let read = client.send("GET", "/v1/acl/policies", None).expect("a response");
-    let index = read.header("x-consul-index").expect("the response has an index").to_owned();
+    let read = client.send("GET", "/v1/acl/policies", None).expect("the HTTP request failed");
+    let index = read.header("x-consul-index").expect("the response has no valid X-Consul-Index header").to_owned();
     let started = Instant::now();
     let question = format!("GET /v1/acl/policies?index={index}&wait=62s");
     let (status, waited) = raw::send_request(agent.http, &question, &[("X-Consul-Token", &cluster.token)], b"");
@@ -80,7 +80,7 @@ fn a_forwarded_blocking_query_may_wait_longer_than_the_request_timeout() {
 #[test]
 fn an_agent_stops_serving_the_cached_leaf_of_a_deleted_namespace() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     wait::until("the namespace to be created", || {

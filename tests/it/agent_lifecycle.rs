@@ -17,9 +17,9 @@ use crate::{
 #[test]
 fn a_reload_applies_log_settings_and_keeps_the_agent_running() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let configuration = directory.path().join("agent.toml");
-    fs::write(&configuration, "[log]\nlevel = \"warn\"\n").expect("a file can be written");
+    fs::write(&configuration, "[log]\nlevel = \"warn\"\n").expect("failed to write the configuration file");
     let mut agent = Agent::new("n1", directory.path());
     agent.flags = vec!["--config".into(), configuration.display().to_string()];
     agent.start(Some(&cluster.agent_token("n1")));
@@ -29,7 +29,7 @@ fn a_reload_applies_log_settings_and_keeps_the_agent_running() {
         ("[log]\nlevel = \"info\"\nformat = \"json\"\n", "\"log.format\""),
         ("[log]\nlevel = \"=,,[\"\n", "keeping the current settings"),
     ] {
-        fs::write(&configuration, text).expect("a file can be written");
+        fs::write(&configuration, text).expect("failed to write the configuration file");
         agent.send_sighup();
         wait::until("the reload to be logged", || wait::holds(agent.log().contains(message), || agent.log()));
     }
@@ -40,22 +40,22 @@ fn a_reload_applies_log_settings_and_keeps_the_agent_running() {
 #[test]
 fn a_blocking_query_gets_a_response_when_the_agent_stops() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     expect_leaf(&client, "web");
-    // The agent starts a pipelined request as soon as it has responded to the previous one, so that response shows that
-    // the query waits.
+    // The agent starts a pipelined request as soon as it has responded to the previous one. The first response
+    // therefore shows that the blocking query behind it is pending.
     let request = |path: &str| {
         format!("GET {path} HTTP/1.1\r\nHost: {}\r\nX-Consul-Token: {}\r\n\r\n", agent.http, cluster.token)
     };
     let requests = request(ROOTS) + &request(&format!("{ROOTS}?index=999999&wait=5m"));
-    let mut connection = TcpStream::connect(agent.http).expect("the agent accepts connections");
-    connection.write_all(requests.as_bytes()).expect("the requests are sent");
-    connection.peek(&mut [0]).expect("the first response arrives");
+    let mut connection = TcpStream::connect(agent.http).expect("failed to connect to the agent");
+    connection.write_all(requests.as_bytes()).expect("failed to send the requests");
+    connection.peek(&mut [0]).expect("failed to receive the first response");
     assert!(agent.stop(), "the agent did not exit successfully");
     let mut responses = String::new();
-    connection.read_to_string(&mut responses).expect("the agent closes the connection");
+    connection.read_to_string(&mut responses).expect("failed to read the agent's responses");
     assert!(responses.starts_with("HTTP/1.1 200 "), "{responses}");
     assert!(responses.contains("HTTP/1.1 503 ") && responses.contains("is shutting down; retry"), "{responses}");
 }
@@ -63,7 +63,7 @@ fn a_blocking_query_gets_a_response_when_the_agent_stops() {
 #[test]
 fn an_agent_reports_that_another_host_joined_with_its_name() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let first = agent(&cluster, "ubuntu", &directory);
     let output = cluster.carrack(&["token", "agent", "--node", "ubuntu"]).expect_output();
     assert!(output.contains("Warning: an agent named `ubuntu` already joined at"), "{output}");
@@ -84,7 +84,7 @@ fn an_agent_reports_that_another_host_joined_with_its_name() {
 #[test]
 fn the_leaves_of_a_host_and_of_its_clone_both_count() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut first = agent(&cluster, "web-1", &directory);
     first.kill();
     let mut clone = Agent::new("clone", directory.path());
@@ -93,8 +93,9 @@ fn the_leaves_of_a_host_and_of_its_clone_both_count() {
         agent.start(None);
         agent.wait_until_ready();
     }
-    let current = || cluster.any().status(&cluster.token).expect("a status")["CurrentLeaves"].as_u64();
-    let before = current().expect("a number");
+    let current =
+        || cluster.any().status(&cluster.token).expect("failed to read the server's status")["CurrentLeaves"].as_u64();
+    let before = current().expect("the status has no CurrentLeaves count");
     for agent in [&first, &clone] {
         expect_leaf(&agent.client().with_token(&cluster.token), "web");
     }
@@ -104,7 +105,7 @@ fn the_leaves_of_a_host_and_of_its_clone_both_count() {
 #[test]
 fn a_port_at_its_connection_limit_serves_health_checks_and_logs_the_limit() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut agent = Agent::new("n1", directory.path());
     agent.flags = vec!["--http-connections".into(), "16".into()];
     agent.start(Some(&cluster.agent_token("n1")));
@@ -113,15 +114,15 @@ fn a_port_at_its_connection_limit_serves_health_checks_and_logs_the_limit() {
     let request =
         format!("GET /v1/agent/self HTTP/1.1\r\nHost: localhost\r\nX-Consul-Token: {}\r\n\r\n", cluster.token);
     let connect = || {
-        let mut connection = TcpStream::connect(agent.http).expect("the agent accepts the connection");
-        connection.write_all(request.as_bytes()).expect("the request is sent");
-        let answered = connection.read(&mut [0; 64]).expect("the agent responds");
+        let mut connection = TcpStream::connect(agent.http).expect("failed to connect to the agent");
+        connection.write_all(request.as_bytes()).expect("failed to send the request");
+        let answered = connection.read(&mut [0; 64]).expect("failed to read the agent's response");
         assert!(answered > 0, "the agent closed the connection without a response");
         connection
     };
     let mut idle: Vec<TcpStream> = (0..16).map(|_| connect()).collect();
     let fresh = wait::until("the port to reach its connection limit", || {
-        // The connection of the readiness check may release its slot late, so keep adding connections.
+        // The readiness check's connection may still count against the connection limit, so keep adding connections.
         idle.push(connect());
         let fresh = agent.client();
         let answer = fresh.send("GET", ROOTS, None)?;

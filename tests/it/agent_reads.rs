@@ -24,10 +24,10 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Returns the next update for the subscription with this number.
 async fn next_update(stream: &mut Streaming<FollowResponse>, number: u32) -> Told {
     loop {
-        let next = timeout(MESSAGE_TIMEOUT, stream.message()).await.expect("a message before the timeout");
-        let next = next.expect("the stream does not fail").expect("the server keeps the stream open");
+        let next = timeout(MESSAGE_TIMEOUT, stream.message()).await.expect("timed out waiting for a stream message");
+        let next = next.expect("the agent's stream failed").expect("the server closed the agent's stream");
         if next.number == number {
-            return next.told.expect("the message has a payload");
+            return next.told.expect("the stream message has no payload");
         }
     }
 }
@@ -38,7 +38,7 @@ fn an_agent_reads_only_the_intentions_of_its_own_services() {
     let server = cluster.any();
     let client = server.client().with_token(&cluster.token);
     let put = |path: &str, body: Value| -> Value {
-        let answer = client.send("PUT", path, Some(&body)).expect("a response");
+        let answer = client.send("PUT", path, Some(&body)).expect("the HTTP request failed");
         assert_eq!(answer.status, 200, "{path}: {}", answer.body);
         answer.json()
     };
@@ -48,29 +48,40 @@ fn an_agent_reads_only_the_intentions_of_its_own_services() {
     }
     put("/v1/acl/policy", json!({ "Name": "web", "Rules": r#"service "web" { policy = "write" }"# }));
     let token = put("/v1/acl/token", json!({ "Policies": [{ "Name": "web" }] }));
-    let secret: Uuid = token["SecretID"].as_str().expect("a token has a secret").parse().expect("the secret is a UUID");
+    let secret: Uuid = token["SecretID"]
+        .as_str()
+        .expect("the token has no SecretID")
+        .parse()
+        .expect("the token's secret is not a UUID");
     let agent_token = put("/v1/carrack/agent-token", json!({ "NodeName": "host" }));
-    let agent_token =
-        agent_token["Token"].as_str().expect("the response has a token").parse().expect("a valid agent token");
-    let roots = fs::read_to_string(server.data_directory().join("server-ca.pem")).expect("server-ca.pem exists");
-    let roots = ServerRoots::from_pem(&roots).expect("a valid PEM bundle");
+    let agent_token = agent_token["Token"]
+        .as_str()
+        .expect("the response has no agent token")
+        .parse()
+        .expect("failed to parse the agent token");
+    let roots =
+        fs::read_to_string(server.data_directory().join("server-ca.pem")).expect("failed to read server-ca.pem");
+    let roots = ServerRoots::from_pem(&roots).expect("failed to parse server-ca.pem");
     let address = server.grpc.to_string();
 
     runtime().block_on(async {
-        let credential = join_agent(&address, &agent_token).await.expect("the agent joins");
-        let channel = connect_agent(&address, roots, &credential).await.expect("the agent connects");
+        let credential = join_agent(&address, &agent_token).await.expect("the agent failed to join");
+        let channel = connect_agent(&address, roots, &credential).await.expect("the agent failed to connect");
         let (sender, receiver) = mpsc::channel(8);
         let mut stream =
-            AgentsClient::new(channel).follow(ReceiverStream::new(receiver)).await.expect("the stream opens");
+            AgentsClient::new(channel).follow(ReceiverStream::new(receiver)).await.expect("failed to open the stream");
         let stream = stream.get_mut();
         let subscribe = async |number: u32, what: What| {
             let ask = Some(Ask::Subscribe(Subscribe { number, what: Some(what), by: 0 }));
-            sender.send(FollowRequest { ask }).await.expect("the stream is open");
+            sender.send(FollowRequest { ask }).await.expect("failed to send on the agent's stream");
         };
         let of = |name: &str| What::Destination(name.to_owned());
 
         subscribe(1, of("web")).await;
-        assert!(matches!(next_update(stream, 1).await, Told::Unavailable(_)), "intentions need a subscribed token");
+        assert!(
+            matches!(next_update(stream, 1).await, Told::Unavailable(_)),
+            "expected no intentions without a token subscription"
+        );
         subscribe(2, What::Token(secret.as_bytes().to_vec().into())).await;
         assert!(matches!(next_update(stream, 2).await, Told::Rights(_)));
         subscribe(3, of("web")).await;
@@ -80,10 +91,10 @@ fn an_agent_reads_only_the_intentions_of_its_own_services() {
             matches!(next_update(stream, 4).await, Told::Unavailable(why) if why.contains("none of the ACL tokens"))
         );
 
-        // Deleting the token cancels the subscriptions that it authorized.
-        let accessor = token["AccessorID"].as_str().expect("a token has an accessor ID");
+        // Deleting the ACL token cancels the agent's subscriptions that the token authorized.
+        let accessor = token["AccessorID"].as_str().expect("the token has no AccessorID");
         let delete = || client.send("DELETE", &format!("/v1/acl/token/{accessor}"), None);
-        let deleted = block_in_place(delete).expect("a response");
+        let deleted = block_in_place(delete).expect("the HTTP request failed");
         assert_eq!(deleted.status, 200, "{}", deleted.body);
         assert!(
             matches!(next_update(stream, 3).await, Told::Unavailable(why) if why.contains("none of the ACL tokens"))

@@ -19,7 +19,7 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Self {
-        let (cluster, directory) = (Cluster::form(1), TempDir::new().expect("a temporary directory"));
+        let (cluster, directory) = (Cluster::form(1), TempDir::new().expect("failed to create a temporary directory"));
         let agent = agent(&cluster, "n1", &directory);
         Self { cluster, agent, _directory: directory }
     }
@@ -49,8 +49,12 @@ fn expect_metric(client: &Http, line: &str, expected: f64) {
 }
 
 fn entry<'a>(metrics: &'a Value, table: &str, name: &str) -> &'a Value {
-    let found = metrics[table].as_array().expect("a table").iter().find(|entry| entry["Name"] == name);
-    found.unwrap_or_else(|| panic!("{name} is not in {metrics}"))
+    let found = metrics[table]
+        .as_array()
+        .expect("the metrics response lacks the requested list")
+        .iter()
+        .find(|entry| entry["Name"] == name);
+    found.unwrap_or_else(|| panic!("the metric {name} is missing from {metrics}"))
 }
 
 #[test]
@@ -60,7 +64,7 @@ fn agent_and_server_metrics_are_served_as_json_and_prometheus_text() {
     expect_leaf(&client, "web");
     expect_leaf(&client, "web");
     let question = json!({ "Target": "db", "ClientCertURI": expect_leaf(&client, "web")["ServiceURI"] });
-    let answer = client.send("POST", AUTHORIZE, Some(&question)).expect("a response");
+    let answer = client.send("POST", AUTHORIZE, Some(&question)).expect("the HTTP request failed");
     assert_eq!(answer.status, 200, "{}", answer.body);
 
     let agents = fixture.agent.client();
@@ -81,16 +85,16 @@ fn agent_and_server_metrics_are_served_as_json_and_prometheus_text() {
         expect_metric(&agents, line, expected);
     }
     assert!(metric(&agents, "carrack_leaf_next_renewal_timestamp_seconds").is_ok_and(|at| at > 0.0));
-    assert!(metric(&agents, "carrack_raft_term").is_err(), "an agent must not export Raft metrics");
+    assert!(metric(&agents, "carrack_raft_term").is_err(), "the agent exports a Raft metric");
     expect_metric(&server, "carrack_agent_streams", 1.0);
     expect_metric(&server, "carrack_agent_topics", 3.0);
 
-    let metrics = client.read(METRICS).expect("metrics");
+    let metrics = client.read(METRICS).expect("failed to read the metrics");
     assert!(metrics["Timestamp"].as_str().is_some_and(|text| text.ends_with(" +0000 UTC")), "{metrics}");
     assert_eq!(metrics["Points"], json!([]));
     assert_eq!(entry(&metrics, "Gauges", "carrack_leaves_cached")["Value"], 1.0);
     assert_eq!(entry(&metrics, "Counters", "carrack_leaves_made")["Count"], 1.0);
-    let metrics = server.read(METRICS).expect("metrics");
+    let metrics = server.read(METRICS).expect("failed to read the metrics");
     assert_eq!(entry(&metrics, "Gauges", "carrack_agent_streams")["Labels"], json!({}));
     assert!(entry(&metrics, "Samples", "carrack_commit_seconds")["Count"].as_f64() > Some(0.0), "{metrics}");
     for client in [&client, &server] {
@@ -101,8 +105,8 @@ fn agent_and_server_metrics_are_served_as_json_and_prometheus_text() {
     }
 
     let body = json!({ "ServiceIdentities": [{ "ServiceName": "web" }] });
-    let created = server.send("PUT", "/v1/acl/token", Some(&body)).expect("a response").json();
-    let secret = created["SecretID"].as_str().expect("a secret");
+    let created = server.send("PUT", "/v1/acl/token", Some(&body)).expect("the HTTP request failed").json();
+    let secret = created["SecretID"].as_str().expect("the token has no SecretID");
     for (client, node) in [(&fixture.agent.client(), "n1"), (&fixture.cluster.any().client(), "a")] {
         let refused = get(&client.with_token(secret), METRICS);
         assert_eq!(refused.status, 403, "{}", refused.body);
@@ -125,10 +129,11 @@ fn a_blocking_query_waits_for_a_new_index_or_content_hash() {
         for path in &paths {
             let first = get(&client, path);
             assert_eq!(first.status, 200, "{}", first.body);
-            let hash = first.header("x-consul-contenthash").expect("a hash").to_owned();
+            let hash =
+                first.header("x-consul-contenthash").expect("the response has no content hash header").to_owned();
             let later = get(&client, &format!("{path}?hash={hash}&wait=1s"));
             assert_eq!((later.status, later.header("x-consul-contenthash")), (200, Some(hash.as_str())));
-            // The hash differs from the current one, so the query returns immediately.
+            // The `hash` parameter differs from the current content hash, so the blocking query returns immediately.
             let other = get(&client, &format!("{path}?hash=0000000000000000&wait=5m"));
             assert_eq!((other.status, other.body), (200, first.body.clone()));
         }
@@ -137,13 +142,13 @@ fn a_blocking_query_waits_for_a_new_index_or_content_hash() {
     let first = get(&client, ROOTS);
     assert_eq!(pem.header("x-consul-contenthash"), first.header("x-consul-contenthash"));
 
-    let index = first.header("x-consul-index").expect("an index").to_owned();
+    let index = first.header("x-consul-index").expect("the response has no valid X-Consul-Index header").to_owned();
     let waiting = {
         let (client, path) = (client.clone(), format!("{ROOTS}?index={index}&wait=5m"));
         thread::spawn(move || get(&client, &path))
     };
     fixture.cluster.add("b");
-    let woken = waiting.join().expect("the blocking query returns");
+    let woken = waiting.join().expect("the blocking query's thread panicked");
     assert_ne!(woken.header("x-consul-index"), Some(index.as_str()));
     assert_eq!(
         (woken.header("x-consul-contenthash"), woken.body.as_str()),
@@ -158,7 +163,7 @@ fn cached_responses_report_their_age_and_honor_stale_if_error() {
     let leaf = expect_leaf(&client, "web");
     let question = json!({ "Target": "db", "ClientCertURI": leaf["ServiceURI"] });
     let ask = |client: &Http, path: &str| match path {
-        AUTHORIZE => client.send("POST", path, Some(&question)).expect("a response"),
+        AUTHORIZE => client.send("POST", path, Some(&question)).expect("the HTTP request failed"),
         path => get(client, path),
     };
     let paths = [ROOTS.to_owned(), leaf_path("web"), AUTHORIZE.to_owned()];

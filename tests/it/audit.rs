@@ -21,14 +21,14 @@ use carrack_tests::{
 use serde_json::{Value, json};
 
 fn parse(lines: &str) -> Vec<Value> {
-    lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
+    lines.lines().map(|line| serde_json::from_str(line).expect("an audit log line is not valid JSON")).collect()
 }
 
 pub(crate) fn list(cluster: &Cluster, flags: &[&str]) -> Vec<Value> {
     parse(&cluster.carrack(&[&["audit", "list", "--format", "json"], flags].concat()).expect_output())
 }
 
-/// Waits for a search to have exactly one result.
+/// Waits until an audit log search returns exactly one record.
 #[track_caller]
 pub(crate) fn one(cluster: &Cluster, flags: &[&str]) -> Value {
     wait::until(&flags.join(" "), || {
@@ -39,13 +39,13 @@ pub(crate) fn one(cluster: &Cluster, flags: &[&str]) -> Value {
 
 #[track_caller]
 pub(crate) fn put(client: &Http, path: &str, body: &Value) -> HttpResponse {
-    let answer = client.send("PUT", path, Some(body)).expect("the server responds");
+    let answer = client.send("PUT", path, Some(body)).expect("the HTTP request failed");
     assert_eq!(answer.status, 200, "{path}: {}", answer.body);
     answer
 }
 
 pub(crate) fn request_id(answer: &HttpResponse) -> &str {
-    answer.header("x-carrack-request-id").expect("every response has a request ID")
+    answer.header("x-carrack-request-id").expect("the response has no request ID")
 }
 
 fn first_file(server: &Server) -> PathBuf {
@@ -65,8 +65,8 @@ fn a_change_record_has_its_actor_and_values_and_survives_a_server_crash() {
         &json!({ "AuthMethod": "sso", "BindType": "policy", "BindName": "global-management" }),
     );
     let login = json!({ "AuthMethod": "sso", "BearerToken": platform.token(json!({ "sub": "alice" })) });
-    let alice = anonymous.send("POST", "/v1/acl/login", Some(&login)).expect("a response").json();
-    let client = anonymous.with_token(alice["SecretID"].as_str().expect("a token"));
+    let alice = anonymous.send("POST", "/v1/acl/login", Some(&login)).expect("the HTTP request failed").json();
+    let client = anonymous.with_token(alice["SecretID"].as_str().expect("the token has no SecretID"));
     let path = "/v1/connect/intentions/exact?source=*&destination=*";
     put(&client, path, &json!({ "Action": "deny" }));
     let answer = put(&client, path, &json!({ "Action": "allow" }));
@@ -94,10 +94,11 @@ fn a_change_record_has_its_actor_and_values_and_survives_a_server_crash() {
     let listed = cluster.carrack(&["audit", "list"]);
     assert!(listed.errors.contains(&format!("on server {follower} are missing")), "{}", listed.errors);
 
-    // The killed server loses its last record, as if it had crashed between the commit and the write.
+    // Delete the killed server's last audit record, as if it had crashed between the Raft commit and the audit write.
     let file = first_file(cluster.server(&follower));
-    let text = fs::read_to_string(&file).expect("the file exists");
-    fs::write(&file, &text[..text.find(request_id(&answer)).unwrap_or(text.len())]).expect("the file is writable");
+    let text = fs::read_to_string(&file).expect("failed to read the audit log file");
+    fs::write(&file, &text[..text.find(request_id(&answer)).unwrap_or(text.len())])
+        .expect("failed to write the audit log file");
     cluster.kill_all();
     cluster.servers.iter_mut().for_each(|server| server.start(Start::Again));
     cluster.wait_until_all_issue();
@@ -106,7 +107,10 @@ fn a_change_record_has_its_actor_and_values_and_survives_a_server_crash() {
         wait::until("the request ID in the server's log", || {
             wait::holds(server.log().contains(request_id(&answer)), String::new)
         });
-        assert_eq!(fs::metadata(first_file(server)).expect("the path exists").permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(first_file(server)).expect("failed to stat the audit log file").permissions().mode() & 0o777,
+            0o600
+        );
     }
     cluster.carrack(&["audit", "verify"]).expect_output();
 }
@@ -116,7 +120,7 @@ fn a_forwarded_request_keeps_its_id_and_the_secondary_records_what_it_replicates
     let wan = Wan::new(Duration::ZERO);
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut agent = Agent::new("host", directory.path());
     agent.start(Some(&secondary.agent_token("host")));
     agent.wait_until_ready();
@@ -129,14 +133,15 @@ fn a_forwarded_request_keeps_its_id_and_the_secondary_records_what_it_replicates
     assert_eq!(one(&secondary, &["--action", "agent.join"])["Actor"]["Name"], "host");
     assert_eq!(one(&primary, &["--action", "datacenter.join", "--log", "changes"])["Target"], "datacenter/dc2");
 
-    let denied = agent.client().send("GET", "/v1/carrack/audit", None).expect("a response");
+    let denied = agent.client().send("GET", "/v1/carrack/audit", None).expect("the HTTP request failed");
     let record = one(&secondary, &["--request-id", request_id(&denied)]);
     assert_eq!([&record["Outcome"], &record["Via"], &record["Actor"]["Type"]], ["denied", "agent/host", "anonymous"]);
     for path in ["/livez", "/no/such/route"] {
-        assert_eq!(request_id(&agent.client().send("GET", path, None).expect("a response")).len(), 24);
+        assert_eq!(request_id(&agent.client().send("GET", path, None).expect("the HTTP request failed")).len(), 24);
     }
     let auditor = put(&client, "/v1/acl/token", &json!({ "Policies": [{ "Name": "p" }] })).json();
-    let listed = agent.command(auditor["SecretID"].as_str().expect("a token"), &["audit", "list"]).run();
+    let listed =
+        agent.command(auditor["SecretID"].as_str().expect("the token has no SecretID"), &["audit", "list"]).run();
     assert!(listed.expect_output().contains("agent-token.create"));
 }
 
@@ -144,20 +149,21 @@ fn a_forwarded_request_keeps_its_id_and_the_secondary_records_what_it_replicates
 fn verify_names_the_record_in_which_one_byte_was_changed() {
     let mut cluster = Cluster::form_with(1, &["--audit-size-max", "1MiB"]);
     let client = cluster.any().client().with_token(&cluster.token);
-    // Enough changes for several files, as in a busy day.
+    // Make enough changes to fill several audit log files.
     for number in 0..300 {
         put(&client, "/v1/acl/policy", &json!({ "Name": format!("policy-{number}") }));
     }
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let heads = directory.path().join("heads.json").display().to_string();
     fs::write(&heads, cluster.carrack(&["audit", "verify", "--format", "json"]).expect_output())
-        .expect("the file is saved");
+        .expect("failed to write the audit log file");
     cluster.carrack(&["audit", "verify", "--heads", &heads]).expect_output();
 
     let (file, data) = (first_file(cluster.any()), cluster.any().data_directory().display().to_string());
     let sequence = one(&cluster, &["--target", "policy/policy-42"])["Sequence"].clone();
-    let text = fs::read_to_string(&file).expect("the file exists");
-    fs::write(&file, text.replacen("policy/policy-42", "policy/policy-43", 1)).expect("the file is writable");
+    let text = fs::read_to_string(&file).expect("failed to read the audit log file");
+    fs::write(&file, text.replacen("policy/policy-42", "policy/policy-43", 1))
+        .expect("failed to write the audit log file");
     for flags in [&[][..], &["--path", &data]] {
         let listed = cluster.carrack(&[&["audit", "list", "--target", "policy/policy-43"], flags].concat());
         assert!(listed.errors.contains("changed or damaged") && listed.output.matches("policy-43").count() == 1);
@@ -173,10 +179,10 @@ fn verify_names_the_record_in_which_one_byte_was_changed() {
 
     cluster.server("a").stop();
     let saved_by_an_editor = format!("\u{feff}{}\r\n", text.replace('\n', "\r\n"));
-    fs::write(&file, saved_by_an_editor).expect("the file is writable");
+    fs::write(&file, saved_by_an_editor).expect("failed to write the audit log file");
     let offline = |flags: &[&str]| carrack_tests::command::Carrack::new([&["audit", "verify"], flags].concat()).run();
     offline(&["--path", &data, "--heads", &heads]).expect_output();
-    fs::write(directory.path().join("empty"), "").expect("the path is created");
+    fs::write(directory.path().join("empty"), "").expect("failed to create an empty file");
     assert_eq!(offline(&["--path", &directory.path().join("empty").display().to_string()]).code, Some(3));
     let truncated = offline(&["--path", &file.display().to_string(), "--heads", &heads]);
     assert!(truncated.code == Some(3) && truncated.output.contains("truncated"), "{}", truncated.output);
@@ -187,7 +193,8 @@ fn a_flood_of_denials_is_aggregated_and_displaces_no_change() {
     let cluster = Cluster::form_with(1, &["--audit-size-max", "1MiB"]);
     let (client, before) = (cluster.any().client(), list(&cluster, &["--action", "token.bootstrap"]));
     for number in 0..1000 {
-        let answer = client.send("DELETE", &format!("/v1/carrack/agents/host-{number}"), None).expect("a response");
+        let answer =
+            client.send("DELETE", &format!("/v1/carrack/agents/host-{number}"), None).expect("the HTTP request failed");
         assert_eq!(answer.status, 403);
     }
     let denials = wait::until("the counts of all denials", || {
@@ -207,12 +214,12 @@ fn a_failed_write_blocks_operations_only_if_the_setting_says_so_and_loses_no_cha
             (cluster.any().client().with_token(&cluster.token), cluster.any().data_directory().join("audit"));
         let request =
             |method, path: &str| client.send(method, path, Some(&json!({ "Name": "p" })).filter(|_| method == "PUT"));
-        // A file in place of the directory fails even for root.
-        fs::rename(&audit, audit.with_extension("moved")).expect("the directory is moved");
-        fs::write(&audit, "").expect("the path is created");
-        let answer = request("PUT", "/v1/acl/policy").expect("a response");
+        // Replace the audit directory with a file, which makes audit writes fail even for the root user.
+        fs::rename(&audit, audit.with_extension("moved")).expect("failed to move the audit directory");
+        fs::write(&audit, "").expect("failed to create an empty file");
+        let answer = request("PUT", "/v1/acl/policy").expect("the HTTP request failed");
         assert_eq!(answer.status, status, "{}", answer.body);
-        client.read("/v1/agent/connect/ca/leaf/web").expect("issuing is not affected");
+        client.read("/v1/agent/connect/ca/leaf/web").expect("issuance failed while the audit log was unwritable");
         let saved = cluster.carrack(&["snapshot", "save", &audit.with_extension("backup").display().to_string()]);
         assert_eq!(saved.code == Some(0), status == 200, "{}", saved.errors);
         let has_problem = |expected: bool| {
@@ -221,15 +228,17 @@ fn a_failed_write_blocks_operations_only_if_the_setting_says_so_and_loses_no_cha
         };
         wait::until("the status to report audit_failing", || has_problem(true));
 
-        fs::remove_file(&audit).expect("the file is removed");
-        // The server may recreate the directory at any moment, so move the old files into it.
-        fs::create_dir_all(&audit).expect("the path is created");
-        for entry in fs::read_dir(audit.with_extension("moved")).expect("the path exists").flatten() {
-            fs::rename(entry.path(), audit.join(entry.file_name())).expect("the file is moved back");
+        fs::remove_file(&audit).expect("failed to remove the file that blocks the audit directory");
+        // The server may recreate the audit directory at any moment, so move the old files into it one by one.
+        fs::create_dir_all(&audit).expect("failed to create the audit directory");
+        for entry in
+            fs::read_dir(audit.with_extension("moved")).expect("failed to list the moved audit directory").flatten()
+        {
+            fs::rename(entry.path(), audit.join(entry.file_name())).expect("failed to move an audit log file back");
         }
         wait::until("audit_failing to clear", || has_problem(false));
         if status == 503 {
-            assert_eq!(request("PUT", "/v1/acl/policy").expect("a response").status, 200);
+            assert_eq!(request("PUT", "/v1/acl/policy").expect("the HTTP request failed").status, 200);
         }
         one(&cluster, &["--target", "policy/p"]);
         assert_eq!(
@@ -241,32 +250,35 @@ fn a_failed_write_blocks_operations_only_if_the_setting_says_so_and_loses_no_cha
 
 #[test]
 fn a_new_record_reaches_syslog_standard_output_and_a_follower_of_the_log() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = directory.path().join("log");
     let cluster = Cluster::form_with(1, &["--audit-stdout", "--audit-syslog", &path.display().to_string()]);
     let follow = ["audit", "list", "--follow", "--since", "1h", "--action", "token"];
     let mut command = cluster.any().command(&cluster.token, &follow).into_command();
-    let mut follower = command.stdout(Stdio::piped()).spawn().expect("the command starts");
-    let mut lines = BufReader::new(follower.stdout.take().expect("stdout is piped")).lines().map_while(Result::ok);
+    let mut follower = command.stdout(Stdio::piped()).spawn().expect("failed to start carrack");
+    let mut lines = BufReader::new(follower.stdout.take().expect("the command's stdout is not piped"))
+        .lines()
+        .map_while(Result::ok);
     assert!(lines.any(|line| line.contains("token.bootstrap")));
     cluster.carrack(&["acl", "token", "create", "--policy", "global-management"]).expect_output();
     assert!(lines.next().is_some_and(|line| line.contains("token.create")));
-    follower.kill().and_then(|()| follower.wait()).expect("the command exits");
+    follower.kill().and_then(|()| follower.wait()).expect("failed to kill the command");
 
     // The syslog daemon starts late, and still receives every record.
     assert!(cluster.carrack(&["status", "--quiet"]).output.contains("[audit_failing]"));
-    let syslog = UnixDatagram::bind(&path).expect("the socket is bound");
-    syslog.set_read_timeout(Some(Duration::from_secs(120))).expect("the timeout is set");
+    let syslog = UnixDatagram::bind(&path).expect("failed to bind the syslog socket");
+    syslog.set_read_timeout(Some(Duration::from_secs(120))).expect("failed to set the read timeout");
     let mut buffer = vec![0; 1 << 16];
     let mut messages = std::iter::from_fn(|| {
         syslog.recv(&mut buffer).ok().map(|length| String::from_utf8_lossy(&buffer[..length]).into_owned())
     });
-    let message = messages.find(|message| message.contains("token.create")).expect("syslog receives the record");
+    let message =
+        messages.find(|message| message.contains("token.create")).expect("syslog received no token.create record");
     assert!(message.starts_with("<86>carrack-audit["), "{message}");
-    let (_, line) = message.split_once(": ").expect("the record follows the tag");
+    let (_, line) = message.split_once(": ").expect("the syslog message has no record after its tag");
     wait::until("the copy on standard output", || wait::holds(cluster.any().log().contains(line), String::new));
     wait::until("the problem to clear", || cluster.carrack(&["status", "--quiet"]).output_or_reason());
-    fs::write(path.with_extension("txt"), &message).expect("the file is saved");
+    fs::write(path.with_extension("txt"), &message).expect("failed to save the syslog message");
     for copy in [path.with_extension("txt"), cluster.any().log_file()].map(|copy| copy.display().to_string()) {
         one(&cluster, &["--path", &copy, "--action", "token.create"]);
         cluster.carrack(&["audit", "verify", "--path", &copy, "--server", "a"]).expect_output();

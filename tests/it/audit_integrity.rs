@@ -14,7 +14,7 @@ pub(crate) fn team_administrator(operator: &Http) -> Http {
     let rules = r#"acl = "write" service_prefix "" { policy = "write" intentions = "write" }"#;
     put(operator, "/v1/acl/policy?ns=team", &json!({ "Name": "admin", "Rules": rules }));
     let token = put(operator, "/v1/acl/token?ns=team", &json!({ "Policies": [{ "Name": "admin" }] })).json();
-    operator.with_token(token["SecretID"].as_str().expect("a secret"))
+    operator.with_token(token["SecretID"].as_str().expect("the token has no SecretID"))
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn a_server_with_a_replaced_disk_does_not_look_like_tampering() {
     cluster.servers.retain(|server| server.name != "c");
     cluster.add("c");
     cluster.wait_until_voting("c");
-    // The other servers may not reach the new one yet.
+    // Retry `audit verify`, because the other servers may not be able to reach the new server `c` yet.
     wait::until("the verification to succeed", || {
         let verified = cluster.carrack(&["audit", "verify", "--heads", &heads]);
         let text = format!("{verified:?}");

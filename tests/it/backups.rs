@@ -28,9 +28,12 @@ pub(crate) struct Operator {
 
 impl Operator {
     pub(crate) fn new() -> Self {
-        let (directory, key) = (TempDir::new().expect("a temporary directory"), AgeSealer.generate().expect("a key"));
+        let (directory, key) = (
+            TempDir::new().expect("failed to create a temporary directory"),
+            AgeSealer.generate().expect("failed to generate a key"),
+        );
         let text = format!("\u{feff}# public key: {}\r\n{}\r\n\r\n", key.recipient(), key.expose_text());
-        fs::write(directory.path().join("recovery.key"), text).expect("the key can be written");
+        fs::write(directory.path().join("recovery.key"), text).expect("failed to write the recovery key");
         Self { directory, recipient: key.recipient().to_string() }
     }
 
@@ -65,7 +68,12 @@ pub(crate) fn expect_failure(ended: &CommandResult, phrase: &str) {
 
 #[track_caller]
 pub(crate) fn put(cluster: &Cluster, path: &str, body: &Value) -> Value {
-    let answer = cluster.any().client().with_token(&cluster.token).send("PUT", path, Some(body)).expect("a response");
+    let answer = cluster
+        .any()
+        .client()
+        .with_token(&cluster.token)
+        .send("PUT", path, Some(body))
+        .expect("the HTTP request failed");
     assert_eq!(answer.status, 200, "{answer:?}");
     answer.json()
 }
@@ -77,7 +85,7 @@ fn run_json(cluster: &Cluster, arguments: &[&str]) -> Value {
 
 #[track_caller]
 fn text(object: &Value, field: &str) -> String {
-    object[field].as_str().unwrap_or_else(|| panic!("{object} has no string {field}")).to_owned()
+    object[field].as_str().unwrap_or_else(|| panic!("{object} has no string field {field}")).to_owned()
 }
 
 fn client(cluster: &Cluster) -> Http {
@@ -88,7 +96,7 @@ fn client(cluster: &Cluster) -> Http {
 #[track_caller]
 fn roots(cluster: &Cluster) -> Vec<String> {
     let bundle = wait::until("the roots", || client(cluster).read("/v1/connect/ca/roots"));
-    let mut roots = bundle["Roots"].as_array().expect("a list of roots").clone();
+    let mut roots = bundle["Roots"].as_array().expect("the trust bundle has no list of roots").clone();
     roots.sort_by_key(|root| root["Active"] != true);
     roots.iter().map(|root| text(root, "ID")).collect()
 }
@@ -142,23 +150,27 @@ fn a_restore_undoes_a_bad_change_in_every_datacenter() {
     primary.carrack(&["acl", "policy", "delete", "ops"]).expect_output();
     primary.carrack(&["intention", "delete", "web", "db"]).expect_output();
     primary.carrack(&["intention", "create", "*", "*", "--allow"]).expect_output();
-    // The key that signed the backup is replaced and pruned.
+    // Replace and prune the server CA key that signed the backup.
     primary.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
     let is_allowed = |cluster: &Cluster| {
         let client = cluster.any().client().with_token(&cluster.token);
-        client.read("/v1/connect/intentions/check?source=web&destination=db").expect("a decision")["Allowed"] == true
+        client.read("/v1/connect/intentions/check?source=web&destination=db").expect("the check failed")["Allowed"]
+            == true
     };
     wait::until("the bad change to replicate", || wait::holds(is_allowed(&secondary), String::new));
 
     let plan = primary.carrack(&["snapshot", "restore", &backup, "--plan"]).expect_output();
     assert!(plan.contains("would create 2, update 0 and delete 1") && plan.contains("* => *"), "{plan}");
-    assert!(is_allowed(&primary), "a plan changes nothing");
+    assert!(is_allowed(&primary), "planning the restore changed the intention");
     expect_failure(&secondary.carrack(&["snapshot", "restore", &backup]), "belongs to another datacenter");
 
     primary.carrack(&["snapshot", "restore", &backup]).expect_output();
     assert!(!is_allowed(&primary));
     wait::until("the restore to replicate", || wait::holds(!is_allowed(&secondary), String::new));
-    assert_eq!(client(&primary).read("/v1/acl/policy/name/ops").expect("the policy")["ID"], policy["ID"]);
+    assert_eq!(
+        client(&primary).read("/v1/acl/policy/name/ops").expect("failed to read the policy")["ID"],
+        policy["ID"]
+    );
     wait_for_token(&primary, &leaked, false);
     let again = primary.carrack(&["snapshot", "restore", &backup]).expect_output();
     assert!(again.contains("nothing to restore"), "{again}");
@@ -175,12 +187,17 @@ fn a_restore_that_is_killed_changes_everything_or_nothing_and_can_be_repeated() 
     let backup = operator.save(&cluster, "full.snap");
     let client = cluster.any().client().with_token(&cluster.token);
     let restored = || {
-        let policies = client.read("/v1/acl/policies").expect("the list").to_string();
+        let policies = client.read("/v1/acl/policies").expect("failed to list the policies").to_string();
         policies.matches("large-").count()
     };
-    let applied = || client.read("/v1/carrack/status").expect("the status")["AppliedIndex"].as_u64().expect("an index");
+    let applied = || {
+        client.read("/v1/carrack/status").expect("failed to read the server's status")["AppliedIndex"]
+            .as_u64()
+            .expect("the status has no AppliedIndex")
+    };
 
-    // The restore takes six chunks and one commit. The server is killed once it has applied at least this many entries.
+    // A restore writes seven Raft entries: six chunks and a commit. Each round kills the server once it has applied at
+    // least `entries` of them.
     for entries in [1, 3, 5, 7] {
         if restored() > 0 {
             names.iter().for_each(|name| drop(cluster.carrack(&["acl", "policy", "delete", name]).expect_output()));
@@ -190,11 +207,14 @@ fn a_restore_that_is_killed_changes_everything_or_nothing_and_can_be_repeated() 
         let restore = std::thread::spawn(|| command.run());
         while applied() < start + entries && !restore.is_finished() {}
         cluster.server("a").kill();
-        let ended = restore.join().expect("the command does not panic");
+        let ended = restore.join().expect("the restore thread panicked");
         cluster.server("a").start(Start::Again);
         cluster.server("a").wait_until_ready();
         let count = restored();
-        assert!(count == POLICIES || (count == 0 && ended.code != Some(0)), "{count} policies after {ended:?}");
+        assert!(
+            count == POLICIES || (count == 0 && ended.code != Some(0)),
+            "expected all policies, or none if the restore failed; found {count} after {ended:?}"
+        );
     }
     cluster.carrack(&["snapshot", "restore", &backup]).expect_output();
     assert_eq!(restored(), POLICIES);
@@ -205,7 +225,7 @@ fn a_lost_recovery_key_is_replaced_by_several_new_ones() {
     let (lost, new, spare) = (Operator::new(), Operator::new(), Operator::new());
     let cluster = lost.form(1);
     let before = lost.save(&cluster, "before.snap");
-    let secret = AgeSealer.generate().expect("a key");
+    let secret = AgeSealer.generate().expect("failed to generate a key");
     let refused = cluster.carrack(&["ca", "recovery-key", secret.expose_text()]);
     assert!(refused.code == Some(2) && !refused.errors.contains(secret.expose_text()), "{refused:?}");
 

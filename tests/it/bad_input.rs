@@ -31,10 +31,10 @@ struct Target {
 impl Target {
     fn new() -> Self {
         let cluster = Cluster::form(1);
-        let status = cluster.any().status(&cluster.token).expect("the server's status");
-        let trust_domain = status["TrustDomain"].as_str().expect("the status has a trust domain").to_owned();
+        let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
+        let trust_domain = status["TrustDomain"].as_str().expect("the status has no trust domain").to_owned();
         let leaf = cluster.any().client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web");
-        let leaf = leaf.expect("a leaf is issued");
+        let leaf = leaf.expect("failed to obtain a leaf certificate");
         let mut target = Self { cluster, trust_domain, leaf, before: Value::Null };
         target.before = target.stable_status();
         target
@@ -56,7 +56,7 @@ impl Target {
     /// Creates a token with one service identity.
     fn token_of(&self, service: &str) -> Value {
         let body = json!({ "ServiceIdentities": [{ "ServiceName": service }] });
-        let created = self.management().send("PUT", "/v1/acl/token", Some(&body)).expect("a response");
+        let created = self.management().send("PUT", "/v1/acl/token", Some(&body)).expect("the HTTP request failed");
         assert_eq!(created.status, 200, "{}", created.body);
         created.json()
     }
@@ -64,14 +64,14 @@ impl Target {
     fn issue(&self) {
         let csr = pem(&CsrKey::generate().request(&[San::Uri(&self.id("web"))]));
         let answer = self.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": csr })));
-        let answer = answer.expect("a response");
+        let answer = answer.expect("the HTTP request failed");
         assert_eq!(answer.status, 200, "{}", answer.body);
     }
 
     /// Returns the status without the cluster time and the Raft indexes, which change without any request.
     fn stable_status(&self) -> Value {
-        let mut status = self.server().status(&self.cluster.token).expect("the server's status");
-        let fields = status.as_object_mut().expect("a status is an object");
+        let mut status = self.server().status(&self.cluster.token).expect("failed to read the server's status");
+        let fields = status.as_object_mut().expect("the status is not a JSON object");
         for volatile in ["LogTime", "LastLogIndex", "CommittedIndex", "AppliedIndex", "SnapshotIndex"] {
             assert!(fields.remove(volatile).is_some(), "the status has no field {volatile}");
         }
@@ -104,6 +104,10 @@ fn assert_refused(what: &str, answer: &HttpResponse, status: u16, words: &str) {
 #[track_caller]
 fn assert_error_message(what: &str, text: &str, words: &str) {
     assert!(text.contains(words), "{what}: {words:?} is not in {text:?}");
-    assert!(!text.is_empty() && text.len() <= MESSAGE_BYTES_MAX, "{what}: {} bytes", text.len());
+    assert!(
+        !text.is_empty() && text.len() <= MESSAGE_BYTES_MAX,
+        "{what}: the error message is empty or too long ({} bytes)",
+        text.len()
+    );
     assert!(text.chars().all(|character| !character.is_control()), "{what}: {text:?}");
 }

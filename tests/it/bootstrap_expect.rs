@@ -22,7 +22,7 @@ struct Site {
 
 impl Site {
     fn new(size: usize, more: &[&str]) -> Self {
-        let directory = TempDir::new().expect("a temporary directory");
+        let directory = TempDir::new().expect("failed to create a temporary directory");
         let servers = Vec::from_iter(["a", "b", "c"][..size].iter().map(|name| Server::new(name, directory.path())));
         let addresses = Vec::from_iter(servers.iter().map(|server| server.grpc.to_string())).join(",");
         let mut site = Self { servers, directory };
@@ -54,8 +54,8 @@ impl Site {
     }
 
     fn write(&self, name: &str, text: &str) {
-        fs::write(self.path("new"), text).expect("a file can be written");
-        fs::rename(self.path("new"), self.path(name)).expect("a file can be replaced");
+        fs::write(self.path("new"), text).expect("failed to write the file");
+        fs::rename(self.path("new"), self.path(name)).expect("failed to replace the file");
     }
 
     fn start_all(&mut self) {
@@ -86,7 +86,7 @@ impl Site {
     }
 }
 
-/// Waits until a starting server is live, and gives this reason for not being ready.
+/// Waits until a starting server is live and reports the given reason for not being ready.
 #[track_caller]
 fn expect_waiting(server: &Server, reason: &str) {
     wait::until(reason, || {
@@ -110,10 +110,14 @@ fn three_servers_form_one_datacenter_and_survive_the_loss_of_the_founders_disk()
     let mut site = Site::new(3, &[]);
     site.servers[..2].iter_mut().for_each(|server| server.start(Start::Again));
     expect_waiting(&site.servers[0], &format!("{}: ", site.servers[2].grpc));
-    assert!(site.servers[1].stop().success(), "SIGTERM stops a waiting server");
+    assert!(site.servers[1].stop().success(), "the waiting server did not exit cleanly on SIGTERM");
     site.start_all();
     let root = site.wait_for_voters(TOKEN);
-    site.servers[2].client().with_token(TOKEN).read("/v1/agent/connect/ca/leaf/web").expect("a certificate");
+    site.servers[2]
+        .client()
+        .with_token(TOKEN)
+        .read("/v1/agent/connect/ca/leaf/web")
+        .expect("failed to obtain a leaf certificate");
 
     let mut duplicate = Server::new("b", &site.directory.path().join("twin"));
     duplicate.flags = site.servers[1].flags.clone();
@@ -127,7 +131,8 @@ fn three_servers_form_one_datacenter_and_survive_the_loss_of_the_founders_disk()
     let members = site.servers[0].carrack(TOKEN, &["members", "list", "--format", "json"]).expect_json();
     assert_eq!((&members[2]["NodeName"], &members[2]["NodeId"]), (&json!("a"), &json!(4)), "{members}");
 
-    // Two empty servers are a majority, but must not form a datacenter while the third is down or has no quorum.
+    // Two of three servers lose their disks. Although they are a majority, they must not form a new datacenter while
+    // the third server is down or has no quorum.
     site.servers[2].kill();
     (0..2).for_each(|number| site.lose_disk(number));
     site.servers[..2].iter_mut().for_each(|server| server.start(Start::Again));
@@ -138,7 +143,7 @@ fn three_servers_form_one_datacenter_and_survive_the_loss_of_the_founders_disk()
     (0..3).for_each(|number| site.lose_disk(number));
     site.start_all();
     site.servers.iter().for_each(|server| expect_waiting(server, "marker file"));
-    fs::remove_file(site.path("marker")).expect("the marker can be deleted");
+    fs::remove_file(site.path("marker")).expect("failed to delete the marker file");
     assert_ne!(site.wait_for_voters(TOKEN), root);
 }
 
@@ -161,12 +166,13 @@ fn the_status_reports_a_member_that_the_formation_addresses_omit() {
 
 #[test]
 fn backups_of_the_datacenter_prevent_a_second_formation_unless_it_is_forced() {
-    let backups = TempDir::new().expect("a temporary directory");
+    let backups = TempDir::new().expect("failed to create a temporary directory");
     let mut site = Site::new(1, &[&format!("--backup-directory={}", backups.path().display())]);
     site.start_all();
     let root = site.wait_for_voters(TOKEN);
     wait::until("a backup", || {
-        let mut names = fs::read_dir(backups.path()).expect("the directory exists").flatten().map(|entry| entry.path());
+        let mut names =
+            fs::read_dir(backups.path()).expect("failed to list the directory").flatten().map(|entry| entry.path());
         wait::holds(names.any(|name| name.extension().is_some_and(|it| it == "snap")), String::new)
     });
     wait::until("the marker", || fs::remove_file(site.path("marker")).map_err(|error| error.to_string()));
@@ -213,7 +219,7 @@ fn a_replaced_disabled_or_compromised_secret_admits_no_server() {
     expect_problem(&site.servers[0], TOKEN, "newer join secret");
 
     site.write("secret", "the third secret has at least 32 characters");
-    // The command fails if the removal takes longer than 15 s. It is idempotent.
+    // `ca revoke` fails if removing the server takes longer than 15 s. It is idempotent, so retry it.
     let revoked = wait::until("the removal of the server", || {
         let ended = site.servers[0].carrack(TOKEN, &["ca", "revoke", "--server", "c"]);
         wait::holds(!ended.errors.contains("is not removed yet"), || ended.errors.clone()).map(|()| ended)
@@ -229,7 +235,7 @@ fn a_replaced_disabled_or_compromised_secret_admits_no_server() {
 
 #[test]
 fn a_secondary_forms_with_its_federation_token_and_ignores_the_management_token() {
-    let (primary, files) = (Cluster::form(1), TempDir::new().expect("a temporary directory"));
+    let (primary, files) = (Cluster::form(1), TempDir::new().expect("failed to create a temporary directory"));
     let file = files.path().join("federation-token").display().to_string();
     for is_created in [true, false] {
         let saved =
@@ -239,16 +245,20 @@ fn a_secondary_forms_with_its_federation_token_and_ignores_the_management_token(
     let mut site = Site::new(3, &["--datacenter=dc2", &format!("--join-primary=@{file}")]);
     site.start_all();
     let root = site.wait_for_voters(&primary.token);
-    assert_eq!(root, primary.any().status(&primary.token).expect("a status")["Ca"]["ActiveRootId"]);
+    assert_eq!(
+        root,
+        primary.any().status(&primary.token).expect("failed to read the server's status")["Ca"]["ActiveRootId"]
+    );
     assert!(site.servers[0].status(TOKEN).is_err());
     assert!(site.servers[0].log().contains("uses the primary's management tokens"), "{}", site.servers[0].log_tail());
 
-    fs::remove_file(&file).expect("the used token can be deleted");
+    fs::remove_file(&file).expect("failed to delete the used token file");
     site.lose_disk(0);
     site.start_all();
     assert_eq!(site.wait_for_voters(&primary.token), root);
 
-    // The command may report that the server is not removed yet, which only the secondary's operator can do.
+    // `ca revoke` runs in the primary and may report that dc2's server is not removed yet. Only dc2's operator can
+    // remove it.
     let revoked = primary.carrack(&["ca", "revoke", "--server", "dc2/b"]);
     assert!(revoked.output.contains("revoked"), "{revoked:?}");
     expect_problem(&site.servers[0], &primary.token, "a compromised server could read it");
@@ -275,18 +285,27 @@ fn the_initial_token_and_auth_methods_apply_only_once() {
 
     let server = &mut site.servers[0];
     let initial = server.client().with_token(TOKEN);
-    assert_eq!(initial.read("/v1/acl/binding-rules").expect("the rules")[0]["BindName"], "${unix.user}");
+    assert_eq!(
+        initial.read("/v1/acl/binding-rules").expect("failed to list the binding rules")[0]["BindName"],
+        "${unix.user}"
+    );
     expect_failure(&server.carrack("", &["acl", "bootstrap"]), "no longer allowed");
     let next = initial.send("PUT", "/v1/acl/token", Some(&json!({ "Policies": [{ "Name": "global-management" }] })));
-    let next = server.client().with_token(next.expect("a token").json()["SecretID"].as_str().expect("a secret"));
-    let accessor = initial.read("/v1/acl/token/self").expect("the token")["AccessorID"].clone();
-    for path in [format!("/v1/acl/token/{}", accessor.as_str().expect("an ID")), "/v1/acl/auth-method/local".into()] {
+    let next = server.client().with_token(
+        next.expect("the token request failed").json()["SecretID"].as_str().expect("the token has no SecretID"),
+    );
+    let accessor =
+        initial.read("/v1/acl/token/self").expect("failed to read the management token")["AccessorID"].clone();
+    for path in [
+        format!("/v1/acl/token/{}", accessor.as_str().expect("the token has no AccessorID")),
+        "/v1/acl/auth-method/local".into(),
+    ] {
         assert_eq!(next.send("DELETE", &path, None).map(|response| response.status), Ok(200));
     }
     server.stop();
     server.start(Start::Again);
     server.wait_until_ready();
-    next.read("/v1/agent/connect/ca/leaf/web").expect("a certificate");
+    next.read("/v1/agent/connect/ca/leaf/web").expect("failed to obtain a leaf certificate");
     assert!(initial.read("/v1/acl/token/self").is_err());
     assert_eq!(next.read("/v1/acl/auth-methods"), Ok(json!([])));
 }

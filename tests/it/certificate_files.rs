@@ -12,9 +12,10 @@ const FILES: [&str; 5] = ["chain.pem", "roots.pem", "web.combined.pem", "web.key
 #[track_caller]
 fn assert_files_consistent(directory: &Path) {
     let file = |name: &str| directory.join(name).display().to_string();
-    let named =
-        fs::read_dir(directory).expect("the directory is readable").map(|entry| entry.expect("an entry").file_name());
-    let mut named: Vec<String> = named.map(|name| name.into_string().expect("text")).collect();
+    let named = fs::read_dir(directory)
+        .expect("failed to list the directory")
+        .map(|entry| entry.expect("failed to read a directory entry").file_name());
+    let mut named: Vec<String> = named.map(|name| name.into_string().expect("a file name is not UTF-8")).collect();
     named.retain(|name| !name.starts_with("..") && !name.ends_with(".p12"));
     named.sort();
     assert_eq!(named, FILES);
@@ -31,7 +32,7 @@ fn assert_files_consistent(directory: &Path) {
 #[track_caller]
 fn rotate(cluster: &Cluster) {
     let rotated = cluster.carrack(&["ca", "rotate", "--format", "json"]).expect_json();
-    let id = rotated["ID"].as_u64().expect("a rotation has an id");
+    let id = rotated["ID"].as_u64().expect("the rotation has no ID");
     wait::until("the rotation to finish", || {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
         let is_over = status["Rotation"].is_null() && status["LastRotation"]["ID"] == id;
@@ -42,12 +43,12 @@ fn rotate(cluster: &Cluster) {
 #[test]
 fn files_are_renewed_after_a_rotation_and_kept_while_the_servers_are_down() {
     let mut cluster = Cluster::form(1);
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
     let directory = scratch.path().join("tls");
     // Renewal must work in a directory that already has files from a plain `leaf get`.
-    let out = directory.to_str().expect("text");
+    let out = directory.to_str().expect("the path is not UTF-8");
     cluster.carrack(&["leaf", "get", "web", "--out", out]).expect_output();
-    let plain = fs::read_to_string(directory.join("web.pem")).expect("the file exists");
+    let plain = fs::read_to_string(directory.join("web.pem")).expect("failed to read the leaf file");
 
     let hook_log = scratch.path().join("told");
     let command = format!("sh -c 'env >> \"{0}\"; echo told >> \"{0}\"'", hook_log.display());
@@ -56,7 +57,7 @@ fn files_are_renewed_after_a_rotation_and_kept_while_the_servers_are_down() {
     assert_files_consistent(&directory);
     let hook_runs = || fs::read_to_string(&hook_log).unwrap_or_default().lines().filter(|line| *line == "told").count();
     wait::until("the reload hook to run", || wait::holds(hook_runs() == 1, || renewal.log()));
-    let variables = fs::read_to_string(&hook_log).expect("the reload hook wrote its environment");
+    let variables = fs::read_to_string(&hook_log).expect("failed to read the reload hook's output");
     assert!(!variables.contains(&cluster.token) && !variables.contains("CARRACK_"), "{variables}");
 
     let in_use = Renewal::start(&cluster, "web", &directory, &[]);
@@ -73,21 +74,21 @@ fn files_are_renewed_after_a_rotation_and_kept_while_the_servers_are_down() {
     });
     assert_files_consistent(&directory);
 
-    let last = fs::read_to_string(renewal.leaf()).expect("the file exists");
+    let last = fs::read_to_string(renewal.leaf()).expect("failed to read the leaf file");
     cluster.server("a").kill();
     wait::until("the log to report the outage and the files' expiry", || {
         let log = renewal.log();
         wait::holds(log.contains("no response from the server") && log.contains("are valid until 20"), || log)
     });
-    assert_eq!(fs::read_to_string(renewal.leaf()).expect("the file exists"), last);
-    assert_eq!(renewal.stop(), Some(1), "renewal must exit with 1 when stopped during an outage");
+    assert_eq!(fs::read_to_string(renewal.leaf()).expect("failed to read the leaf file"), last);
+    assert_eq!(renewal.stop(), Some(1), "expected exit code 1 when renewal is stopped during an outage");
     assert_files_consistent(&directory);
 }
 
 #[test]
 fn permanent_errors_exit_and_a_failing_reload_hook_is_logged() {
     let cluster = Cluster::form(1);
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = |name: &str| scratch.path().join(name).display().to_string();
     let run = |token: &str, flags: &[&str]| {
         cluster.any().carrack(token, &[&["leaf", "get", "web", "--renew"][..], flags].concat())
@@ -98,7 +99,7 @@ fn permanent_errors_exit_and_a_failing_reload_hook_is_logged() {
     assert!(shell.code == Some(2) && shell.errors.contains("write sh -c"), "{}", shell.errors);
     let open = run(&cluster.token, &["--out", &path("none"), "--mode", "0644"]);
     assert!(open.code == Some(2) && open.errors.contains("0600"), "{}", open.errors);
-    fs::write(path("file"), "").expect("the file is writable");
+    fs::write(path("file"), "").expect("failed to create an empty file");
     let no_directory = run(&cluster.token, &["--out", &path("file/tls")]);
     assert!(
         no_directory.code == Some(1) && no_directory.errors.contains("cannot create the parent directory"),
@@ -123,9 +124,9 @@ fn permanent_errors_exit_and_a_failing_reload_hook_is_logged() {
 #[test]
 fn an_agent_renews_files_and_reports_their_errors() {
     let cluster = Cluster::form(1);
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = |name: &str| scratch.path().join(name).display().to_string();
-    fs::write(path("token"), format!("{}\n", cluster.token)).expect("the file is writable");
+    fs::write(path("token"), format!("{}\n", cluster.token)).expect("failed to write the token file");
     let files = format!(
         "[[files]]\nservice = \"web\"\ndirectory = \"{0}\"\ntoken_file = \"{1}\"\nmode = 0o640\nexec = \"test -e {2}\"\n\n\
          [[files]]\nservice = \"api\"\ndirectory = \"{0}-api\"\ntoken_file = \"{1}-of-api\"\n",
@@ -133,7 +134,7 @@ fn an_agent_renews_files_and_reports_their_errors() {
         path("token"),
         path("there")
     );
-    fs::write(path("agent.toml"), files).expect("the file is writable");
+    fs::write(path("agent.toml"), files).expect("failed to write the configuration file");
     let mut agent = Agent::new("agent", scratch.path());
     agent.flags = vec!["--config".into(), path("agent.toml")];
     agent.start(Some(&cluster.agent_token("web-1")));
@@ -150,7 +151,7 @@ fn an_agent_renews_files_and_reports_their_errors() {
             && errors.contains("failed with exit status: 1")
             && errors.contains("token-of-api")
     });
-    let metrics = agent.client().send("GET", "/metrics", None).expect("the metrics").body;
+    let metrics = agent.client().send("GET", "/metrics", None).expect("failed to read the metrics").body;
     assert!(
         metrics.contains("agent_reload_hooks_failing 1\n") && metrics.contains("agent_files_failing 1\n"),
         "{metrics}"
@@ -162,15 +163,19 @@ fn an_agent_renews_files_and_reports_their_errors() {
     });
     let directory = scratch.path().join("tls");
     assert_files_consistent(&directory);
-    let leaf = agent.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web").expect("a leaf");
-    let written = fs::read_to_string(directory.join("web.pem")).expect("the file exists");
+    let leaf = agent
+        .client()
+        .with_token(&cluster.token)
+        .read("/v1/agent/connect/ca/leaf/web")
+        .expect("failed to obtain a leaf certificate");
+    let written = fs::read_to_string(directory.join("web.pem")).expect("failed to read the leaf file");
     assert_eq!(
         leaf["CertPEM"].as_str(),
         Some(written.as_str()),
-        "the file must contain the leaf that the agent serves"
+        "the file's leaf differs from the leaf that the agent serves"
     );
 
-    fs::copy(path("token"), path("token-of-api")).expect("the token file can be copied");
+    fs::copy(path("token"), path("token-of-api")).expect("failed to copy the token file");
     wait_for_errors("the token file error to clear", &|errors| {
         errors.contains("files of web") && !errors.contains("files of api")
     });
@@ -187,7 +192,7 @@ fn an_agent_renews_files_and_reports_their_errors() {
 fn all_leaves_of_an_identity_or_a_token_are_revoked_at_once() {
     let cluster = Cluster::form(1);
     let server = cluster.any();
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
     let leaf = |token: &str, service: &str, number: u32| -> Value {
         let out = scratch.path().join(format!("{service}-{number}")).display().to_string();
         server.carrack(token, &["leaf", "get", service, "--out", &out, "--format", "json"]).expect_json()
@@ -195,7 +200,7 @@ fn all_leaves_of_an_identity_or_a_token_are_revoked_at_once() {
     let created =
         server.carrack(&cluster.token, &["acl", "token", "create", "--service-identity", "web", "--format", "json"]);
     let token = created.expect_json();
-    let text = |value: &Value| value.as_str().expect("text").to_owned();
+    let text = |value: &Value| value.as_str().expect("expected a JSON string").to_owned();
     let (secret, accessor) = (text(&token["SecretID"]), text(&token["AccessorID"]));
     let by_token = leaf(&secret, "web", 1);
     let by_management = [leaf(&cluster.token, "web", 2), leaf(&cluster.token, "web", 3)];
@@ -204,7 +209,12 @@ fn all_leaves_of_an_identity_or_a_token_are_revoked_at_once() {
     let revoke = |flags: &[&str]| server.carrack(&cluster.token, &[&["leaf", "revoke"][..], flags].concat());
     let revoked = |flags: &[&str]| -> Vec<String> {
         let answer = revoke(&[flags, &["--format", "json"]].concat()).expect_json();
-        answer["Revoked"].as_array().expect("a list").iter().map(|leaf| text(&leaf["SerialNumber"])).collect()
+        answer["Revoked"]
+            .as_array()
+            .expect("the response has no Revoked list")
+            .iter()
+            .map(|leaf| text(&leaf["SerialNumber"]))
+            .collect()
     };
     assert_eq!(revoked(&["--accessor", &accessor]), [text(&by_token["SerialNumber"])]);
     let all = [&by_token, &by_management[0], &by_management[1]].map(|leaf| text(&leaf["SerialNumber"]));

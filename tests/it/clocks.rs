@@ -83,7 +83,7 @@ async fn issue(server: &Server, token: &Arc<Token>) -> anyhow::Result<RecordedLe
 }
 
 fn assert_validity_period(issued: &RecordedLeaf, now: Timestamp) {
-    let facts = CertificateFacts::read(issued.certificate.as_bytes()).expect("the certificate parses");
+    let facts = CertificateFacts::read(issued.certificate.as_bytes()).expect("failed to parse the certificate");
     let ttl = Duration::from_secs(72 * 3600);
     assert!(facts.not_before <= now.plus(TOLERANCE), "NotBefore {} is too late at {now}", facts.not_before);
     assert!(
@@ -170,7 +170,8 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
     datacenter.leader().await?;
     let server = datacenter.nodes[0].running();
     let token = token(server, 11, Duration::from_secs(600)).await?;
-    // The server restarts with the old cluster time and activates its issuer. A background task deactivates it later.
+    // The server restarts with an outdated cluster time, so it activates its expired issuer. A background task
+    // deactivates the issuer later.
     until("the expired issuer is deactivated", || server.context().issuance_service.issuer().is_none()).await?;
     let refused = issue(server, &token).await.err().map(|error| error.to_string());
     assert!(
@@ -215,7 +216,7 @@ async fn a_cluster_whose_server_certificates_all_expired_starts_and_renews_them(
     assert!(accepted > 0, "the metrics did not count any peer that was accepted with an expired certificate");
     let token = token(datacenter.nodes[0].running(), 9, Duration::from_secs(600)).await?;
     for place in &datacenter.nodes {
-        // The wait for the renewals may have taken longer than `TOLERANCE`.
+        // Read the clock again, because waiting for the certificate renewals may have taken longer than `TOLERANCE`.
         let now = SystemClock.now().plus(Duration::from_secs(40 * 86_400));
         assert_validity_period(&issue(place.running(), &token).await?, now);
     }

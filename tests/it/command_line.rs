@@ -26,9 +26,9 @@ fn the_exit_code_is_0_on_success_1_on_failure_and_2_on_a_usage_error() {
 
 #[test]
 fn all_configuration_errors_are_reported_together() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let file = "datacentre = \"dc1\"\n[listen]\nhttp = \"0.0.0.0:8500\"\n[ca]\nleaf_cert_ttl = \"1m\"\n";
-    fs::write(directory.path().join("carrack.toml"), file).expect("the file is written");
+    fs::write(directory.path().join("carrack.toml"), file).expect("failed to write the configuration file");
     let validate = Carrack::new(["config", "validate", "--config", "carrack.toml", "--node-name", "a b"]);
     let ended = validate.directory(directory.path()).env("CARRACK_LOG_FORMAT", "xml").run();
     assert_eq!((ended.code, ended.output.as_str()), (Some(1), ""));
@@ -40,9 +40,9 @@ fn all_configuration_errors_are_reported_together() {
 
 #[test]
 fn all_agent_configuration_errors_are_reported_before_startup() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let file = "data_dri = \"x\"\ndatacenter = \"dc1\"\n[listen]\nhttp = \"0.0.0.0:8500\"\n";
-    fs::write(directory.path().join("agent.toml"), file).expect("the file is written");
+    fs::write(directory.path().join("agent.toml"), file).expect("failed to write the configuration file");
     for command in [&["agent"][..], &["config", "validate", "--agent"], &["config", "show", "--agent"]] {
         let command = Carrack::new(command.iter().chain(&["--config", "agent.toml", "--log-level", "a=b=c"]));
         let ended = command.directory(directory.path()).env("CARRACK_AGENT_LOG_FORMAT", "xml").run();
@@ -67,20 +67,20 @@ fn all_agent_configuration_errors_are_reported_before_startup() {
     }
 
     fs::write(directory.path().join("agent.toml"), "[listen]\nhttp = \"127.0.0.1:8600\"\n")
-        .expect("the file is written");
+        .expect("failed to write the configuration file");
     let show = Carrack::new(["config", "show", "--agent"]).env("CARRACK_CONFIG", "agent.toml");
     let shown = show.env("CARRACK_AGENT_DATA_DIR", "agent").directory(directory.path()).run().expect_output();
     assert!(shown.contains("# CARRACK_AGENT_DATA_DIR\n") && shown.contains("# file\n"), "{shown}");
-    fs::write(directory.path().join("agent.toml"), shown).expect("the file is written");
+    fs::write(directory.path().join("agent.toml"), shown).expect("failed to write the configuration file");
     let agent = Carrack::new(["agent", "--config", "agent.toml"]).directory(directory.path()).run();
     assert!(agent.errors.contains("the data directory agent has no agent identity"), "{}", agent.errors);
 }
 
 #[test]
 fn an_agents_files_tables_are_parsed_and_each_error_is_reported() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let run = |file: &str, command: &[&str]| {
-        fs::write(directory.path().join("agent.toml"), file).expect("the file is written");
+        fs::write(directory.path().join("agent.toml"), file).expect("failed to write the configuration file");
         let command = Carrack::new([&["config"][..], command, &["--agent", "--config", "agent.toml"]].concat());
         command.directory(directory.path()).run()
     };
@@ -92,7 +92,7 @@ fn an_agents_files_tables_are_parsed_and_each_error_is_reported() {
     assert_eq!(
         files(&run(&shown, &["show"]).expect_output()),
         files(&shown),
-        "the output of `config show` must round-trip"
+        "the output of `config show` does not round-trip"
     );
 
     let bad = "[[files]]\nservcie = \"web\"\nmode = \"0644\"\nexec = \"a | b\"\nsignal = \"KILL:x\"\nowner = 7\n";
@@ -112,10 +112,10 @@ fn an_agents_files_tables_are_parsed_and_each_error_is_reported() {
 
 #[test]
 fn the_output_of_config_show_is_a_valid_configuration() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let show = ["config", "show", "--data-dir", "data", "--listen-address", "127.0.0.1", "--datacenter", "dc7"];
     let shown = Carrack::new(show).run().expect_output();
-    fs::write(directory.path().join("carrack.toml"), shown).expect("the file is written");
+    fs::write(directory.path().join("carrack.toml"), shown).expect("failed to write the configuration file");
     let validate = Carrack::new(["config", "validate", "--format", "json"]).env("CARRACK_CONFIG", "carrack.toml");
     let validated = validate.directory(directory.path()).run().expect_json();
     assert_eq!(validated["Valid"], true);
@@ -123,11 +123,14 @@ fn the_output_of_config_show_is_a_valid_configuration() {
 
 #[test]
 fn a_file_named_with_a_dash_is_standard_input() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let file = directory.path().join("web.hcl");
-    fs::write(&file, "Name = \"web\"\nSources = api\n").expect("the file is written");
+    fs::write(&file, "Name = \"web\"\nSources = api\n").expect("failed to write the configuration file");
     let mut command = Carrack::new(["intention", "apply", "-"]).into_command();
-    let ended = command.stdin(File::open(&file).expect("the file exists")).output().expect("the command starts");
+    let ended = command
+        .stdin(File::open(&file).expect("failed to open the input file"))
+        .output()
+        .expect("failed to start carrack");
     let errors = String::from_utf8_lossy(&ended.stderr);
     assert!(errors.contains("line 2: the value `api` must be quoted"), "{errors}");
 }

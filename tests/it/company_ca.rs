@@ -20,19 +20,19 @@ const CA: &str = "basicConstraints=critical,CA:TRUE\nkeyUsage=critical,digitalSi
 const AD_CS: &str = "1.3.6.1.4.1.311.20.2=DER:1e:0a:00:53:00:75:00:62:00:43:00:41\n1.3.6.1.4.1.311.21.1=DER:02:01:00\n\
                      crlDistributionPoints=URI:ldap:///CN=Company\nauthorityInfoAccess=caIssuers;URI:ldap:///CN=Company\n";
 
-/// `root.pem` signs `mesh.pem` for the request in `mesh.csr`.
+/// The directory of a company CA. Its root, `root.pem`, signs the CSR `mesh.csr` to produce `mesh.pem`.
 struct Company(TempDir);
 
 impl Company {
     fn new() -> Self {
-        Self(tempfile::tempdir().expect("a directory"))
+        Self(tempfile::tempdir().expect("failed to create a temporary directory"))
     }
 
     fn path(&self, name: &str) -> String {
         self.0.path().join(name).display().to_string()
     }
 
-    /// Runs OpenSSL. An argument that starts with `@` is a file of this company.
+    /// Runs OpenSSL. An argument that starts with `@` names a file in the company CA's directory.
     fn openssl(&self, command: &str) {
         let resolve = |word: &str| word.strip_prefix('@').map_or_else(|| word.to_owned(), |name| self.path(name));
         let arguments: Vec<String> = command.split(' ').map(resolve).collect();
@@ -47,8 +47,10 @@ impl Company {
     }
 
     fn sign(&self, root_extensions: &str, mesh_extensions: &str) {
-        fs::write(self.path("root.cnf"), format!("{CA}{root_extensions}\n")).expect("the file is written");
-        fs::write(self.path("mesh.cnf"), format!("{CA}{mesh_extensions}\n")).expect("the file is written");
+        fs::write(self.path("root.cnf"), format!("{CA}{root_extensions}\n"))
+            .expect("failed to write the configuration file");
+        fs::write(self.path("mesh.cnf"), format!("{CA}{mesh_extensions}\n"))
+            .expect("failed to write the configuration file");
         self.generate_request("root");
         self.openssl("x509 -req -in @root.csr -signkey @root.key -days 7300 -extfile @root.cnf -out @root.pem");
         self.openssl("x509 -req -in @mesh.csr -CA @root.pem -CAkey @root.key -set_serial 2 -days 1800 -extfile @mesh.cnf -out @mesh.pem");
@@ -98,15 +100,21 @@ fn names_outside_the_constraints_of_any_ca_in_the_chain_are_refused() {
     );
     company.wait_until_trusted(&cluster);
     assert_refused(&cluster, &["service", "names", "db", "--dns", "db.hr.corp.example"], "excludes `hr.corp.example`");
-    let served = fs::read_to_string(company.path("db/chain.pem")).expect("a chain");
-    assert!(!served.contains(&fs::read_to_string(company.path("root.pem")).expect("a root")), "{served}");
+    let served = fs::read_to_string(company.path("db/chain.pem")).expect("failed to read db/chain.pem");
+    assert!(
+        !served.contains(&fs::read_to_string(company.path("root.pem")).expect("failed to read root.pem")),
+        "{served}"
+    );
 
-    let status = cluster.any().status(&cluster.token).expect("a status");
-    let id = format!("spiffe://{}/ns/default/dc/dc1/svc/db", status["TrustDomain"].as_str().expect("a trust domain"));
+    let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
+    let id = format!(
+        "spiffe://{}/ns/default/dc/dc1/svc/db",
+        status["TrustDomain"].as_str().expect("the status has no trust domain")
+    );
     let request = csr::pem(&CsrKey::generate().request(&[San::Uri(&id), San::Dns("db.internal")]));
     for (path, field) in [("/v1/carrack/sign", "Csr"), ("/v1/pki/sign/db", "csr")] {
         let client = cluster.any().client().with_token(&cluster.token);
-        let response = client.send("PUT", path, Some(&json!({ field: request }))).expect("a response");
+        let response = client.send("PUT", path, Some(&json!({ field: request }))).expect("the HTTP request failed");
         assert!(response.status == 400 && response.body.contains("name constraints"), "{path}: {}", response.body);
     }
 }
@@ -118,10 +126,10 @@ fn a_chain_is_imported_from_each_format_that_ad_cs_and_openssl_export() {
     company.sign("", AD_CS);
     company.openssl("x509 -in @mesh.pem -outform DER -out @mesh.cer");
     company.openssl("x509 -in @root.pem -text -addtrust serverAuth -trustout -out @trusted.pem");
-    let pkcs7 = fs::read_to_string(company.path("chain.p7b.pem")).expect("the file is written");
+    let pkcs7 = fs::read_to_string(company.path("chain.p7b.pem")).expect("failed to read chain.p7b.pem");
     let windows = format!("\u{feff}{}", pkcs7.replace("PKCS7", "CERTIFICATE").replace('\n', "\r\n"));
     let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    fs::write(company.path("certnew.p7b"), utf16).expect("the file is written");
+    fs::write(company.path("certnew.p7b"), utf16).expect("failed to write the file");
     for files in [&["chain.p7b"][..], &["chain.p7b.pem"], &["certnew.p7b", "mesh.cer"], &["trusted.pem", "mesh.cer"]] {
         let paths: Vec<String> = files.iter().map(|name| company.path(name)).collect();
         let arguments: Vec<&str> =
@@ -133,7 +141,7 @@ fn a_chain_is_imported_from_each_format_that_ad_cs_and_openssl_export() {
     let base64: String = pkcs7.lines().filter(|line| !line.starts_with('-')).collect();
     let client = cluster.any().client().with_token(&cluster.token);
     let response = client.send("PUT", "/v1/carrack/ca/root-certificate", Some(&json!({ "Certificates": base64 })));
-    let response = response.expect("a response");
+    let response = response.expect("the HTTP request failed");
     assert_eq!(response.status, 200, "{}", response.body);
     company.wait_until_trusted(&cluster);
 }
@@ -165,12 +173,12 @@ fn a_revoked_key_is_refused_in_a_new_certificate_and_in_the_plan() {
     company.sign("", "");
     cluster.carrack(&supply).expect_output();
     company.wait_until_trusted(&cluster);
-    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("the roots are public");
-    let root = roots["ActiveRootID"].as_str().expect("an active root");
+    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots");
+    let root = roots["ActiveRootID"].as_str().expect("the response has no ActiveRootID");
     wait::until("a rotation", || cluster.carrack(&["ca", "rotate"]).output_or_reason());
     wait::until("the revocation", || cluster.carrack(&["ca", "revoke", "--root", root, "--force"]).output_or_reason());
 
-    // Another subject key identifier gives the root another ID.
+    // Re-sign the revoked key with another subject key identifier, which gives the root a different ID.
     company.sign("", "subjectKeyIdentifier=0102030405060708090a0b0c0d0e0f1011121314");
     for flags in [&["--plan"][..], &[]] {
         assert_refused(&cluster, &[&supply, flags].concat(), "can never be used again");
@@ -189,13 +197,20 @@ fn a_compromise_response_announces_and_reports_that_it_replaces_the_company_root
         .expect_output();
     let notes = cluster.carrack(&["ca", "revoke", "--server", "b"]).errors;
     assert!(notes.contains("replaces it with a self-signed root"), "{notes}");
-    // The revoked server keeps running, and soon knows no leader.
+    // The revoked server keeps running, but soon loses contact with the leader.
     wait::until("b to lose its leader", || {
         let status = cluster.servers[1].status(&cluster.token)?;
         wait::holds(status["Leader"].is_null(), || status.to_string())
     });
     wait_for_problems(&cluster, &["company_root_replaced"]);
-    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("the roots");
-    cluster.carrack(&["ca", "dismiss", "--root", roots["ActiveRootID"].as_str().expect("an ID")]).expect_output();
+    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots");
+    cluster
+        .carrack(&[
+            "ca",
+            "dismiss",
+            "--root",
+            roots["ActiveRootID"].as_str().expect("the response has no ActiveRootID"),
+        ])
+        .expect_output();
     wait_for_problems(&cluster, &[]);
 }

@@ -45,7 +45,7 @@ fn remove_second(cluster: &Cluster) {
 #[test]
 fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     let cluster = Cluster::form(3);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     let before: Vec<Value> = (0..6).map(|number| expect_leaf(&client, &format!("service-{number}"))).collect();
@@ -57,7 +57,7 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     assert!(elsewhere.errors.contains("there is no datacenter `dc9`"), "{}", elsewhere.errors);
 
     let arguments = ["ca", "revoke", "--server", "b", "--reason", "stolen", "--format", "json"];
-    // On a slow machine the command can time out before the removal completes. It is idempotent, so retry it.
+    // On a slow machine `ca revoke` can time out before the server is removed. It is idempotent, so retry it.
     let revoked = wait::until("the removal of the server", || {
         let result = cluster.any().command(&cluster.token, &arguments).run();
         wait::holds(!result.errors.contains("is not removed yet"), || result.errors.clone())
@@ -71,11 +71,14 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
         roots(&cluster.any().client().with_token(&cluster.token), BUNDLE).iter().all(|(_, root)| root != former);
     assert!(issuers[0]["Reason"] == "stolen" || is_over, "{issuers}");
     let id = wait_for_compromise_rotation(&cluster);
-    assert!(revoked["Rotation"].is_null() || revoked["Rotation"] == id, "rotation {id}: {revoked}");
+    assert!(
+        revoked["Rotation"].is_null() || revoked["Rotation"] == id,
+        "expected no rotation or rotation {id} in {revoked}"
+    );
     let new = &wait_for_bundle_without(&client, &[former]);
     for (number, before) in before.iter().enumerate() {
         let leaf = expect_leaf(&client, &format!("service-{number}"));
-        assert!(leads_to(&leaf, new) && !leads_to(&leaf, former), "the leaf must chain only to the new root");
+        assert!(leads_to(&leaf, new) && !leads_to(&leaf, former), "expected the leaf to chain only to the new root");
         assert!(!leads_to(before, new));
     }
     let again = carrack(&cluster, &["ca", "revoke", "--server", "dc1/2", "--format", "json"]);
@@ -96,7 +99,7 @@ fn revoking_a_server_without_an_issuer_still_rotates_the_root() {
     remove_second(&primary);
     primary.carrack(&["ca", "unhalt"]).expect_output();
 
-    // The unreachable secondary blocks the rotation, so both commands find it still running.
+    // The unreachable secondary blocks the root rotation, so both `ca revoke` commands find it still running.
     wan.cut();
     let revoke = || carrack(&primary, &["ca", "revoke", "--server", "b", "--format", "json"]);
     let (first, again) = (revoke(), revoke());
@@ -105,7 +108,11 @@ fn revoking_a_server_without_an_issuer_still_rotates_the_root() {
     wan.heal();
     assert_eq!(first["Rotation"], wait_for_compromise_rotation(&primary));
     wait_for_bundle_without(&client, &[former]);
-    assert_eq!(revoke()["Rotation"], Value::Null, "the server never held the new root key");
+    assert_eq!(
+        revoke()["Rotation"],
+        Value::Null,
+        "expected no rotation, because the server never held the new root key"
+    );
 }
 
 /// A retired root stays in the bundle until its last leaf expires. Its key stays sealed to the servers for a rollback.
@@ -117,12 +124,15 @@ fn the_retired_roots_of_a_compromised_server_leave_the_bundle_too() {
     expect_leaf(&client, "web");
     let id = rotate(&cluster, &[]);
     assert_eq!(wait_until_over(&cluster, id), "finished");
-    let (_, second) = roots(&client, BUNDLE).into_iter().find(|(is_active, _)| *is_active).expect("an active root");
+    let (_, second) = roots(&client, BUNDLE)
+        .into_iter()
+        .find(|(is_active, _)| *is_active)
+        .expect("the trust bundle has no active root");
     wait_for_leaf_under(&client, "web", &second);
-    assert_eq!(roots(&client, BUNDLE).len(), 2, "the retired root must stay while its leaf is unexpired");
+    assert_eq!(roots(&client, BUNDLE).len(), 2, "expected the retired root to stay while its leaf is unexpired");
 
     remove_second(&cluster);
-    // The leader and these commands race to replace the server CA root. One replaces it, and none may fail.
+    // The leader and these commands race to replace the server CA root. Only one replaces it, and no command may fail.
     let commands = [(); 4].map(|()| cluster.any().command(&cluster.token, &["ca", "revoke", "--server", "b"]));
     std::thread::scope(|scope| {
         for command in commands {
@@ -143,14 +153,15 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("expected one active root") };
     let server_ca = || status(secondary.any(), &secondary.token).map(|it| it["ServerRoots"].to_string());
     let former_server_ca =
-        status(secondary.any(), &secondary.token).expect("a status")["ServerRoots"][0]["ID"].to_string();
-    // A name is looked up only in the given datacenter: only the secondary has a `b`.
+        status(secondary.any(), &secondary.token).expect("failed to read the server's status")["ServerRoots"][0]["ID"]
+            .to_string();
+    // A server name is looked up only in the given datacenter, and only the secondary has a server `b`.
     let by_name = serde_json::json!({ "Datacenter": "dc1", "NodeName": "b" });
     let refused = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
     assert_eq!(refused.as_ref().map(|answer| answer.status).ok(), Some(404), "{refused:?}");
     let by_name = serde_json::json!({ "Datacenter": "dc2", "NodeName": "b" });
     let first = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
-    let first = first.expect("a response").json();
+    let first = first.expect("the HTTP request failed").json();
     assert_eq!((&first["NodeID"], first["Issuers"].as_array().map(Vec::len)), (&2.into(), Some(1)), "{first}");
     wait::until("the secondary to replace its server CA", || {
         let roots = server_ca()?;
@@ -178,12 +189,15 @@ fn concurrent_server_ca_rotations_after_a_removal_create_one_root_and_all_succee
     let clients = [(); CLIENTS].map(|()| cluster.any().client().with_token(&cluster.token));
     let ask = |client: Http| {
         barrier.wait();
-        let answer = client.send("PUT", "/v1/carrack/ca/server-ca-rotation", Some(&body)).expect("a response");
+        let answer =
+            client.send("PUT", "/v1/carrack/ca/server-ca-rotation", Some(&body)).expect("the HTTP request failed");
         assert_eq!(answer.status, 200, "{}", answer.body);
         answer.json()
     };
     let answers = std::thread::scope(|scope| {
-        clients.map(|client| scope.spawn(|| ask(client))).map(|thread| thread.join().expect("the request succeeds"))
+        clients
+            .map(|client| scope.spawn(|| ask(client)))
+            .map(|thread| thread.join().expect("the request's thread panicked"))
     });
     assert_eq!(answers.iter().filter(|answer| answer["IsNew"] == true).count(), 1, "{answers:?}");
     assert!(answers.iter().all(|answer| answer["RootID"] == answers[0]["RootID"]), "{answers:?}");

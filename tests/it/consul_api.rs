@@ -32,7 +32,10 @@ fn get(client: &Http, path: &str, status: u16) -> HttpResponse {
 }
 
 fn index(answer: &HttpResponse) -> u64 {
-    answer.header("x-consul-index").and_then(|index| index.parse().ok()).expect("the response has an index")
+    answer
+        .header("x-consul-index")
+        .and_then(|index| index.parse().ok())
+        .expect("the response has no valid X-Consul-Index header")
 }
 
 fn every_server_returns_the_same_roots(cluster: &Cluster) {
@@ -47,15 +50,15 @@ fn every_server_returns_the_same_roots(cluster: &Cluster) {
             ("x-consul-effective-consistency", "leader"),
             ("x-consul-default-acl-policy", "deny"),
         ] {
-            assert_eq!(answer.header(name), Some(value), "{name} of {}", server.name);
+            assert_eq!(answer.header(name), Some(value), "wrong {name} header in {}", server.name);
         }
         let roots = answer.json();
         let bundle = get(&client, "/v1/connect/ca/roots?pem=true", 200);
         assert_eq!(bundle.header("content-type"), Some("application/pem-certificate-chain"));
-        // Consul's bundles had no newline at the end, and the next file began on the same line.
+        // The PEM bundle must end with a newline. Consul's did not, which broke concatenated files.
         assert!(bundle.body.starts_with("-----BEGIN CERTIFICATE-----\n"), "{}", bundle.body);
         assert!(bundle.body.ends_with("\n-----END CERTIFICATE-----\n"), "{}", bundle.body);
-        assert_eq!(bundle.body, roots["Roots"][0]["RootCert"].as_str().expect("a root has its certificate"));
+        assert_eq!(bundle.body, roots["Roots"][0]["RootCert"].as_str().expect("the root has no RootCert"));
         assert_eq!(get(&client, "/v1/connect/ca/roots?pem=0", 200).json(), roots);
         let of_agent = get(&client, "/v1/agent/connect/ca/roots", 200);
         assert_eq!((of_agent.json(), of_agent.header("x-cache")), (roots.clone(), Some("HIT")));
@@ -71,18 +74,20 @@ fn every_server_returns_the_same_roots(cluster: &Cluster) {
 
 fn every_server_reports_the_same_leader_and_peers(cluster: &Cluster) {
     let leader = cluster.leader();
-    let leading = cluster.servers.iter().find(|server| server.name == leader).expect("a known server");
+    let leading =
+        cluster.servers.iter().find(|server| server.name == leader).expect("the leader is not in the cluster");
     let mut expected: Vec<String> = cluster.servers.iter().map(|server| server.raft.to_string()).collect();
     expected.sort();
     for (position, server) in cluster.servers.iter().enumerate() {
         let client = server.client();
         assert_eq!(get(&client, "/v1/status/leader", 200).json(), json!(leading.raft.to_string()));
-        let peers: Vec<String> = serde_json::from_value(get(&client, "/v1/status/peers", 200).json()).expect("a list");
+        let peers: Vec<String> = serde_json::from_value(get(&client, "/v1/status/peers", 200).json())
+            .expect("the peers are not a list of addresses");
         let mut peers = peers;
         peers.sort();
         assert_eq!(peers, expected);
         let raft = get(&management_client(cluster, position), "/v1/operator/raft/configuration", 200).json();
-        let members = raft["Servers"].as_array().expect("a list of servers");
+        let members = raft["Servers"].as_array().expect("the Raft configuration has no Servers list");
         assert!(raft["Index"].as_u64().is_some_and(|index| index > 0), "{raft}");
         assert_eq!(members.len(), 3, "{raft}");
         for member in members {
@@ -100,7 +105,8 @@ fn a_leaf_includes_its_key_and_is_cached(cluster: &Cluster) {
     let answer = get(&client, path, 200);
     assert_eq!((answer.header("x-cache"), answer.header("cache-control")), (Some("MISS"), Some("no-store")));
     let leaf = answer.json();
-    let fields: Vec<&str> = leaf.as_object().expect("an object").keys().map(String::as_str).collect();
+    let fields: Vec<&str> =
+        leaf.as_object().expect("the leaf is not a JSON object").keys().map(String::as_str).collect();
     let expected = [
         "CertPEM",
         "CreateIndex",
@@ -114,10 +120,12 @@ fn a_leaf_includes_its_key_and_is_cached(cluster: &Cluster) {
     ];
     assert_eq!(fields, expected);
     assert_eq!(leaf["ModifyIndex"], json!(index(&answer)));
-    let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("text")).expect("certificates");
+    let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("the leaf has no CertPEM"))
+        .expect("failed to decode the certificate chain");
     assert_eq!(certificates.len(), 2, "expected the leaf and its issuer, without the root");
-    let facts = CertificateFacts::read(certificates[0].as_bytes()).expect("the leaf can be read");
-    let key = rcgen::KeyPair::from_pem(leaf["PrivateKeyPEM"].as_str().expect("text")).expect("the key can be read");
+    let facts = CertificateFacts::read(certificates[0].as_bytes()).expect("failed to parse the certificate");
+    let key = rcgen::KeyPair::from_pem(leaf["PrivateKeyPEM"].as_str().expect("the leaf has no PrivateKeyPEM"))
+        .expect("failed to parse the private key");
     assert_eq!(facts.public_key.spki.as_bytes(), rcgen::PublicKeyData::subject_public_key_info(&key));
     assert_eq!(leaf["SerialNumber"], json!(facts.serial.to_string()));
     assert!(leaf["ServiceURI"].as_str().is_some_and(|uri| uri.ends_with("/ns/default/dc/dc1/svc/web")), "{leaf}");
@@ -136,15 +144,16 @@ fn a_leaf_includes_its_key_and_is_cached(cluster: &Cluster) {
     assert_ne!(other.json()["SerialNumber"], leaf["SerialNumber"]);
     assert!(index(&other) > index(&answer));
     let other_token = json!({ "ServiceIdentities": [{ "ServiceName": "web" }] });
-    let created = client.send("PUT", "/v1/acl/token", Some(&other_token)).expect("a response").json();
-    let of_other = cluster.servers[1].client().with_token(created["SecretID"].as_str().expect("a secret"));
+    let created = client.send("PUT", "/v1/acl/token", Some(&other_token)).expect("the HTTP request failed").json();
+    let of_other =
+        cluster.servers[1].client().with_token(created["SecretID"].as_str().expect("the token has no SecretID"));
     assert_ne!(get(&of_other, path, 200).json()["SerialNumber"], leaf["SerialNumber"], "two tokens share a leaf");
 }
 
 fn the_ca_configuration_round_trips(cluster: &Cluster) {
     let path = "/v1/connect/ca/configuration";
     let put = |position: usize, body: &Value| {
-        management_client(cluster, position).send("PUT", path, Some(body)).expect("a response")
+        management_client(cluster, position).send("PUT", path, Some(body)).expect("the HTTP request failed")
     };
     let before = get(&management_client(cluster, 0), path, 200).json();
     assert_eq!(before["Provider"], "consul");
@@ -163,11 +172,11 @@ fn the_ca_configuration_round_trips(cluster: &Cluster) {
     let same = put(1, &before);
     assert_eq!((same.status, &*same.body), (200, ""));
     assert_eq!(get(&management_client(cluster, 2), path, 200).json(), before);
-    // Consul's CLI and Terraform use this spelling.
+    // Consul's CLI and Terraform send the configuration keys in snake case.
     let changed = json!({ "Provider": "consul", "Config": { "leaf_cert_ttl": "36h0m0s", "rotation_period": "" } });
     assert_eq!(put(2, &changed).status, 200);
     let after = get(&management_client(cluster, 0), path, 200);
-    assert_eq!(after.json()["Config"], changed["Config"], "Config must be returned exactly as written");
+    assert_eq!(after.json()["Config"], changed["Config"], "expected Config to be returned exactly as written");
     assert_eq!(after.json()["Effective"]["LeafCertTTL"], "36h");
     assert!(after.json()["ModifyIndex"].as_u64() > before["ModifyIndex"].as_u64());
     assert_eq!(json!(index(&after)), after.json()["ModifyIndex"]);
@@ -201,7 +210,7 @@ fn the_ca_configuration_round_trips(cluster: &Cluster) {
         "a rejected write changed the configuration"
     );
     let stale = put(0, &before);
-    assert_eq!(stale.status, 409, "an outdated ModifyIndex must conflict: {}", stale.body);
+    assert_eq!(stale.status, 409, "expected a conflict for an outdated ModifyIndex: {}", stale.body);
     let mut back = before.clone();
     back["ModifyIndex"] = after.json()["ModifyIndex"].clone();
     assert_eq!(put(0, &back).status, 200);
@@ -210,7 +219,7 @@ fn the_ca_configuration_round_trips(cluster: &Cluster) {
 
 fn queries_block_until_something_changes(cluster: &Cluster) {
     let before = get(&management_client(cluster, 1), "/v1/acl/policies", 200);
-    // The wait is longer than the client's timeout, so a query that is not woken fails.
+    // The blocking query waits longer than the client's timeout, so the test fails if the server does not wake it.
     let path = format!("/v1/acl/policies?wait=10m&index={}", index(&before));
     let woken = std::thread::scope(|scope| {
         let clients: Vec<Http> = (0..3).map(|position| management_client(cluster, position)).collect();
@@ -222,9 +231,10 @@ fn queries_block_until_something_changes(cluster: &Cluster) {
             })
             .collect();
         let body = json!({ "Name": "wakes", "Rules": "" });
-        let created = management_client(cluster, 2).send("PUT", "/v1/acl/policy", Some(&body)).expect("a response");
+        let created =
+            management_client(cluster, 2).send("PUT", "/v1/acl/policy", Some(&body)).expect("the HTTP request failed");
         assert_eq!(created.status, 200, "{}", created.body);
-        waiting.into_iter().map(|query| query.join().expect("a response")).collect::<Vec<_>>()
+        waiting.into_iter().map(|query| query.join().expect("the blocking query's thread panicked")).collect::<Vec<_>>()
     });
     for answer in woken {
         assert!(index(&answer) > index(&before));
@@ -232,7 +242,7 @@ fn queries_block_until_something_changes(cluster: &Cluster) {
         let names: Vec<&str> = names.as_array().into_iter().flatten().filter_map(|row| row["Name"].as_str()).collect();
         assert!(names.contains(&"wakes"), "{names:?}");
     }
-    // With an index that is never reached, the query times out and returns the current index.
+    // A blocking query for an index that is never reached times out and returns the current index.
     let future = get(&management_client(cluster, 0), "/v1/acl/policies?wait=1s&index=18446744073709551615", 200);
     assert!(index(&future) > index(&before) && index(&future) < 1_000_000);
 }
@@ -283,11 +293,11 @@ fn stale_reads_and_monitoring_work_without_a_quorum(cluster: &mut Cluster) {
         get(&client, "/metrics", 200);
         assert!(get(&client, "/readyz", 503).body.contains("no leader is known"));
         assert_eq!(get(&client, "/v1/agent/connect/ca/leaf/kept", 200).json(), cached, "expected the cached leaf");
-        let refused = read.join().expect("a response");
+        let refused = read.join().expect("the request's thread panicked");
         assert_eq!((&*refused.body, refused.header("retry-after")), ("No cluster leader", Some("1")));
-        let listed = listed.join().expect("a result");
+        let listed = listed.join().expect("the request's thread panicked");
         assert_eq!(listed.error_code().as_deref(), Some("no_leader"), "{listed:?}");
-        let unrecorded = unrecorded.join().expect("a response");
+        let unrecorded = unrecorded.join().expect("the request's thread panicked");
         assert!(!unrecorded.body.contains("BEGIN"), "an unrecorded leaf was returned: {}", unrecorded.body);
         assert!(unrecorded.header("retry-after").is_some(), "{:?}", unrecorded.headers);
     });

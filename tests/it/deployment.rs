@@ -23,19 +23,19 @@ use tempfile::TempDir;
 use crate::backups::expect_failure;
 
 fn mode(path: &Path) -> u32 {
-    fs::metadata(path).expect("the file exists").permissions().mode() & 0o7777
+    fs::metadata(path).expect("failed to stat the file").permissions().mode() & 0o7777
 }
 
 #[test]
 fn a_server_starts_on_a_kubernetes_volume_and_makes_it_private() {
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut server = Server::new("a", directory.path());
     let (data, program) = (server.data_directory(), directory.path().join("pod"));
     let links = "CARRACK_PORT=tcp://10.0.0.1:8501 CARRACK_PORT_8501_TCP_ADDR=10.0.0.1 CARRACK_SERVICE_HOST=10.0.0.1";
     script::write(&program, &format!("{links} exec '{}' \"$@\"", binary::carrack().display()));
     (server.program, server.flags) = (Some(program), vec!["--without-recovery".into()]);
-    fs::create_dir_all(&data).expect("a directory can be created");
-    fs::set_permissions(&data, Permissions::from_mode(0o777)).expect("the mode can be set");
+    fs::create_dir_all(&data).expect("failed to create the data directory");
+    fs::set_permissions(&data, Permissions::from_mode(0o777)).expect("failed to set the permissions");
     for _ in 0..2 {
         server.start(Start::Bootstrap);
         server.wait_until_ready();
@@ -48,21 +48,22 @@ fn a_server_starts_on_a_kubernetes_volume_and_makes_it_private() {
     }
     assert!(!server.log().contains("ignoring the environment variable"), "{}", server.log_tail());
 
-    fs::set_permissions(data.join("keys/server.key"), Permissions::from_mode(0o664)).expect("the mode can be set");
+    fs::set_permissions(data.join("keys/server.key"), Permissions::from_mode(0o664))
+        .expect("failed to set the permissions");
     server.start(Start::Again);
-    assert_eq!(server.wait_for_exit().code(), Some(1), "a key that every user could read is refused");
+    assert_eq!(server.wait_for_exit().code(), Some(1), "expected the server to refuse a world-readable key");
 }
 
 #[test]
 fn a_server_and_an_agent_notify_systemd() {
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let (path, program) = (directory.path().join("notify"), directory.path().join("unit"));
-    let socket = UnixDatagram::bind(&path).expect("a socket");
-    socket.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("a timeout");
+    let socket = UnixDatagram::bind(&path).expect("failed to bind the notification socket");
+    socket.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("failed to set the read timeout");
     let expect = |wanted: &str| {
         wait::until(wanted, || {
             let mut message = [0; 4096];
-            let length = socket.recv(&mut message).expect("a notification");
+            let length = socket.recv(&mut message).expect("failed to receive a systemd notification");
             let message = String::from_utf8_lossy(&message[..length]);
             wait::holds(message.starts_with(wanted), || message.to_string())
         });
@@ -89,7 +90,7 @@ fn a_server_and_an_agent_notify_systemd() {
     expect("STOPPING=1");
 
     let secret = directory.path().join("secret");
-    fs::write(&secret, "s".repeat(32)).expect("a file can be written");
+    fs::write(&secret, "s".repeat(32)).expect("failed to write the file");
     server.wipe();
     server.flags =
         vec![format!("--join-secret-file={}", secret.display()), format!("--server-address={}", free_address())];
@@ -116,8 +117,10 @@ fn a_halted_server_passes_the_api_probe_until_it_loses_its_leader() {
 
 #[test]
 fn validation_opens_the_configured_files_and_fails_only_if_it_is_strict() {
-    let directory = TempDir::new().expect("a temporary directory");
-    let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).expect("the file is written");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
+    let write = |name: &str, text: &str| {
+        fs::write(directory.path().join(name), text).expect("failed to write the configuration file")
+    };
     let run = |arguments: &[&str]| Carrack::new(arguments).directory(directory.path()).run();
     let server = "data_dir = 'data'\nadvertise.address = '127.0.0.1'\njoin_secret_file = 'secret'\n\
                   acl.initial_management_token_file = 'token'\nacl.initial_auth_file = 'auth'\n\
@@ -139,12 +142,13 @@ fn validation_opens_the_configured_files_and_fails_only_if_it_is_strict() {
     assert_eq!(run(&agent).code, Some(1));
     write("token", "6f1c0c4e-5b0a-4c57-9f0e-2f4b8f6f3d11\r\n");
     run(&agent).expect_output();
-    assert!(!directory.path().join("data").exists(), "validation must not start the server");
+    assert!(!directory.path().join("data").exists(), "`config validate` created the data directory");
 }
 
 #[test]
 fn an_agents_metrics_listener_serves_only_monitoring_routes() {
-    let (cluster, directory, address) = (Cluster::form(1), TempDir::new().expect("a directory"), free_address());
+    let (cluster, directory, address) =
+        (Cluster::form(1), TempDir::new().expect("failed to create a temporary directory"), free_address());
     let mut agent = Agent::new("host", directory.path());
     agent.flags = vec![format!("--listen-metrics={address}")];
     agent.start(Some(&cluster.agent_token("host")));
@@ -184,7 +188,7 @@ fn leadership_is_transferred_through_any_server_but_never_to_one_that_is_down() 
 
 #[test]
 fn config_init_writes_a_working_configuration_and_replaces_nothing() {
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut server = Server::new("a", directory.path());
     let init = |more: &[&str]| {
         let address = format!("--server-address={}", server.grpc);
@@ -195,7 +199,7 @@ fn config_init_writes_a_working_configuration_and_replaces_nothing() {
     assert_eq!([init(&[]).code, init(&["--bootstrap-expect=1", "--recovery-key=etc/key"]).code], [Some(2); 2]);
     assert!(init(&["--bootstrap-expect=1", "--node-name=a"]).errors.contains("differs between servers"));
     assert!(init(&["--server-address=b,b"]).errors.contains("duplicate"));
-    assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 0);
+    assert_eq!(fs::read_dir(directory.path()).expect("failed to list the directory").count(), 0);
     let settings = ["--bootstrap-expect=1", "--trust-domain=example.org"];
     assert_eq!(init(&settings).expect_json()["Written"].as_array().map(Vec::len), Some(4));
     assert_eq!(init(&settings).expect_json()["Written"], json!([]));
@@ -214,7 +218,7 @@ fn config_init_writes_a_working_configuration_and_replaces_nothing() {
 
 #[test]
 fn a_secondarys_configuration_never_forms_a_primary() {
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut server = Server::new("a", directory.path());
     let address = format!("--server-address={}", server.grpc);
     let arguments = ["config", "init", "--out=etc", "--secondary", "--bootstrap-expect=1", "--backup-directory=saved"];
@@ -222,7 +226,7 @@ fn a_secondarys_configuration_never_forms_a_primary() {
         Carrack::new([&arguments[..], &[&address]].concat()).directory(directory.path()).run().expect_output();
     assert!(printed.contains("--join-primary @"), "{printed}");
     let file = directory.path().join("etc/server.toml");
-    assert!(fs::read_to_string(&file).expect("the configuration").contains("/saved\""));
+    assert!(fs::read_to_string(&file).expect("failed to read the configuration file").contains("/saved\""));
     server.flags = vec![format!("--config={}", file.display())];
     server.start(Start::Again);
     wait::until("the server to wait for a federation token", || {

@@ -24,10 +24,10 @@ impl<'a> Dev<'a> {
         let data = directory.join("data").display().to_string();
         let numbers = ["--servers", "1", "--port-offset", &offset.to_string()].map(str::to_owned);
         let arguments = ["dev".to_owned(), "--data-dir".into(), data].into_iter().chain(numbers);
-        let file = |name: &str| File::create(directory.join(name)).expect("a file can be created");
+        let file = |name: &str| File::create(directory.join(name)).expect("failed to create the output file");
         let mut command = Carrack::new(arguments).into_command();
         let child = command.stdout(file("output")).stderr(file("errors")).spawn();
-        let dev = Self { child: child.expect("the carrack binary can be started"), directory };
+        let dev = Self { child: child.expect("failed to start carrack"), directory };
         wait::until("the startup summary", || {
             let is_there = dev.output().ends_with("Ctrl-C stops it.\n");
             wait::holds(is_there, || format!("{}\n{}", dev.output(), dev.read("errors")))
@@ -72,23 +72,23 @@ impl<'a> Dev<'a> {
         let command = Carrack::new(arguments);
         let variables = self.variables();
         let command = variables.iter().fold(command, |command, (name, value)| command.env(name, value));
-        let file = File::create(self.path(name)).expect("a file can be created");
-        let errors = file.try_clone().expect("the file handle can be cloned");
+        let file = File::create(self.path(name)).expect("failed to create the output file");
+        let errors = file.try_clone().expect("failed to clone the file handle");
         let child = command.into_command().stdout(file).stderr(errors).spawn();
-        BackgroundCommand(child.expect("the carrack binary can be started"))
+        BackgroundCommand(child.expect("failed to start carrack"))
     }
 
     /// Returns the suggested commands that start with `prefix`.
     fn lines(&self, prefix: &str) -> Vec<String> {
         let output = self.output();
-        let (_, next) = output.split_once("In a second terminal:").expect("the output suggests commands");
+        let (_, next) = output.split_once("In a second terminal:").expect("the output suggests no commands");
         let lines = next.lines().map(str::trim).filter(|line| line.starts_with(prefix));
         lines.map(|line| line.split(" #").next().unwrap_or(line).trim().to_owned()).collect()
     }
 
     /// Sends SIGINT, as Ctrl-C does. Returns whether the process exited successfully.
     fn stop(mut self) -> bool {
-        kill_process(Pid::from_child(&self.child), Signal::INT).expect("a child can be signalled");
+        kill_process(Pid::from_child(&self.child), Signal::INT).expect("failed to send SIGINT to `carrack dev`");
         self.child.wait().is_ok_and(|status| status.success())
     }
 }
@@ -119,11 +119,12 @@ fn expect_startup_summary(output: &str) {
 
 #[test]
 fn the_suggested_commands_work_and_a_restart_keeps_changes() {
-    let (directory, offset) = (TempDir::with_prefix("it's a ").expect("a temporary directory"), free_offset(&PORTS));
+    let (directory, offset) =
+        (TempDir::with_prefix("it's a ").expect("failed to create a temporary directory"), free_offset(&PORTS));
     let dev = Dev::start(directory.path(), offset);
     expect_startup_summary(&dev.output());
 
-    // The rotation has its own test. The shell does not have the binary's directory on its path.
+    // Skip the suggested `ca rotate`, which has its own test. The shell's `PATH` does not include the carrack binary.
     let lines = dev.lines("").into_iter().filter(|line| !line.contains(" ca rotate ") && !line.starts_with("Ctrl-C"));
     let script = Vec::from_iter(lines).join("\n");
     let shell = |script: &str| Carrack::of(Path::new("bash"), ["-e", "-c", script]).run().expect_output();
@@ -135,10 +136,16 @@ fn the_suggested_commands_work_and_a_restart_keeps_changes() {
         wait::holds(edges.contains("api     web"), || edges.clone())
     });
 
-    let link = dev.output().split_whitespace().find(|word| word.contains("/ui/link?")).expect("a link").to_owned();
-    let (address, path) = link.trim_start_matches("http://").split_once('/').expect("the link has a path");
-    let followed = Http::new(address.parse().expect("an address")).send("GET", &format!("/{path}"), None);
-    assert!(followed.expect("a response").header("set-cookie").is_some());
+    let link = dev
+        .output()
+        .split_whitespace()
+        .find(|word| word.contains("/ui/link?"))
+        .expect("the output has no web UI link")
+        .to_owned();
+    let (address, path) = link.trim_start_matches("http://").split_once('/').expect("the link has no path");
+    let followed =
+        Http::new(address.parse().expect("failed to parse the link's address")).send("GET", &format!("/{path}"), None);
+    assert!(followed.expect("the HTTP request failed").header("set-cookie").is_some());
 
     let second = |arguments: &[&str]| {
         Carrack::new([&["dev", "--port-offset", &offset.to_string()], arguments].concat()).run().errors
@@ -146,7 +153,7 @@ fn the_suggested_commands_work_and_a_restart_keeps_changes() {
     assert!(second(&[]).contains("pass --port-offset"));
     assert!(second(&["--data-dir", &dev.path("data").display().to_string()]).contains("is using"));
 
-    // A restart keeps the user's changes, also on other ports. Neither a server nor an agent joins again.
+    // Restarting `carrack dev` keeps the user's changes, even on other ports. No server or agent has to join again.
     for command in ["intention create --deny api web", "intention create --allow web api", "ca halt"] {
         dev.carrack(&Vec::from_iter(command.split(' ')));
     }
@@ -164,8 +171,8 @@ fn the_suggested_commands_work_and_a_restart_keeps_changes() {
 
 #[test]
 fn a_first_start_that_failed_is_repeated() {
-    let (directory, offset) = (TempDir::new().expect("a temporary directory"), free_offset(&PORTS));
-    let busy = std::net::TcpListener::bind(("127.0.0.1", 9300 + offset)).expect("the port is free");
+    let (directory, offset) = (TempDir::new().expect("failed to create a temporary directory"), free_offset(&PORTS));
+    let busy = std::net::TcpListener::bind(("127.0.0.1", 9300 + offset)).expect("failed to bind a local port");
     let data = directory.path().join("data").display().to_string();
     let failed =
         Carrack::new(["dev", "--servers", "1", "--data-dir", &data, "--port-offset", &offset.to_string()]).run();
@@ -186,7 +193,7 @@ fn handshake_counts(line: &str) -> Option<(u64, u64)> {
 
 #[test]
 fn a_rotation_is_shown_live_with_its_handshakes_and_none_fails() {
-    let (directory, offset) = (TempDir::new().expect("a temporary directory"), free_offset(&PORTS));
+    let (directory, offset) = (TempDir::new().expect("failed to create a temporary directory"), free_offset(&PORTS));
     let dev = Dev::start(directory.path(), offset);
     let line = dev.lines("carrack ca rotate")[0].clone();
     let mut arguments: Vec<&str> = line.split_whitespace().skip(1).collect();
@@ -206,12 +213,12 @@ fn a_rotation_is_shown_live_with_its_handshakes_and_none_fails() {
     });
     dev.carrack(&["ca", "resume"]);
     let status = wait::until("`ca rotate --watch` to exit", || {
-        let ended = watching.0.try_wait().expect("a child can be waited for");
+        let ended = watching.0.try_wait().expect("failed to poll the child process");
         ended.ok_or_else(|| format!("{}\n{}", dev.read("watched"), live()))
     });
     let watched = dev.read("watched");
     assert!(status.success(), "{watched}");
-    let summary = watched.lines().last().expect("a summary");
+    let summary = watched.lines().last().expect("the output has no summary line");
     assert!(summary.starts_with("handshakes: "), "{watched}");
     assert!(handshake_counts(summary).is_some_and(|(all, failed)| all > 0 && failed == 0), "{watched}");
     assert!(watched.lines().any(|line| line.starts_with("rotation ") && line.contains(" finished: all ")), "{watched}");

@@ -30,7 +30,8 @@ fn only_essential_writes_succeed_while_a_majority_is_low_on_disk_space() {
         assert_eq!(created.status, 200, "{created:?}");
     }
     start_with_reserve(&mut cluster, "c", Some(RESERVE));
-    // Each server decides from the disk reports that it has received, so wait for all three.
+    // Each server rejects new records based on the free-space reports that it has received from its peers. Wait until
+    // all three servers report the problem.
     for name in ["a", "b", "c"] {
         wait_for_problem(&cluster, name, "new records are rejected", "free up disk space");
     }
@@ -51,25 +52,25 @@ fn only_essential_writes_succeed_while_a_majority_is_low_on_disk_space() {
         }
     }
     let client = cluster.any().client().with_token(&token);
-    expect_disk_full(&client.send("GET", "/v1/agent/connect/ca/leaf/web", None).expect("a response"));
-    let ready = client.send("GET", "/readyz", None).expect("a response");
+    expect_disk_full(&client.send("GET", "/v1/agent/connect/ca/leaf/web", None).expect("the HTTP request failed"));
+    let ready = client.send("GET", "/readyz", None).expect("the HTTP request failed");
     assert!(ready.status == 503 && ready.body.contains("nearly full"), "{ready:?}");
-    let metrics = cluster.server("b").client().send("GET", "/metrics", None).expect("a response").body;
+    let metrics = cluster.server("b").client().send("GET", "/metrics", None).expect("failed to read the metrics").body;
     assert!(
         value_of(&metrics, "carrack_disk_free_bytes") < value_of(&metrics, "carrack_disk_reserve_bytes"),
         "{metrics}"
     );
 
     // Writes that remove permissions or keep the datacenter running still succeed.
-    let changed = format!("/v1/acl/policy/{}", policy["ID"].as_str().expect("an ID"));
+    let changed = format!("/v1/acl/policy/{}", policy["ID"].as_str().expect("the policy has no ID"));
     let less = json!({ "Name": "former", "Rules": "service \"web\" { policy = \"read\" }" });
     assert_eq!(send(cluster.any(), &token, "PUT", &changed, &less).status, 200);
     assert_eq!(send(cluster.any(), &token, "PUT", intention, &json!({ "Action": "deny" })).status, 200);
-    let accessor = format!("/v1/acl/token/{}", former["AccessorID"].as_str().expect("an ID"));
+    let accessor = format!("/v1/acl/token/{}", former["AccessorID"].as_str().expect("the token has no AccessorID"));
     assert_eq!(client.send("DELETE", &accessor, None).map(|answer| answer.status), Ok(200));
     cluster.add("d");
 
-    // Two of four servers have free space, which is not a majority.
+    // Only two of the four servers have free disk space. That is not a majority, so new records are still rejected.
     expect_disk_full(&send(cluster.any(), &token, "PUT", "/v1/acl/token", &json!({})));
     start_with_reserve(&mut cluster, "b", None);
     start_with_reserve(&mut cluster, "c", None);
@@ -90,7 +91,8 @@ fn start_with_reserve(cluster: &mut Cluster, name: &str, reserve: Option<&str>) 
 
 #[track_caller]
 fn wait_for_problem(cluster: &Cluster, name: &str, words: &str, advice: &str) {
-    let server = cluster.servers.iter().find(|server| server.name == name).expect("the server exists");
+    let server =
+        cluster.servers.iter().find(|server| server.name == name).expect("the named server is not in the cluster");
     wait::until(&format!("{name} to report low disk space"), || {
         let problems = server.status(&cluster.token)?["Problems"].clone();
         let is_match = |problem: &Value| {
@@ -104,7 +106,7 @@ fn wait_for_problem(cluster: &Cluster, name: &str, words: &str, advice: &str) {
 
 #[track_caller]
 fn send(server: &Server, token: &str, method: &str, path: &str, body: &Value) -> HttpResponse {
-    server.client().with_token(token).send(method, path, Some(body)).expect("a response")
+    server.client().with_token(token).send(method, path, Some(body)).expect("the HTTP request failed")
 }
 
 #[track_caller]

@@ -27,31 +27,32 @@ const KEY_PART_BYTES: usize = 16;
 /// Creates a workload in this datacenter, with a leaf from `carrack leaf get`.
 fn service(cluster: &Cluster, name: &str, directory: &Path) -> Workload {
     let created = LeafFiles::generate(cluster, name, directory);
-    let text = |file: &str| fs::read_to_string(file).expect("the file was written");
-    let key = AwsLcKeyFactory.import(&text(&created.key)).expect("the key is PEM");
+    let text = |file: &str| fs::read_to_string(file).expect("failed to read a file that `leaf get` wrote");
+    let key = AwsLcKeyFactory.import(&text(&created.key)).expect("failed to parse the private key");
     let credential = ServerCredential { key, chain_pem: text(&created.leaf) };
-    let trust_domain = trust_domain(cluster).parse().expect("a trust domain");
-    Workload::new(credential, &text(&created.roots), trust_domain).expect("the roots are PEM")
+    let trust_domain = trust_domain(cluster).parse().expect("failed to parse the trust domain");
+    Workload::new(credential, &text(&created.roots), trust_domain).expect("failed to parse the roots")
 }
 
 fn trust_domain(cluster: &Cluster) -> String {
     let status = wait::until("a status", || cluster.any().status(&cluster.token));
-    status["TrustDomain"].as_str().expect("a trust domain").to_owned()
+    status["TrustDomain"].as_str().expect("the status has no trust domain").to_owned()
 }
 
 /// Asserts that an mTLS handshake succeeds in both directions, and that each side sees its peer's datacenter.
 #[track_caller]
 fn assert_mutual_handshakes(one: &Workload, other: &Workload, datacenters: [&str; 2]) {
     #[expect(clippy::disallowed_methods, reason = "real certificates are valid in real time")]
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("a time after 1970");
+    let now =
+        std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("the system clock is before 1970");
     let now = Timestamp::EPOCH.plus(now);
     for (server, client, [of_server, of_client]) in
         [(one, other, datacenters), (other, one, [datacenters[1], datacenters[0]])]
     {
         let (seen_by_server, seen_by_client) =
-            runtime().block_on(run_mtls_handshake(server, client, now)).expect("the mTLS handshake succeeds");
-        assert_eq!(seen_by_server.id.datacenter().expect("a datacenter").as_str(), of_client);
-        assert_eq!(seen_by_client.id.datacenter().expect("a datacenter").as_str(), of_server);
+            runtime().block_on(run_mtls_handshake(server, client, now)).expect("the mTLS handshake failed");
+        assert_eq!(seen_by_server.id.datacenter().expect("the peer's SPIFFE ID has no datacenter").as_str(), of_client);
+        assert_eq!(seen_by_client.id.datacenter().expect("the peer's SPIFFE ID has no datacenter").as_str(), of_server);
     }
 }
 
@@ -79,7 +80,7 @@ fn count_full_resyncs(cluster: &Cluster) -> usize {
 
 fn create_token(server: &Server, token: &str, body: &Value) -> HttpResponse {
     let answer = server.client().with_token(token).send("PUT", "/v1/acl/token", Some(body));
-    answer.expect("a response")
+    answer.expect("the HTTP request failed")
 }
 
 fn accepts_token(server: &Server, secret: &str) -> Result<bool, String> {
@@ -93,7 +94,7 @@ fn accepts_token(server: &Server, secret: &str) -> Result<bool, String> {
 
 #[test]
 fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let wan = Wan::new(DELAY);
     let mut primary = Cluster::form_primary(3, &wan);
     let mut secondary = Cluster::form_secondary(3, "dc2", &primary);
@@ -102,7 +103,7 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
     let (web, api) = (service(&primary, "web", directory.path()), service(&secondary, "api", directory.path()));
     assert_mutual_handshakes(&web, &api, ["dc1", "dc2"]);
     let doomed = create_token(primary.any(), &primary.token, &json!({"Description": "doomed"})).json();
-    let secret = doomed["SecretID"].as_str().expect("a secret").to_owned();
+    let secret = doomed["SecretID"].as_str().expect("the token has no SecretID").to_owned();
     secondary.wait_until_known(&secret);
 
     // Start the outage: cut the WAN, pause the primary's servers, and restart every server of the secondary.
@@ -131,38 +132,43 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
     });
     let local = create_token(secondary.any(), &secondary.token, &json!({"Local": true}));
     assert_eq!(local.status, 200, "{}", local.body);
-    let own = local.json()["SecretID"].as_str().expect("a secret").to_owned();
+    let own = local.json()["SecretID"].as_str().expect("the token has no SecretID").to_owned();
     let alone = json!({"Description": "by a local token", "Local": false});
     let refused = create_token(secondary.any(), &own, &alone);
-    assert_eq!(refused.status, 403, "a local token must not be forwarded to the primary: {}", refused.body);
+    assert_eq!(refused.status, 403, "expected 403 for a local token in a request for the primary: {}", refused.body);
     let global = create_token(secondary.any(), &secondary.token, &json!({}));
     assert_eq!(global.status, 503, "{}", global.body);
     assert!(global.body.contains("`dc1` cannot be reached"), "{}", global.body);
 
     // The primary resumes while the WAN is still cut.
     primary.servers.iter_mut().for_each(Server::resume);
-    let accessor = doomed["AccessorID"].as_str().expect("an accessor");
+    let accessor = doomed["AccessorID"].as_str().expect("the token has no AccessorID");
     primary.wait_until_all_issue();
-    // The pause causes an election. A new certificate shows that the primary commits writes again.
+    // Pausing the primary's servers causes a leader election. A new certificate shows that it commits writes again.
     primary.time_until_issuing("resumed");
     let client = primary.any().client().with_token(&primary.token);
     let deleted = wait::until("the deletion", || client.send("DELETE", &format!("/v1/acl/token/{accessor}"), None));
     assert_eq!(deleted.status, 200, "{}", deleted.body);
     let created = create_token(primary.any(), &primary.token, &json!({"Description": "made meanwhile"})).json();
     for server in &secondary.servers {
-        assert_eq!(accepts_token(server, &secret), Ok(true), "{} cannot know of the deletion", server.name);
+        assert_eq!(
+            accepts_token(server, &secret),
+            Ok(true),
+            "expected {} to accept the token, because the WAN is cut and the deletion cannot replicate",
+            server.name
+        );
     }
 
     wan.heal();
     wait_for_replication(&secondary);
-    secondary.wait_until_known(created["SecretID"].as_str().expect("a secret"));
+    secondary.wait_until_known(created["SecretID"].as_str().expect("the token has no SecretID"));
     for server in &secondary.servers {
         wait::until("the token deletion to replicate", || {
             accepts_token(server, &secret)
                 .and_then(|is_known| wait::holds(!is_known, || "the token is still valid".into()))
         });
     }
-    assert_eq!(count_full_resyncs(&secondary), resyncs, "replication must resume without a full resync");
+    assert_eq!(count_full_resyncs(&secondary), resyncs, "expected replication to resume without a full resync");
     let after = service(&primary, "after", directory.path());
     assert_mutual_handshakes(&after, &during, ["dc1", "dc2"]);
     assert_no_plaintext_key_on_wan(&wan, &[&primary, &secondary]);
@@ -176,9 +182,9 @@ fn assert_no_plaintext_key_on_wan(wan: &Wan, clusters: &[&Cluster]) {
     assert!(carried.len() > 10_000, "only {} bytes of WAN traffic were captured", carried.len());
     let mut keys = 0;
     for server in clusters.iter().flat_map(|cluster| &cluster.servers) {
-        for file in fs::read_dir(server.data_directory().join("keys")).expect("the key directory exists") {
-            let path = file.expect("a file").path();
-            let text = fs::read_to_string(&path).expect("keys are text");
+        for file in fs::read_dir(server.data_directory().join("keys")).expect("failed to list the key directory") {
+            let path = file.expect("failed to read a directory entry").path();
+            let text = fs::read_to_string(&path).expect("failed to read a key file");
             if !text.contains("PRIVATE KEY") {
                 continue;
             }
@@ -202,18 +208,22 @@ fn an_issuer_is_signed_although_the_primarys_leader_is_killed_meanwhile() {
         secondary.start_joining(name);
         primary.server(&leader).kill();
         let client = secondary.servers[0].client().with_token(&secondary.token);
-        let read = client.send("GET", "/v1/acl/policies?dc=dc1&stale", None).expect("a response");
-        assert_eq!(read.status, 200, "a forwarded read must fail over to another server: {}", read.body);
+        let read = client.send("GET", "/v1/acl/policies?dc=dc1&stale", None).expect("the HTTP request failed");
+        assert_eq!(read.status, 200, "expected the forwarded read to fail over to another server: {}", read.body);
         secondary.wait_until_voting(name);
         secondary.wait_until_all_issue();
         primary.server(&leader).start(Start::Again);
         primary.server(&leader).wait_until_ready();
-        // The next reads are stale, and a restarted server can be ready before it has caught up.
+        // The next reads use `?stale`, and a restarted server can be ready before it has caught up with the Raft log.
         primary.wait_until_caught_up();
     }
     let federation = wait::until("the datacenters", || federation(primary.any(), &primary.token));
     let dc2 = &federation["Datacenters"][0];
-    assert_eq!((&dc2["Name"], dc2["Issuers"].as_u64()), (&json!("dc2"), Some(3)), "one issuer per server: {dc2}");
+    assert_eq!(
+        (&dc2["Name"], dc2["Issuers"].as_u64()),
+        (&json!("dc2"), Some(3)),
+        "expected one issuer per server in dc2: {dc2}"
+    );
 }
 
 #[track_caller]
@@ -227,7 +237,7 @@ fn an_invalid_join_is_refused_with_a_reason_and_leaves_no_identity() {
     let wan = Wan::new(Duration::ZERO);
     let primary = Cluster::form_primary(1, &wan);
     let used = primary.federation_token("dc2");
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut second = Server::new("x", directory.path());
     second.flags = ["--datacenter", "dc2", "--without-recovery"].map(str::to_owned).into();
     second.start(Start::BootstrapSecondary(&used));
@@ -264,7 +274,7 @@ fn an_invalid_join_is_refused_with_a_reason_and_leaves_no_identity() {
         assert!(server.log().contains(reason), "{}", server.log_tail());
         assert!(!server.data_directory().join("identity.toml").exists(), "the failed join left identity.toml");
     }
-    // The failed attempts did not consume the valid token.
+    // The failed join attempts did not consume the valid token.
     let mut third = Server::new("z", directory.path());
     third.flags = ["--datacenter", "dc3", "--without-recovery"].map(str::to_owned).into();
     third.start(Start::BootstrapSecondary(&fresh));
@@ -287,12 +297,17 @@ fn any_server_forwards_reads_and_writes_to_other_datacenters() {
     wait_for_replication(&secondary);
     let (here, there) = (primary.any().client(), secondary.any().client());
     let local = create_token(secondary.any(), &secondary.token, &json!({"Local": true})).json();
-    let local = local["SecretID"].as_str().expect("a secret");
+    let local = local["SecretID"].as_str().expect("the token has no SecretID");
     let send = |client: &carrack_tests::http::Http, token: &str, method: &str, path: &str| {
-        client.with_token(token).send(method, path, None).expect("a response")
+        client.with_token(token).send(method, path, None).expect("the HTTP request failed")
     };
     let own = send(&here, local, "GET", "/v1/acl/token/self?dc=dc2");
-    assert_eq!((own.status, own.json()["Local"] == true), (200, true), "dc2 knows its own token: {}", own.body);
+    assert_eq!(
+        (own.status, own.json()["Local"] == true),
+        (200, true),
+        "expected dc2 to accept its own local token: {}",
+        own.body
+    );
     let unknown = send(&here, local, "GET", "/v1/acl/token/self");
     assert_eq!((unknown.status, unknown.body.as_str()), (403, "ACL not found"));
     let about = send(&there, &primary.token, "GET", "/v1/carrack/status?dc=dc1");
@@ -302,7 +317,7 @@ fn any_server_forwards_reads_and_writes_to_other_datacenters() {
     assert_eq!(index.header("x-consul-index"), index_there.header("x-consul-index"), "expected dc1's index");
     // Consul's replication status endpoint. Replication is disabled in the primary.
     let [of_secondary, of_primary] =
-        [&there, &here].map(|client| client.read("/v1/acl/replication").expect("a response"));
+        [&there, &here].map(|client| client.read("/v1/acl/replication").expect("the HTTP request failed"));
     assert_eq!((&of_secondary["Enabled"], &of_secondary["SourceDatacenter"]), (&json!(true), &json!("dc1")));
     assert!(
         of_secondary["ReplicatedTokenIndex"].as_u64() > Some(0) && of_primary["Enabled"] == json!(false),
@@ -314,10 +329,11 @@ fn any_server_forwards_reads_and_writes_to_other_datacenters() {
     assert!(nowhere.body.contains("`dc9`") && nowhere.body.contains("dc1, dc2"), "{}", nowhere.body);
 
     let policy = json!({"Name": "readers", "Rules": "operator = \"read\""});
-    let created = there.with_token(&primary.token).send("PUT", "/v1/acl/policy", Some(&policy)).expect("a response");
+    let created =
+        there.with_token(&primary.token).send("PUT", "/v1/acl/policy", Some(&policy)).expect("the HTTP request failed");
     assert_eq!(created.status, 200, "{}", created.body);
     let read = send(&there, &primary.token, "GET", "/v1/acl/policy/name/readers");
-    assert_eq!(read.status, 200, "a secondary must serve a write that it forwarded: {}", read.body);
+    assert_eq!(read.status, 200, "expected the secondary to serve the write that it forwarded: {}", read.body);
     let index = send(&there, &primary.token, "GET", "/v1/acl/policies?dc=dc1");
     let index_there = send(&here, &primary.token, "GET", "/v1/acl/policies");
     assert_eq!(index.header("x-consul-index"), index_there.header("x-consul-index"), "expected dc1's new index");
@@ -330,13 +346,17 @@ fn any_server_forwards_reads_and_writes_to_other_datacenters() {
     }
     let token = json!({"Policies": [{"Name": "readers"}]});
     let created = create_token(secondary.any(), &secondary.token, &token).json();
-    let secret = created["SecretID"].as_str().expect("a secret");
+    let secret = created["SecretID"].as_str().expect("the token has no SecretID");
     assert_eq!(accepts_token(secondary.any(), secret), Ok(true));
     assert_eq!(accepts_token(primary.any(), secret), Ok(true));
-    let accessor = created["AccessorID"].as_str().expect("an accessor");
+    let accessor = created["AccessorID"].as_str().expect("the token has no AccessorID");
     let deleted = send(&there, &primary.token, "DELETE", &format!("/v1/acl/token/{accessor}"));
     assert_eq!(deleted.status, 200, "{}", deleted.body);
-    assert_eq!(accepts_token(secondary.any(), secret), Ok(false), "the secondary accepts a token it deleted");
+    assert_eq!(
+        accepts_token(secondary.any(), secret),
+        Ok(false),
+        "the secondary still accepts a token that it deleted"
+    );
 }
 
 #[test]
@@ -358,7 +378,7 @@ fn a_stopping_primary_does_not_wait_for_replication_streams() {
 /// Requests another datacenter's status through `server`.
 fn request_remote_status(server: &Server, token: &str, datacenter: &str) -> HttpResponse {
     let path = format!("/v1/carrack/status?dc={datacenter}");
-    server.client().with_token(token).send("GET", &path, None).expect("a response")
+    server.client().with_token(token).send("GET", &path, None).expect("the HTTP request failed")
 }
 
 #[test]
@@ -369,18 +389,28 @@ fn other_datacenters_refuse_a_removed_server_with_an_unexpired_certificate() {
     wait_for_replication(&secondary);
     for (of, other, elsewhere) in [(&primary, &secondary, "dc2"), (&secondary, &primary, "dc1")] {
         let [removed, stays] = [0, 1].map(|position| of.followers()[position].clone());
-        let [removed, stays] =
-            [removed, stays].map(|name| of.servers.iter().find(|server| server.name == name).expect("a known server"));
-        assert_eq!(request_remote_status(removed, &of.token, elsewhere).status, 200, "a member must be accepted");
+        let [removed, stays] = [removed, stays].map(|name| {
+            of.servers.iter().find(|server| server.name == name).expect("the named server is not in the cluster")
+        });
+        assert_eq!(
+            request_remote_status(removed, &of.token, elsewhere).status,
+            200,
+            "a request from a current member was refused"
+        );
         stays.carrack(&of.token, &["members", "remove", &removed.name]).expect_output();
         wait::until("the removed server to be refused", || {
             let answer = request_remote_status(removed, &of.token, elsewhere);
             wait::holds(answer.status == 503, || format!("{}: {}", answer.status, answer.body))?;
-            // The existing connection was closed. The other datacenter logs the reason when the server reconnects.
+            // The other datacenter closed the removed server's connection, and logs the reason when that server
+            // reconnects.
             let is_logged = other.servers.iter().any(|server| server.log().contains("was removed from its datacenter"));
             wait::holds(is_logged, || format!("no server logged the reason: {}", answer.body))
         });
-        assert_eq!(request_remote_status(stays, &of.token, elsewhere).status, 200, "other members must be accepted");
+        assert_eq!(
+            request_remote_status(stays, &of.token, elsewhere).status,
+            200,
+            "a request from a remaining member was refused"
+        );
     }
 }
 
@@ -392,9 +422,9 @@ fn a_local_token_takes_precedence_over_a_global_one_with_its_accessor() {
     let accessor = "6a1253d2-1785-24fd-91c2-f8e78c745511";
     let local = json!({"AccessorID": accessor, "Local": true});
     let local = create_token(secondary.any(), &secondary.token, &local).json();
-    let local = local["SecretID"].as_str().expect("a secret");
+    let local = local["SecretID"].as_str().expect("the token has no SecretID");
     let global = create_token(primary.any(), &primary.token, &json!({"AccessorID": accessor})).json();
-    let global = global["SecretID"].as_str().expect("a secret");
+    let global = global["SecretID"].as_str().expect("the token has no SecretID");
     wait::until("the secondary to report the accessor conflict", || {
         let status = secondary.any().status(&secondary.token)?;
         wait::holds(status["Problems"].to_string().contains(accessor), || status["Problems"].to_string())
@@ -402,10 +432,10 @@ fn a_local_token_takes_precedence_over_a_global_one_with_its_accessor() {
     assert_eq!(accepts_token(secondary.any(), local), Ok(true));
     assert_eq!((accepts_token(secondary.any(), global), accepts_token(primary.any(), global)), (Ok(false), Ok(true)));
     let client = secondary.any().client().with_token(&secondary.token);
-    let deleted = client.send("DELETE", &format!("/v1/acl/token/{accessor}"), None).expect("a response");
+    let deleted = client.send("DELETE", &format!("/v1/acl/token/{accessor}"), None).expect("the HTTP request failed");
     assert_eq!(deleted.status, 200, "{}", deleted.body);
     assert_eq!((accepts_token(secondary.any(), local), accepts_token(secondary.any(), global)), (Ok(false), Ok(true)));
-    let status = secondary.any().status(&secondary.token).expect("a status");
+    let status = secondary.any().status(&secondary.token).expect("failed to read the server's status");
     assert!(!status["Problems"].to_string().contains(accessor), "{}", status["Problems"]);
 }
 
@@ -440,22 +470,23 @@ fn the_ca_configurations_modify_index_is_checked_against_the_primary() {
     let client = secondary.any().client().with_token(&secondary.token);
     let put = |path: &str, index: &Value, leaf_ttl: &str| {
         let body = json!({"Provider": "consul", "Config": {"LeafCertTTL": leaf_ttl}, "ModifyIndex": index});
-        client.send("PUT", path, Some(&body)).expect("a response")
+        client.send("PUT", path, Some(&body)).expect("the HTTP request failed")
     };
-    let leaf_ttl = |path: &str| client.read(path).expect("the configuration")["Config"]["LeafCertTTL"].clone();
-    let here = client.read(path).expect("the configuration");
+    let leaf_ttl =
+        |path: &str| client.read(path).expect("failed to read the CA configuration")["Config"]["LeafCertTTL"].clone();
+    let here = client.read(path).expect("failed to read the CA configuration");
     let refused = put(path, &here["ModifyIndex"], "48h");
     assert_eq!(refused.status, 400, "{}", refused.body);
     assert!(refused.body.contains("with `?dc=dc1`, or omit ModifyIndex"), "{}", refused.body);
     assert_eq!(leaf_ttl(path), "72h");
 
     let there = format!("{path}?dc=dc1");
-    let read = client.read(&there).expect("the configuration of the primary");
+    let read = client.read(&there).expect("failed to read the primary's CA configuration");
     let written = put(&there, &read["ModifyIndex"], "48h");
     assert_eq!(written.status, 200, "{}", written.body);
-    assert_eq!(leaf_ttl(path), "48h", "a secondary must serve a write that it forwarded");
+    assert_eq!(leaf_ttl(path), "48h", "expected the secondary to serve the write that it forwarded");
     let late = put(&there, &read["ModifyIndex"], "24h");
     assert_eq!(late.status, 409, "{}", late.body);
-    assert_eq!(put(path, &json!(0), "36h").status, 200, "a write with index 0 is unconditional");
+    assert_eq!(put(path, &json!(0), "36h").status, 200, "expected a write with index 0 to be unconditional");
     assert_eq!(leaf_ttl(path), "36h");
 }

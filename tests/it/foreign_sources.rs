@@ -33,9 +33,10 @@ impl Federation {
         let ours =
             Cluster::form_with(1, &["--trust-domain", "ours.test", "--default-intention-policy", default_policy]);
         let partner = Cluster::form_with(1, &["--trust-domain", "partner.test"]);
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = tempfile::tempdir().expect("failed to create a temporary directory");
         let (bundle, socket) = (directory.path().join("partner.json"), directory.path().join("agent.sock"));
-        fs::write(&bundle, partner.carrack(&["bundle", "show"]).expect_output()).expect("the bundle is saved");
+        fs::write(&bundle, partner.carrack(&["bundle", "show"]).expect_output())
+            .expect("failed to save the trust bundle");
         ours.carrack(&["bundle", "set", "partner.test", &bundle.display().to_string()]).expect_output();
         let selector = format!("unix.uid == {}", getuid().as_raw());
         let rule = ["--method", "unix", "--selector", &selector, "--bind-type", "service", "--bind-name", "web"];
@@ -59,7 +60,7 @@ impl Federation {
     fn authorize(&self, question: &Value) -> [bool; 2] {
         [self.ours.any().client(), self.agent.client()].map(|client| {
             let answer = client.with_token(&self.ours.token).send("POST", AUTHORIZE, Some(question));
-            let answer = answer.expect("a response");
+            let answer = answer.expect("the HTTP request failed");
             assert_eq!(answer.status, 200, "{}", answer.body);
             answer.json()["Authorized"] == true
         })
@@ -69,7 +70,7 @@ impl Federation {
         self.ext_authz_with_leaf(client, "", http)
     }
 
-    /// `certificate` is URL-encoded PEM.
+    /// Asks ext_authz whether `client` is allowed. `certificate` is the client's leaf as URL-encoded PEM.
     fn ext_authz_with_leaf(&self, client: &str, certificate: &str, http: Option<HttpRequest>) -> Result<bool, String> {
         let attributes = AttributeContext {
             source: Some(Peer { principal: client.into(), certificate: certificate.into() }),
@@ -78,7 +79,13 @@ impl Federation {
         };
         let mut stub = AuthorizationClient::new(self.channel.clone());
         let response = runtime().block_on(stub.check(CheckRequest { attributes: Some(attributes) }));
-        Ok(response.map_err(|status| status.to_string())?.into_inner().status.expect("a verdict").code == 0)
+        Ok(response
+            .map_err(|status| status.to_string())?
+            .into_inner()
+            .status
+            .expect("the ext_authz response has no status")
+            .code
+            == 0)
     }
 
     /// Waits until `ext_authz` decides as `expected`, then checks that `authorize` and the CLI agree.
@@ -116,11 +123,11 @@ fn only_an_intention_with_the_full_id_admits_a_partner() {
     let unknown_path = json!({ "Target": "web", "ClientCertURI": "spiffe://stranger.test/billing" });
     for client in [federation.ours.any().client(), federation.agent.client()] {
         let response = client.with_token(&federation.ours.token).send("POST", AUTHORIZE, Some(&unknown_path));
-        assert_eq!(response.expect("a response").status, 400);
+        assert_eq!(response.expect("the HTTP request failed").status, 400);
     }
     assert!(federation.run("intention list").contains(PARTNER_WORKLOAD));
 
-    // The intentions stay, but admit no client without the partner's roots.
+    // Deleting the partner's trust bundle keeps the intentions, but all of the partner's clients are now denied.
     federation.run("bundle delete partner.test");
     PARTNERS.iter().for_each(|client| federation.expect(client, false));
     federation.run(&format!("intention delete {PARTNER_WORKLOAD} web"));
@@ -151,7 +158,7 @@ fn a_partners_chain_must_lead_to_the_partners_own_bundle() {
     let impostor = Cluster::form_with(1, &["--trust-domain", "partner.test"]);
     for (issuer, expected) in [(&federation.partner, true), (&impostor, false)] {
         let leaf = LeafFiles::generate(issuer, "api", &federation.directory.path().join(expected.to_string()));
-        let chain = fs::read_to_string(leaf.leaf).expect("the leaf is saved");
+        let chain = fs::read_to_string(leaf.leaf).expect("failed to read the leaf file");
         let question = json!({ "Target": "web", "ClientCertURI": PARTNER_API, "ClientCert": chain });
         assert_eq!(federation.authorize(&question), [expected; 2]);
     }
@@ -165,11 +172,11 @@ fn ext_authz_verifies_a_partners_leaf_that_was_presented_without_intermediates()
     federation.run(&format!("intention create --allow {PARTNER_API} web"));
     federation.expect(PARTNER_API, true);
     let files = LeafFiles::generate(&federation.partner, "api", federation.directory.path());
-    let chain = fs::read_to_string(files.leaf).expect("the leaf is saved");
-    let leaf = chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("a certificate");
+    let chain = fs::read_to_string(files.leaf).expect("failed to read the leaf file");
+    let leaf = chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("the chain has no certificate");
     let encode = |pem: &str| pem.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
-    // The leaf alone does not lead to the partner's root. Without the header, the proxy may have omitted the
-    // intermediates.
+    // A leaf without intermediates does not chain to the partner's root, so it is denied. A request without the
+    // `x-forwarded-client-cert` header is allowed, because the proxy may have omitted the intermediates.
     for (presented, expected) in [(Some(chain.as_str()), true), (Some(leaf), false), (None, true)] {
         let header = presented.map(|pem| ("x-forwarded-client-cert".into(), format!("Chain=\"{}\"", encode(pem))));
         let (method, path, headers) = ("GET".into(), "/".into(), header.into_iter().collect());
@@ -191,12 +198,14 @@ fn traffic_reports_and_suggestions_name_a_partner_by_its_full_id() {
         let edges = federation.ours.carrack(&["edges", "--format", "json"]).expect_json();
         wait::holds(edges.as_array().is_some_and(|edges| edges.len() == 3), || edges.to_string()).map(|()| edges)
     });
-    for (edge, source) in edges.as_array().expect("a list").iter().zip([PARTNER_API, partner_shop, stranger]) {
+    for (edge, source) in
+        edges.as_array().expect("the edges are not a JSON array").iter().zip([PARTNER_API, partner_shop, stranger])
+    {
         assert_eq!((&edge["Source"], &edge["AllowedNow"]), (&json!(source), &json!(false)));
     }
     assert!(!federation.run("intention suggest").contains("create"));
     let suggested = [PARTNER_API, partner_shop].map(|id| format!("carrack intention create --allow {id} web\n"));
     assert_eq!(federation.run("intention suggest --denied"), suggested.concat());
-    let metrics = federation.agent.client().send("GET", "/metrics", None).expect("a response").body;
+    let metrics = federation.agent.client().send("GET", "/metrics", None).expect("failed to read the metrics").body;
     assert!(metrics.contains(&format!("carrack_agent_flows_total{{source=\"{PARTNER_WORKLOAD}\"")), "{metrics}");
 }

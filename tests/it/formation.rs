@@ -29,8 +29,8 @@ impl Drop for ChildGuard {
 fn the_printed_join_command_needs_no_name_datacenter_or_address() {
     let cluster = Cluster::form(1);
     let created = cluster.carrack(&["token", "join", "--node", "late", "--format", "json"]).expect_json();
-    let command = created["Command"].as_str().expect("a command").to_owned();
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let command = created["Command"].as_str().expect("the response has no Command").to_owned();
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let (data, http) = (directory.path().join("data").display().to_string(), free_address());
     let own = |name: &str| (name.to_owned(), format!("0.0.0.0:{}", free_address().port()));
     // Override the default ports and data directory, which all servers on this machine would share.
@@ -40,9 +40,7 @@ fn the_printed_join_command_needs_no_name_datacenter_or_address() {
     let run = |arguments: &[&str]| {
         let arguments = arguments.iter().copied().chain(settings.iter().map(String::as_str));
         let mut command = Carrack::new(arguments).into_command();
-        ChildGuard(
-            command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the carrack binary can be started"),
-        )
+        ChildGuard(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("failed to start carrack"))
     };
     let is_ready = || {
         let answer = Http::new(http).send("GET", "/readyz", None)?;
@@ -51,10 +49,15 @@ fn the_printed_join_command_needs_no_name_datacenter_or_address() {
 
     let server = run(&command.split(' ').skip(1).collect::<Vec<_>>());
     wait::until("the server to join", is_ready);
-    let members = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/members").expect("the members");
+    let members = cluster
+        .any()
+        .client()
+        .with_token(&cluster.token)
+        .read("/v1/carrack/members")
+        .expect("failed to list the members");
     assert!(members.to_string().contains("\"NodeName\":\"late\""), "{members}");
 
-    // A restart needs neither those flags nor the token.
+    // A restart needs neither the port and data directory flags nor the join token.
     drop(server);
     let _server = run(&["server"]);
     wait::until("the restarted server to be ready", is_ready);

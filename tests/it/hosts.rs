@@ -19,12 +19,12 @@ fn entry_count(directory: &Path) -> usize {
     [directory, &directory.join("keys")].into_iter().flat_map(fs::read_dir).flatten().count()
 }
 
-/// Polls without a pause, because a first start writes its files within milliseconds. Returns `false` if the file
-/// `last` appears first.
+/// Polls until the directory has `count` entries, or returns `false` if the file `last` appears first. It never sleeps,
+/// because a first start writes its files within milliseconds.
 fn reaches_entry_count(directory: &Path, count: usize, last: &str) -> bool {
     let began = wait::now();
     while !directory.join(last).exists() {
-        assert!(began.elapsed().as_secs() < 120, "{last} was not written");
+        assert!(began.elapsed().as_secs() < 120, "the file {last} was not written within 120 s");
         if entry_count(directory) >= count {
             return true;
         }
@@ -36,7 +36,7 @@ fn reaches_entry_count(directory: &Path, count: usize, last: &str) -> bool {
 #[test]
 fn a_server_that_is_killed_after_any_write_of_its_first_start_starts_again() {
     for count in 1.. {
-        let directory = TempDir::new().expect("a temporary directory");
+        let directory = TempDir::new().expect("failed to create a temporary directory");
         let mut server = Server::new("a", directory.path());
         server.flags = vec!["--without-recovery".into()];
         server.start(Start::Bootstrap);
@@ -52,7 +52,7 @@ fn a_server_that_is_killed_after_any_write_of_its_first_start_starts_again() {
 
 #[test]
 fn an_agent_that_is_killed_after_any_write_of_its_first_start_starts_again() {
-    let (cluster, directory) = (Cluster::form(1), TempDir::new().expect("a temporary directory"));
+    let (cluster, directory) = (Cluster::form(1), TempDir::new().expect("failed to create a temporary directory"));
     for count in 1.. {
         let name = format!("host-{count}");
         let (mut agent, token) = (Agent::new(&name, directory.path()), cluster.agent_token(&name));
@@ -63,7 +63,7 @@ fn an_agent_that_is_killed_after_any_write_of_its_first_start_starts_again() {
         agent.wait_until_ready();
         for client in [agent.client(), cluster.any().client()] {
             for path in ["/livez", "/readyz", "/metrics"] {
-                assert_eq!(client.send("HEAD", path, None).expect("a response").status, 200, "{path}");
+                assert_eq!(client.send("HEAD", path, None).expect("the HTTP request failed").status, 200, "{path}");
             }
         }
         if !has_more {
@@ -86,7 +86,7 @@ fn a_stopping_leader_transfers_leadership() {
 
 #[test]
 fn a_clone_of_a_running_server_is_excluded_instead_of_the_original() {
-    let (mut cluster, directory) = (Cluster::form(3), TempDir::new().expect("a temporary directory"));
+    let (mut cluster, directory) = (Cluster::form(3), TempDir::new().expect("failed to create a temporary directory"));
     cluster.wait_until_all_issue();
     cluster.wait_until_caught_up();
     let name = cluster.followers().remove(0);
@@ -106,12 +106,12 @@ fn a_clone_of_a_running_server_is_excluded_instead_of_the_original() {
 #[test]
 fn only_a_new_server_that_advertises_ipv6_listens_on_it() {
     let shown = |directory: &Path, flags: &[&str]| {
-        let command = ["config", "validate", "--data-dir", directory.to_str().expect("a UTF-8 path")];
+        let command = ["config", "validate", "--data-dir", directory.to_str().expect("the path is not UTF-8")];
         let conflict = ["--listen-metrics", "127.0.0.1:8300"];
-        // The conflict with the Raft listener names that listener's address.
+        // Cause a port conflict with the Raft listener, because the error reveals that listener's address.
         Carrack::new([&command[..], &conflict, flags].concat()).run().errors
     };
-    let (cluster, empty) = (Cluster::form(1), TempDir::new().expect("a temporary directory"));
+    let (cluster, empty) = (Cluster::form(1), TempDir::new().expect("failed to create a temporary directory"));
     let secret = empty.path().join("secret").display().to_string();
     for (directory, flags, listener) in [
         (empty.path(), &["--advertise-address", "[2001:db8::1]"][..], "([::]:8300)"),
@@ -122,14 +122,14 @@ fn only_a_new_server_that_advertises_ipv6_listens_on_it() {
         let errors = shown(directory, flags);
         assert!(errors.contains(listener) && !errors.contains("advertise.address"), "{flags:?}: {errors}");
     }
-    // This host's own name does not select the loopback address while another server's name is unknown.
+    // `localhost` must not make the server advertise the loopback address while another server's name does not resolve.
     let errors = shown(empty.path(), &["--join-secret-file", &secret, "--server-address", "localhost,b..invalid"]);
     assert!(errors.contains("cannot determine which address to advertise"), "{errors}");
 }
 
 #[test]
 fn a_trust_domain_that_go_cannot_parse_needs_an_override() {
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut server = Server::new("a", directory.path());
     server.flags = vec!["--without-recovery".into(), "--trust-domain=example.org.".into()];
     server.start(Start::Bootstrap);
@@ -148,7 +148,7 @@ fn the_leader_reports_a_server_that_cannot_reach_its_advertised_address() {
     let mut cluster = Cluster::form(1);
     let leader = cluster.server("a");
     leader.stop();
-    // The joining server must not reach the leader at its former address either.
+    // Move the leader's Raft port, so that the joining server cannot reach it at the former address either.
     leader.raft = free_address();
     leader.advertised_raft_and_grpc = Some((free_address(), leader.grpc));
     leader.start(Start::Again);

@@ -45,7 +45,10 @@ fn the_certificate_follows_the_configured_names_and_the_advertised_address() {
 
     let shown =
         Carrack::new(["config", "show", "--advertise-address=192.0.2.1", "--advertise-address=192.0.2.2"]).run();
-    assert!(shown.errors.contains("cannot be used multiple times"), "a repeated flag must be refused: {shown:?}");
+    assert!(
+        shown.errors.contains("cannot be used multiple times"),
+        "expected a repeated flag to be refused: {shown:?}"
+    );
 
     let server = cluster.server("a");
     server.stop();
@@ -56,7 +59,7 @@ fn the_certificate_follows_the_configured_names_and_the_advertised_address() {
 
 #[test]
 fn an_operators_certificate_is_reloaded_unless_it_is_invalid() {
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
     for (name, key) in [("first", "rsa:2048"), ("second", "ed25519")] {
         let (key_file, file) = (path(&format!("{name}.key")), path(name));
@@ -65,20 +68,20 @@ fn an_operators_certificate_is_reloaded_unless_it_is_invalid() {
         expect_openssl(&[&request[..], &names, &["-addext", "basicConstraints=CA:FALSE"]].concat());
     }
     expect_openssl(&["rsa", "-traditional", "-in", &path("first.key"), "-out", &path("key")]);
-    let windows_text = fs::read_to_string(path("first")).expect("a certificate").replace('\n', "\r\n");
-    fs::write(path("cert"), format!("\u{feff}{windows_text}\r\n")).expect("a file can be written");
+    let windows_text = fs::read_to_string(path("first")).expect("failed to read the certificate").replace('\n', "\r\n");
+    fs::write(path("cert"), format!("\u{feff}{windows_text}\r\n")).expect("failed to write the file");
     let cluster = Cluster::form_with(2, &["--https-cert-file", &path("cert"), "--https-key-file", &path("key")]);
     let server = cluster.any();
     let verifies_with = |ca: &str| request(server, Path::new(&path(ca)), "ca.example.org").output_or_reason();
-    verifies_with("first").expect("the operator's certificate");
+    verifies_with("first").expect("failed to verify the server with the operator's certificate");
 
-    fs::copy(path("second"), path("cert")).expect("a file can be copied");
+    fs::copy(path("second"), path("cert")).expect("failed to copy the certificate");
     server.send_sighup();
     wait::until("the mismatch to be logged", || {
         wait::holds(server.log().contains("does not belong"), || server.log_tail())
     });
-    verifies_with("first").expect("the previous certificate");
-    fs::copy(path("second.key"), path("key")).expect("a file can be copied");
+    verifies_with("first").expect("the server stopped presenting the previous certificate");
+    fs::copy(path("second.key"), path("key")).expect("failed to copy the key");
     wait::until("the second certificate", || verifies_with("second"));
     assert!(verifies_with("first").is_err());
 
@@ -88,23 +91,24 @@ fn an_operators_certificate_is_reloaded_unless_it_is_invalid() {
         server.send_sighup();
         wait::holds(is_refused, || server.log_tail())
     });
-    verifies_with("second").expect("the previous certificate");
+    verifies_with("second").expect("the server does not present the new certificate");
 }
 
 #[test]
 fn the_expiry_of_an_operators_certificate_is_exported_and_reported() {
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let [key, expiring] = ["key", "expiring"].map(|name| directory.path().join(name).display().to_string());
-    let pair = rcgen::KeyPair::generate().expect("a key");
-    fs::write(&key, pair.serialize_pem()).expect("a file can be written");
+    let pair = rcgen::KeyPair::generate().expect("failed to generate a key");
+    fs::write(&key, pair.serialize_pem()).expect("failed to write the file");
     let write_certificate = |days_left: u64| {
         // rcgen's default validity starts in 1975.
         let mut params = rcgen::CertificateParams::default();
-        let now = UNIX_EPOCH.elapsed().expect("the clock is set");
+        let now = UNIX_EPOCH.elapsed().expect("the system clock is before 1970");
         params.not_after = rcgen::date_time_ymd(1970, 1, 1) + now + Duration::from_secs(days_left * 86_400);
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
-        fs::write(&expiring, params.self_signed(&pair).expect("a certificate").pem()).expect("a file can be written");
+        fs::write(&expiring, params.self_signed(&pair).expect("failed to create a certificate").pem())
+            .expect("failed to write the file");
     };
     write_certificate(29);
     let cluster = Cluster::form_with(1, &["--https-cert-file", &expiring, "--https-key-file", &key]);
@@ -112,7 +116,7 @@ fn the_expiry_of_an_operators_certificate_is_exported_and_reported() {
         let problems = cluster.carrack(&["status", "--quiet"]).output;
         wait::holds(problems.contains("the chain in https.cert_file"), || problems)
     });
-    let metrics = cluster.any().client().send("GET", "/metrics", None).expect("the metrics").body;
+    let metrics = cluster.any().client().send("GET", "/metrics", None).expect("failed to read the metrics").body;
     assert!(metrics.contains(r#"carrack_certificate_expiry_timestamp_seconds{kind="https",id="a"}"#), "{metrics}");
     cluster.carrack(&["bundle", "set", "partner.example", &expiring]).expect_output();
     assert!(cluster.carrack(&["status", "--quiet"]).output.contains("partner.example"));
@@ -123,12 +127,12 @@ fn the_expiry_of_an_operators_certificate_is_exported_and_reported() {
 
 #[test]
 fn long_running_commands_reread_the_ca_file_and_survive_a_restart() {
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let [key, cert] = ["key", "cert"].map(|name| directory.path().join(name).display().to_string());
     let replace_certificate = || {
-        let new = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).expect("a certificate");
-        fs::write(&key, new.signing_key.serialize_pem()).expect("a file can be written");
-        fs::write(&cert, new.cert.pem()).expect("a file can be written");
+        let new = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).expect("failed to create a certificate");
+        fs::write(&key, new.signing_key.serialize_pem()).expect("failed to write the file");
+        fs::write(&cert, new.cert.pem()).expect("failed to write the file");
     };
     replace_certificate();
     let mut cluster = Cluster::form_with(1, &["--https-cert-file", &cert, "--https-key-file", &key]);
@@ -136,8 +140,9 @@ fn long_running_commands_reread_the_ca_file_and_survive_a_restart() {
     let renewal = Renewal::start(&cluster, "web", &directory.path().join("tls"), &flags);
     let first = renewal.wait_for_new_leaf("");
     let follow = cluster.any().command(&cluster.token, &[&["issuance", "export", "--follow"], &flags[..]].concat());
-    let mut follow = follow.into_command().stdout(Stdio::piped()).spawn().expect("the command starts");
-    let mut records = BufReader::new(follow.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+    let mut follow = follow.into_command().stdout(Stdio::piped()).spawn().expect("failed to start carrack");
+    let mut records =
+        BufReader::new(follow.stdout.take().expect("the command's stdout is not piped")).lines().map_while(Result::ok);
     assert!(records.any(|record| record.contains("svc/web")));
 
     let server = cluster.server("a");
@@ -148,5 +153,5 @@ fn long_running_commands_reread_the_ca_file_and_survive_a_restart() {
     cluster.carrack(&["ca", "rotate"]).expect_output();
     renewal.wait_for_new_leaf(&first);
     assert!(records.any(|record| record.contains("svc/web")));
-    follow.kill().and_then(|()| follow.wait()).expect("the command can be stopped");
+    follow.kill().and_then(|()| follow.wait()).expect("failed to kill the command");
 }

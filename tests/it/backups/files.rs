@@ -32,9 +32,9 @@ type Members = BTreeMap<String, Vec<u8>>;
 
 fn unpack(archive: &[u8]) -> Members {
     let mut tar = tar::Archive::new(GzDecoder::new(archive));
-    let entries = tar.entries().expect("a tar archive").map(|entry| {
-        let (mut entry, mut content) = (entry.expect("a member"), Vec::new());
-        entry.read_to_end(&mut content).expect("the member's content");
+    let entries = tar.entries().expect("failed to read the tar archive").map(|entry| {
+        let (mut entry, mut content) = (entry.expect("failed to read an archive entry"), Vec::new());
+        entry.read_to_end(&mut content).expect("failed to read an archive entry");
         (String::from_utf8_lossy(&entry.path_bytes()).into_owned(), content)
     });
     entries.collect()
@@ -50,27 +50,30 @@ fn edited(archive: &[u8], edit: impl FnOnce(&mut Members)) -> Vec<u8> {
     for (name, content) in members {
         let mut header = tar::Header::new_gnu();
         header.set_size(content.len() as u64);
-        builder.append_data(&mut header, name, &*content).expect("memory can be written");
+        builder.append_data(&mut header, name, &*content).expect("failed to build the archive");
     }
-    builder.into_inner().and_then(GzEncoder::finish).expect("memory can be written")
+    builder.into_inner().and_then(GzEncoder::finish).expect("failed to build the archive")
 }
 
 fn with_head(archive: &[u8], schema: Schema, head: &BackupHead) -> Vec<u8> {
     edited(archive, |members| {
-        let state = members.get_mut("state.bin").expect("the state");
-        let length = stored::length(state).expect("a header");
-        state.splice(..length, stored::encode(Kind::BackupHead, schema, head).expect("encoding succeeds"));
+        let state = members.get_mut("state.bin").expect("the archive has no state.bin");
+        let length = stored::length(state).expect("state.bin has no valid header");
+        state.splice(
+            ..length,
+            stored::encode(Kind::BackupHead, schema, head).expect("failed to encode the backup header"),
+        );
     })
 }
 
 /// Adds a management token to a backup, and signs the result with a new server CA whose key is sealed to `recipient`.
 /// This is the best that an attacker with a copy of the backup can do.
 fn forged(archive: &[u8], recipient: &str) -> Vec<u8> {
-    let Backup { head, .. } = Backup::verify(archive).expect("a valid backup");
-    let state = Backup::verify(archive).and_then(|backup| backup.state()).expect("a valid state");
-    let mut root = Root::clone(state.roots(Ca::Server).active().expect("a server CA"));
-    let key = AwsLcKeyFactory.generate(root.made.key_kind).expect("a key");
-    let signer = AwsLcKeyFactory.signer(&key).expect("a signer");
+    let Backup { head, .. } = Backup::verify(archive).expect("failed to verify the backup");
+    let state = Backup::verify(archive).and_then(|backup| backup.state()).expect("failed to read the backup's state");
+    let mut root = Root::clone(state.roots(Ca::Server).active().expect("the backup has no active server CA"));
+    let key = AwsLcKeyFactory.generate(root.made.key_kind).expect("failed to generate a key");
+    let signer = AwsLcKeyFactory.signer(&key).expect("failed to create a signer for the key");
     let profile = ServerRootProfile {
         cluster: &head.cluster,
         datacenter: &head.datacenter,
@@ -78,17 +81,19 @@ fn forged(archive: &[u8], recipient: &str) -> Vec<u8> {
         now: head.taken_at,
         ttl: std::time::Duration::from_secs(86_400),
     };
-    root.made.certificate = create_server_root(&*signer, &profile).expect("a certificate").der;
+    root.made.certificate = create_server_root(&*signer, &profile).expect("failed to create a certificate").der;
     let secret = key.to_pem().as_bytes().to_vec();
-    let sealed = AgeSealer.seal(&secret, &[recipient.parse().expect("a recipient")]).expect("the key can be sealed");
-    root.made.sealed_key.as_mut().expect("a sealed key").ciphertext = sealed.into();
+    let sealed = AgeSealer
+        .seal(&secret, &[recipient.parse().expect("failed to parse the age recipient")])
+        .expect("failed to seal the key");
+    root.made.sealed_key.as_mut().expect("the root has no sealed key").ciphertext = sealed.into();
     let head = BackupHead { signer: root.made.certificate.clone(), ..head };
     let accessor = AccessorId(uuid::Uuid::from_u128(1000));
     let token = Token { accessor, policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..Token::anonymous() };
     let records = state.to_records().filter(|record| !matches!(record, StateRecord::Root(Ca::Server, _)));
     let added = [StateRecord::Root(Ca::Server, Arc::new(root)), StateRecord::Token(Arc::new(token))];
-    let state = State::from_records(records.chain(added)).expect("a valid state");
-    file::write(&head, &state, &*signer, &[secret.into()]).expect("encoding succeeds")
+    let state = State::from_records(records.chain(added)).expect("failed to build the forged state");
+    file::write(&head, &state, &*signer, &[secret.into()]).expect("failed to encode the forged backup")
 }
 
 #[test]
@@ -114,10 +119,10 @@ fn an_intact_backup_is_accepted_however_ordinary_tools_have_stored_it() {
 #[test]
 fn a_refused_upload_reports_its_status_and_an_endless_input_is_not_buffered() {
     let operator = Operator::new();
-    let (cluster, hosts) = (operator.form(1), tempfile::tempdir().expect("a temporary directory"));
+    let (cluster, hosts) = (operator.form(1), tempfile::tempdir().expect("failed to create a temporary directory"));
     let backup = operator.save(&cluster, "padded.snap");
-    let padded = fs::OpenOptions::new().write(true).open(&backup).expect("the backup exists");
-    padded.set_len(64 << 20).expect("the file can be extended");
+    let padded = fs::OpenOptions::new().write(true).open(&backup).expect("failed to open the backup");
+    padded.set_len(64 << 20).expect("failed to extend the backup file");
     let restore = ["snapshot", "restore", &backup];
     expect_failure(&cluster.any().carrack("99999999-8888-7777-6666-555555555555", &restore), "status 403");
     let agent = crate::agent::agent(&cluster, "host", &hosts);
@@ -131,31 +136,31 @@ fn a_refused_upload_reports_its_status_and_an_endless_input_is_not_buffered() {
 fn only_an_unmodified_backup_is_accepted() {
     let operator = Operator::new();
     let cluster = operator.form(1);
-    let good = fs::read(operator.save(&cluster, "good.snap")).expect("the backup");
+    let good = fs::read(operator.save(&cluster, "good.snap")).expect("failed to read the backup");
     let state = &unpack(&good)["state.bin"];
-    let token = uuid::Uuid::parse_str(&cluster.token).expect("a UUID");
+    let token = uuid::Uuid::parse_str(&cluster.token).expect("the token's secret is not a UUID");
     for secret in [cluster.token.as_bytes(), token.as_bytes(), b"PRIVATE KEY", b"AGE-SECRET-KEY"] {
         assert!(!state.windows(secret.len()).any(|window| window == secret));
     }
 
-    let head = Backup::verify(&good).expect("a valid backup").head;
+    let head = Backup::verify(&good).expect("failed to verify the backup").head;
     let older = BackupHead { taken_at: head.taken_at.minus(std::time::Duration::from_secs(1)), ..head.clone() };
     let next_version = Schema::for_level(FeatureLevel(FeatureLevel::SUPPORTED.0 + 1));
     let mut flipped = good.clone();
     flipped[good.len() - 6] ^= 1;
-    // A header that announces 64 GiB of state. The size is refused before any of it is decompressed.
+    // This tar header declares 64 GiB of state. The size is refused before any state is decompressed.
     let mut header = tar::Header::new_gnu();
-    header.set_path("state.bin").expect("a short name");
+    header.set_path("state.bin").expect("failed to set the tar entry's path");
     header.set_size(64 << 30);
     header.set_cksum();
     let mut bomb = GzEncoder::new(Vec::new(), Compression::fast());
-    bomb.write_all(header.as_bytes()).expect("memory can be written");
+    bomb.write_all(header.as_bytes()).expect("failed to build the archive");
     let cases = [
         (Vec::new(), "not gzip-compressed"),
         (good[..good.len() / 2].to_vec(), "truncated or corrupt"),
         (good[..good.len() - 1].to_vec(), "truncated or corrupt"),
         (flipped, "truncated or corrupt"),
-        (bomb.finish().expect("memory can be written"), "exceeds the limit"),
+        (bomb.finish().expect("failed to build the archive"), "exceeds the limit"),
         (edited(&good, |it| drop(it.insert("state.bin".into(), vec![0x81; 99]))), "not a carrack backup"),
         (edited(&good, |it| drop(it.insert("meta.json".into(), b"{}".into()))), "does not match the signed header"),
         (edited(&good, |it| drop(it.insert("notes".into(), Vec::new()))), "must contain exactly"),
@@ -164,19 +169,19 @@ fn only_an_unmodified_backup_is_accepted() {
     ];
     let file = operator.path("bad.snap");
     for (archive, phrase) in cases {
-        fs::write(&file, archive).expect("the file can be written");
+        fs::write(&file, archive).expect("failed to write the backup file");
         expect_failure(&Carrack::new(["snapshot", "inspect", &file]).run(), phrase);
-        // The CLI verifies a file before it uploads it, so the server is tested with another client.
+        // The CLI verifies a backup before uploading it, so use another HTTP client to test the server's own check.
         let (url, header) = (format!("http://{}/v1/snapshot", cluster.any().http), format!("X-Consul-Token: {token}"));
         let curl = Carrack::of("curl".as_ref(), ["-sS", "-T", &file, "-w", " %{http_code}", "-H", &header, &url]);
         let response = curl.run().expect_output();
         assert!(response.contains(phrase) && response.ends_with(" 400"), "{response}");
     }
 
-    fs::write(&file, forged(&good, &operator.recipient)).expect("the file can be written");
+    fs::write(&file, forged(&good, &operator.recipient)).expect("failed to write the backup file");
     expect_failure(&cluster.carrack(&["snapshot", "restore", &file]), "may be forged");
     expect_failure(&operator.inspect(&file), "the backup is forged");
-    fs::write(&file, edited(&good, |_| ())).expect("the file can be written");
+    fs::write(&file, edited(&good, |_| ())).expect("failed to write the backup file");
     operator.inspect(&file).expect_output();
     cluster.carrack(&["snapshot", "restore", &file]).expect_output();
 }

@@ -23,12 +23,13 @@ fn expect_handshakes(hosts: &[Http]) {
     let leaves = Vec::from_iter(hosts.iter().map(|host| text(&new_leaf(host, "web"), "CertPEM")));
     for host in hosts {
         let bundle = wait::until("the roots", || host.send("GET", "/v1/agent/connect/ca/roots?pem=true", None)).body;
-        let anchors = pem::decode_certificates(&bundle).expect("a trust bundle");
+        let anchors = pem::decode_certificates(&bundle).expect("failed to decode the trust bundle");
         let anchors = Vec::from_iter(anchors.iter().map(|root| root.as_bytes()));
         for leaf in &leaves {
-            let chain = pem::decode_certificates(leaf).expect("a chain");
+            let chain = pem::decode_certificates(leaf).expect("failed to decode the certificate chain");
             let chain = Vec::from_iter(chain.iter().map(|certificate| certificate.as_bytes()));
-            verify_chain(chain[0], &chain[1..], &anchors, SystemClock.now(), Usage::Client).expect("a valid chain");
+            verify_chain(chain[0], &chain[1..], &anchors, SystemClock.now(), Usage::Client)
+                .expect("failed to verify the chain against the trust bundle");
         }
     }
 }
@@ -36,17 +37,19 @@ fn expect_handshakes(hosts: &[Http]) {
 /// Exports the active root to the directory `root`, and returns the path of its decrypted key.
 fn export_root_key(operator: &Operator, cluster: &Cluster) -> String {
     cluster.carrack(&["ca", "export", "--out", &operator.path("root")]).expect_output();
-    let read = |name| fs::read(operator.path(name)).expect("the file exists");
-    let key = String::from_utf8(read("recovery.key")).expect("a text file");
-    let identities = read_identities(&AgeSealer, key.trim_start_matches('\u{feff}')).expect("a recovery key");
-    let root_key = AgeSealer.unseal(&read("root/root.key.age"), &identities[0]).expect("the root key");
-    fs::write(operator.path("root.key"), &*root_key).expect("the file can be written");
+    let read = |name| fs::read(operator.path(name)).expect("failed to read a key file");
+    let key = String::from_utf8(read("recovery.key")).expect("the recovery key is not UTF-8");
+    let identities =
+        read_identities(&AgeSealer, key.trim_start_matches('\u{feff}')).expect("failed to parse the recovery key");
+    let root_key =
+        AgeSealer.unseal(&read("root/root.key.age"), &identities[0]).expect("failed to decrypt the root key");
+    fs::write(operator.path("root.key"), &*root_key).expect("failed to write the root key");
     operator.path("root.key")
 }
 
 #[test]
 fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_the_old_primary() {
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut old = Cluster::form(1);
     let mut promoted = Cluster::form_secondary(1, "dc2", &old);
     let mut other = Cluster::form_secondary(1, "dc3", &old);
@@ -64,7 +67,7 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
     expect_failure(&promoted.carrack(&["federation", "promote"]), "is reachable");
     expect_handshakes(&hosts);
 
-    // Only dc3 receives the deletion.
+    // Only dc3 receives the deletion of the leaked token.
     wait_for_token(&other, &leaked, true);
     promoted.kill_all();
     old.carrack(&["acl", "token", "delete", &text(&leaked, "AccessorID")]).expect_output();
@@ -83,7 +86,7 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
     }
     expect_failure(&promoted.any().carrack("", &["acl", "bootstrap"]), "no longer allowed");
     let created = put(&promoted, "/v1/acl/token", &json!({}));
-    assert_eq!(roots(&promoted)[0], first_root, "the rotation waits for dc3");
+    assert_eq!(roots(&promoted)[0], first_root, "the root changed before dc3 was reattached");
 
     reattach(&mut other, "dc3", &promoted);
     let first_leaves = hosts.each_ref().map(|host| new_leaf(host, "web")["SerialNumber"].clone());
@@ -98,7 +101,9 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
         for (token, is_valid) in [(&kept, true), (&created, true), (&leaked, false)] {
             wait_for_token(cluster, token, is_valid);
         }
-        client(cluster).read("/v1/connect/intentions/exact?source=web&destination=db").expect("the intention");
+        client(cluster)
+            .read("/v1/connect/intentions/exact?source=web&destination=db")
+            .expect("failed to read the intention");
         assert!(roots(cluster).contains(&first_root));
     }
     wait_for_token(&other, &local, true);
@@ -142,7 +147,7 @@ fn a_promotion_with_a_backup_keeps_the_root() {
 
 #[test]
 fn a_rotation_after_a_lost_key_waits_for_a_stopped_agent_and_ends_when_the_key_is_supplied() {
-    let (operator, directory) = (Operator::new(), TempDir::new().expect("a temporary directory"));
+    let (operator, directory) = (Operator::new(), TempDir::new().expect("failed to create a temporary directory"));
     let mut old = operator.form(1);
     let mut promoted = Cluster::form_secondary(1, "dc2", &old);
     let config = json!({ "JWKSURL": "https://127.0.0.1:1/keys", "BoundAudiences": ["carrack"] });
@@ -179,7 +184,8 @@ fn a_rotation_after_a_lost_key_waits_for_a_stopped_agent_and_ends_when_the_key_i
     for _ in 0..2 {
         promoted.carrack(&[&promote[..], &["--auth-methods"]].concat()).expect_output();
     }
-    let rules = client(&promoted).read("/v1/acl/binding-rules?authmethod=ci").expect("the rules");
+    let rules =
+        client(&promoted).read("/v1/acl/binding-rules?authmethod=ci").expect("failed to list the binding rules");
     assert!(rules.as_array().is_some_and(|rules| rules.len() == 1) && rules[0]["BindName"] == "build", "{rules}");
 }
 
@@ -197,7 +203,8 @@ fn a_retired_primary_steps_down_for_the_successors_token_in_one_restart() {
     wait::until("the revocation", || {
         promoted.carrack(&["ca", "revoke", "--root", &root, "--force"]).output_or_reason()
     });
-    // The successor then stops dialing the former primary, so that only the token can demote it.
+    // After this command, the promoted datacenter stops dialing the former primary. Only the federation token can then
+    // demote the former primary to a secondary.
     promoted.carrack(&["ca", "dismiss-lost-servers"]).expect_output();
 
     old.servers[0].start(Start::Reattach(&promoted.federation_token("dc1")));
@@ -267,7 +274,7 @@ fn a_second_promotion_is_refused_or_reported() {
 
 #[test]
 fn a_secondary_and_an_agent_reattach_to_a_primary_that_was_rebuilt_from_an_exported_root() {
-    let (operator, directory) = (Operator::new(), TempDir::new().expect("a temporary directory"));
+    let (operator, directory) = (Operator::new(), TempDir::new().expect("failed to create a temporary directory"));
     let flags = ["--recovery-recipient", &operator.recipient, "--trust-domain", "mesh.example"];
     let mut old = Cluster::form_with(1, &flags);
     let mut secondary = Cluster::form_secondary(1, "dc2", &old);

@@ -53,7 +53,7 @@ fn rotate_server_ca(cluster: &Cluster) {
 
 #[test]
 fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
-    let (operator, hosts) = (Operator::new(), TempDir::new().expect("a temporary directory"));
+    let (operator, hosts) = (Operator::new(), TempDir::new().expect("failed to create a temporary directory"));
     let mut primary = operator.form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
     let mut agent = agent(&primary, "host", &hosts);
@@ -61,7 +61,7 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
     wait_for_token(&secondary, &leaked, true);
     let (first_root, backup) = (roots(&primary).remove(0), operator.save(&primary, "old.snap"));
 
-    // Everything that follows is missing from the backup.
+    // The changes below happen after the backup, so the backup does not contain them.
     primary.carrack(&["acl", "token", "delete", &text(&leaked, "AccessorID")]).expect_output();
     rotate_server_ca(&primary);
     primary.carrack(&["ca", "rotate", "--watch"]).expect_output();
@@ -72,13 +72,17 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
     let second_root = roots(&primary).remove(0);
     wait::until("the secondary to drop the root", || wait::holds(roots(&secondary) == [&*second_root], String::new));
     let server_ca = operator.path("server-ca.pem");
-    fs::copy(primary.any().data_directory().join("server-ca.pem"), &server_ca).expect("the file can be copied");
-    let last_index = primary.any().status(&primary.token).expect("the status")["AppliedIndex"].as_u64();
+    fs::copy(primary.any().data_directory().join("server-ca.pem"), &server_ca).expect("failed to copy server-ca.pem");
+    let last_index =
+        primary.any().status(&primary.token).expect("failed to read the server's status")["AppliedIndex"].as_u64();
 
     let early = Server::new("early", operator.directory());
     expect_failure(&early.recover_command(&backup, &operator.path("recovery.key")).run(), "still responds");
     recover(&mut primary, &operator, &backup, "new");
-    assert!(primary.any().status(&primary.token).expect("the status")["AppliedIndex"].as_u64() > last_index);
+    assert!(
+        primary.any().status(&primary.token).expect("failed to read the server's status")["AppliedIndex"].as_u64()
+            > last_index
+    );
     wait_for_problems(&primary, |problems| problems.contains("datacenter `dc2` has not connected"));
     point_to(&mut secondary, &primary);
     agent.kill();
@@ -114,7 +118,8 @@ fn servers_that_return_are_fenced_even_if_the_backup_does_not_list_them() {
     cluster.add("b");
     let mut lost = recover(&mut cluster, &operator, &backup, "first");
     assert_eq!(roots(&cluster), root);
-    // The unlisted server starts first, so that it is reachable when the listed one passes the proof on.
+    // Start the lost server that the backup does not list first. It must be reachable when the listed server forwards
+    // the proof that the datacenter was recovered.
     for server in lost.iter_mut().rev() {
         server.start(Start::Again);
         wait::until("the server to listen", || server.client().send("GET", "/livez", None));
@@ -129,10 +134,12 @@ fn servers_that_return_are_fenced_even_if_the_backup_does_not_list_them() {
     }
     lost.iter_mut().for_each(Server::kill);
 
-    // A second recovery of the same backup supersedes the first.
-    let first_id = cluster.any().status(&cluster.token).expect("the status")["NodeId"].as_u64();
+    // A second recovery from the same backup supersedes the first recovery.
+    let first_id = cluster.any().status(&cluster.token).expect("failed to read the server's status")["NodeId"].as_u64();
     recover(&mut cluster, &operator, &backup, "second");
-    assert!(cluster.any().status(&cluster.token).expect("the status")["NodeId"].as_u64() > first_id);
+    assert!(
+        cluster.any().status(&cluster.token).expect("failed to read the server's status")["NodeId"].as_u64() > first_id
+    );
     wait_for_problems(&cluster, |problems| problems.contains("can still sign"));
     cluster.carrack(&["ca", "dismiss-lost-servers"]).expect_output();
     wait_for_problems(&cluster, |problems| problems == "[]");
@@ -140,7 +147,7 @@ fn servers_that_return_are_fenced_even_if_the_backup_does_not_list_them() {
 
 #[test]
 fn agents_and_secondaries_leave_a_fenced_server() {
-    let (operator, hosts) = (Operator::new(), TempDir::new().expect("a temporary directory"));
+    let (operator, hosts) = (Operator::new(), TempDir::new().expect("failed to create a temporary directory"));
     let mut primary = operator.form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
     let mut agent = agent(&primary, "host", &hosts);
@@ -151,7 +158,8 @@ fn agents_and_secondaries_leave_a_fenced_server() {
     let mut lost = recover(&mut primary, &operator, &backup, "new");
     primary.kill_all();
 
-    // The peers know both addresses, and connect to the lost server because only that one runs.
+    // The secondary and the agent know the addresses of the lost and the recovered server. They connect to the lost
+    // server, because the recovered one is down.
     lost[0].start(Start::Again);
     lost[0].wait_until_ready();
     let hint = ["--server-address".to_owned(), primary.servers[0].grpc.to_string()];
@@ -202,13 +210,14 @@ fn a_recovery_that_is_killed_can_be_repeated_and_keeps_a_later_root_trusted() {
     let mut cluster = operator.form(1);
     let (backup, key) = (operator.save(&cluster, "old.snap"), operator.path("recovery.key"));
     let drill = Carrack::new(["snapshot", "recover", &backup, "--recovery-key", &key, "--drill"]);
-    let scratch = TempDir::new().expect("a temporary directory");
+    let scratch = TempDir::new().expect("failed to create a temporary directory");
     assert!(drill.env("TMPDIR", scratch.path()).run().expect_output().contains("/svc/carrack-drill"));
-    assert_eq!(fs::read_dir(scratch.path()).expect("the directory").count(), 0);
+    assert_eq!(fs::read_dir(scratch.path()).expect("failed to list the directory").count(), 0);
     let first_root = roots(&cluster).remove(0);
     cluster.carrack(&["ca", "rotate", "--watch"]).expect_output();
     let (later_root, bundle) = (roots(&cluster).remove(0), operator.path("roots.pem"));
-    fs::write(&bundle, cluster.carrack(&["ca", "roots", "--pem"]).expect_output()).expect("the file can be written");
+    fs::write(&bundle, cluster.carrack(&["ca", "roots", "--pem"]).expect_output())
+        .expect("failed to save the trust bundle");
     cluster.kill_all();
     expect_failure(&cluster.servers[0].recover_command(&backup, &key).run(), "is not empty");
     cluster.servers[0].flags = vec!["--once".into()];
@@ -219,9 +228,11 @@ fn a_recovery_that_is_killed_can_be_repeated_and_keeps_a_later_root_trusted() {
         let mut server = Server::new(&format!("new{number}"), operator.directory());
         server.flags = vec!["--trust-root".into(), bundle.clone()];
         let mut command = server.recover_command(&backup, &key).into_command();
-        let mut child = command.stdout(Stdio::null()).spawn().expect("the command starts");
-        while !server.data_directory().join(file).exists() && child.try_wait().expect("a child").is_none() {}
-        child.kill().and_then(|()| child.wait()).expect("the command can be killed");
+        let mut child = command.stdout(Stdio::null()).spawn().expect("failed to start carrack");
+        while !server.data_directory().join(file).exists()
+            && child.try_wait().expect("failed to poll the child process").is_none()
+        {}
+        child.kill().and_then(|()| child.wait()).expect("failed to kill the command");
         server.recover_command(&backup, &key).run().expect_output();
         server.flags.clear();
         server.start(Start::Again);
@@ -237,7 +248,8 @@ fn a_recovery_that_is_killed_can_be_repeated_and_keeps_a_later_root_trusted() {
 
 #[test]
 fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
-    let (leaked, new, hosts) = (Operator::new(), Operator::new(), TempDir::new().expect("a temporary directory"));
+    let (leaked, new, hosts) =
+        (Operator::new(), Operator::new(), TempDir::new().expect("failed to create a temporary directory"));
     let mut primary = leaked.form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
     let mut agent = agent(&primary, "host", &hosts);
@@ -247,7 +259,8 @@ fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
     primary.carrack(&["ca", "rotate", "--without-cross-signing", "--watch"]).expect_output();
     primary.carrack(&["ca", "revoke", "--root", &old_root, "--force"]).expect_output();
     new.inspect(&new.save(&primary, "new.snap")).expect_output();
-    let anchors = fs::read_to_string(primary.any().data_directory().join("server-ca.pem")).expect("the server CA");
+    let anchors =
+        fs::read_to_string(primary.any().data_directory().join("server-ca.pem")).expect("failed to read server-ca.pem");
     wait::until("the agent to store the new server CA", || {
         let stored =
             fs::read_to_string(agent.data_directory().join("agent.toml")).map_err(|error| error.to_string())?;
@@ -263,9 +276,10 @@ fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
         wait::holds(body.contains(&primary.any().grpc.to_string()) && body.contains("certificate"), || body)
     });
 
-    // If that backup is the only one, the operator reattaches each peer with a new token.
+    // If no other backup is available, the operator reattaches each secondary and agent with a new token.
     reattach(&mut secondary, "dc2", &primary);
-    // The agent needs a certificate to join, so the rotation after the lost key must not wait for it.
+    // The agent cannot rejoin until a server can issue certificates, so force the root rotation to activate without
+    // waiting for the agent.
     wait_for_problems(&primary, |problems| problems.contains(": host.") && problems.contains("No server can issue"));
     primary.carrack(&["ca", "rotate", "--force-activate"]).expect_output();
     new_leaf(&client(&primary), "web");
@@ -283,7 +297,7 @@ fn a_revoked_datacenter_stays_revoked_after_a_recovery_and_a_removed_one_is_repo
     let [mut survivor, revoked, removed] = ["dc2", "dc3", "dc4"].map(|name| Cluster::form_secondary(1, name, &primary));
     drop((revoked, removed));
     let backup = operator.save(&primary, "old.snap");
-    // The halt keeps the root active, so that both datacenters stay trusted.
+    // `ca halt` prevents a root rotation, so the revoked and the removed datacenter stay under a trusted root.
     primary.carrack(&["ca", "halt"]).expect_output();
     let revoke_and_confirm = |primary: &Cluster| {
         wait::until("the survivor's confirmation", || {

@@ -23,7 +23,7 @@ fn a_server_keeps_its_newest_backups_and_every_server_reports_its_failure() {
         let files: Vec<_> = entries.map(|entry| entry.path().display().to_string()).collect();
         seen.extend(files.iter().filter(|name| name.ends_with(".snap")).cloned());
         wait::holds(seen.len() >= 4 && files.len() == 2, || format!("{files:?}"))?;
-        operator.inspect(files.iter().max().expect("there are two")).output_or_reason()
+        operator.inspect(files.iter().max().expect("no scheduled backup exists")).output_or_reason()
     });
     assert!(kept.contains(r#""Server": "b""#), "{kept}");
 
@@ -42,6 +42,6 @@ fn a_server_keeps_its_newest_backups_and_every_server_reports_its_failure() {
         let status = cluster.servers[0].carrack(&token, &["status", "--quiet"]);
         wait::holds(status.output.contains("on server b, the scheduled backup failed"), || format!("{status:?}"))
     });
-    fs::remove_file(&directory).expect("the file can be deleted");
+    fs::remove_file(&directory).expect("failed to delete the file that blocks the backup directory");
     wait::until("backups to resume", || has_metric("carrack_backup_failing 0"));
 }

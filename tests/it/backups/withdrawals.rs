@@ -13,7 +13,7 @@ use crate::agent::agent;
 
 #[test]
 fn a_restarted_agent_refuses_a_revoked_root_until_the_operator_replaces_it() {
-    let (operator, hosts) = (Operator::new(), TempDir::new().expect("a temporary directory"));
+    let (operator, hosts) = (Operator::new(), TempDir::new().expect("failed to create a temporary directory"));
     let mut primary = operator.form(1);
     let mut agent = agent(&primary, "host", &hosts);
     let workload = agent.client().with_token(&primary.token);
@@ -32,7 +32,7 @@ fn a_restarted_agent_refuses_a_revoked_root_until_the_operator_replaces_it() {
     wait_for_problems(&primary, |problems| problems.contains(&advice));
     let kept = wait::until("the agent's roots", trusted);
     assert!(kept.contains(&second) && !kept.contains(&revoked), "{kept}");
-    assert!(workload.read("/v1/agent/connect/ca/leaf/web").is_err(), "no certificate under the revoked root");
+    assert!(workload.read("/v1/agent/connect/ca/leaf/web").is_err(), "a certificate was issued under the revoked root");
 
     primary.carrack(&["ca", "rotate", "--without-cross-signing", "--watch"]).expect_output();
     new_leaf(&workload, "web");
@@ -73,7 +73,7 @@ fn a_recovered_primary_serves_no_bundle_before_the_handback_and_reports_the_loss
     let operator = Operator::new();
     let mut primary = operator.form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
-    let first = client(&primary).read("/v1/acl/token/self").expect("the management token");
+    let first = client(&primary).read("/v1/acl/token/self").expect("failed to read the management token");
     put(&primary, "/v1/acl/policy", &json!({ "Name": "status", "Rules": "operator = \"read\"" }));
     let reader = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "status" }] }));
     let backup = operator.save(&primary, "old.snap");
@@ -84,7 +84,7 @@ fn a_recovered_primary_serves_no_bundle_before_the_handback_and_reports_the_loss
 
     recover(&mut primary, &operator, &backup, "new");
     for path in ["/v1/connect/ca/roots", "/v1/carrack/bundle", "/v1/agent/connect/ca/leaf/web"] {
-        let response = client(&primary).send("GET", path, None).expect("a response");
+        let response = client(&primary).send("GET", path, None).expect("the HTTP request failed");
         let has_expired = || primary.any().log().contains("has not connected since the recovery");
         assert!(response.body.contains("waits for the revocations that dc2") || has_expired(), "{path}: {response:?}");
     }

@@ -13,7 +13,7 @@ const TOO_LONG: usize = 300 * 1024;
 #[test]
 fn every_route_refuses_a_malformed_body() {
     let mut target = Target::new();
-    let accessor = target.token_of("db")["AccessorID"].as_str().expect("an accessor ID").to_owned();
+    let accessor = target.token_of("db")["AccessorID"].as_str().expect("the token has no AccessorID").to_owned();
     let mut tried = 0;
     // The body of the snapshot routes is an archive, which `backups::files` tests.
     let takes_json =
@@ -49,7 +49,7 @@ fn every_route_refuses_a_malformed_body() {
             let words = match (route.path.ends_with("/acl/authorize"), body) {
                 (true, [b'{' | b'"', ..]) if !words.contains("JSON") => "must be a list",
                 (true, b"[1]") => "each item is an object",
-                // The parser's own messages could quote a token secret.
+                // The import's error is generic, because the JSON parser's messages could quote a token secret.
                 _ if route.path.contains("/import/consul") => "not a Consul export",
                 _ => words,
             };
@@ -58,7 +58,7 @@ fn every_route_refuses_a_malformed_body() {
             assert!(answer.contains(words), "{line}, {what}: {answer}");
             tried += 1;
         }
-        // An import can have 256 MiB.
+        // Skip the Consul import, whose body limit is 256 MiB.
         if !route.path.contains("/import/consul") {
             check_oversized_body(&target, route, &line);
         }
@@ -131,7 +131,7 @@ fn check_invalid_fields(target: &Target) {
         ("/v1/connect/intentions/exact?source=web&destination=db", json!({ "Action": 7 }), "must be a string"),
         ("/v1/connect/intentions/exact?source=web&destination=db", json!({ "Description": long }), "512"),
     ] {
-        let answer = target.management().send("PUT", path, Some(&body)).expect("a response");
+        let answer = target.management().send("PUT", path, Some(&body)).expect("the HTTP request failed");
         assert_refused(&format!("{path} {body}"), &answer, 400, words);
     }
 }
@@ -140,7 +140,7 @@ fn check_invalid_fields(target: &Target) {
 fn a_wrong_method_gets_405_with_the_allowed_methods() {
     let mut target = Target::new();
     let ask = |method: &str, path: &str| -> HttpResponse {
-        target.management().send(method, path, None).expect("a response")
+        target.management().send(method, path, None).expect("the HTTP request failed")
     };
     for path in ROUTES.iter().map(|route| route.path) {
         let allowed: Vec<&str> =

@@ -94,15 +94,19 @@ fn send_garbage(plain: SocketAddr, secured: &[SocketAddr]) {
 
 /// Checks that the Raft port rejects clients without a server certificate, and that the public ports accept them.
 fn present_untrusted_certificates(target: &Target, public: &[SocketAddr], raft: SocketAddr) {
-    let text = |field: &str| target.leaf[field].as_str().expect("the leaf has the field");
+    let text = |field: &str| target.leaf[field].as_str().expect("the leaf response lacks a field");
     let leaf = Credential::from_pem(text("CertPEM"), text("PrivateKeyPEM"));
-    let own = rcgen::generate_simple_self_signed(["a.server.dc1".to_owned()]).expect("a certificate");
+    let own = rcgen::generate_simple_self_signed(["a.server.dc1".to_owned()]).expect("failed to create a certificate");
     let own = Credential::from_pem(&own.cert.pem(), &own.signing_key.serialize_pem());
     for (who, credential) in [("no certificate", None), ("a leaf", Some(&leaf)), ("self-signed", Some(&own))] {
         let refusal = is_served_http_2(raft, credential).expect_err(who);
         assert!(!refusal.contains("timed out"), "{who}: expected a rejection, got a timeout: {refusal}");
         for address in public {
-            assert_eq!(is_served_http_2(*address, credential), Ok(()), "{who} on {address}");
+            assert_eq!(
+                is_served_http_2(*address, credential),
+                Ok(()),
+                "expected HTTP/2 service for {who} on {address}"
+            );
         }
     }
 }

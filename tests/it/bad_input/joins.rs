@@ -38,9 +38,10 @@ const PAYLOAD_BYTES: usize = 60 * 1024;
 const GROWTH_MIB_MAX: u64 = 40;
 
 fn resident_mib(process: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("the server runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a VmRSS line");
-    line.trim().trim_end_matches(" kB").parse::<u64>().expect("VmRSS is a number") / 1024
+    let status =
+        std::fs::read_to_string(format!("/proc/{process}/status")).expect("failed to read the server's /proc status");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("the /proc status has no VmRSS line");
+    line.trim().trim_end_matches(" kB").parse::<u64>().expect("VmRSS is not a number") / 1024
 }
 
 /// CVE-2024-8185, CVE-2026-5807 (Vault): unauthenticated clients could exhaust memory with join requests, or occupy the
@@ -50,37 +51,41 @@ fn unauthenticated_joins_neither_grow_memory_nor_block_operators() {
     let mut target = Target::new();
     let (address, process) = (target.server().grpc.to_string(), target.server().process_id());
     let roots = target.server().data_directory().join("server-ca.pem");
-    let roots = std::fs::read_to_string(roots).expect("server-ca.pem exists");
+    let roots = std::fs::read_to_string(roots).expect("failed to read server-ca.pem");
     let before = resident_mib(process);
-    let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key can be generated");
-    let signer = AwsLcKeyFactory.signer(&key).expect("a signer for the key");
-    let csr = build_csr(&*signer, &RequestedName::Server).expect("a server CSR can be built");
+    let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("failed to generate a key");
+    let signer = AwsLcKeyFactory.signer(&key).expect("failed to create a signer for the key");
+    let csr = build_csr(&*signer, &RequestedName::Server).expect("failed to build a server CSR");
     let csr = csr.as_bytes().to_vec();
     runtime().block_on(async {
         let mut clients = JoinSet::new();
         for number in 0..CLIENTS {
-            let roots = ServerRoots::from_pem(&roots).expect("a valid PEM bundle");
+            let roots = ServerRoots::from_pem(&roots).expect("failed to parse server-ca.pem");
             let (address, csr) = (address.clone(), csr.clone());
             clients.spawn(async move {
-                let channel = channel_to(&address, roots).await.expect("an anonymous TLS connection");
+                let channel = channel_to(&address, roots).await.expect("failed to open an anonymous TLS connection");
                 for _ in 0..TRIES {
-                    let secret = vec![u8::try_from(number).expect("the client number fits in a byte"); 32];
+                    let secret = vec![u8::try_from(number).expect("the client number exceeds 255"); 32];
                     let join = server::JoinRequest {
                         secret: secret.clone().into(),
                         node_name: "z".repeat(PAYLOAD_BYTES),
                         csr: csr.clone().into(),
                         ..Default::default()
                     };
-                    let refused =
-                        ClusterClient::new(channel.clone()).join(join).await.expect_err("the token is invalid");
+                    let refused = ClusterClient::new(channel.clone())
+                        .join(join)
+                        .await
+                        .expect_err("an invalid join token was accepted");
                     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
                     let join = agent::JoinRequest {
                         secret: secret.into(),
                         node_name: "z".repeat(PAYLOAD_BYTES),
                         csr: csr.clone().into(),
                     };
-                    let refused =
-                        AgentsClient::new(channel.clone()).join(join).await.expect_err("the token is invalid");
+                    let refused = AgentsClient::new(channel.clone())
+                        .join(join)
+                        .await
+                        .expect_err("an invalid join token was accepted");
                     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
                 }
             });
@@ -88,14 +93,15 @@ fn unauthenticated_joins_neither_grow_memory_nor_block_operators() {
         // An operator's request succeeds during the flood.
         let body = json!({ "NodeName": "host" });
         let token = block_in_place(|| target.management().send("PUT", "/v1/carrack/agent-token", Some(&body)));
-        assert_eq!(token.expect("a response").status, 200);
+        assert_eq!(token.expect("the HTTP request failed").status, 200);
         while let Some(ended) = clients.join_next().await {
-            ended.expect("every join was refused");
+            ended.expect("a joining client's task panicked");
         }
     });
     let grown = resident_mib(process).saturating_sub(before);
-    assert!(grown < GROWTH_MIB_MAX, "the server has grown by {grown} MiB");
-    let unused = target.management().send("GET", "/v1/carrack/unused-tokens", None).expect("a response").json();
+    assert!(grown < GROWTH_MIB_MAX, "the server's memory grew by {grown} MiB, which is too much");
+    let unused =
+        target.management().send("GET", "/v1/carrack/unused-tokens", None).expect("failed to list the tokens").json();
     let secrets: Vec<&Value> = unused.as_array().into_iter().flatten().collect();
     assert_eq!(secrets.len(), 1, "expected only the operator's token: {unused}");
     target.assert_unharmed();
@@ -103,9 +109,9 @@ fn unauthenticated_joins_neither_grow_memory_nor_block_operators() {
 
 /// Returns the join token with its server addresses replaced by `address`.
 fn with_address(token: &str, address: SocketAddr) -> String {
-    let (prefix, fields) = token.split_once('.').expect("a token has a prefix");
-    let fields = URL_SAFE_NO_PAD.decode(fields).expect("a token is base64url");
-    let mut fields: Value = serde_json::from_slice(&fields).expect("a token holds JSON");
+    let (prefix, fields) = token.split_once('.').expect("the join token has no prefix");
+    let fields = URL_SAFE_NO_PAD.decode(fields).expect("the join token is not base64url");
+    let mut fields: Value = serde_json::from_slice(&fields).expect("the join token's payload is not JSON");
     fields["addresses"] = json!([address.to_string()]);
     format!("{prefix}.{}", URL_SAFE_NO_PAD.encode(fields.to_string()))
 }
@@ -115,19 +121,19 @@ fn with_address(token: &str, address: SocketAddr) -> String {
 #[test]
 fn a_joining_server_sends_no_plaintext() {
     let target = Target::new();
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let address = listener.local_addr().expect("the listener has an address");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind a local port");
+    let address = listener.local_addr().expect("failed to get the listener's address");
     let (sender, receiver) = mpsc::sync_channel(1);
     thread::spawn(move || {
-        let (mut connection, _) = listener.accept().expect("the joiner connects");
+        let (mut connection, _) = listener.accept().expect("failed to accept the joining server's connection");
         let mut bytes = [0; 2];
-        connection.read_exact(&mut bytes).expect("the joiner writes first");
-        sender.send(bytes).expect("the receiver is still open");
+        connection.read_exact(&mut bytes).expect("failed to read from the joining server");
+        sender.send(bytes).expect("failed to pass the bytes to the test thread");
     });
     let token = target.cluster.join_token("b");
     let ended = join(&with_address(&token, address));
     assert_ne!(ended.code, Some(0), "{ended:?}");
-    let first_bytes = receiver.recv_timeout(Duration::from_secs(30)).expect("the joiner's first bytes");
+    let first_bytes = receiver.recv_timeout(Duration::from_secs(30)).expect("the joining server sent no bytes");
     assert_eq!(first_bytes, [0x16, 3], "expected a TLS handshake record, got {first_bytes:?}");
 }
 
@@ -152,7 +158,7 @@ fn a_joining_server_and_the_cli_reject_a_self_signed_server() {
 }
 
 fn join(token: &str) -> carrack_tests::command::CommandResult {
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let data = directory.path().join("data").display().to_string();
     let port = || carrack_tests::ports::free_address().to_string();
     let arguments = ["server", "--node-name", "b", "--data-dir", &data, "--join", token];

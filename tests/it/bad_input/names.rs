@@ -66,10 +66,11 @@ fn names_that_need_escaping_are_refused_on_every_route() {
         ("/v1/connect/ca/roots?wait=%00", 400),
         ("/v1/connect/ca/roots?stale&consistent", 400),
     ] {
-        let answer = target.management().send("GET", path, None).expect("a response");
+        let answer = target.management().send("GET", path, None).expect("the HTTP request failed");
         assert_refused(path, &answer, status, "");
     }
-    let removed = target.management().send("DELETE", "/v1/carrack/members/%22%0a", None).expect("a response");
+    let removed =
+        target.management().send("DELETE", "/v1/carrack/members/%22%0a", None).expect("the HTTP request failed");
     assert_refused("an unknown member", &removed, 404, "no server has this name or id");
     target.assert_unharmed();
 }
@@ -83,11 +84,11 @@ fn check_names_in_bodies(target: &Target) {
             ("/v1/carrack/join-token", json!({ "NodeName": name })),
         ];
         for (path, body) in bodies {
-            let answer = target.management().send("PUT", path, Some(&body)).expect("a response");
+            let answer = target.management().send("PUT", path, Some(&body)).expect("the HTTP request failed");
             assert_refused(&format!("{path} {name:?}"), &answer, 400, "");
         }
     }
     let rules = r#"service "web" { policy = "write" } service "${name}" { policy = "write" "#;
     let answer = target.management().send("PUT", "/v1/acl/policy", Some(&json!({ "Name": "cut", "Rules": rules })));
-    assert_refused("truncated rules", &answer.expect("a response"), 400, "Invalid Policy");
+    assert_refused("truncated rules", &answer.expect("the HTTP request failed"), 400, "Invalid Policy");
 }

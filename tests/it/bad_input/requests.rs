@@ -19,14 +19,14 @@ const EXPONENT: &[u8] = &[1, 0, 1];
 #[test]
 fn a_csr_needs_exactly_one_local_service_id_and_an_acceptable_key() {
     let mut target = Target::new();
-    let signer = Signer::of(target.server()).expect("the gRPC port is reachable");
+    let signer = Signer::of(target.server()).expect("failed to connect to the gRPC port");
     let key = CsrKey::generate();
     let bad = [bad_names(&target, &key), bad_uris(&target, &key), bad_keys(&target, &key), bad_bytes(&target, &key)];
     for (what, csr, words) in bad.into_iter().flatten() {
         let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&csr) })));
         // Over HTTP, the size of the PEM text is checked before its content.
         let of_pem = if csr.len() > 27_000 { "at most" } else { words };
-        assert_refused(what, &answer.expect("a response"), 400, of_pem);
+        assert_refused(what, &answer.expect("the HTTP request failed"), 400, of_pem);
         let status = signer.sign(&target.cluster.token, &csr).expect_err(what);
         assert_eq!(status.code(), Code::InvalidArgument, "{what}: {status}");
         assert_error_message(what, status.message(), words);
@@ -34,8 +34,8 @@ fn a_csr_needs_exactly_one_local_service_id_and_an_acceptable_key() {
     let other = key.request(&[San::Uri(&target.id("web").replace("/default/", "/other/"))]);
     let words = "namespace `other` not found";
     let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&other) })));
-    assert_refused("another namespace", &answer.expect("a response"), 404, words);
-    let status = signer.sign(&target.cluster.token, &other).expect_err("another namespace");
+    assert_refused("another namespace", &answer.expect("the HTTP request failed"), 404, words);
+    let status = signer.sign(&target.cluster.token, &other).expect_err("a CSR for another namespace was signed");
     assert!(status.code() == Code::PermissionDenied && status.message().contains(words), "{status}");
     assert!(status.metadata().get("x-carrack-error-reason").is_some_and(|reason| reason == "namespace_not_found"));
     target.assert_unharmed();
@@ -106,7 +106,7 @@ fn bad_keys(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
     let names = [alternative_names(&[San::Uri(&target.id("web"))])];
     let of = |spki: &[u8]| key.request_with(spki, &names);
     let mut tampered = of(&key.spki());
-    *tampered.last_mut().expect("a request has bytes") ^= 1;
+    *tampered.last_mut().expect("the CSR is empty") ^= 1;
     let accepted = "accepted key types are EC P-256, EC P-384, Ed25519, ML-DSA, and RSA";
     vec![
         ("a changed signature", tampered, "not signed with its own key"),
@@ -164,7 +164,7 @@ fn text_that_is_not_exactly_one_pem_csr_is_refused() {
         ("oversized text", "A".repeat(60_000), "at most"),
     ] {
         let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": text })));
-        assert_refused(what, &answer.expect("a response"), 400, words);
+        assert_refused(what, &answer.expect("the HTTP request failed"), 400, words);
     }
     target.assert_unharmed();
 }

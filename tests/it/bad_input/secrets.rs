@@ -16,15 +16,15 @@ use super::{Target, assert_error_message, assert_refused};
 #[test]
 fn invalid_secrets_are_refused_and_a_token_signs_only_for_its_service() {
     let mut target = Target::new();
-    let signer = Signer::of(target.server()).expect("the gRPC port is reachable");
+    let signer = Signer::of(target.server()).expect("failed to connect to the gRPC port");
     let csr = CsrKey::generate().request(&[San::Uri(&target.id("web"))]);
     let body = json!({ "Csr": pem(&csr) });
     let token = target.token_of("db");
-    let text = |field: &str| token[field].as_str().expect("the token has the field").to_owned();
+    let text = |field: &str| token[field].as_str().expect("the token lacks a field").to_owned();
     let (secret, accessor) = (text("SecretID"), text("AccessorID"));
-    let management: Uuid = target.cluster.token.parse().expect("a secret is a UUID");
+    let management: Uuid = target.cluster.token.parse().expect("the token's secret is not a UUID");
     let digest = secret_digest(&management);
-    let of_digest = Uuid::from_slice(&digest.0[..16]).expect("a UUID has 16 bytes").to_string();
+    let of_digest = Uuid::from_slice(&digest.0[..16]).expect("failed to build a UUID from the digest").to_string();
     for invalid in [
         "<hidden>",
         "anonymous",
@@ -45,31 +45,41 @@ fn invalid_secrets_are_refused_and_a_token_signs_only_for_its_service() {
     ] {
         for path in ["/v1/carrack/sign", "/v1/acl/token", "/v1/connect/ca/configuration", "/v1/carrack/join-token"] {
             let answer = target.server().client().with_token(invalid).send("PUT", path, Some(&body));
-            assert_refused(&format!("{path} with {invalid:?}"), &answer.expect("a response"), 403, "ACL not found");
+            assert_refused(
+                &format!("{path} with {invalid:?}"),
+                &answer.expect("the HTTP request failed"),
+                403,
+                "ACL not found",
+            );
         }
         let status = signer.sign(invalid, &csr).expect_err(invalid);
         assert_eq!((status.code(), status.message()), (Code::PermissionDenied, "ACL not found"), "{invalid:?}");
     }
-    let none = target.server().client().send("PUT", "/v1/carrack/sign", Some(&body)).expect("a response");
+    let none = target.server().client().send("PUT", "/v1/carrack/sign", Some(&body)).expect("the HTTP request failed");
     assert_refused("no secret", &none, 403, "Permission denied: anonymous token");
     let empty = target.server().client().with_token("").send("PUT", "/v1/carrack/sign", Some(&body));
-    assert_refused("an empty secret", &empty.expect("a response"), 403, "Permission denied: anonymous token");
-    assert_eq!(signer.sign("", &csr).expect_err("no secret").code(), Code::Unauthenticated);
+    assert_refused(
+        "an empty secret",
+        &empty.expect("the HTTP request failed"),
+        403,
+        "Permission denied: anonymous token",
+    );
+    assert_eq!(signer.sign("", &csr).expect_err("a CSR was signed without a token").code(), Code::Unauthenticated);
     let headers = [("X-Consul-Token", "\u{1}\u{7f}"), ("Content-Length", "0")];
     assert_eq!(raw::send_request(target.server().http, "PUT /v1/carrack/sign", &headers, &[]).0, 400);
 
     let lacks = format!("token with AccessorID '{accessor}' lacks permission 'service:write' on \"web\"");
     let other = target.server().client().with_token(&secret);
-    let answer = other.send("PUT", "/v1/carrack/sign", Some(&body)).expect("a response");
+    let answer = other.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the HTTP request failed");
     assert_refused("another service's token", &answer, 403, &lacks);
-    let answer = other.send("GET", "/v1/agent/connect/ca/leaf/web", None).expect("a response");
+    let answer = other.send("GET", "/v1/agent/connect/ca/leaf/web", None).expect("the HTTP request failed");
     assert_refused("another service's token", &answer, 403, &lacks);
-    let status = signer.sign(&secret, &csr).expect_err("another service's token");
+    let status = signer.sign(&secret, &csr).expect_err("a CSR was signed with another service's token");
     assert_eq!(status.code(), Code::PermissionDenied);
     assert_error_message("another service's token", status.message(), &lacks);
     let dns = format!("web.default.serviceaccount.identity.linkerd.{}", target.trust_domain);
     let linkerd = json!({ "Csr": pem(&CsrKey::generate().request(&[San::Dns(&dns)])) });
-    let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&linkerd)).expect("a response");
+    let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&linkerd)).expect("the HTTP request failed");
     assert_refused("a Linkerd name", &answer, 403, "not to DNS names");
     target.assert_unharmed();
 }

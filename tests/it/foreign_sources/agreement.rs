@@ -26,7 +26,7 @@ impl Generator {
     fn below(&mut self, limit: usize) -> usize {
         self.0 += 1;
         let roll = BuildHasherDefault::<DefaultHasher>::default().hash_one(self.0);
-        usize::try_from(roll >> 40).expect("24 bits fit") % limit
+        usize::try_from(roll >> 40).expect("the random number does not fit in usize") % limit
     }
 
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -71,10 +71,10 @@ fn as_envoy_sends_it(method: &str, path: &str, host: &str, roles: &[&str]) -> Ht
 }
 
 fn explain(federation: &Federation, source: &str, request: &[(&str, String)]) -> Value {
-    let mut url = Url::parse("http://localhost/").expect("a URL");
+    let mut url = Url::parse("http://localhost/").expect("failed to parse the URL");
     url.query_pairs_mut().extend_pairs([("source", source), ("destination", "web")]).extend_pairs(request);
-    let path = format!("/v1/carrack/intention/explain?{}", url.query().expect("a query"));
-    federation.ours.any().client().with_token(&federation.ours.token).read(&path).expect("an explanation")
+    let path = format!("/v1/carrack/intention/explain?{}", url.query().expect("the URL has no query"));
+    federation.ours.any().client().with_token(&federation.ours.token).read(&path).expect("the explain request failed")
 }
 
 #[test]
@@ -83,13 +83,14 @@ fn explain_authorize_and_ext_authz_agree_on_random_rules_and_requests() {
     let own_id = |service: &str| format!("spiffe://ours.test/ns/default/dc/dc1/svc/{service}");
     let (mut generator, mut outcomes) = (Generator(0), BTreeSet::new());
     for round in 0..ROUNDS {
-        // Only this round's entry allows the marker, so the agent has the whole entry once it does.
+        // `marker` is a source that only this round's config entry allows. Once the agent allows it, the agent has
+        // received the whole entry.
         let marker = format!("{PARTNER_WORKLOAD}/round-{round}");
         let sources = ["api", "*", PARTNER_API, PARTNER_WORKLOAD].into_iter().filter_map(|name| generator.source(name));
         let sources: Vec<Value> = sources.chain([json!({ "Name": marker, "Action": "allow" })]).collect();
         let entry = json!({ "Kind": "service-intentions", "Name": "web", "Sources": sources });
         let server = federation.ours.any().client().with_token(&federation.ours.token);
-        let written = server.send("PUT", "/v1/config", Some(&entry)).expect("a response");
+        let written = server.send("PUT", "/v1/config", Some(&entry)).expect("the HTTP request failed");
         assert_eq!(written.status, 200, "{}", written.body);
         wait::until("the agent to have the entry", || wait::holds(federation.ext_authz(&marker, None)?, String::new));
 
@@ -97,8 +98,16 @@ fn explain_authorize_and_ext_authz_agree_on_random_rules_and_requests() {
             let client = if source.starts_with("spiffe:") { source.to_owned() } else { own_id(source) };
             let is_allowed = explain(&federation, source, &[])["Allowed"] == true;
             let question = json!({ "Target": "web", "ClientCertURI": client });
-            assert_eq!(federation.authorize(&question), [is_allowed; 2], "{source} under {entry}");
-            assert_eq!(federation.ext_authz(&client, None), Ok(is_allowed), "{source} under {entry}");
+            assert_eq!(
+                federation.authorize(&question),
+                [is_allowed; 2],
+                "wrong authorize decision for {source} under {entry}"
+            );
+            assert_eq!(
+                federation.ext_authz(&client, None),
+                Ok(is_allowed),
+                "wrong ext_authz decision for {source} under {entry}"
+            );
 
             for _ in 0..REQUESTS_PER_CLIENT {
                 let segments: Vec<&str> = (0..=generator.below(3)).map(|_| generator.pick(&SEGMENTS)).collect();
@@ -115,5 +124,5 @@ fn explain_authorize_and_ext_authz_agree_on_random_rules_and_requests() {
             }
         }
     }
-    assert_eq!(outcomes.len(), 8, "every client must be both allowed and denied: {outcomes:?}");
+    assert_eq!(outcomes.len(), 8, "expected each client to be both allowed and denied: {outcomes:?}");
 }
