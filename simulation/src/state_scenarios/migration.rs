@@ -50,10 +50,7 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
                 primary.apply(now, Command::DeleteToken { accessor })?;
                 deleted.insert(accessor);
             }
-            2 => {
-                primary.state = State::from_records(primary.state.to_records())
-                    .expect("failed to reload the state from its snapshot")
-            }
+            2 => primary.state = State::from_records(primary.state.to_records()).expect("the snapshot is invalid"),
             3 | 4 => drop(Operator { primary, random, now }.prune()?),
             _ => Operator { primary, random, now }.rotate()?,
         }

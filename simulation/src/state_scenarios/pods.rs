@@ -51,10 +51,7 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
                 let bundle = PodBundle { method: name("k8s"), expected, roots: Some(stored.clone()) };
                 primary.apply(now, Command::RecordPodBundle(bundle))?;
             }
-            1 => {
-                primary.state = State::from_records(primary.state.to_records())
-                    .expect("failed to reload the state from its snapshot")
-            }
+            1 => primary.state = State::from_records(primary.state.to_records()).expect("the snapshot is invalid"),
             // Like a forced rotation, this activates the new root without asking the rotation planner whether it is
             // ready.
             2..=4 => Operator { primary, random, now }.rotate()?,
