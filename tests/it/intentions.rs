@@ -12,7 +12,7 @@ use carrack_tests::{
 };
 use serde_json::{Value, json};
 
-/// Number of intentions that a new secondary must replicate when it joins.
+/// Number of intentions that a new secondary datacenter must replicate when it joins.
 const INTENTION_COUNT: usize = 10_000;
 /// Sources per config entry, slightly below the maximum that fits in one Raft command.
 const SOURCES_PER_ENTRY: usize = 1000;
@@ -40,7 +40,7 @@ fn put_intention(client: &Http, source: &str, destination: &str, body: &Value) {
 #[track_caller]
 fn is_allowed(client: &Http, source: &str, destination: &str) -> bool {
     let path = format!("/v1/connect/intentions/check?source={source}&destination={destination}");
-    send(client, "GET", &path, None, 200).json()["Allowed"].as_bool().expect("the response has a boolean decision")
+    send(client, "GET", &path, None, 200).json()["Allowed"].as_bool().expect("the response has no boolean decision")
 }
 
 fn entry(destination: &str, sources: impl Iterator<Item = String>, action: &str) -> Value {
@@ -52,12 +52,12 @@ fn entry(destination: &str, sources: impl Iterator<Item = String>, action: &str)
 fn every_server_returns_the_same_intentions_and_decisions() {
     let cluster = Cluster::form(3);
     let clients: Vec<Http> = cluster.servers.iter().map(|server| client_with_token(server, &cluster.token)).collect();
-    let [first, second, third] = clients.as_slice() else { panic!("there are three servers") };
+    let [first, second, third] = clients.as_slice() else { panic!("expected exactly three servers") };
     check_precedence(&clients);
     check_l7_intention_denies_connections(&clients);
     let draft = json!({ "SourceName": "old", "DestinationName": "db", "Action": "deny" });
     let created = send(first, "POST", "/v1/connect/intentions", Some(&draft), 200).json();
-    let path = format!("/v1/connect/intentions/{}", created["ID"].as_str().expect("an ID"));
+    let path = format!("/v1/connect/intentions/{}", created["ID"].as_str().expect("the response has no ID"));
     assert_eq!(send(second, "GET", &path, None, 200).json()["SourceName"], "old");
     assert_eq!(send(third, "DELETE", &path, None, 200).body, "true");
     check_errors_are_identical(&clients);
@@ -87,7 +87,7 @@ fn check_precedence(clients: &[Http]) {
             assert_eq!(is_allowed(client, source, destination), expected, "{source} => {destination}");
         }
         let matched = send(client, "GET", "/v1/connect/intentions/match?by=destination&name=db", None, 200).json();
-        let rows = matched["db"].as_array().expect("a list");
+        let rows = matched["db"].as_array().expect("the value is not a JSON array");
         let precedences: Vec<_> = rows.iter().map(|row| row["Precedence"].as_u64().unwrap_or_default()).collect();
         assert_eq!(precedences, [9, 9, 8, 6, 5], "{matched}");
         let sources: Vec<_> = rows.iter().map(|row| row["SourceName"].as_str().unwrap_or_default()).collect();
@@ -99,7 +99,10 @@ fn check_l7_intention_denies_connections(clients: &[Http]) {
     let permissions = json!([{ "Action": "allow", "HTTP": { "PathPrefix": "/v1" } }]);
     put_intention(&clients[0], "web", "admin", &json!({ "Permissions": permissions }));
     for client in clients {
-        assert!(!is_allowed(client, "web", "admin"), "an L7 intention must deny a check that has no HTTP request");
+        assert!(
+            !is_allowed(client, "web", "admin"),
+            "expected an L7 intention to deny a check that has no HTTP request"
+        );
     }
 }
 
@@ -138,7 +141,8 @@ fn check_stale_cas_writes_fail(first: &Http, second: &Http) {
         send(client, "PUT", &format!("/v1/config?cas={index}"), Some(&body), 200).body
     };
     assert_eq!((write(first, 0, "allow"), write(second, 0, "deny")), ("true".into(), "false".into()));
-    let index = send(second, "GET", path, None, 200).json()["ModifyIndex"].as_u64().expect("an index");
+    let index =
+        send(second, "GET", path, None, 200).json()["ModifyIndex"].as_u64().expect("the response has no Consul index");
     assert_eq!((write(second, index, "deny"), write(first, index, "allow")), ("true".into(), "false".into()));
     assert_eq!(send(first, "DELETE", &format!("{path}?cas={index}"), None, 200).body, "false");
     assert_eq!(send(first, "DELETE", path, None, 200).body, "{}");
@@ -195,7 +199,10 @@ fn a_secondary_forwards_and_replicates_writes_and_authorizes_without_the_primary
     put_intention(&dc2, "web", "db", &json!({ "Action": "allow", "Description": "through dc2" }));
     for client in [&dc1, &dc2] {
         let read = send(client, "GET", &exact("web", "db"), None, 200).json();
-        assert_eq!(read["Description"], "through dc2", "a write through a secondary must be readable at once");
+        assert_eq!(
+            read["Description"], "through dc2",
+            "a write through the secondary datacenter was not readable there at once"
+        );
         assert!(is_allowed(client, "web", "db"));
     }
     let times = |client: &Http| send(client, "GET", &exact("web", "db"), None, 200).json()["UpdatedAt"].clone();
@@ -208,10 +215,10 @@ fn a_secondary_forwards_and_replicates_writes_and_authorizes_without_the_primary
         send(&dc2, "GET", "/v1/config/service-intentions/db?dc=dc1", None, 200).json()["ModifyIndex"].clone();
     let compared = send(&dc2, "PUT", &format!("/v1/config?dc=dc1&cas={of_primary}"), Some(&denied), 200);
     assert_eq!(compared.body, "true");
-    assert!(!is_allowed(&dc2, "web", "db"), "a write through a secondary must be readable at once");
+    assert!(!is_allowed(&dc2, "web", "db"), "a write through the secondary datacenter was not readable there at once");
     let draft = json!({ "SourceName": "old", "DestinationName": "db", "Action": "allow" });
     let created = send(&dc2, "POST", "/v1/connect/intentions", Some(&draft), 200).json();
-    let path = format!("/v1/connect/intentions/{}", created["ID"].as_str().expect("an ID"));
+    let path = format!("/v1/connect/intentions/{}", created["ID"].as_str().expect("the response has no ID"));
     assert!(is_allowed(&dc2, "old", "db"));
     assert_eq!(send(&dc2, "DELETE", &path, None, 200).body, "true");
     assert!(!is_allowed(&dc2, "old", "db"));
@@ -223,7 +230,7 @@ fn a_secondary_forwards_and_replicates_writes_and_authorizes_without_the_primary
         let answer = dc2.send("PUT", &exact("web", "db"), Some(&body))?;
         wait::holds(answer.status == 503, || format!("{}: {}", answer.status, answer.body))
     });
-    assert!(!is_allowed(&dc2, "web", "db"), "the partitioned secondary must use its replicated intentions");
+    assert!(!is_allowed(&dc2, "web", "db"), "the partitioned secondary did not use its replicated intentions");
     put_intention(&dc1, "web", "db", &json!({ "Action": "allow" }));
     wan.heal();
     wait::until("the secondary to replicate the change", || {
@@ -234,7 +241,8 @@ fn a_secondary_forwards_and_replicates_writes_and_authorizes_without_the_primary
 /// A blocking query in the secondary must not wake up when the primary writes an intention for another destination.
 fn check_unrelated_write_does_not_wake_query(dc1: &Http, dc2: &Http) {
     let path = "/v1/connect/intentions/match?by=destination&name=db";
-    let index = |answer: &HttpResponse| answer.header("x-consul-index").expect("an index").to_owned();
+    let index =
+        |answer: &HttpResponse| answer.header("x-consul-index").expect("the response has no Consul index").to_owned();
     let before = send(dc2, "GET", path, None, 200);
     let blocked = format!("{path}&wait=3s&index={}", index(&before));
     std::thread::scope(|scope| {
@@ -244,7 +252,7 @@ fn check_unrelated_write_does_not_wake_query(dc1: &Http, dc2: &Http) {
             let answer = dc2.send("GET", &exact("web", "elsewhere"), None)?;
             wait::holds(answer.status == 200, || answer.body)
         });
-        let answer = waiting.join().expect("the server responds");
+        let answer = waiting.join().expect("the blocking query failed");
         assert_eq!((index(&answer), answer.body), (index(&before), before.body.clone()));
     });
 }
@@ -260,8 +268,8 @@ fn a_new_secondary_replicates_ten_thousand_intentions_and_later_changes() {
         assert_eq!(send(&dc1, "PUT", "/v1/config", Some(&body), 200).body, "true");
     }
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
-    // The timer starts once the secondary has the management token. Tokens and intentions replicate on separate
-    // streams.
+    // The replication timer starts once the secondary has the management token. Tokens and intentions replicate on
+    // separate streams.
     let begin = wait::now();
     let dc2 = client_with_token(secondary.any(), &primary.token);
     let count =
@@ -273,7 +281,7 @@ fn a_new_secondary_replicates_ten_thousand_intentions_and_later_changes() {
     });
     println!("{INTENTION_COUNT} intentions were replicated {:?} after the management token", begin.elapsed());
     let rows = |client: &Http| {
-        let all = client.read("/v1/connect/intentions").expect("the intentions can be listed");
+        let all = client.read("/v1/connect/intentions").expect("failed to list the intentions");
         let bare = |row: &Value| (row["SourceName"].clone(), row["DestinationName"].clone(), row["UpdatedAt"].clone());
         all.as_array().map_or_else(Vec::new, |rows| rows.iter().map(bare).collect::<Vec<_>>())
     };
@@ -293,7 +301,8 @@ fn measure_replication_delay(dc1: &Http, dc2: &Http) -> Duration {
     begin.elapsed()
 }
 
-/// Consul's `authorize` endpoint, plus the two checks that Consul leaves as a `TODO`: trust domain and revocation.
+/// Tests Consul's `authorize` endpoint, plus the two checks that Consul leaves as a `TODO`: the client's trust domain,
+/// and revocation of its certificate.
 #[test]
 fn authorize_checks_intentions_the_trust_domain_and_revocation() {
     let cluster = Cluster::form(1);
@@ -303,8 +312,8 @@ fn authorize_checks_intentions_the_trust_domain_and_revocation() {
     let (uri, serial) = (leaf["ServiceURI"].clone(), leaf["SerialNumber"].clone());
     let authorize = |body: Value| {
         let answer = send(&client, "POST", "/v1/agent/connect/authorize", Some(&body), 200).json();
-        let reason = answer["Reason"].as_str().expect("a reason").to_owned();
-        (answer["Authorized"].as_bool().expect("the response has a boolean decision"), reason)
+        let reason = answer["Reason"].as_str().expect("the authorize response has no Reason").to_owned();
+        (answer["Authorized"].as_bool().expect("the response has no boolean decision"), reason)
     };
     let question = json!({ "Target": "db", "ClientCertURI": uri, "ClientCertSerial": serial });
     let with = |name: &str, value: Value| {
@@ -317,7 +326,10 @@ fn authorize_checks_intentions_the_trust_domain_and_revocation() {
     assert_eq!(authorize(with("ClientCert", leaf["CertPEM"].clone())), (true, reason.to_owned()));
     let (is_allowed, why) = authorize(with("Target", json!("cache")));
     assert_eq!((is_allowed, why.as_str()), (false, "Default behavior configured by ACLs"));
-    assert!(!authorize(with("Namespace", json!("other"))).0, "db is another service in another namespace");
+    assert!(
+        !authorize(with("Namespace", json!("other"))).0,
+        "expected a denial, because db in another namespace is a different service"
+    );
     let (is_allowed, why) = authorize(with("ClientCertURI", json!("spiffe://x.consul/ns/default/dc/dc1/svc/web")));
     assert!(!is_allowed && why.contains("trust domain x.consul"), "{why}");
     let mut other = with("ClientCert", leaf["CertPEM"].clone());
@@ -336,7 +348,7 @@ fn authorize_checks_intentions_the_trust_domain_and_revocation() {
 
     let listed = cluster.carrack(&["leaf", "list", "--service", "web", "--format", "json"]);
     assert_eq!(listed.expect_json()[0]["SerialNumber"], serial);
-    let serial = serial.as_str().expect("a serial");
+    let serial = serial.as_str().expect("the serial number is not a string");
     let revoked = cluster.carrack(&["leaf", "revoke", serial, "--reason", "lost laptop"]);
     assert!(revoked.expect_output().contains("is revoked"));
     let (is_allowed, why) = authorize(question.clone());
@@ -344,10 +356,13 @@ fn authorize_checks_intentions_the_trust_domain_and_revocation() {
     assert_eq!(
         authorize(json!({ "Target": "db", "ClientCertURI": uri })),
         (true, reason.to_owned()),
-        "a request without a serial number cannot match a revocation"
+        "expected a request without a serial number to match no revocation"
     );
     let (is_allowed, why) = authorize(json!({ "Target": "db", "ClientCertURI": uri, "ClientCert": leaf["CertPEM"] }));
-    assert!(!is_allowed && why.contains("is revoked"), "the serial number in ClientCert must be checked: {why}");
+    assert!(
+        !is_allowed && why.contains("is revoked"),
+        "expected a denial for the revoked serial number in ClientCert: {why}"
+    );
     let shown = cluster.carrack(&["leaf", "revoked", "--format", "json"]).expect_json();
     assert_eq!((shown[0]["Reason"].as_str(), shown[0]["SerialNumber"].as_str()), (Some("lost laptop"), Some(serial)));
     let unknown = cluster.carrack(&["leaf", "revoke", "33:9b"]);
@@ -357,12 +372,12 @@ fn authorize_checks_intentions_the_trust_domain_and_revocation() {
 #[test]
 fn consul_config_entries_are_applied_from_files() {
     let cluster = Cluster::form(1);
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let hcl = "\u{feff}Kind = \"service-intentions\"\r\nName = \"db\"\r\nSources = [\r\n  {\r\n    Name = \"web\"\r\n    Action = \"allow\"\r\n  },\r\n]\r\n";
     let json = r#"[{ "kind": "service-intentions", "name": "api", "sources": [{ "name": "*", "action": "deny" }] }]"#;
     let paths = [("db.hcl", hcl), ("api.json", json)].map(|(name, text)| {
         let path = directory.path().join(name);
-        std::fs::write(&path, text).expect("a file can be written");
+        std::fs::write(&path, text).expect("failed to write the file");
         path.display().to_string()
     });
     let apply = |paths: &[&str]| {
@@ -375,12 +390,12 @@ fn consul_config_entries_are_applied_from_files() {
         "{applied}"
     );
     let client = client_with_token(cluster.any(), &cluster.token);
-    let listed = client.read("/v1/connect/intentions").expect("the intentions can be listed");
-    let pairs = listed.as_array().expect("a list").iter();
+    let listed = client.read("/v1/connect/intentions").expect("failed to list the intentions");
+    let pairs = listed.as_array().expect("the value is not a JSON array").iter();
     let pairs: Vec<_> = pairs.map(|it| (it["SourceName"].clone(), it["DestinationName"].clone())).collect();
     assert_eq!(pairs, [(json!("web"), json!("db")), (json!("*"), json!("api"))]);
 
-    std::fs::write(&paths[0], "Name = db\n").expect("a file can be written");
+    std::fs::write(&paths[0], "Name = db\n").expect("failed to write the file");
     let refused = apply(&[&paths[1], &paths[0]]);
     assert!(refused.code != Some(0) && refused.errors.contains("line 1: the value `db` must be quoted"), "{refused:?}");
 }

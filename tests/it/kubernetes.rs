@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 fn login(server: &Server, token: &str) -> HttpResponse {
     let body = json!({ "AuthMethod": "k8s", "BearerToken": token, "Meta": { "pod": "web-1" } });
-    server.client().send("POST", "/v1/acl/login", Some(&body)).expect("the server responds")
+    server.client().send("POST", "/v1/acl/login", Some(&body)).expect("the server did not respond")
 }
 
 #[track_caller]
@@ -28,7 +28,7 @@ fn assert_refused(answer: &HttpResponse, status: u16, words: &str) {
 
 /// Returns whether any file under `directory` contains `bytes`.
 fn any_file_contains(directory: &Path, bytes: &[u8]) -> bool {
-    fs::read_dir(directory).expect("the directory is readable").flatten().any(|entry| {
+    fs::read_dir(directory).expect("failed to list the directory").flatten().any(|entry| {
         let path = entry.path();
         match path.is_dir() {
             true => any_file_contains(&path, bytes),
@@ -37,17 +37,17 @@ fn any_file_contains(directory: &Path, bytes: &[u8]) -> bool {
     })
 }
 
-/// Vault's Kubernetes auth method accepted tokens of deleted service accounts.
+/// Regression test for a bug in Vault, whose Kubernetes auth method accepted tokens of deleted service accounts.
 #[test]
 fn a_pod_gets_its_service_identity_until_its_service_account_is_deleted() {
     let mut cluster = Cluster::form(1);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
-    fs::write(path("ca.crt"), kubernetes.ca.trim_end()).expect("the file is writable");
-    fs::write(path("reviewer"), &reviewer).expect("the file is writable");
-    fs::write(path("pod"), kubernetes.token("shop", "web", &["carrack"])).expect("the file is writable");
-    fs::write(path("config.json"), r#"{"BoundAudiences": ["carrack"]}"#).expect("the file is writable");
+    fs::write(path("ca.crt"), kubernetes.ca.trim_end()).expect("failed to write the file");
+    fs::write(path("reviewer"), &reviewer).expect("failed to write the file");
+    fs::write(path("pod"), kubernetes.token("shop", "web", &["carrack"])).expect("failed to write the file");
+    fs::write(path("config.json"), r#"{"BoundAudiences": ["carrack"]}"#).expect("failed to write the file");
 
     let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     let created = manage(&[
@@ -69,8 +69,10 @@ fn a_pod_gets_its_service_identity_until_its_service_account_is_deleted() {
     let refused = cluster.any().carrack("", &show).output_or_reason().unwrap_err();
     let denial = "Permission denied: no binding rule of the auth method `k8s` grants anything to the service account web of the namespace shop";
     assert!(refused.contains(denial) && refused.contains("next: run the suggested"), "{refused}");
-    let (_, command) = refused.split_once("`carrack acl binding-rule test").expect("the error suggests a command");
-    let (command, _) = command.split_once('`').expect("the command has a closing backtick");
+    let (_, command) = refused
+        .split_once("`carrack acl binding-rule test")
+        .expect("the error suggests no `binding-rule test` command");
+    let (command, _) = command.split_once('`').expect("the suggested command has no closing backtick");
     assert!(command.contains("serviceaccount.name=web serviceaccount.namespace=shop"), "{command}");
     let rule =
         ["acl", "binding-rule", "create", "--method=k8s", "--bind-type=service", "--bind-name=${serviceaccount.name}"];
@@ -80,14 +82,14 @@ fn a_pod_gets_its_service_identity_until_its_service_account_is_deleted() {
     manage(&[&rule[..], &["--selector=serviceaccount.namespace == shop"]].concat());
     assert!(manage(&words).contains("the service web"));
 
-    // The reviewer token is also sealed to a server that joins later.
+    // A server that joins later also receives the reviewer token, encrypted to its sealing key.
     cluster.add("b");
     let sink = path("token");
     let late = cluster.server("b");
     wait::until("a login on the new server to succeed", || {
         late.carrack("", &[&show[..], &["--token-sink-file", &sink]].concat()).output_or_reason()
     });
-    let secret = fs::read_to_string(&sink).expect("the file is readable");
+    let secret = fs::read_to_string(&sink).expect("failed to read the file");
     cluster.wait_until_known(&secret);
     let leaf = |service: &str| cluster.any().carrack(&secret, &["leaf", "get", service, "--out", &path(service)]);
     leaf("web").expect_output();
@@ -96,7 +98,12 @@ fn a_pod_gets_its_service_identity_until_its_service_account_is_deleted() {
     let with_login = |service| cluster.any().carrack("", &["leaf", "get", service, "--login=k8s", &bearer, &out]);
     with_login("web").expect_output();
     assert!(with_login("api").output_or_reason().unwrap_err().contains("Permission denied"));
-    let own = cluster.any().client().with_token(&secret).read("/v1/acl/token/self").expect("the login token is valid");
+    let own = cluster
+        .any()
+        .client()
+        .with_token(&secret)
+        .read("/v1/acl/token/self")
+        .expect("the server rejected the login token");
     assert_eq!(own["ServiceIdentities"], json!([{ "ServiceName": "web" }]));
     cluster.any().carrack(&secret, &["logout"]).expect_output();
     leaf("web").output_or_reason().unwrap_err();
@@ -108,17 +115,21 @@ fn a_pod_gets_its_service_identity_until_its_service_account_is_deleted() {
     // account.
     let created = login(cluster.any(), &kubernetes.token("shop", "web", &["carrack"])).json();
     let old = kubernetes.token("shop", "web", &["carrack"]);
-    let secret = created["SecretID"].as_str().expect("the login response has a SecretID").to_owned();
+    let secret = created["SecretID"].as_str().expect("the login response has no SecretID").to_owned();
     let own = || cluster.any().client().with_token(&secret).send("GET", "/v1/acl/token/self", None);
     let leader = cluster.leader();
     let leader =
-        cluster.servers.iter().find(|server| server.name == leader).expect("the cluster has a server with this name");
+        cluster.servers.iter().find(|server| server.name == leader).expect("the cluster has no server with this name");
     kubernetes.fail(Some(Fault::Status(404)));
     wait::until("the status to report that service accounts cannot be checked", || {
         let status = leader.status(&cluster.token)?.to_string();
         wait::holds(status.contains("whether service accounts that have logged in still exist"), || status.clone())
     });
-    assert_eq!(own().expect("the server responds").status, 200, "a failed account check must not delete the token");
+    assert_eq!(
+        own().expect("the server did not respond").status,
+        200,
+        "expected the token to survive a failed service account check"
+    );
     kubernetes.fail(None);
     kubernetes.delete_account("shop", "web");
     assert_refused(&login(cluster.any(), &old), 403, "the service account web of the namespace shop has been deleted");
@@ -130,7 +141,8 @@ fn a_pod_gets_its_service_identity_until_its_service_account_is_deleted() {
     });
 }
 
-/// Vault's Kubernetes auth method accepted tokens for other audiences: it did not forward or did not check them.
+/// Regression test for a bug in Vault, whose Kubernetes auth method accepted tokens that were issued for other
+/// audiences.
 #[test]
 fn each_error_names_the_token_or_the_kubernetes_failure() {
     let cluster = Cluster::form(1);
@@ -143,7 +155,7 @@ fn each_error_names_the_token_or_the_kubernetes_failure() {
             config[name] = value.clone();
         }
         let body = json!({ "Name": "k8s", "Type": "kubernetes", "Config": config });
-        client.send("PUT", "/v1/acl/auth-method", Some(&body)).expect("the server responds")
+        client.send("PUT", "/v1/acl/auth-method", Some(&body)).expect("the server did not respond")
     };
     // A reviewer without permissions is rejected, and the error includes the RBAC manifest to apply.
     kubernetes.create_account("carrack", "nobody");
@@ -162,12 +174,13 @@ fn each_error_names_the_token_or_the_kubernetes_failure() {
         assert_refused(&put(&reviewer, &config), status, words);
     }
 
-    // The timeout must cover four attempts on a busy machine. The pauses between them take up to a second.
+    // The auth method's `Timeout` must cover four TokenReview attempts on a busy machine. The pauses between them take
+    // up to a second.
     let settings = json!({ "Timeout": "5s", "BoundAudiences": ["carrack"] });
     let created = put(&reviewer, &settings);
     assert_eq!((created.status, &created.json()["Warning"]), (200, &Value::Null), "{}", created.body);
     let rule = json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "${serviceaccount.name}" });
-    let ruled = client.send("PUT", "/v1/acl/binding-rule", Some(&rule)).expect("the server responds");
+    let ruled = client.send("PUT", "/v1/acl/binding-rule", Some(&rule)).expect("the server did not respond");
     assert_eq!(ruled.status, 200, "{}", ruled.body);
     check_reviewer_token_is_hidden(&cluster, &reviewer);
 
@@ -179,15 +192,15 @@ fn each_error_names_the_token_or_the_kubernetes_failure() {
     }
     // The leader's background check of the service account may open connections at the same time.
     assert!(kubernetes.connections() <= connections + 2, "logins do not reuse the connection to Kubernetes");
-    // Transient failures are retried.
+    // The server retries transient failures of the Kubernetes API.
     kubernetes.refuse(2);
     assert_eq!(login(server, &good).status, 200);
     let read = json!({ "Description": "noted" });
     let path = format!(
         "/v1/acl/token/{}",
-        login(server, &good).json()["AccessorID"].as_str().expect("the response has this field")
+        login(server, &good).json()["AccessorID"].as_str().expect("the token has no AccessorID")
     );
-    let changed = client.send("PUT", &path, Some(&read)).expect("the server responds");
+    let changed = client.send("PUT", &path, Some(&read)).expect("the server did not respond");
     assert_refused(&changed, 400, "identifies its service account");
     kubernetes.annotate("shop", "web", "consul.hashicorp.com/service-name", "bank");
     let created = login(server, &good);
@@ -235,7 +248,7 @@ fn same_named_accounts_in_two_namespaces_are_different_services() {
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let client = cluster.any().client().with_token(&cluster.token);
     let put = |path: &str, body: &Value| {
-        let answer = client.send("PUT", path, Some(body)).expect("the server responds");
+        let answer = client.send("PUT", path, Some(body)).expect("the server did not respond");
         assert_eq!(answer.status, 200, "{}", answer.body);
     };
     for name in ["shop", "k-billing"] {
@@ -254,9 +267,12 @@ fn same_named_accounts_in_two_namespaces_are_different_services() {
         kubernetes.create_account(theirs, "web");
         let created = login(cluster.any(), &kubernetes.token(theirs, "web", &[])).json();
         assert_eq!(created["Namespace"], json!(ours), "{created}");
-        let own =
-            cluster.any().client().with_token(created["SecretID"].as_str().expect("the login response has a SecretID"));
-        let leaf = own.read("/v1/agent/connect/ca/leaf/web").expect("the login token may get a leaf for web");
+        let own = cluster
+            .any()
+            .client()
+            .with_token(created["SecretID"].as_str().expect("the login response has no SecretID"));
+        let leaf =
+            own.read("/v1/agent/connect/ca/leaf/web").expect("failed to get a leaf for web with the login token");
         let uri = leaf["ServiceURI"].as_str().expect("a URI");
         assert!(uri.contains(&format!("/ns/{ours}/")), "{uri}");
     }
@@ -270,23 +286,26 @@ fn same_named_accounts_in_two_namespaces_are_different_services() {
 fn check_reviewer_token_is_hidden(cluster: &Cluster, reviewer: &str) {
     let client = cluster.any().client().with_token(&cluster.token);
     let policy = json!({ "Name": "reader", "Rules": "acl = \"read\"" });
-    assert_eq!(client.send("PUT", "/v1/acl/policy", Some(&policy)).expect("the server responds").status, 200);
+    assert_eq!(client.send("PUT", "/v1/acl/policy", Some(&policy)).expect("the server did not respond").status, 200);
     let created = client.send("PUT", "/v1/acl/token", Some(&json!({ "Policies": [{ "Name": "reader" }] })));
-    let created = created.expect("the server responds").json();
-    let reader = cluster.any().client().with_token(created["SecretID"].as_str().expect("the token has a SecretID"));
+    let created = created.expect("the server did not respond").json();
+    let reader = cluster.any().client().with_token(created["SecretID"].as_str().expect("the token has no SecretID"));
     let path = "/v1/acl/auth-method/k8s";
     let (mut hidden, unredacted) = (
-        reader.read(path).expect("the auth method is readable"),
-        client.read(path).expect("the auth method is readable"),
+        reader.read(path).expect("failed to read the auth method"),
+        client.read(path).expect("failed to read the auth method"),
     );
     assert_eq!(
         (&hidden["Config"]["ServiceAccountJWT"], &unredacted["Config"]["ServiceAccountJWT"]),
         (&json!("<hidden>"), &json!(reviewer))
     );
     let reads = |actor: &str| crate::audit::list(cluster, &["--action", "auth-method.read-secret", "--actor", actor]);
-    let own = client.read("/v1/acl/token/self").expect("the token exists");
-    assert_eq!([&own, &created].map(|it| reads(it["AccessorID"].as_str().expect("a token")).is_empty()), [false, true]);
-    let written = client.send("PUT", path, Some(&hidden)).expect("the server responds");
+    let own = client.read("/v1/acl/token/self").expect("failed to read the client's own token");
+    assert_eq!(
+        [&own, &created].map(|it| reads(it["AccessorID"].as_str().expect("the token has no AccessorID")).is_empty()),
+        [false, true]
+    );
+    let written = client.send("PUT", path, Some(&hidden)).expect("the server did not respond");
     assert_eq!((written.status, &written.json()), (200, &unredacted), "{}", written.body);
     hidden["Config"]["ServiceAccountJWT"] = json!(reviewer);
     assert_eq!(hidden, unredacted);
@@ -296,9 +315,9 @@ fn check_reviewer_token_is_hidden(cluster: &Cluster, reviewer: &str) {
 fn an_agent_joins_with_its_pod_token_and_is_named_after_its_host() {
     let cluster = Cluster::form(1);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let token_file = directory.path().join("token");
-    fs::write(&token_file, kubernetes.token("shop", "web", &[])).expect("the file is writable");
+    fs::write(&token_file, kubernetes.token("shop", "web", &[])).expect("failed to write the file");
     let client = cluster.any().client().with_token(&cluster.token);
     let config =
         json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
@@ -306,7 +325,7 @@ fn an_agent_joins_with_its_pod_token_and_is_named_after_its_host() {
         ("/v1/acl/auth-method", json!({ "Name": "k8s", "Type": "kubernetes", "Config": config })),
         ("/v1/acl/binding-rule", json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "web" })),
     ] {
-        let created = client.send("PUT", path, Some(&body)).expect("the server responds");
+        let created = client.send("PUT", path, Some(&body)).expect("the server did not respond");
         assert_eq!(created.status, 200, "{}", created.body);
     }
     let mut agent = Agent::new("agent", directory.path());
@@ -315,30 +334,33 @@ fn an_agent_joins_with_its_pod_token_and_is_named_after_its_host() {
         .map(Into::into)
         .into();
     // A binding rule that grants only a service identity does not let an agent join.
-    let refused = agent.run_until_exit(None).output_or_reason().expect_err("no binding rule grants a node identity");
+    let refused = agent
+        .run_until_exit(None)
+        .output_or_reason()
+        .expect_err("the agent joined although no binding rule grants a node identity");
     assert!(refused.contains("--bind-type node --bind-name '${pod.uid}'"), "{refused}");
     let rule = json!({ "AuthMethod": "k8s", "BindType": "node", "BindName": "${pod.node}",
         "Selector": "serviceaccount.namespace == shop and pod.name == \"web-1\"" });
-    let created = client.send("PUT", "/v1/acl/binding-rule", Some(&rule)).expect("the server responds");
+    let created = client.send("PUT", "/v1/acl/binding-rule", Some(&rule)).expect("the server did not respond");
     assert_eq!(created.status, 200, "{}", created.body);
     agent.start(None);
     agent.wait_until_ready();
-    let agents = client.read("/v1/carrack/agents").expect("a list");
+    let agents = client.read("/v1/carrack/agents").expect("failed to list the agents");
     assert_eq!(agents[0]["NodeName"], "host-of-web", "{agents}");
     agent.kill();
     // After joining, the agent restarts with the same flags even if the pod's token file is missing.
-    let token = fs::read(&token_file).expect("the file exists");
-    fs::remove_file(&token_file).expect("the file exists");
+    let token = fs::read(&token_file).expect("failed to read the file");
+    fs::remove_file(&token_file).expect("failed to remove the token file");
     agent.flags.push("--leave-on-stop".into());
     agent.start(None);
     agent.wait_until_ready();
     // With `--leave-on-stop`, stopping deletes the agent's record. A container restarted in the same pod joins again.
     assert!(agent.stop(), "the agent did not exit cleanly");
-    assert_eq!(client.read("/v1/carrack/agents").expect("a list"), json!([]));
-    fs::write(&token_file, token).expect("the file is writable");
+    assert_eq!(client.read("/v1/carrack/agents").expect("failed to list the agents"), json!([]));
+    fs::write(&token_file, token).expect("failed to write the file");
     agent.start(None);
     agent.wait_until_ready();
-    assert_eq!(client.read("/v1/carrack/agents").expect("a list")[0]["NodeName"], "host-of-web");
+    assert_eq!(client.read("/v1/carrack/agents").expect("failed to list the agents")[0]["NodeName"], "host-of-web");
 }
 
 #[test]
@@ -352,18 +374,19 @@ fn the_server_ca_is_published_to_a_config_map_and_updated_on_rotation() {
             "PublishServerCATo": namespaces,
         });
         let method = json!({ "Name": "k8s", "Type": "kubernetes", "Config": config });
-        client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("the server responds")
+        client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("the server did not respond")
     };
     assert_refused(&put(&json!(["shop/../kube-system"])), 400, "PublishServerCATo must contain at most 256 valid");
     assert_eq!(put(&json!(["shop"])).status, 200);
     wait::until("the status to report the missing ConfigMap permission", || {
-        let status = client.read("/v1/carrack/status").expect("a status").to_string();
+        let status = client.read("/v1/carrack/status").expect("failed to read the server's status").to_string();
         let missing = "may not create and patch configmaps in the Kubernetes namespace shop";
         wait::holds(status.contains(missing), || status)
     });
     kubernetes.allow("carrack", "reviewer", &["patch configmaps"]);
     let published = || {
-        let own = fs::read_to_string(cluster.any().data_directory().join("server-ca.pem")).expect("the file exists");
+        let own = fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"))
+            .expect("failed to read server-ca.pem");
         let found = kubernetes.config_map("shop", "carrack-server-ca")["server-ca.pem"].clone();
         wait::holds(found == json!(own), || format!("{found}"))?;
         Ok(own)

@@ -15,7 +15,8 @@ use tempfile::TempDir;
 
 const METHOD: &str = "/v1/acl/auth-method/k8s";
 
-/// One server with the auth method `k8s`, and a rule that binds each account to the service of its name.
+/// One server with the auth method `k8s`, and a binding rule that maps each Kubernetes service account to the service
+/// of the same name.
 struct Setup {
     cluster: Cluster,
     kubernetes: Kubernetes,
@@ -27,8 +28,11 @@ impl Setup {
         let (kubernetes, reviewer) = Kubernetes::with_reviewer();
         config["Host"] = json!(kubernetes.address.to_string());
         (config["CACert"], config["ServiceAccountJWT"]) = (json!(kubernetes.ca), json!(reviewer));
-        let setup =
-            Self { cluster: Cluster::form(1), kubernetes, directory: tempfile::tempdir().expect("a directory") };
+        let setup = Self {
+            cluster: Cluster::form(1),
+            kubernetes,
+            directory: tempfile::tempdir().expect("failed to create a temporary directory"),
+        };
         let method = json!({ "Name": "k8s", "Type": "kubernetes", "DisplayName": "Production", "MaxTokenTTL": "1h", "Config": config });
         setup.put("/v1/acl/auth-method", &method);
         let rule = json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "${serviceaccount.name}" });
@@ -39,12 +43,12 @@ impl Setup {
     #[track_caller]
     fn put(&self, path: &str, body: &Value) {
         let client = self.cluster.any().client().with_token(&self.cluster.token);
-        let response = client.send("PUT", path, Some(body)).expect("a response");
+        let response = client.send("PUT", path, Some(body)).expect("the server did not respond");
         assert_eq!(response.status, 200, "{}", response.body);
     }
 
     fn read(&self, path: &str) -> Value {
-        self.cluster.any().client().with_token(&self.cluster.token).read(path).expect("the GET request succeeds")
+        self.cluster.any().client().with_token(&self.cluster.token).read(path).expect("the GET request failed")
     }
 
     fn problems(&self) -> String {
@@ -53,7 +57,7 @@ impl Setup {
 
     fn file(&self, name: &str, text: &str) -> String {
         let path = self.directory.path().join(name);
-        fs::write(&path, text).expect("the file is writable");
+        fs::write(&path, text).expect("failed to write the file");
         path.display().to_string()
     }
 
@@ -68,7 +72,8 @@ impl Setup {
     fn login(&self, namespace: &str, account: &str) -> Value {
         self.kubernetes.create_account(namespace, account);
         let body = json!({ "AuthMethod": "k8s", "BearerToken": self.kubernetes.token(namespace, account, &[]) });
-        let response = self.cluster.any().client().send("POST", "/v1/acl/login", Some(&body)).expect("a response");
+        let response =
+            self.cluster.any().client().send("POST", "/v1/acl/login", Some(&body)).expect("the server did not respond");
         assert_eq!(response.status, 200, "{}", response.body);
         response.json()
     }
@@ -132,12 +137,12 @@ fn a_login_shows_the_note_of_the_server_and_the_reason_of_kubernetes() {
 fn failing_namespaces_do_not_affect_the_others() {
     let setup = Setup::new(json!({}));
     setup.kubernetes.allow("carrack", "reviewer", &["patch configmaps"]);
-    // More accounts than one batch holds, and they sort before `shop`.
+    // Create more service accounts than the server checks in one batch, in a namespace that sorts before `shop`.
     let accounts: Vec<String> = (0..20).map(|number| format!("account-{number:02}")).collect();
     for account in &accounts {
         setup.login("broken-a", account);
     }
-    let secret = setup.login("shop", "web")["SecretID"].as_str().expect("a secret").to_owned();
+    let secret = setup.login("shop", "web")["SecretID"].as_str().expect("the token has no SecretID").to_owned();
     setup.kubernetes.fail(Some(Fault::Namespaces("broken", 403)));
     setup.kubernetes.delete_account("shop", "web");
     let config = setup.file("config", r#"{"PublishServerCATo": ["broken-a", "broken-b", "shop"]}"#);
@@ -183,7 +188,7 @@ fn a_displaced_or_removed_agent_logs_in_again_when_restarted() {
         advice.contains(&format!("--selector '{selector}' --bind-type node --bind-name '${{pod.uid}}'")),
         "{advice}"
     );
-    // The mock gives both tokens the same pod, so the agents share a name.
+    // The mock Kubernetes API reports the same pod for both tokens, so both agents get the same node name.
     let rule = json!({ "AuthMethod": "k8s", "BindType": "node", "BindName": "${pod.uid}", "Selector": selector });
     setup.put("/v1/acl/binding-rule", &rule);
     for agent in [&mut first, &mut second] {
@@ -197,13 +202,13 @@ fn a_displaced_or_removed_agent_logs_in_again_when_restarted() {
     first.wait_until_ready();
     assert!(first.log().contains("logged in again with a new key"), "{}", first.log());
 
-    let node = setup.read("/v1/carrack/agents")[0]["NodeName"].as_str().expect("a name").to_owned();
+    let node = setup.read("/v1/carrack/agents")[0]["NodeName"].as_str().expect("the agent has no NodeName").to_owned();
     setup.cluster.carrack(&["agent", "remove", &node]).expect_output();
     first.kill();
     first.start(None);
     first.wait_until_ready();
 
-    // Without a server, the agent keeps its identity and starts.
+    // While all servers are down, a restarted agent keeps its identity and starts.
     first.kill();
     setup.cluster.kill_all();
     first.start(None);

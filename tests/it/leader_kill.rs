@@ -30,14 +30,20 @@ fn kill_leaders_under_load(kills: usize) {
         let recorded = log.by_serial();
         for certificate in &received {
             let found = recorded.get(certificate.serial.as_str());
-            assert_eq!(found, Some(&certificate.digest.as_str()), "{} on {}", certificate.serial, server.name);
+            assert_eq!(
+                found,
+                Some(&certificate.digest.as_str()),
+                "certificate {} is missing or different in the issuance log of {}",
+                certificate.serial,
+                server.name
+            );
         }
     }
     gaps.sort();
     print_measurements(&received.len(), &logs[0], &gaps);
 }
 
-/// Returns the time from the kill until a certificate that was requested after the kill is received.
+/// Kills the leader, and returns the time until a client receives a certificate that it requested after the kill.
 fn kill_and_restart_the_leader(cluster: &mut Cluster, load: &Load) -> Duration {
     let leader = cluster.leader();
     let killed_at = wait::now();

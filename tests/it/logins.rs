@@ -16,16 +16,16 @@ fn service_account_jwt(directory: &Path, namespace: &str, account: &str) -> Stri
     let parts = [r#"{"alg":"RS256","typ":"JWT"}"#.to_owned(), claims.to_string()];
     let text = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
     let path = |name: &str| directory.join(name).display().to_string();
-    fs::write(path("signed"), &text).expect("the file is writable");
+    fs::write(path("signed"), &text).expect("failed to write the file");
     expect_openssl(&["dgst", "-sha256", "-sign", &path("platform.key"), "-out", &path("signature"), &path("signed")]);
-    let signature = fs::read(path("signature")).expect("the file is readable");
+    let signature = fs::read(path("signature")).expect("failed to read the file");
     format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature))
 }
 
 #[test]
 fn a_pod_logs_in_and_gets_the_leaf_of_its_service_and_no_other() {
     let cluster = Cluster::form(3);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
     expect_openssl(&[
         "genpkey",
@@ -42,9 +42,10 @@ fn a_pod_logs_in_and_gets_the_leaf_of_its_service_and_no_other() {
         "ClaimMappings": { "/kubernetes.io/namespace": "namespace", "/kubernetes.io/serviceaccount/name": "account" },
     });
     // A BOM and CRLF, as a Windows editor might save the file.
-    fs::write(path("config.json"), format!("\u{feff}{config:#}\r\n")).expect("the file is writable");
-    fs::write(path("pod"), service_account_jwt(directory.path(), "shop", "web") + "\n").expect("the file is writable");
-    fs::write(path("other"), service_account_jwt(directory.path(), "other", "web")).expect("the file is writable");
+    fs::write(path("config.json"), format!("\u{feff}{config:#}\r\n")).expect("failed to write the file");
+    fs::write(path("pod"), service_account_jwt(directory.path(), "shop", "web") + "\n")
+        .expect("failed to write the file");
+    fs::write(path("other"), service_account_jwt(directory.path(), "other", "web")).expect("failed to write the file");
 
     let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     let settings = ["--config", &path("config.json"), "--keys", &path("platform.pub")];
@@ -63,8 +64,8 @@ fn a_pod_logs_in_and_gets_the_leaf_of_its_service_and_no_other() {
     let sink = path("run/token");
     without_token(&[&login[..], &[&path("pod"), "--token-sink-file", &sink, "--meta", "pod=web-1"]].concat())
         .expect_output();
-    assert_eq!(fs::metadata(&sink).expect("the file exists").permissions().mode() & 0o777, 0o600);
-    let secret = fs::read_to_string(&sink).expect("the file is readable");
+    assert_eq!(fs::metadata(&sink).expect("failed to read the file's metadata").permissions().mode() & 0o777, 0o600);
+    let secret = fs::read_to_string(&sink).expect("failed to read the file");
 
     let leaf = |service: &str| cluster.any().carrack(&secret, &["leaf", "get", service, "--out", &path(service)]);
     cluster.wait_until_known(&secret);

@@ -17,7 +17,7 @@ fn bootstrap_with_peer(server: &mut Server, other: &str) {
 #[test]
 fn a_server_that_lost_its_volume_does_not_bootstrap_a_second_ca() {
     let cluster = Cluster::form(1);
-    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut lost = Server::new("lost", scratch.path());
     bootstrap_with_peer(&mut lost, &cluster.servers[0].grpc.to_string());
     wait::until("the bootstrap to be refused", || {
@@ -46,5 +46,5 @@ fn the_node_name_is_read_from_the_data_directory() {
         .run()
         .expect_output();
     let name = format!("node_name = \"{}\"", cluster.servers[0].name);
-    assert!(shown.contains(&name), "{name} is not in: {shown}");
+    assert!(shown.contains(&name), "{name} is missing from the output: {shown}");
 }

@@ -31,15 +31,15 @@ struct RunningBlock {
 /// Returns the `sh` code blocks of a Markdown page.
 fn shell_blocks(page: &str) -> Vec<String> {
     let blocks = page.split("\n```sh\n").skip(1);
-    blocks.map(|rest| rest.split("\n```").next().expect("there is always a first part").to_owned()).collect()
+    blocks.map(|rest| rest.split("\n```").next().expect("the shell block is empty").to_owned()).collect()
 }
 
 impl Terminal {
     fn open() -> Self {
-        let directory = TempDir::new().expect("a temporary directory");
+        let directory = TempDir::new().expect("failed to create a temporary directory");
         let programs = directory.path().join("programs");
-        fs::create_dir(&programs).expect("the directory can be created");
-        std::os::unix::fs::symlink(binary::carrack(), programs.join("carrack")).expect("the symlink can be created");
+        fs::create_dir(&programs).expect("failed to create the directory");
+        std::os::unix::fs::symlink(binary::carrack(), programs.join("carrack")).expect("failed to create the symlink");
         // `cargo run --features quick-start -- ...` runs the binary under test, and `dev` gets free ports.
         let offset = free_offset(&dev_ports());
         let cargo = format!(
@@ -53,16 +53,16 @@ impl Terminal {
     /// Runs a block in bash, which exits at the first failing command.
     fn start(&self, name: &str, block: &str) -> RunningBlock {
         let place = self.directory.path();
-        let path = std::env::var("PATH").expect("PATH is set");
+        let path = std::env::var("PATH").expect("PATH is not set");
         let output = place.join(name);
-        let file = File::create(&output).expect("the output file can be created");
-        let errors = file.try_clone().expect("the file handle can be cloned");
+        let file = File::create(&output).expect("failed to create the output file");
+        let errors = file.try_clone().expect("failed to clone the file handle");
         // `Carrack::of` keeps this machine's carrack settings out of the environment.
         let mut command =
             Carrack::of(Path::new("bash"), ["-e", "-o", "pipefail", "-c", block]).directory(place).into_command();
         command.env("PATH", format!("{}:{path}", place.join("programs").display()));
         command.stdout(file).stderr(errors).stdin(Stdio::null()).process_group(0);
-        RunningBlock { child: command.spawn().expect("bash can be started"), output }
+        RunningBlock { child: command.spawn().expect("failed to start bash"), output }
     }
 }
 
@@ -74,7 +74,7 @@ impl RunningBlock {
     #[track_caller]
     fn expect_success(&mut self) -> String {
         let status = wait::until("the shell block to exit", || {
-            self.child.try_wait().expect("a child can be waited for").ok_or_else(|| self.text())
+            self.child.try_wait().expect("failed to poll the child process").ok_or_else(|| self.text())
         });
         assert!(status.success(), "{}", self.text());
         self.text()
@@ -100,10 +100,10 @@ fn the_first_commands_of_the_readme_work() {
     });
     let printed = terminal.start("second", second).expect_success();
     for expected in ["Trust domain", "api.pem: OK", "\"ActiveRootID\"", " finished: all ", " 0 failed"] {
-        assert!(printed.contains(expected), "{expected} is not in\n{printed}");
+        assert!(printed.contains(expected), "{expected} is missing from the output:\n{printed}");
     }
     assert!(!printed.contains("note:") && !printed.contains("no agent renews"), "{printed}");
-    kill_process(Pid::from_child(&dev.child), Signal::INT).expect("a child can be signalled");
+    kill_process(Pid::from_child(&dev.child), Signal::INT).expect("failed to send SIGINT to carrack dev");
     let printed = dev.expect_success();
     assert!(!printed.contains("ERROR"), "{printed}");
 }
@@ -118,7 +118,7 @@ fn the_servers_guide_forms_a_three_server_datacenter() {
     let terminal = Terminal::open();
     let printed = terminal.start("output", &block).expect_success();
     for expected in ["web/web.pem: OK", "Leaves             1 in the issuance log"] {
-        assert!(printed.contains(expected), "{expected} is not in\n{printed}");
+        assert!(printed.contains(expected), "{expected} is missing from the output:\n{printed}");
     }
     let voters = printed.lines().filter(|line| line.contains("follower  yes    yes")).count();
     assert_eq!(voters, 2, "{printed}");

@@ -31,12 +31,12 @@ fn a_server_that_the_quorum_needs_is_not_removed() {
     }
     // The refused removal marked no server as leaving, and the datacenter still accepts writes.
     let members = cluster.server(kept).carrack(&token, &["members", "list", "--format", "json"]).expect_json();
-    let members = members.as_array().expect("members are a list");
+    let members = members.as_array().expect("the member list is not a JSON array");
     assert!(members.len() == 3 && members.iter().all(|member| member["Leaving"] == false), "{members:?}");
     cluster.server(&leader).carrack(&token, &["intention", "create", "x", "y", "--allow"]).expect_output();
 
     let kept_server =
-        cluster.servers.iter().find(|server| server.name == *kept).expect("the cluster has a server with this name");
+        cluster.servers.iter().find(|server| server.name == *kept).expect("the cluster has no server with this name");
     wait::until("a follower to report the stopped server", || {
         let status = kept_server.carrack(&token, &["status", "--quiet"]);
         let named = format!("server {down} has not responded to this server since");
@@ -58,9 +58,9 @@ fn a_removed_server_refuses_to_authorize_and_reports_its_removal() {
     let mut cluster = Cluster::form(3);
     let (name, token) = (cluster.followers().remove(0), cluster.token.clone());
     cluster.server(&name).wait_until_ready();
-    // Removal by node ID is idempotent, so it can be retried if an election interrupts it.
+    // Removing a server by node ID is idempotent, so the command can be retried if an election interrupts it.
     let id = wait::until("the follower's node ID", || cluster.server(&name).status(&token))["NodeId"].to_string();
-    let staying = cluster.servers.iter().find(|server| server.name != name).expect("the cluster has other servers");
+    let staying = cluster.servers.iter().find(|server| server.name != name).expect("the cluster has no other server");
     wait::until("the removal to succeed", || staying.carrack(&token, &["members", "remove", &id]).output_or_reason());
     let client = cluster.server(&name).client().with_token(&token);
     wait::until("the removed server to say that it was removed", || {
@@ -72,15 +72,15 @@ fn a_removed_server_refuses_to_authorize_and_reports_its_removal() {
     for (method, path, body) in
         [("POST", "/v1/agent/connect/authorize", Some(&request)), ("GET", "/v1/acl/tokens?stale", None)]
     {
-        let answer = client.send(method, path, body).expect("the server responds");
+        let answer = client.send(method, path, body).expect("the server did not respond");
         assert!(answer.status == 503 && answer.body.contains("was removed at"), "{} {}", answer.status, answer.body);
     }
     let problems =
-        cluster.server(&name).status(&token).expect("the removed server serves its status")["Problems"].clone();
+        cluster.server(&name).status(&token).expect("the removed server did not serve its status")["Problems"].clone();
     assert_eq!(problems.as_array().map(Vec::len), Some(1), "{problems}");
 }
 
-/// The removal is recorded while one of the remaining voters is down, so it cannot complete.
+/// A server's removal is recorded while one of the remaining voters is down, so the removal cannot complete.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocked_removal_is_reported_and_completes_when_a_voter_returns() -> anyhow::Result<()> {
     let mut datacenter = Datacenter::form(3).await?;
@@ -88,7 +88,8 @@ async fn a_blocked_removal_is_reported_and_completes_when_a_voter_returns() -> a
     let others: Vec<usize> = (0..3).filter(|position| *position != leader).collect();
     let (down, leaving) = (others[0], others[1]);
     let first = datacenter.nodes[leader].client().send_async("PUT", "/v1/acl/bootstrap", None).await;
-    let token = first.map_err(anyhow::Error::msg)?.json()["SecretID"].as_str().expect("a secret").to_owned();
+    let token =
+        first.map_err(anyhow::Error::msg)?.json()["SecretID"].as_str().expect("the token has no SecretID").to_owned();
     datacenter.nodes[down].stop().await;
 
     let context = datacenter.nodes[leader].running().context().clone();
@@ -98,7 +99,7 @@ async fn a_blocked_removal_is_reported_and_completes_when_a_voter_returns() -> a
 
     let (name, down_name) = (datacenter.nodes[leaving].name.clone(), datacenter.nodes[down].name.clone());
     let addresses = [leader, leaving].map(|place| datacenter.nodes[place].running().config().listen.http);
-    let addresses = addresses.map(|address| address.expect("the server has a plain HTTP listener"));
+    let addresses = addresses.map(|address| address.expect("the server has no plain HTTP listener"));
     let command_at = |address: SocketAddr, arguments: &[&str]| {
         let command = Carrack::new(arguments).env("CARRACK_HTTP_ADDR", format!("http://{address}"));
         let command = command.env("CARRACK_TOKEN", &token);

@@ -47,8 +47,10 @@ fn misplace_secrets(kinds_per_argument: usize) {
     let cluster = Cluster::form_with(1, &["--log-level", LOG_FILTER]);
     let server = cluster.any();
     let leaf = server.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web");
-    let key =
-        leaf.expect("a leaf is issued")["PrivateKeyPEM"].as_str().expect("the response has the private key").to_owned();
+    let key = leaf.expect("failed to issue a leaf certificate")["PrivateKeyPEM"]
+        .as_str()
+        .expect("the response has no private key")
+        .to_owned();
     let lines: Vec<String> = key.lines().filter(|line| !line.starts_with('-')).map(|line| line[..24].into()).collect();
     let uuid = "6f9619ff-8b86-4d01-b42d-00cf4fc964ff";
     let age = "AGE-SECRET-KEY-1XC9ZVXNLW2VKVMP6LL5597VN9MZKPU54NP943DWMJPE4JL8TQ7FSJM82J4";
@@ -59,13 +61,14 @@ fn misplace_secrets(kinds_per_argument: usize) {
         Canary::new(age, [age[20..40].to_owned()]),
         Canary::new(&join, [join[20..60].to_owned()]),
     ];
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut runs = 0;
     for (path, arguments) in inputs(&Cli::command()) {
         for argument in &arguments {
             for secret in secrets.iter().cycle().skip(runs).take(kinds_per_argument.min(secrets.len())) {
                 if path == ["server"] && argument.get_id() == "join" && secret.text == join {
-                    // A join token is valid for `--join`: the server would join and keep running.
+                    // Skip this case: a join token is a valid value for `--join`, so the server would join and keep
+                    // running.
                     continue;
                 }
                 let line = line(&path, argument, &arguments, &secret.text);
@@ -124,7 +127,7 @@ fn line(path: &[String], secret_in: &Arg, arguments: &[Arg], secret: &str) -> Ve
 
 /// Passes files that contain a private key where other content is expected. Each command must fail without printing it.
 fn check_misplaced_key_files(server: &Server, token: &str, directory: &Path, key: &str, fragments: &[String]) {
-    let write = |name: &str, text: &str| fs::write(directory.join(name), text).expect("the file is writable");
+    let write = |name: &str, text: &str| fs::write(directory.join(name), text).expect("failed to write the file");
     write("one-line.key", &key.replace('\n', " "));
     write("whole.key", key);
     write("carrack.toml", &format!("password = '''{key}'''\ndata_dir = \"d\"\n"));

@@ -10,7 +10,7 @@ mod commands;
 
 fn json_field(ended: CommandResult, field: &str) -> String {
     let json: Value = ended.expect_json();
-    json[field].as_str().unwrap_or_else(|| panic!("no {field} in {json}")).to_owned()
+    json[field].as_str().unwrap_or_else(|| panic!("the field {field} is missing from {json}")).to_owned()
 }
 
 fn as_json<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
@@ -20,12 +20,12 @@ fn as_json<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
 #[test]
 fn namespaces_isolate_same_named_services_and_deletion_denies_their_connections() {
     let cluster = Cluster::form(3);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let run = |token: &str, arguments: &[&str]| cluster.any().carrack(token, arguments);
     let manage = |arguments: &[&str]| run(&cluster.token, arguments);
     let rules = directory.path().join("administrators.hcl");
     let text = "acl = \"write\"\r\nservice_prefix \"\" {\r\n  policy = \"write\"\r\n  intentions = \"write\"\r\n}\r\n";
-    std::fs::write(&rules, text).expect("the file is writable");
+    std::fs::write(&rules, text).expect("failed to write the file");
     let rules = format!("@{}", rules.display());
     let mut administrators = Vec::new();
     for team in ["team-a", "team-b"] {
@@ -61,7 +61,7 @@ fn namespaces_isolate_same_named_services_and_deletion_denies_their_connections(
     let (a, b) = (uri(&webs[0]), uri(&webs[1]));
     assert!(a.contains("/ns/team-a/") && b.contains("/ns/team-b/"), "{a} {b}");
 
-    // Only the destination's team may write an intention for it.
+    // Only the team that owns the destination service may write an intention for it.
     run(&administrators[1], &["intention", "create", "team-a/web", "web", "--allow"]).expect_output();
     let refused = run(&administrators[0], &["intention", "create", "web", "team-b/web", "--allow"]);
     assert!(refused.output_or_reason().unwrap_err().contains("intention:write"));
@@ -74,7 +74,7 @@ fn namespaces_isolate_same_named_services_and_deletion_denies_their_connections(
         let answer = authorize(&a)?;
         wait::holds(answer["Authorized"] == json!(true), || answer.to_string())
     });
-    assert_eq!(authorize(&b).expect("the server responds")["Authorized"], json!(false));
+    assert_eq!(authorize(&b).expect("the server did not respond")["Authorized"], json!(false));
 
     // Deleting a non-empty namespace first lists its contents and requires `--force`.
     let refused = manage(&["namespace", "delete", "team-a"]).output_or_reason().unwrap_err();

@@ -24,14 +24,14 @@ fn a_deleted_token_stays_deleted_when_an_old_copy_starts_while_its_peers_are_dow
         let status = sign_jwt(&mut cluster, "b", &secret);
         wait::holds(status == 200, || status.to_string())
     });
-    let copy = tempfile::tempdir().expect("a temporary directory");
+    let copy = tempfile::tempdir().expect("failed to create a temporary directory");
     copy_and_restart(&mut cluster, "b", copy.path());
     cluster.server("c").stop();
     let deleted = cluster.carrack(&["acl", "token", "delete", &accessor]);
     assert!(deleted.code == Some(0), "{deleted:?}");
     restore_copy(&mut cluster, "b", copy.path());
     cluster.server("a").stop();
-    // Servers b and c form a majority, and neither has the deletion in its log.
+    // Servers b and c form a majority, and neither has the token's deletion in its Raft log.
     for name in ["b", "c"] {
         cluster.server(name).start(Start::Again);
     }
@@ -40,19 +40,19 @@ fn a_deleted_token_stays_deleted_when_an_old_copy_starts_while_its_peers_are_dow
     cluster.server("a").start(Start::Again);
     for name in ["a", "c"] {
         cluster.server(name).wait_until_ready();
-        assert_eq!(sign(&mut cluster, name, &secret), 403, "{name} issues for a deleted token");
+        assert_eq!(sign(&mut cluster, name, &secret), 403, "expected {name} to refuse the deleted token");
     }
     assert_ne!(sign(&mut cluster, "b", &secret), 200, "the server with the old copy issued a certificate");
-    assert_eq!(sign_jwt(&mut cluster, "b", &secret), 503, "the server with the old copy must refuse JWT-SVIDs");
+    assert_eq!(sign_jwt(&mut cluster, "b", &secret), 503, "expected the server with the old copy to refuse JWT-SVIDs");
     wait_until_reported_by(&mut cluster, "a", "b");
     wipe_and_rejoin(&mut cluster, "b");
-    assert_eq!(sign(&mut cluster, "b", &secret), 403, "b issues for a deleted token");
+    assert_eq!(sign(&mut cluster, "b", &secret), 403, "expected server b to refuse the deleted token");
 }
 
 #[test]
 fn an_old_copy_among_running_peers_is_not_ready_and_is_reported() {
     let mut cluster = Cluster::form(3);
-    let copy = tempfile::tempdir().expect("a temporary directory");
+    let copy = tempfile::tempdir().expect("failed to create a temporary directory");
     let name = cluster.followers().remove(0);
     copy_and_restart(&mut cluster, &name, copy.path());
     create_token(&cluster);
@@ -63,8 +63,8 @@ fn an_old_copy_among_running_peers_is_not_ready_and_is_reported() {
         let status = server.status(&cluster.token).ok()?;
         status["Leader"]["NodeName"].as_str().map(str::to_owned)
     });
-    wait_until_reported_by(&mut cluster, &leader.expect("the others have a leader"), &name);
-    // The old copy is still detected after another restart.
+    wait_until_reported_by(&mut cluster, &leader.expect("the other servers have no leader"), &name);
+    // The old copy of the data directory is still detected after another restart.
     cluster.server(&name).stop();
     cluster.server(&name).start(Start::Again);
     wait_until_self_reported(&mut cluster, &name);
@@ -73,7 +73,7 @@ fn an_old_copy_among_running_peers_is_not_ready_and_is_reported() {
 #[test]
 fn a_single_server_datacenter_restarts_from_a_copy() {
     let mut cluster = Cluster::form(1);
-    let copy = tempfile::tempdir().expect("a temporary directory");
+    let copy = tempfile::tempdir().expect("failed to create a temporary directory");
     cluster.server("a").stop();
     copy_directory(&cluster.server("a").data_directory(), copy.path());
     cluster.server("a").start(Start::Again);
@@ -82,14 +82,14 @@ fn a_single_server_datacenter_restarts_from_a_copy() {
     restore_copy(&mut cluster, "a", copy.path());
     cluster.server("a").start(Start::Again);
     cluster.server("a").wait_until_ready();
-    assert_eq!(sign(&mut cluster, "a", &secret), 403, "a token created after the copy must be unknown");
+    assert_eq!(sign(&mut cluster, "a", &secret), 403, "expected the server not to know a token created after the copy");
     create_token(&cluster);
 }
 
 #[test]
 fn all_restored_recovers_a_lost_majority_and_keeps_the_newest_data() {
     let mut cluster = Cluster::form(3);
-    let copies = ["b", "c"].map(|name| (name, tempfile::tempdir().expect("a temporary directory")));
+    let copies = ["b", "c"].map(|name| (name, tempfile::tempdir().expect("failed to create a temporary directory")));
     for (name, copy) in &copies {
         copy_and_restart(&mut cluster, name, copy.path());
     }
@@ -128,13 +128,13 @@ fn a_secondary_that_reconnects_late_to_a_restored_primary_replicates_deletions_a
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let put = |cluster: &Cluster, path: &str, body: Value| {
         let answer = cluster.any().client().with_token(&cluster.token).send("PUT", path, Some(&body));
-        let answer = answer.expect("the server responds");
+        let answer = answer.expect("the server did not respond");
         assert_eq!(answer.status, 200, "{}", answer.body);
         answer.json()
     };
     let expiring = |cluster: &Cluster| put(cluster, "/v1/acl/token", json!({ "ExpirationTTL": "1h" }));
     let token = expiring(&primary);
-    let text = |field: &str| token[field].as_str().expect("the token has an AccessorID and a SecretID");
+    let text = |field: &str| token[field].as_str().expect("the token has no AccessorID or no SecretID");
     let revoke = |cluster: &Cluster, serial: &str| {
         put(cluster, "/v1/carrack/revocation", json!({ "SerialNumber": serial, "NotAfter": token["ExpirationTime"] }))
     };
@@ -145,13 +145,13 @@ fn a_secondary_that_reconnects_late_to_a_restored_primary_replicates_deletions_a
             wait::holds(answer["Revoked"] == true, || answer.to_string())
         });
     };
-    let copy = tempfile::tempdir().expect("a temporary directory");
+    let copy = tempfile::tempdir().expect("failed to create a temporary directory");
     copy_and_restart(&mut primary, "a", copy.path());
     (0..20).for_each(|_| drop(expiring(&primary)));
     let (lost, missed) = ("01".repeat(20), "02".repeat(20));
     revoke(&primary, &lost);
     wait_until_revoked(&lost);
-    secondary.wait_until_known(expiring(&primary)["SecretID"].as_str().expect("a token has a secret"));
+    secondary.wait_until_known(expiring(&primary)["SecretID"].as_str().expect("the token has no SecretID"));
     assert!(!secondary.any().log().contains(DIGEST_MISMATCH), "{}", secondary.any().log_tail());
 
     wan.cut();
@@ -176,7 +176,7 @@ fn a_secondary_drops_tokens_that_a_restored_primary_lacks() {
     let wan = Wan::new(Duration::ZERO);
     let mut primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
-    let copy = tempfile::tempdir().expect("a temporary directory");
+    let copy = tempfile::tempdir().expect("failed to create a temporary directory");
     primary.server("a").stop();
     copy_directory(&primary.server("a").data_directory(), copy.path());
     primary.server("a").start(Start::Again);
@@ -201,7 +201,7 @@ fn a_halt_reaches_a_secondary_with_newer_roots_and_one_rotation_resynchronizes_i
     let wan = Wan::new(Duration::ZERO);
     let mut primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
-    let copy = tempfile::tempdir().expect("a temporary directory");
+    let copy = tempfile::tempdir().expect("failed to create a temporary directory");
     primary.server("a").stop();
     copy_directory(&primary.server("a").data_directory(), copy.path());
     primary.server("a").start(Start::Again);
@@ -238,15 +238,15 @@ fn rotate_both(primary: &Cluster, secondary: &Cluster, activation: u64) {
 }
 
 pub(crate) fn copy_directory(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("the directory can be created");
-    let mode = fs::metadata(from).expect("a directory has a mode").permissions();
-    fs::set_permissions(to, mode).expect("a mode can be set");
-    for entry in fs::read_dir(from).expect("a directory can be read") {
-        let entry = entry.expect("a directory can be read");
+    fs::create_dir_all(to).expect("failed to create the directory");
+    let mode = fs::metadata(from).expect("failed to read the directory's metadata").permissions();
+    fs::set_permissions(to, mode).expect("failed to set the directory's mode");
+    for entry in fs::read_dir(from).expect("failed to read the directory") {
+        let entry = entry.expect("failed to read the directory");
         let to = to.join(entry.file_name());
-        match entry.file_type().expect("a file has a type").is_dir() {
+        match entry.file_type().expect("failed to read the file type").is_dir() {
             true => copy_directory(&entry.path(), &to),
-            false => drop(fs::copy(entry.path(), to).expect("a file can be copied")),
+            false => drop(fs::copy(entry.path(), to).expect("failed to copy the file")),
         }
     }
 }
@@ -268,8 +268,9 @@ fn copy_and_restart(cluster: &mut Cluster, name: &str, copy: &Path) {
 }
 
 fn incarnations(server: &Server) -> StoredIncarnations {
-    let bytes = fs::read(server.data_directory().join("snapshots/starts")).expect("the incarnations file exists");
-    stored::decode(Kind::Incarnations, &bytes).expect("the incarnations file is valid")
+    let bytes =
+        fs::read(server.data_directory().join("snapshots/starts")).expect("failed to read the incarnations file");
+    stored::decode(Kind::Incarnations, &bytes).expect("failed to decode the incarnations file")
 }
 
 fn restore_copy(cluster: &mut Cluster, name: &str, copy: &Path) {
@@ -279,10 +280,10 @@ fn restore_copy(cluster: &mut Cluster, name: &str, copy: &Path) {
     copy_directory(copy, &server.data_directory());
     // The server refuses a data directory that other users can access.
     let mode = fs::Permissions::from_mode(0o700);
-    fs::set_permissions(server.data_directory(), mode).expect("the owner may change the mode");
+    fs::set_permissions(server.data_directory(), mode).expect("failed to set the directory's mode");
 }
 
-/// Waits until `/readyz` reports that the server runs from an old copy.
+/// Waits until `/readyz` reports that the server runs from an old copy of its data directory.
 fn wait_until_self_reported(cluster: &mut Cluster, name: &str) {
     let client = cluster.server(name).client();
     let ready = wait::until(&format!("{name} to report that it runs from an old copy"), || {
@@ -293,7 +294,7 @@ fn wait_until_self_reported(cluster: &mut Cluster, name: &str) {
     assert!(ready.body.contains("carrack members remove") && ready.body.contains("--join"), "{}", ready.body);
 }
 
-/// Waits until the status of server `name` reports that server `copy` runs from an old copy.
+/// Waits until the status of server `name` reports that server `copy` runs from an old copy of its data directory.
 fn wait_until_reported_by(cluster: &mut Cluster, name: &str, copy: &str) {
     let token = cluster.token.clone();
     let server = cluster.server(name);
@@ -307,7 +308,8 @@ fn wait_until_reported_by(cluster: &mut Cluster, name: &str, copy: &str) {
     });
 }
 
-/// Follows the advice in the error: removes the server, wipes it, and joins it again with a new node ID.
+/// Repairs a server that runs from an old copy, as its error advises: removes the server, wipes it, and joins it again
+/// with a new node ID.
 fn wipe_and_rejoin(cluster: &mut Cluster, name: &str) {
     let removed = cluster.carrack(&["members", "remove", name]);
     assert!(removed.code == Some(0), "{removed:?}");
@@ -328,7 +330,7 @@ fn create_token(cluster: &Cluster) -> (String, String) {
         wait::holds(created.status == 200, || created.body.clone()).map(|()| created)
     });
     let text =
-        |field: &str| created.json()[field].as_str().expect("the token has an AccessorID and a SecretID").to_owned();
+        |field: &str| created.json()[field].as_str().expect("the token has no AccessorID or no SecretID").to_owned();
     cluster.wait_until_caught_up();
     (text("AccessorID"), text("SecretID"))
 }
@@ -337,12 +339,12 @@ fn create_token(cluster: &Cluster) -> (String, String) {
 fn sign(cluster: &mut Cluster, name: &str, secret: &str) -> u16 {
     let body = json!({ "Csr": csr(cluster, "web") });
     let client = cluster.server(name).client().with_token(secret);
-    client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server responds").status
+    client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server did not respond").status
 }
 
 /// Requests a JWT-SVID for `web` from a server, and returns the HTTP status.
 fn sign_jwt(cluster: &mut Cluster, name: &str, secret: &str) -> u16 {
     let body = json!({ "Service": "web", "Audience": ["db"] });
     let client = cluster.server(name).client().with_token(secret);
-    client.send("PUT", "/v1/carrack/jwt-svid", Some(&body)).expect("the server responds").status
+    client.send("PUT", "/v1/carrack/jwt-svid", Some(&body)).expect("the server did not respond").status
 }

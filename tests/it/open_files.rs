@@ -31,10 +31,10 @@ fn a_server_at_its_connection_limit_keeps_issuing() {
     limited.wait_until_ready();
     cluster.wait_until_caught_up();
     let limited = &cluster.servers[0];
-    let status = limited.status(&cluster.token).expect("the server responds");
+    let status = limited.status(&cluster.token).expect("the server did not respond to the status request");
     let id = format!(
         "spiffe://{}/ns/default/dc/dc1/svc/web",
-        status["TrustDomain"].as_str().expect("the response has this field")
+        status["TrustDomain"].as_str().expect("the status has no trust domain")
     );
 
     // The usual soft limit of 1,024 is too low for these connections together with those of other tests.
@@ -65,7 +65,7 @@ fn a_server_at_its_connection_limit_keeps_issuing() {
 
 fn connect(address: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{address}: {error}"));
-    stream.set_nonblocking(true).expect("the socket can be set to non-blocking");
+    stream.set_nonblocking(true).expect("failed to make the socket non-blocking");
     stream
 }
 

@@ -11,7 +11,8 @@ use crate::agent::agent;
 
 #[track_caller]
 fn send(client: &Http, method: &str, path: &str, body: &Value, status: u16) -> Value {
-    let response = client.send(method, path, Some(body).filter(|body| !body.is_null())).expect("a response");
+    let response =
+        client.send(method, path, Some(body).filter(|body| !body.is_null())).expect("the server did not respond");
     assert_eq!(response.status, status, "{method} {path}: {}", response.body);
     serde_json::from_str(&response.body).unwrap_or(Value::String(response.body))
 }
@@ -30,7 +31,7 @@ fn a_request_with_dc_reaches_the_secondary_and_global_writes_reach_the_primary()
     let token = send(&dc1, "PUT", "/v1/acl/token?dc=dc2", &json!({}), 200);
     let intention = "/v1/connect/intentions/exact?source=a&destination=b";
     send(&dc1, "PUT", &format!("{intention}&dc=dc2"), &json!({ "Action": "allow" }), 200);
-    let token = format!("/v1/acl/token/{}", token["AccessorID"].as_str().expect("an accessor"));
+    let token = format!("/v1/acl/token/{}", token["AccessorID"].as_str().expect("the token has no AccessorID"));
     for path in ["/v1/acl/policy/name/operator", &token, intention] {
         send(&dc1, "GET", path, &Value::Null, 200);
         wait::until("dc2 to replicate the write", || dc2.read(path));
@@ -38,17 +39,17 @@ fn a_request_with_dc_reaches_the_secondary_and_global_writes_reach_the_primary()
     let plan = send(&dc1, "GET", "/v1/carrack/ca/rotation", &Value::Null, 200);
     assert_eq!(send(&dc1, "GET", "/v1/carrack/ca/rotation?dc=dc2", &Value::Null, 200), plan);
 
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&primary, "n1", &directory);
     let roots = send(&agent.client(), "GET", "/v1/connect/ca/roots?dc=dc2", &Value::Null, 200);
     assert_eq!(roots, send(&dc2, "GET", "/v1/connect/ca/roots", &Value::Null, 200));
     send(&agent.client(), "GET", "/v1/connect/ca/roots?dc=dc9", &Value::Null, 500);
 
-    // The token is checked before the body is parsed, also where the receiving server inspects the body before it
-    // forwards it.
+    // A server checks the token before it parses the request body, even on routes where it inspects the body before
+    // forwarding the request to another datacenter.
     let local = |policies: Value| {
         let created = send(&dc1, "PUT", "/v1/acl/token", &json!({ "Local": true, "Policies": policies }), 200);
-        secondary.any().client().with_token(created["SecretID"].as_str().expect("a secret"))
+        secondary.any().client().with_token(created["SecretID"].as_str().expect("the token has no SecretID"))
     };
     let (weak, operator) = (local(json!([])), local(json!([{ "Name": "operator" }])));
     let unknown = secondary.any().client().with_token("99999999-8888-7777-6666-555555555555");

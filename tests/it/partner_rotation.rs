@@ -1,4 +1,5 @@
-//! Rotations wait for partners that poll the trust bundle, and each server publishes its JWT key at startup.
+//! Root rotations wait for partners (federated trust domains) that poll the trust bundle, and each server publishes its
+//! JWT key at startup.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use serde_json::Value;
 
 use crate::rotation::{carrack, rotate, status, wait_until_over};
 
-/// These flags make a rotation wait three hours for partners, so that no test can pass by outlasting the wait.
+/// These flags make a root rotation wait three hours for federated trust domains to poll the bundle, so that no test
+/// can pass by outlasting the wait.
 const POLLED: [&str; 3] = ["--bundle-polled", "--bundle-refresh-hint", "1h"];
 
 fn restart_as_polled(server: &mut Server) {
@@ -29,7 +31,8 @@ fn expect_planned_wait(cluster: &Cluster) {
     });
 }
 
-/// Waits until only the partner wait blocks the rotation, and returns the time at which that wait ends.
+/// Waits until the rotation is blocked only by its wait for federated trust domains to poll the bundle. Returns the
+/// time at which that wait ends.
 #[track_caller]
 fn wait_for_partner_wait(cluster: &Cluster) -> String {
     wait::until("the partner wait", || {
@@ -43,15 +46,18 @@ fn wait_for_partner_wait(cluster: &Cluster) -> String {
 fn a_rotation_activates_by_itself_after_three_refresh_intervals() {
     let cluster = Cluster::form_with(1, &["--bundle-polled", "--bundle-refresh-hint", "1s"]);
     assert_eq!(
-        cluster.any().client().read("/v1/carrack/bundle").expect("the bundle needs no token")["spiffe_refresh_hint"],
+        cluster.any().client().read("/v1/carrack/bundle").expect("failed to read the bundle")["spiffe_refresh_hint"],
         1
     );
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
-    let last = status(cluster.any(), &cluster.token).expect("a status")["LastRotation"].take();
-    // Cluster time, as recorded in the log. The leader's estimate of it may be slightly ahead.
+    let last =
+        status(cluster.any(), &cluster.token).expect("failed to read the server's status")["LastRotation"].take();
+    // Compare the rotation's timestamps, which are in cluster time as recorded in the Raft log. The leader's estimate
+    // of cluster time may be slightly ahead.
     let second_of_day = |field: &str| {
-        let time = &last[field].as_str().expect("a timestamp")[11..19];
-        time.split(':').fold(0, |sum, part| sum * 60 + part.parse::<i64>().expect("a number"))
+        let time = &last[field].as_str().expect("the rotation's timestamp is missing")[11..19];
+        time.split(':')
+            .fold(0, |sum, part| sum * 60 + part.parse::<i64>().expect("the timestamp has a non-numeric part"))
     };
     assert!((second_of_day("ActivatedAt") - second_of_day("BeganAt")).rem_euclid(86_400) >= 2, "{last}");
 }
@@ -70,7 +76,8 @@ fn the_wait_is_shown_and_can_be_skipped_and_rollbacks_do_not_wait() {
         cluster.carrack(&["ca", command, "--skip-partner-wait"]).expect_output();
         assert_eq!(wait_until_over(&cluster, id), "finished");
     }
-    // A leaf keeps the retired root in the bundle for the rollback.
+    // Issue a leaf under the current root, so that the root stays in the trust bundle after it retires and a rollback
+    // is possible.
     crate::agent::expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &["--skip-partner-wait"])), "finished");
     cluster.carrack(&["ca", "rollback"]).expect_output();
@@ -84,7 +91,7 @@ fn the_wait_is_shown_and_can_be_skipped_and_rollbacks_do_not_wait() {
 fn one_polled_follower_delays_rotations_across_a_leader_change_until_a_server_is_compromised() {
     let mut cluster = Cluster::form(3);
     let leader = cluster.leader();
-    let follower = cluster.followers().pop().expect("a follower");
+    let follower = cluster.followers().pop().expect("the cluster has no follower");
     restart_as_polled(cluster.server(&follower));
     expect_planned_wait(&cluster);
     rotate(&cluster, &[]);
@@ -116,7 +123,7 @@ fn a_revoked_issuer_names_the_remaining_steps_and_its_rotation_does_not_wait() {
     let cluster = Cluster::form_with(1, &POLLED);
     crate::agent::expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
     let ca = carrack(&cluster, &["status", "--format", "json"])["Ca"].take();
-    let text = |value: &Value| value.as_str().expect("an ID").to_owned();
+    let text = |value: &Value| value.as_str().expect("the ID is not a string").to_owned();
     let (root, issuer) = (text(&ca["ActiveRootId"]), text(&ca["Issuers"][0]["Id"]));
     let step = format!("`carrack ca revoke --root {root} --force`");
     let names_step = |arguments: &[&str]| {
@@ -141,7 +148,7 @@ fn each_server_publishes_one_jwt_key_without_a_request_and_keeps_it_across_resta
         wait::holds(set["keys"].as_array().is_some_and(|keys| keys.len() == 2), || set.to_string()).map(|()| set)
     });
     cluster.kill_all();
-    // The first server starts without a majority.
+    // The servers restart one by one, so the first one starts without a quorum.
     cluster.servers.iter_mut().for_each(|server| server.start(Start::Again));
     for server in &cluster.servers {
         let arguments = ["jwt", "get", "web", "--audience", "db"];

@@ -25,7 +25,7 @@ async fn bootstrap_acls(primary: &Datacenter, secondary: &Datacenter) -> anyhow:
     let created = send(&primary.nodes[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
     let replica = &secondary.nodes[0].running().context().replica;
     until("the secondary knows the token", || replica.state().state.acl().token_count() == 1).await?;
-    Ok(secondary.nodes[0].client().with_token(created["SecretID"].as_str().expect("a secret")))
+    Ok(secondary.nodes[0].client().with_token(created["SecretID"].as_str().expect("the token has no SecretID")))
 }
 
 /// Restarts every server with its clock set `day` days ahead of real time.
@@ -44,7 +44,8 @@ fn all_have_issuers(datacenter: &Datacenter) -> bool {
     datacenter.nodes.iter().all(|place| place.running().context().issuance_service.issuer().is_some())
 }
 
-/// Waits until an issuer request to the primary has failed. Returns the status fields `Problems` and `Secondary`.
+/// Waits until the secondary's request to the primary for a new issuer has failed. Returns the status fields `Problems`
+/// and `Secondary`.
 async fn problems(datacenter: &Datacenter, client: &Http) -> anyhow::Result<(String, Value)> {
     let context = datacenter.nodes[0].running().context();
     until("an issuer request to the primary has failed", || {
@@ -84,7 +85,7 @@ async fn issuers_that_expire_while_the_primary_is_down_are_reported_and_replaced
         "{message}"
     );
     assert_eq!(secondary_status["UnsignedIssuers"][0]["NodeName"], "a", "{secondary_status}");
-    let left = secondary_status["IssuesForSeconds"].as_i64().expect("a number");
+    let left = secondary_status["IssuesForSeconds"].as_i64().expect("IssuesForSeconds is not a number");
     assert!((63 * DAY..=65 * DAY).contains(&left), "{secondary_status}");
     until("the metric counts one unsigned issuer", || {
         let metrics = secondary.nodes[0].running().context().metrics.encode(Timestamp::EPOCH);
@@ -134,7 +135,7 @@ async fn a_secondary_past_token_staleness_max_accepts_only_local_tokens() -> any
     let identity = json!({ "Local": true, "ServiceIdentities": [{ "ServiceName": "web" }] });
     let local = global.send_async("PUT", "/v1/acl/token", Some(&identity)).await.map_err(anyhow::Error::msg)?;
     assert_eq!(local.status, 200, "{}", local.body);
-    let local = global.with_token(local.json()["SecretID"].as_str().expect("a secret"));
+    let local = global.with_token(local.json()["SecretID"].as_str().expect("the token has no SecretID"));
     let status = send(&global, "GET", "/v1/carrack/status").await?.json();
     assert_eq!(status["Secondary"]["TokenStalenessMax"], "24h", "{status}");
     primary.nodes[0].stop().await;
@@ -180,12 +181,12 @@ async fn a_secondary_past_halt_staleness_max_stops_issuing_until_it_reaches_the_
     let client = bootstrap_acls(&primary, &secondary).await?;
     let clock = SkewedClock::default();
     let (agent, workload, _directory) = agent(&secondary, &client, &clock).await?;
-    let workload = workload.with_token(client.token().expect("the client has a token"));
+    let workload = workload.with_token(client.token().expect("the client has no token"));
     let cached = wait_for_leaf(&workload, "web").await?;
     let status = send(&client, "GET", "/v1/carrack/status").await?.json();
     assert_eq!(status["Secondary"]["HaltStalenessMax"], "24h", "{status}");
-    let left = status["Secondary"]["IssuesForSeconds"].as_i64().expect("a number");
-    assert!((DAY - 600..=DAY).contains(&left), "ca.halt_staleness_max must limit IssuesForSeconds: {status}");
+    let left = status["Secondary"]["IssuesForSeconds"].as_i64().expect("IssuesForSeconds is not a number");
+    assert!((DAY - 600..=DAY).contains(&left), "expected ca.halt_staleness_max to limit IssuesForSeconds: {status}");
     primary.nodes[0].stop().await;
 
     // Stop the server before the agent's clock advances, or the agent could still renew its certificate.
@@ -228,7 +229,7 @@ async fn a_halt_in_the_primary_stops_issuance_in_a_secondary_until_it_is_lifted(
     let secondary = Datacenter::form_secondary(1, "dc2", &[], &primary).await?;
     let client = bootstrap_acls(&primary, &secondary).await?;
     wait_for_leaf(&client, "web").await?;
-    let in_primary = primary.nodes[0].client().with_token(client.token().expect("the client has a token"));
+    let in_primary = primary.nodes[0].client().with_token(client.token().expect("the client has no token"));
     let replica = &secondary.nodes[0].running().context().replica;
     for halted in [true, false] {
         let set = send_body(&in_primary, "PUT", "/v1/carrack/halt", &json!({ "Halted": halted })).await?;
@@ -275,7 +276,7 @@ async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_lifetime() -> any
 /// Starts an agent that joins a single-server datacenter and uses `clock` as its wall clock.
 async fn agent(datacenter: &Datacenter, client: &Http, clock: &SkewedClock) -> anyhow::Result<(Agent, Http, TempDir)> {
     let created = send_body(client, "PUT", "/v1/carrack/agent-token", &json!({ "NodeName": "n1" })).await?.json();
-    let token = created["Token"].as_str().expect("a token").parse()?;
+    let token = created["Token"].as_str().expect("the response has no join token").parse()?;
     let (directory, http) = (TempDir::new()?, free_address());
     assert_eq!(datacenter.nodes.len(), 1);
     let options = AgentOptions {
@@ -309,12 +310,13 @@ async fn wait_for_leaf(client: &Http, service: &str) -> anyhow::Result<Value> {
     anyhow::bail!("no leaf for {service} within a minute")
 }
 
-/// The agent's own certificate expires during the suspend, so the server must authenticate it by its key.
+/// The agent's own certificate expires while its host is suspended, so the server must authenticate the agent by its
+/// key.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_suspended_past_certificate_expiry_serves_no_expired_leaf_and_recovers() -> anyhow::Result<()> {
     let mut datacenter = Datacenter::form(1).await?;
     let created = send(&datacenter.nodes[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
-    let secret = created["SecretID"].as_str().expect("a secret").to_owned();
+    let secret = created["SecretID"].as_str().expect("the token has no SecretID").to_owned();
     let client = datacenter.nodes[0].client().with_token(&secret);
     let clock = SkewedClock::default();
     let (agent, workload, _directory) = agent(&datacenter, &client, &clock).await?;
@@ -338,8 +340,8 @@ async fn an_agent_suspended_past_certificate_expiry_serves_no_expired_leaf_and_r
     restart_on_day(&mut datacenter, 10).await?;
     let after = wait_for_leaf(&workload, "web").await?;
     assert_ne!(before["SerialNumber"], after["SerialNumber"]);
-    let valid_after = after["ValidAfter"].as_str().expect("a time");
-    assert!(valid_after > before["ValidBefore"].as_str().expect("a time"), "{valid_after}");
+    let valid_after = after["ValidAfter"].as_str().expect("the leaf has no ValidAfter");
+    assert!(valid_after > before["ValidBefore"].as_str().expect("the leaf has no ValidBefore"), "{valid_after}");
     agent.stop().await;
     Ok(())
 }

@@ -54,10 +54,11 @@ struct Proxy {
 impl Proxy {
     fn new(account: &str, trust_domain: &str, anchors: &Arc<RootCertStore>) -> Self {
         let identity = format!("{account}.serviceaccount.identity.linkerd.{trust_domain}");
-        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("key generation succeeds");
-        let signer = AwsLcKeyFactory.signer(&key).expect("the key can sign");
+        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("failed to generate a key");
+        let signer = AwsLcKeyFactory.signer(&key).expect("failed to create a signer for the key");
         let name = Identity::LinkerdDns(identity.as_str().into());
-        let csr = build_csr(&*signer, &RequestedName::Leaf(&name)).expect("a request").as_bytes().to_vec();
+        let csr =
+            build_csr(&*signer, &RequestedName::Leaf(&name)).expect("failed to build the CSR").as_bytes().to_vec();
         Self { identity, key, csr, anchors: anchors.clone() }
     }
 
@@ -80,15 +81,19 @@ impl Proxy {
 }
 
 fn anchors(cluster: &Cluster) -> Arc<RootCertStore> {
-    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("the roots are public");
-    let roots = roots["Roots"].as_array().expect("a list").iter().map(|root| root["RootCert"].as_str().expect("PEM"));
+    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots without a token");
+    let roots = roots["Roots"]
+        .as_array()
+        .expect("the response has no Roots array")
+        .iter()
+        .map(|root| root["RootCert"].as_str().expect("the PEM field is not a string"));
     store(&roots.collect::<String>())
 }
 
 fn store(roots: &str) -> Arc<RootCertStore> {
     let mut anchors = RootCertStore::empty();
-    for root in pem::decode_certificates(roots).expect("PEM") {
-        anchors.add(CertificateDer::from(root.as_bytes().to_vec())).expect("an anchor");
+    for root in pem::decode_certificates(roots).expect("failed to decode the PEM text") {
+        anchors.add(CertificateDer::from(root.as_bytes().to_vec())).expect("failed to add the root as a trust anchor");
     }
     Arc::new(anchors)
 }
@@ -99,20 +104,20 @@ fn create_k8s_method(cluster: &Cluster, kubernetes: &Kubernetes, reviewer: &str)
     put_method(cluster, "k8s", kubernetes, reviewer);
 }
 
-/// Returns the server's warning.
+/// Creates or updates the Kubernetes auth method `name`, and returns the warning in the server's response.
 #[track_caller]
 fn put_method(cluster: &Cluster, name: &str, kubernetes: &Kubernetes, reviewer: &str) -> String {
     let config =
         json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
     let method = json!({ "Name": name, "Type": "kubernetes", "Config": config });
     let client = cluster.any().client().with_token(&cluster.token);
-    let created = client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("the server responds");
+    let created = client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("the server did not respond");
     assert_eq!(created.status, 200, "{}", created.body);
     created.json()["Warning"].to_string()
 }
 
 fn problems(cluster: &Cluster) -> String {
-    cluster.any().status(&cluster.token).expect("a status")["Problems"].to_string()
+    cluster.any().status(&cluster.token).expect("failed to read the server's status")["Problems"].to_string()
 }
 
 /// Connects like a Linkerd proxy: verifies the identity service's name against `anchors`, and offers no ALPN.
@@ -120,7 +125,8 @@ async fn connect(address: SocketAddr, service: String, anchors: Arc<RootCertStor
     let config = ClientConfig::builder().with_root_certificates(anchors).with_no_client_auth();
     let tls = TlsConnector::from(Arc::new(config));
     let connector = tower::service_fn(move |_: Uri| {
-        let (tls, name) = (tls.clone(), ServerName::try_from(service.clone()).expect("a DNS name"));
+        let (tls, name) =
+            (tls.clone(), ServerName::try_from(service.clone()).expect("the service name is not a valid DNS name"));
         async move { tls.connect(name, TcpStream::connect(address).await?).await.map(TokioIo::new) }
     });
     let endpoint = Endpoint::from_static("https://identity.invalid").timeout(Duration::from_secs(30));
@@ -160,8 +166,8 @@ fn linkerd_proxies_get_certificates_with_their_pod_token_and_complete_mtls() {
     let cluster = Cluster::form_with(1, &["--listen-linkerd", &address.to_string()]);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     kubernetes.create_account("shop", "api");
-    let status = cluster.any().status(&cluster.token).expect("a status");
-    let trust_domain = status["TrustDomain"].as_str().expect("the status has the trust domain");
+    let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
+    let trust_domain = status["TrustDomain"].as_str().expect("the status has no trust domain");
     let anchors = anchors(&cluster);
     let service = format!("linkerd-identity.linkerd.serviceaccount.identity.linkerd.{trust_domain}");
     let channel = wait::until("a TLS connection to the identity service", || {
@@ -185,21 +191,23 @@ fn linkerd_proxies_get_certificates_with_their_pod_token_and_complete_mtls() {
     let warning = put_method(&cluster, "another", &other_cluster, &other_reviewer);
     assert!(warning.contains("only the oldest, `k8s`; set linkerd.auth_method"), "{warning}");
 
-    let of_web = certify(web.certify_request(&token)).expect("the pod's token is accepted");
+    let of_web = certify(web.certify_request(&token)).expect("failed to get a certificate with the pod's token");
     let of_api = certify(api.certify_request(&kubernetes.token("shop", "api", &[AUDIENCE])))
-        .expect("the api pod's token is accepted");
-    let expires_at = of_web.valid_until.as_ref().expect("the response has valid_until").seconds;
-    let now = i64::try_from(std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs()).expect("the time fits in i64");
+        .expect("failed to get a certificate with the api pod's token");
+    let expires_at = of_web.valid_until.as_ref().expect("the response has no valid_until").seconds;
+    let now =
+        i64::try_from(std::time::UNIX_EPOCH.elapsed().expect("the system clock is before the Unix epoch").as_secs())
+            .expect("the Unix time does not fit in i64");
     assert!(
         (now + 86_000..=now + 86_460).contains(&expires_at),
         "expected expiry one day after {now}, got {expires_at}"
     );
-    runtime().block_on(mtls_handshake((&web, &of_web), (&api, &of_api))).expect("the mTLS handshake succeeds");
+    runtime().block_on(mtls_handshake((&web, &of_web), (&api, &of_api))).expect("the mTLS handshake failed");
     let other = Proxy::new("db.shop", trust_domain, &anchors);
     let as_other = Proxy { identity: other.identity.clone(), ..Proxy::new("web.shop", trust_domain, &anchors) };
     runtime()
         .block_on(mtls_handshake((&as_other, &of_web), (&api, &of_api)))
-        .expect_err("web's certificate must not be valid for db");
+        .expect_err("web's certificate was accepted for the name db");
 
     refused(other.certify_request(&token), Code::FailedPrecondition, "requested identity did not match provided token");
     refused(
@@ -241,9 +249,11 @@ fn linkerd_proxies_get_certificates_with_their_pod_token_and_complete_mtls() {
         "{}",
         problems(&cluster)
     );
-    // A method with another name for the same cluster is accepted as soon as it has certified a known account.
+    // A second auth method for the same Kubernetes cluster is accepted for Linkerd as soon as it has authenticated a
+    // known service account.
     put_method(&cluster, "another", &kubernetes, &reviewer);
-    certify(web.certify_request(&token)).expect("the auth method points to the original Kubernetes cluster");
+    certify(web.certify_request(&token))
+        .expect("failed to get a certificate through an auth method for the original Kubernetes cluster");
     assert!(!problems(&cluster).contains("Linkerd"), "{}", problems(&cluster));
 }
 
@@ -254,23 +264,27 @@ fn istio_agents_get_the_identity_of_their_service_account() {
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     assert!(problems(&cluster).contains("istio.auth_method names the auth method `k8s`, which does not exist"));
     create_k8s_method(&cluster, &kubernetes, &reviewer);
-    let status = cluster.any().status(&cluster.token).expect("a status");
-    let trust_domain = status["TrustDomain"].as_str().expect("the status has the trust domain");
+    let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
+    let trust_domain = status["TrustDomain"].as_str().expect("the status has no trust domain");
 
     // Istio's `CA_ROOT_CA` setting is the server CA, which signs the server's own certificate.
-    let server_ca = fs::read_to_string(cluster.any().data_directory().join("server-ca.pem")).expect("the file exists");
+    let server_ca =
+        fs::read_to_string(cluster.any().data_directory().join("server-ca.pem")).expect("failed to read server-ca.pem");
     let channel = runtime()
         .block_on(connect(address, "localhost".into(), store(&server_ca)))
-        .expect("the Istio port accepts TLS");
-    let key = AwsLcKeyFactory.generate(KeyKind::Rsa2048).expect("key generation succeeds");
-    let signer = AwsLcKeyFactory.signer(&key).expect("the key can sign");
+        .expect("failed to connect to the Istio port with TLS");
+    let key = AwsLcKeyFactory.generate(KeyKind::Rsa2048).expect("failed to generate a key");
+    let signer = AwsLcKeyFactory.signer(&key).expect("failed to create a signer for the key");
     let request_chain = |named: &str, token: &str, seconds: i64| {
-        let name = Identity::Spiffe(format!("spiffe://{trust_domain}/ns/shop/sa/{named}").parse().expect("an id"));
-        let csr = build_csr(&*signer, &RequestedName::Leaf(&name)).expect("a request");
+        let name = Identity::Spiffe(
+            format!("spiffe://{trust_domain}/ns/shop/sa/{named}").parse().expect("failed to parse the SPIFFE ID"),
+        );
+        let csr = build_csr(&*signer, &RequestedName::Leaf(&name)).expect("failed to build the CSR");
         let csr = pem::encode(pem::CERTIFICATE_REQUEST, &csr);
         let mut request = Request::new(IstioCertificateRequest { csr, validity_duration: seconds });
         if !token.is_empty() {
-            let bearer = format!("Bearer {token}").parse().expect("a metadata value");
+            let bearer =
+                format!("Bearer {token}").parse().expect("the bearer token is not a valid gRPC metadata value");
             request.metadata_mut().insert("authorization", bearer);
         }
         let response =
@@ -278,16 +292,21 @@ fn istio_agents_get_the_identity_of_their_service_account() {
         response.map(|answer| answer.into_inner().cert_chain)
     };
     let token = kubernetes.token("shop", "web", &["istio-ca"]);
-    let chain = request_chain("web", &token, 3600).expect("the pod's token is accepted");
+    let chain = request_chain("web", &token, 3600).expect("failed to get a certificate with the pod's token");
     assert!(chain.len() >= 3 && chain.iter().all(|pem| pem.ends_with("-----END CERTIFICATE-----\n")), "{chain:?}");
-    let (roots, served) = chain.split_last().expect("the chain is not empty");
-    let der = |pem: &String| CertificateDer::from(pem::decode_certificates(pem).expect("PEM")[0].as_bytes().to_vec());
+    let (roots, served) = chain.split_last().expect("the certificate chain is empty");
+    let der = |pem: &String| {
+        CertificateDer::from(
+            pem::decode_certificates(pem).expect("failed to decode the PEM text")[0].as_bytes().to_vec(),
+        )
+    };
     let served: Vec<_> = served.iter().map(der).collect();
-    let verifier = WebPkiClientVerifier::builder(store(roots)).build().expect("roots");
+    let verifier =
+        WebPkiClientVerifier::builder(store(roots)).build().expect("failed to build a verifier from the roots");
     verifier
         .verify_client_cert(&served[0], &served[1..], UnixTime::now())
-        .expect("the chain verifies against the roots in its last element");
-    let facts = CertificateFacts::read(&served[0]).expect("a leaf");
+        .expect("the chain does not verify against the roots in its last element");
+    let facts = CertificateFacts::read(&served[0]).expect("failed to parse the leaf certificate");
     assert_eq!(facts.uris, [format!("spiffe://{trust_domain}/ns/shop/sa/web")]);
     let lifetime = facts.not_after.since(facts.not_before);
     assert!(
@@ -296,17 +315,19 @@ fn istio_agents_get_the_identity_of_their_service_account() {
     );
 
     let refused = |named: &str, token: &str, code: Code| {
-        let status = request_chain(named, token, 0).expect_err("the request must be refused");
+        let status = request_chain(named, token, 0).expect_err("the server accepted a request that it must refuse");
         assert_eq!(status.code(), code, "{status:?}");
     };
     refused("api", &token, Code::PermissionDenied);
     refused("web", "", Code::Unauthenticated);
     refused("web", &kubernetes.token("shop", "web", &["carrack"]), Code::Unauthenticated);
-    // No ACL token may sign an Istio identity, not even the management token.
-    let name = Identity::Spiffe(format!("spiffe://{trust_domain}/ns/shop/sa/web").parse().expect("an id"));
-    let csr = build_csr(&*signer, &RequestedName::Leaf(&name)).expect("a request");
+    // No ACL token, not even the management token, may request a certificate for an Istio identity.
+    let name = Identity::Spiffe(
+        format!("spiffe://{trust_domain}/ns/shop/sa/web").parse().expect("failed to parse the SPIFFE ID"),
+    );
+    let csr = build_csr(&*signer, &RequestedName::Leaf(&name)).expect("failed to build the CSR");
     let body = json!({ "Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr) });
     let client = cluster.any().client().with_token(&cluster.token);
-    let signed = client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server responds");
+    let signed = client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server did not respond");
     assert_eq!(signed.status, 403, "{}", signed.body);
 }

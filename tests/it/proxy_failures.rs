@@ -27,7 +27,7 @@ use tempfile::TempDir;
 
 use self::tls::Credential;
 
-/// Fails a test instead of letting it hang.
+/// Socket read timeout, which fails a test instead of letting it hang.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The trust domain `ours.test` with one agent, which grants the current Unix user the identities `api` and `web`. An
@@ -42,7 +42,7 @@ struct Host {
 impl Host {
     fn form() -> Self {
         let cluster = Cluster::form_with(1, &["--trust-domain", "ours.test"]);
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = tempfile::tempdir().expect("failed to create a temporary directory");
         let socket = directory.path().join("agent.sock");
         let selector = format!("unix.uid == {}", getuid().as_raw());
         for service in ["api", "web"] {
@@ -72,14 +72,14 @@ impl Host {
 
     /// Issues a certificate for `service` that is never renewed.
     fn credential(&self, service: &str) -> Credential {
-        let directory = tempfile::tempdir_in(self.directory.path()).expect("a directory");
+        let directory = tempfile::tempdir_in(self.directory.path()).expect("failed to create a temporary directory");
         Credential::read(&LeafFiles::generate(&self.cluster, service, directory.path()))
     }
 }
 
 fn connect(address: SocketAddr) -> TcpStream {
-    let stream = TcpStream::connect(address).expect("the proxy listens");
-    stream.set_read_timeout(Some(READ_TIMEOUT)).expect("a timeout");
+    let stream = TcpStream::connect(address).expect("failed to connect to the proxy");
+    stream.set_read_timeout(Some(READ_TIMEOUT)).expect("failed to set the read timeout");
     stream
 }
 
@@ -87,7 +87,7 @@ fn connect(address: SocketAddr) -> TcpStream {
 /// name.
 fn greet(address: SocketAddr) -> Result<(TcpStream, String), String> {
     let stream = TcpStream::connect(address).map_err(|error| error.to_string())?;
-    stream.set_read_timeout(Some(READ_TIMEOUT)).expect("a timeout");
+    stream.set_read_timeout(Some(READ_TIMEOUT)).expect("failed to set the read timeout");
     let mut name = String::new();
     BufReader::new(&stream).read_line(&mut name).map_err(|error| error.to_string())?;
     Ok((stream, name.trim_end().to_owned()))
@@ -102,15 +102,15 @@ fn assert_reset(stream: &mut impl Read) {
 fn an_upstream_is_balanced_across_its_live_addresses() {
     let host = Host::form();
     let (web, listen, refusing) = (host.credential("web"), free_address(), free_address());
-    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let silent = silent.local_addr().expect("an address");
+    let silent = TcpListener::bind("127.0.0.1:0").expect("failed to bind a free port");
+    let silent = silent.local_addr().expect("failed to get the listener's address");
     let (impostor, one, two) = (host.credential("db").serve("db"), web.serve("one"), web.serve("two"));
     let remotes = format!("{refusing},{silent},{impostor},{one},localhost:{}", two.port());
     let _api = host.proxy("api", &format!("--upstream web={listen}@{remotes}"));
     let mut reached = BTreeSet::new();
     let mut reach = |expected: &[&str]| {
         wait::until("every live address to be used", || {
-            reached.insert(greet(listen).expect("no connection fails").1);
+            reached.insert(greet(listen).expect("a connection through the proxy failed").1);
             wait::holds(reached.iter().eq(expected), || format!("{reached:?}"))
         });
     };
@@ -125,16 +125,16 @@ fn localhost_reaches_a_program_on_either_loopback_address() {
     let (inbound, outbound) = (free_address(), free_address());
     let _api = host.proxy("api", &format!("--upstream web={outbound}@{inbound}"));
     let web = host.proxy("web", &format!("--listen {inbound} --to localhost:{}", start_echo_server().port()));
-    EchoClient::connect(outbound).expect("a program on 127.0.0.1 is reached");
+    EchoClient::connect(outbound).expect("failed to reach a program on 127.0.0.1 through the proxy");
     drop(web);
-    // A machine can have IPv6 disabled.
+    // Skip the rest of the test if this machine has IPv6 disabled.
     let Ok(program) = TcpListener::bind(("::1", free_address().port())) else {
         eprintln!("skipped: the IPv6 half of this test, because ::1 cannot be bound");
         return;
     };
-    let port = program.local_addr().expect("an address").port();
+    let port = program.local_addr().expect("failed to get the listener's address").port();
     let _web = host.proxy("web", &format!("--listen {inbound} --to localhost:{port}"));
     let mut client = connect(outbound);
     std::thread::spawn(move || program.accept().and_then(|(mut stream, _)| stream.write_all(b"6")));
-    client.read_exact(&mut [0]).expect("a program on ::1 is reached");
+    client.read_exact(&mut [0]).expect("failed to reach a program on ::1 through the proxy");
 }

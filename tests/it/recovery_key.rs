@@ -7,9 +7,9 @@ use carrack_tests::{cluster::Cluster, wait};
 
 #[test]
 fn the_recovery_key_restores_the_root_after_every_server_is_lost() {
-    let recovery_key = AgeSealer.generate().expect("key generation succeeds");
+    let recovery_key = AgeSealer.generate().expect("failed to generate a key");
     let recipient = recovery_key.recipient().to_string();
-    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
     let export = scratch.path().join("kept");
     let export_path = export.display().to_string();
     let trust_domain = ["--trust-domain", "mesh.example"];
@@ -20,10 +20,10 @@ fn the_recovery_key_restores_the_root_after_every_server_is_lost() {
     let trusted = lost.carrack(&["ca", "roots", "--pem"]).expect_output();
     drop(lost);
 
-    let sealed = fs::read(export.join("root.key.age")).expect("the key was written");
-    let key = AgeSealer.unseal(&sealed, &recovery_key).expect("the recovery key decrypts the root key");
+    let sealed = fs::read(export.join("root.key.age")).expect("failed to read the exported root key");
+    let key = AgeSealer.unseal(&sealed, &recovery_key).expect("failed to decrypt the root key with the recovery key");
     let [key_file, certificate] = ["root.key", "root.pem"].map(|name| export.join(name));
-    fs::write(&key_file, &*key).expect("a file can be written");
+    fs::write(&key_file, &*key).expect("failed to write the file");
 
     let new = Cluster::form_with(1, &trust_domain);
     let refused = new.carrack(&["ca", "export", "--out", &export_path]);
@@ -34,7 +34,7 @@ fn the_recovery_key_restores_the_root_after_every_server_is_lost() {
         let active = new.carrack(&["ca", "roots", "--format", "json"]).expect_json();
         let roots = active["Roots"].as_array().cloned().unwrap_or_default();
         let certificate = roots.iter().find(|root| root["Active"] == true).map(|root| root["RootCert"].to_string());
-        let expected = serde_json::to_string(&trusted).expect("a string serializes to JSON");
+        let expected = serde_json::to_string(&trusted).expect("failed to serialize the string as JSON");
         wait::holds(certificate.as_ref() == Some(&expected), || format!("{active}"))
     });
 }

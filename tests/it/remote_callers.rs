@@ -30,7 +30,8 @@ async fn call(from: &Datacenter, to: &str, path: &str, caller: AttestedCaller) -
 async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> anyhow::Result<()> {
     let dc1 = Datacenter::form(1).await?;
     let created = dc1.nodes[0].client().send_async("PUT", "/v1/acl/bootstrap", None).await;
-    let secret = created.map_err(anyhow::Error::msg)?.json()["SecretID"].as_str().expect("a secret").parse()?;
+    let secret =
+        created.map_err(anyhow::Error::msg)?.json()["SecretID"].as_str().expect("the token has no SecretID").parse()?;
     let dc2 = Datacenter::form_secondary(1, "dc2", &[], &dc1).await?;
     let dc3 = Datacenter::form_secondary(1, "dc3", &[], &dc1).await?;
     let state = |datacenter: &Datacenter| datacenter.nodes[0].running().context().replica.state().state.clone();
@@ -55,7 +56,7 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
         (&dc2, "dc1", "/v1/carrack/remote/status", server, 403),
         (&dc2, "dc1", "/v1/carrack/remote/leaves?dc=dc3", server, 403),
     ] {
-        // A secondary may not have received the other one's server CA yet.
+        // Retry, because one secondary datacenter may not have received the other secondary's server CA yet.
         let mut status = call(from, to, path, caller).await;
         for _ in 0..600 {
             if status.is_ok() {
@@ -68,9 +69,13 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
     }
 
     let primary = state(&dc1);
-    let secondary = primary.datacenters().find(|it| it.name.as_str() == "dc2").expect("dc2 has joined the federation");
+    let secondary =
+        primary.datacenters().find(|it| it.name.as_str() == "dc2").expect("dc2 is missing from the federation");
     let reader = Reader::Datacenter(secondary.name.clone(), secondary.cluster);
-    assert!(primary.reader_level_update(reader, FeatureLevel(3)).is_none(), "a secondary must not lower its level");
+    assert!(
+        primary.reader_level_update(reader, FeatureLevel(3)).is_none(),
+        "expected no update when a secondary reports a lower feature level"
+    );
     Ok(())
 }
 

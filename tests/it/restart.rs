@@ -49,7 +49,7 @@ fn a_follower_or_leader_that_restarts_at_new_addresses_is_reachable_there() {
     let mut cluster = Cluster::form(3);
     for name in [cluster.followers().remove(0), cluster.leader()] {
         cluster.server(&name).stop();
-        // Wait for a leader among the remaining servers. It only has the stopped server's old address.
+        // Wait for a leader among the remaining servers. That leader knows only the stopped server's old address.
         cluster.leader();
         let server = cluster.server(&name);
         (server.raft, server.grpc, server.http) = (free_address(), free_address(), free_address());
@@ -86,13 +86,13 @@ fn start_all(cluster: &mut Cluster) {
 fn create_policy_and_token(cluster: &Cluster) -> String {
     let client = cluster.any().client().with_token(&cluster.token);
     let policy = json!({ "Name": "web", "Rules": "service \"web\" { policy = \"write\" }" });
-    let created = client.send("PUT", "/v1/acl/policy", Some(&policy)).expect("the server responds");
+    let created = client.send("PUT", "/v1/acl/policy", Some(&policy)).expect("the server did not respond");
     assert_eq!(created.status, 200, "{}", created.body);
     let token = json!({ "Description": "of web", "Policies": [{ "Name": "web" }] });
-    let created = client.send("PUT", "/v1/acl/token", Some(&token)).expect("the server responds");
+    let created = client.send("PUT", "/v1/acl/token", Some(&token)).expect("the server did not respond");
     assert_eq!(created.status, 200, "{}", created.body);
     cluster.wait_until_caught_up();
-    created.json()["SecretID"].as_str().expect("a secret").to_owned()
+    created.json()["SecretID"].as_str().expect("the token has no SecretID").to_owned()
 }
 
 /// Returns each server's tokens, policies, roots, IDs and issuers.
@@ -123,7 +123,7 @@ fn expect_all_recorded(logs: &[IssuanceLog], received: &[Received]) {
 fn sign(cluster: &Cluster, position: usize, secret: &str) -> HttpResponse {
     let body = json!({ "Csr": csr(cluster, "web") });
     let client = cluster.servers[position].client().with_token(secret);
-    client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server responds")
+    client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server did not respond")
 }
 
 /// Asserts that a restarted server issues a certificate on the first request, without waiting for a new issuer.

@@ -13,7 +13,7 @@ use crate::{
 fn a_revoked_root_is_rejected_once_its_cross_signer_is_removed_too() {
     for is_rolled_back in [false, true] {
         let (cluster, directory) = (Cluster::form(1), tempfile::tempdir().unwrap());
-        // The certificate keeps the active root in the bundle after a rotation.
+        // Issuing a certificate keeps the active root in the trust bundle after a rotation.
         let issue = |service: &str| {
             cluster.wait_until_all_issue();
             let leaf = LeafFiles::generate(&cluster, service, directory.path());
@@ -49,7 +49,8 @@ fn a_revoked_root_is_rejected_once_its_cross_signer_is_removed_too() {
         let warning = revoke(&second).errors;
         assert!(warning.contains(&format!("root {first} is in the trust bundle")), "{warning}");
         wait_for_rotation("the leader to replace the cross-signer", "FormerRootID");
-        // `--force` does not cut off the certificates under a root that was active.
+        // Even with `--force`, revoking the root does not invalidate certificates under another root that was once
+        // active.
         assert!(is_accepted(&good) && is_accepted(&stolen));
         assert_eq!(problems(&cluster), ["root_compromised"]);
 

@@ -36,7 +36,7 @@ pub(crate) fn carrack(cluster: &Cluster, arguments: &[&str]) -> Value {
 pub(crate) fn rotate(cluster: &Cluster, flags: &[&str]) -> u64 {
     let mut arguments = vec!["ca", "rotate", "--format", "json"];
     arguments.extend(flags);
-    carrack(cluster, &arguments)["ID"].as_u64().expect("the id of a rotation")
+    carrack(cluster, &arguments)["ID"].as_u64().expect("the response has no rotation ID")
 }
 
 /// Waits until the rotation has ended, and returns its final phase.
@@ -63,8 +63,9 @@ fn wait_until_blocked_by(cluster: &Cluster, what: &str) {
 /// Returns each root in the trust bundle, paired with whether it is active.
 pub(crate) fn roots(client: &Http, path: &str) -> Vec<(bool, Der)> {
     let bundle = get(client, path).json();
-    let roots = bundle["Roots"].as_array().expect("roots").iter().map(|root| {
-        let der = pem::decode_certificates(root["RootCert"].as_str().expect("PEM")).expect("PEM");
+    let roots = bundle["Roots"].as_array().expect("the response has no Roots array").iter().map(|root| {
+        let der = pem::decode_certificates(root["RootCert"].as_str().expect("the PEM field is not a string"))
+            .expect("failed to decode the PEM text");
         (root["Active"] == true, der[0].clone())
     });
     roots.collect()
@@ -75,12 +76,13 @@ fn reports_in_progress(errors: &str, id: u64) -> bool {
 }
 
 fn key_kind(root: &Der) -> String {
-    CertificateFacts::read(root.as_bytes()).expect("a root").public_key.kind.to_string()
+    CertificateFacts::read(root.as_bytes()).expect("failed to parse the root certificate").public_key.kind.to_string()
 }
 
 /// Returns whether a leaf and the chain served with it verify against only `root`.
 pub(crate) fn leads_to(leaf: &Value, root: &Der) -> bool {
-    let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("a chain")).expect("PEM");
+    let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("the leaf response has no CertPEM"))
+        .expect("failed to decode the PEM text");
     let chain: Vec<&[u8]> = certificates[1..].iter().map(|der| der.as_bytes()).collect();
     let now = carrack_raft::ports::WallClock::now(&carrack_base::system::SystemClock);
     verify_chain(certificates[0].as_bytes(), &chain, &[root.as_bytes()], now, Usage::Server).is_ok()
@@ -90,9 +92,12 @@ pub(crate) fn leads_to(leaf: &Value, root: &Der) -> bool {
 #[track_caller]
 pub(crate) fn wait_for_leaf_under(client: &Http, service: &str, root: &Der) -> Value {
     let issued_under = |leaf: &Value| {
-        let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("a chain")).expect("PEM");
-        let issuer = CertificateFacts::read(certificates[1].as_bytes()).expect("an issuer");
-        let root = CertificateFacts::read(root.as_bytes()).expect("a root");
+        let certificates =
+            pem::decode_certificates(leaf["CertPEM"].as_str().expect("the leaf response has no CertPEM"))
+                .expect("failed to decode the PEM text");
+        let issuer =
+            CertificateFacts::read(certificates[1].as_bytes()).expect("failed to parse the issuer certificate");
+        let root = CertificateFacts::read(root.as_bytes()).expect("failed to parse the root certificate");
         issuer.authority_key_id == root.key_id
     };
     wait::until("a leaf under the active root", || {
@@ -105,7 +110,7 @@ pub(crate) fn wait_for_leaf_under(client: &Http, service: &str, root: &Der) -> V
 #[test]
 fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     let mut cluster = Cluster::form(3);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     let first = expect_leaf(&client, "web");
@@ -130,7 +135,7 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
         wait::holds(count == 1, || format!("{count} roots"))
     });
 
-    // The next rotation completes although the leader is killed.
+    // The next rotation completes even though the leader is killed during it.
     let id = rotate(&cluster, &["--key-type", "ec-p384", "--pause-before", "activate"]);
     wait_until_blocked_by(&cluster, "is paused before activation");
     let leader = cluster.leader();
@@ -144,7 +149,7 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     });
     assert_eq!(key_kind(&new), "ec-p384");
     let second = wait_for_leaf_under(&client, "web", &new);
-    assert!(leads_to(&second, &new) && leads_to(&second, former), "the leaf must verify against both roots");
+    assert!(leads_to(&second, &new) && leads_to(&second, former), "expected the leaf to verify against both roots");
     assert!(leads_to(&first, former) && !leads_to(&first, &new));
     let text = cluster.carrack(&["ca", "status"]).expect_output();
     for part in [&*format!("rotation {id} finished"), "active since", "retired since", "not removed yet: "] {
@@ -179,7 +184,7 @@ fn a_rotation_completes_in_two_datacenters() {
         wait::holds(status["Activation"] == 2, || status.to_string())
     });
     let bundle = roots(&client, BUNDLE);
-    let (_, new) = bundle.iter().find(|(is_active, _)| *is_active).expect("an active root");
+    let (_, new) = bundle.iter().find(|(is_active, _)| *is_active).expect("no root is active");
     assert_eq!(key_kind(new), "rsa-2048");
     let leaf = wait_for_leaf_under(&client, "web", new);
     assert!(leads_to(&leaf, new) && leads_to(&leaf, former));
@@ -202,9 +207,9 @@ fn a_repeated_rollback_changes_nothing_and_an_earlier_rotation_needs_its_id() {
     let active = || {
         let status = carrack(&cluster, &["ca", "status", "--format", "json"]);
         let roots = status["Roots"].as_array().into_iter().flatten();
-        roots.filter(|root| root["Phase"] == "active").map(|root| root["ID"].clone()).next().expect("an active root")
+        roots.filter(|root| root["Phase"] == "active").map(|root| root["ID"].clone()).next().expect("no root is active")
     };
-    // This leaf keeps the first root in the bundle.
+    // Issue a leaf under the first root, so that the root stays in the trust bundle after a rotation.
     expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
     let first = active();
     let finished = rotate(&cluster, &[]);
@@ -235,11 +240,12 @@ fn a_repeated_rollback_changes_nothing_and_an_earlier_rotation_needs_its_id() {
     }
 }
 
-/// A leaf written by `leaf get` is renewed manually, so `--watch` does not wait for it.
+/// No agent renews a certificate that `carrack leaf get` wrote to disk, so `carrack ca rotate --watch` reports that
+/// certificate and exits without waiting for its renewal.
 #[test]
 fn a_watch_reports_a_manually_renewed_leaf_and_does_not_wait_for_it() {
     let cluster = Cluster::form(1);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let out = directory.path().display().to_string();
     let run = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     run(&["leaf", "get", "api", "--out", &out]);
@@ -252,7 +258,7 @@ fn a_watch_reports_a_manually_renewed_leaf_and_does_not_wait_for_it() {
     assert!(run(&["ca", "schedule", "0"]).contains("Only an operator rotates the root"));
 }
 
-/// Both changes must be applied, in either order.
+/// Two concurrent `ca config` commands change different settings. Both changes must be applied, in either order.
 #[test]
 fn two_operators_change_two_settings_at_once() {
     let cluster = Cluster::form(1);
@@ -273,7 +279,7 @@ fn two_operators_change_two_settings_at_once() {
 fn a_datacenter_cut_off_by_forced_activation_is_reported_before_and_after() {
     let cluster = Cluster::form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &cluster);
-    // After this rotation, the primary has recorded that the secondary has the active root.
+    // After this rotation, the primary has recorded that the secondary datacenter received the active root.
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
     secondary.servers[0].stop();
     let run = |arguments: &[&str]| cluster.carrack(arguments).expect_output();

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 fn json_error(errors: &str) -> Value {
-    serde_json::from_str(errors).unwrap_or_else(|error| panic!("{error} in {errors}"))
+    serde_json::from_str(errors).unwrap_or_else(|error| panic!("standard error is not valid JSON ({error}): {errors}"))
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn lists_follow_their_cursor() {
     thread::scope(|scope| {
         (0..10).for_each(|first| drop(scope.spawn(move || (first..COUNT).step_by(10).for_each(sign))))
     });
-    let first_page = client.read("/v1/carrack/leaves").expect("a page");
+    let first_page = client.read("/v1/carrack/leaves").expect("failed to read a page of the leaf list");
     assert_eq!((first_page["Leaves"].as_array().map(Vec::len), &first_page["IsCut"]), (Some(1000), &json!(true)));
     let listed = cluster.carrack(&["leaf", "list", "--format", "json"]).expect_json();
     assert_eq!(listed.as_array().map(Vec::len), Some(COUNT));
@@ -60,7 +60,7 @@ fn a_watch_fails_if_its_rotation_is_rolled_back() {
             wait::holds(status.contains(": paused"), || status)
         });
         cluster.carrack(&["ca", "rollback"]).expect_output();
-        watch.join().expect("the command runs")
+        watch.join().expect("the thread that runs the command panicked")
     });
     assert!(watched.code == Some(1) && watched.errors.contains("was rolled back"), "{watched:?}");
     assert!(cluster.carrack(&["ca", "status", "--watch"]).expect_output().contains("was rolled back"));
@@ -68,7 +68,7 @@ fn a_watch_fails_if_its_rotation_is_rolled_back() {
 
 #[test]
 fn a_watch_names_a_stopped_agent_and_does_not_wait_for_a_removed_one() {
-    let (cluster, directory) = (Cluster::form(1), TempDir::new().expect("a temporary directory"));
+    let (cluster, directory) = (Cluster::form(1), TempDir::new().expect("failed to create a temporary directory"));
     for name in ["first", "second"] {
         let mut agent = Agent::new(name, directory.path());
         agent.start(Some(&cluster.agent_token(name)));
@@ -76,7 +76,7 @@ fn a_watch_names_a_stopped_agent_and_does_not_wait_for_a_removed_one() {
         assert!(agent.stop());
     }
     let page = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/agents?after=first");
-    assert_eq!(page.expect("a page")[0]["NodeName"], "second");
+    assert_eq!(page.expect("failed to read a page of the leaf list")[0]["NodeName"], "second");
     cluster.carrack(&["agent", "remove", "first"]).expect_output();
     cluster.carrack(&["ca", "rotate"]).expect_output();
     wait::until("the stopped agent to be named", || {
@@ -93,25 +93,32 @@ fn a_blocking_read_of_an_expanded_token_returns_when_the_token_changes() {
     let cluster = Cluster::form(1);
     let client = cluster.any().client().with_token(&cluster.token);
     let token = cluster.carrack(&["acl", "token", "create", "--service-identity", "web", "--format", "json"]);
-    let path = format!("/v1/acl/token/{}", token.expect_json()["AccessorID"].as_str().expect("an accessor"));
+    let path =
+        format!("/v1/acl/token/{}", token.expect_json()["AccessorID"].as_str().expect("the token has no AccessorID"));
     let index = |query: &str| {
-        let response = client.send("GET", &format!("{path}?expanded{query}"), None).expect("a response");
-        response.header("x-consul-index").expect("an index").parse::<u64>().expect("a number")
+        let response =
+            client.send("GET", &format!("{path}?expanded{query}"), None).expect("the server did not respond");
+        response
+            .header("x-consul-index")
+            .expect("the response has no Consul index")
+            .parse::<u64>()
+            .expect("the Consul index is not a number")
     };
     let before = index("");
-    client.send("PUT", &path, Some(&json!({ "Description": "changed" }))).expect("a response");
+    client.send("PUT", &path, Some(&json!({ "Description": "changed" }))).expect("the server did not respond");
     assert!(index(&format!("&index={before}&wait=10s")) > before);
 }
 
 #[test]
 fn renewal_rereads_its_token_file() {
-    let (cluster, directory) = (Cluster::form(1), TempDir::new().expect("a temporary directory"));
+    let (cluster, directory) = (Cluster::form(1), TempDir::new().expect("failed to create a temporary directory"));
     let file = directory.path().join("token");
     let write_token = || {
         let token = cluster.carrack(&["acl", "token", "create", "--service-identity", "web", "--format", "json"]);
         let token = token.expect_json();
-        fs::write(&file, token["SecretID"].as_str().expect("a secret")).expect("a file can be written");
-        token["AccessorID"].as_str().expect("an accessor").to_owned()
+        fs::write(&file, token["SecretID"].as_str().expect("the token has no SecretID"))
+            .expect("failed to write the file");
+        token["AccessorID"].as_str().expect("the token has no AccessorID").to_owned()
     };
     let old = write_token();
     let flags = ["--token", &format!("@{}", file.display())];
@@ -125,7 +132,7 @@ fn renewal_rereads_its_token_file() {
 
 #[test]
 fn common_mistakes_get_advice_that_applies() {
-    let (cluster, directory) = (Cluster::form(1), TempDir::new().expect("a temporary directory"));
+    let (cluster, directory) = (Cluster::form(1), TempDir::new().expect("failed to create a temporary directory"));
     let path = |name: &str| directory.path().join(name).display().to_string();
     let assert_advice = |arguments: &[&str], code: i32, advice: &str| {
         let ended = cluster.carrack(arguments);
@@ -142,10 +149,10 @@ fn common_mistakes_get_advice_that_applies() {
     assert_advice(&["leaf", "get", "web", "--out", &path("web"), "--ttl", "7d"], 0, "sooner than --ttl 7d");
     assert_eq!(cluster.carrack(&["leaf", "get", "web", "--out", &path("web"), "--ttl", "3d"]).errors, "");
 
-    // Go clients could not parse a unit of days in a response.
+    // The API must return `7d` as `168h`, because Go's duration parser has no unit for days.
     cluster.carrack(&["ca", "config", "LeafCertTTL=7d"]).expect_output();
     let written = cluster.any().client().with_token(&cluster.token).read("/v1/connect/ca/configuration");
-    assert_eq!(written.expect("the configuration")["Config"]["LeafCertTTL"], "168h");
+    assert_eq!(written.expect("failed to read the CA configuration")["Config"]["LeafCertTTL"], "168h");
     assert_advice(&["jwt", "get", "web", "--audience", "a", "--ttl", "2h"], 0, "at most 1h");
     assert_eq!(Carrack::new(["version"]).run().expect_output(), Carrack::new(["--version"]).run().expect_output());
     let rule = ["--selector", "unix.uid == 1", "--bind-type", "service", "--bind-name", "web"];
@@ -154,6 +161,6 @@ fn common_mistakes_get_advice_that_applies() {
         let rules = cluster.carrack(&["acl", "binding-rule", "list", "--method", method, "--format", "json"]);
         assert_eq!(rules.expect_json().as_array().map(Vec::len), Some(count));
     }
-    let start_page = cluster.any().client().send("GET", "/", None).expect("a response");
+    let start_page = cluster.any().client().send("GET", "/", None).expect("the server did not respond");
     assert_eq!(start_page.header("location"), Some("/ui/"));
 }

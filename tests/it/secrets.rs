@@ -41,7 +41,7 @@ const LENGTH_BYTES: usize = 8;
 /// in malformed requests were logged.
 #[test]
 fn secrets_appear_only_in_key_files_and_in_the_response_that_created_them() {
-    let recovery = AgeSealer.generate().expect("key generation succeeds");
+    let recovery = AgeSealer.generate().expect("failed to generate a key");
     let recipient = recovery.recipient().to_string();
     let mut cluster = Cluster::form_with(
         3,
@@ -80,17 +80,21 @@ fn secrets_appear_only_in_key_files_and_in_the_response_that_created_them() {
         // Confirm that the audit log, which is searched below, recorded the requests that carried secrets.
         let audit = files(&server.data_directory().join("audit"));
         let audit: String =
-            audit.iter().map(|path| fs::read_to_string(path).expect("the audit log is UTF-8")).collect();
+            audit.iter().map(|path| fs::read_to_string(path).expect("failed to read the audit log as UTF-8")).collect();
         for action in ["token.create", "token.update", "join-token.create", "server.join", "ca-config.write"] {
-            assert!(audit.contains(action) || audit.contains("audit.gap"), "{action} on {}", server.name);
+            assert!(
+                audit.contains(action) || audit.contains("audit.gap"),
+                "{action} is missing from the audit log of {}",
+                server.name
+            );
         }
         assert!(
             !audit.contains("age-encryption.org") && !audit.contains("YWdlLWVuY3J5cHRpb24"),
             "the audit log contains a sealed key"
         );
         assert_files_are_clean(&server.data_directory(), &needles);
-        let found = needles.found_in(&fs::read(server.log_file()).expect("the log file exists"));
-        assert_eq!(found, Vec::<&str>::new(), "in the log lines of {}", server.name);
+        let found = needles.found_in(&fs::read(server.log_file()).expect("failed to read the log file"));
+        assert_eq!(found, Vec::<&str>::new(), "the log of {} contains secrets", server.name);
     }
 }
 
@@ -98,7 +102,7 @@ fn add_join_tokens(cluster: &Cluster, needles: &mut Needles) {
     let unused = cluster.join_token("unused");
     for text in cluster.join_tokens.iter().chain([&unused]) {
         needles.add_text("a join token", text);
-        let token: JoinTokenText = text.parse().expect("the join token parses");
+        let token: JoinTokenText = text.parse().expect("failed to parse the join token");
         needles.add_bytes("the secret of a join token", &*token.secret);
     }
     assert_eq!(cluster.join_tokens.len(), 2);
@@ -116,17 +120,18 @@ fn create_tokens(cluster: &Cluster, needles: &mut Needles) -> String {
             "ServiceIdentities": [{ "ServiceName": format!("web-{number}") }],
         });
         let client = server.client().with_token(&cluster.token);
-        let created = client.send("PUT", "/v1/acl/token", Some(&body)).expect("the server responds");
+        let created = client.send("PUT", "/v1/acl/token", Some(&body)).expect("the server did not respond");
         assert_eq!((created.status, created.header("cache-control")), (200, Some("no-store")), "{}", created.body);
         assert_eq!(created.json()["SecretID"], *secret);
-        accessor = created.json()["AccessorID"].as_str().expect("a token has an accessor").to_owned();
+        accessor = created.json()["AccessorID"].as_str().expect("the token has no AccessorID").to_owned();
         let changed = json!({ "SecretID": secret, "Description": "changed" });
-        let changed =
-            client.send("PUT", &format!("/v1/acl/token/{accessor}"), Some(&changed)).expect("the server responds");
+        let changed = client
+            .send("PUT", &format!("/v1/acl/token/{accessor}"), Some(&changed))
+            .expect("the server did not respond");
         assert_eq!(changed.status, 200, "{}", changed.body);
         assert!(changed.json()["SecretID"].as_str().is_none_or(str::is_empty), "{}", changed.body);
         let own =
-            server.client().with_token(&secret).read("/v1/acl/token/self").expect("this server accepts the token");
+            server.client().with_token(&secret).read("/v1/acl/token/self").expect("the server rejected the token");
         assert!(own["SecretID"].as_str().is_none_or(str::is_empty), "{own}");
     }
     accessor
@@ -146,7 +151,7 @@ fn misplace_secrets(cluster: &Cluster, needles: &mut Needles) {
         format!("/v1/acl/tokens?token={secret}"),
         format!("/v1/acl/tokens?policy={secret}"),
     ] {
-        let answer = client.send("GET", &path, None).expect("the server responds");
+        let answer = client.send("GET", &path, None).expect("the server did not respond");
         assert_ne!(answer.status, 500, "{path}: {}", answer.body);
         assert_eq!(needles.found_in(answer.body.as_bytes()), Vec::<&str>::new(), "{path}: {}", answer.body);
     }
@@ -154,21 +159,21 @@ fn misplace_secrets(cluster: &Cluster, needles: &mut Needles) {
     let acl = ["acl/token", "acl/policy", "acl/role", "acl/auth-method", "acl/binding-rule"];
     for path in acl.into_iter().chain(["carrack/members", "carrack/agents", "connect/intentions", "namespace"]) {
         for client in [&client, &client.with_token(secret)] {
-            client.send("DELETE", &format!("/v1/{path}/{secret}"), None).expect("the server responds");
+            client.send("DELETE", &format!("/v1/{path}/{secret}"), None).expect("the server did not respond");
         }
     }
     let (_, key) = key_and_request(cluster, "canary");
     needles.add_key("the key of a configuration", key.as_bytes());
     let body = json!({ "Provider": "consul", "Config": { "PrivateKey": key, "RootCert": "x" } });
-    let refused = client.send("PUT", "/v1/connect/ca/configuration", Some(&body)).expect("the server responds");
+    let refused = client.send("PUT", "/v1/connect/ca/configuration", Some(&body)).expect("the server did not respond");
     assert_eq!(refused.status, 400, "{}", refused.body);
     assert_eq!(needles.found_in(refused.body.as_bytes()), Vec::<&str>::new(), "{}", refused.body);
     // An imported root key is stored sealed, and must not appear anywhere in plaintext.
     let body = json!({ "Provider": "consul", "Config": { "PrivateKey": key } });
-    let imported = client.send("PUT", "/v1/connect/ca/configuration", Some(&body)).expect("the server responds");
+    let imported = client.send("PUT", "/v1/connect/ca/configuration", Some(&body)).expect("the server did not respond");
     assert_eq!((imported.status, imported.header("x-carrack-rotation").is_some()), (200, true), "{}", imported.body);
     let body = json!({ "Csr": key });
-    let refused = client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server responds");
+    let refused = client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server did not respond");
     assert_eq!(refused.status, 400, "{}", refused.body);
     assert_eq!(needles.found_in(refused.body.as_bytes()), Vec::<&str>::new(), "{}", refused.body);
 }
@@ -176,9 +181,10 @@ fn misplace_secrets(cluster: &Cluster, needles: &mut Needles) {
 /// Returns a CSR for `service`, and a server-generated private key from the leaf endpoint.
 fn key_and_request(cluster: &Cluster, service: &str) -> (Vec<u8>, String) {
     let client = cluster.any().client().with_token(&cluster.token);
-    let leaf = client.read(&format!("/v1/agent/connect/ca/leaf/{service}")).expect("a leaf is issued");
-    let key = leaf["PrivateKeyPEM"].as_str().expect("a leaf comes with its key").to_owned();
-    let id = leaf["ServiceURI"].as_str().expect("a leaf has its identity").to_owned();
+    let leaf =
+        client.read(&format!("/v1/agent/connect/ca/leaf/{service}")).expect("failed to issue a leaf certificate");
+    let key = leaf["PrivateKeyPEM"].as_str().expect("the leaf response has no private key").to_owned();
+    let id = leaf["ServiceURI"].as_str().expect("the leaf response has no ServiceURI").to_owned();
     (CsrKey::generate().request(&[San::Uri(&id)]), key)
 }
 
@@ -188,30 +194,33 @@ fn issue(cluster: &Cluster, needles: &mut Needles) {
         let of_server = |server: &'_ Server| {
             let client = server.client().with_token(&cluster.token);
             let leaf = |number| client.read(&format!("/v1/agent/connect/ca/leaf/web-{number}"));
-            (0..LEAVES).map(|number| leaf(number).expect("a leaf is issued")).collect::<Vec<_>>()
+            (0..LEAVES).map(|number| leaf(number).expect("failed to issue a leaf certificate")).collect::<Vec<_>>()
         };
         let servers = cluster.servers.iter();
         let tasks: Vec<_> = servers.map(|server| scope.spawn(move || of_server(server))).collect();
-        tasks.into_iter().flat_map(|task| task.join().expect("every server issues")).collect::<Vec<_>>()
+        tasks
+            .into_iter()
+            .flat_map(|task| task.join().expect("a thread that requests certificates panicked"))
+            .collect::<Vec<_>>()
     });
     for leaf in leaves {
         needles.add_key(
             "a leaf's key",
-            leaf["PrivateKeyPEM"].as_str().expect("the response has the private key").as_bytes(),
+            leaf["PrivateKeyPEM"].as_str().expect("the response has no private key").as_bytes(),
         );
     }
     let (csr, _) = key_and_request(cluster, "own");
     let client = cluster.any().client().with_token(&cluster.token);
     let signed =
-        client.send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&csr) }))).expect("the server responds");
+        client.send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&csr) }))).expect("the server did not respond");
     assert_eq!(signed.status, 200, "{}", signed.body);
     for server in &cluster.servers {
         let (client, request) =
             (server.client().with_token(&cluster.token), json!({ "Service": "web", "Audience": ["a"] }));
-        let signed = client.send("PUT", "/v1/carrack/jwt-svid", Some(&request)).expect("the server responds");
+        let signed = client.send("PUT", "/v1/carrack/jwt-svid", Some(&request)).expect("the server did not respond");
         assert_eq!(signed.status, 200, "{}", signed.body);
-        let signer = Signer::of(server).expect("the gRPC port responds");
-        signer.sign(&cluster.token, &csr).expect("a leaf is issued");
+        let signer = Signer::of(server).expect("failed to connect to the gRPC port");
+        signer.sign(&cluster.token, &csr).expect("failed to issue a leaf certificate");
     }
 }
 
@@ -227,27 +236,28 @@ fn wait_for_snapshots(cluster: &Cluster) {
 /// Checks the endpoint that leaked the private key in CVE-2020-28053.
 fn assert_the_configuration_has_no_key(cluster: &Cluster) {
     let read = cluster.any().client().with_token(&cluster.token).read("/v1/connect/ca/configuration");
-    let read = read.expect("the configuration is read");
+    let read = read.expect("failed to read the CA configuration");
     assert!(read["Config"].is_object(), "{read}");
     assert_eq!((&read["Config"]["PrivateKey"], &read["Config"]["RootCert"]), (&Value::Null, &Value::Null));
 }
 
-/// Adds a server's private keys to `needles`, including the root keys that its sealing key decrypts.
+/// Adds a server's private keys to the secrets to search for (`needles`), including the root keys that its sealing key
+/// decrypts.
 fn add_keys(data: &Path, needles: &mut Needles) {
     let keys = data.join("keys");
-    let sealing = fs::read_to_string(keys.join("sealing.key")).expect("a server has a sealing key");
+    let sealing = fs::read_to_string(keys.join("sealing.key")).expect("failed to read the server's sealing key");
     needles.add_age_identity("a sealing key", sealing.trim());
     let (mut issuers, mut jwt_keys) = (0, 0);
     for path in files(&keys).iter().filter(|path| path.extension().is_some_and(|end| end == "key")) {
-        let name = path.file_name().and_then(|name| name.to_str()).expect("keys have names");
+        let name = path.file_name().and_then(|name| name.to_str()).expect("the key file has no UTF-8 name");
         if name != "sealing.key" {
-            needles.add_key(name, &fs::read(path).expect("the key file is readable"));
+            needles.add_key(name, &fs::read(path).expect("failed to read the key file"));
             issuers += usize::from(name.starts_with("issuer-"));
             jwt_keys += usize::from(name.starts_with("jwt-"));
         }
     }
     assert!(issuers > 0 && jwt_keys > 0, "expected issuer and JWT keys, found {issuers} and {jwt_keys}");
-    let identity = AgeSealer.read_identity(sealing.trim()).expect("the sealing key is valid");
+    let identity = AgeSealer.read_identity(sealing.trim()).expect("failed to parse the sealing key");
     let mut unsealed = 0;
     for sealed in sealed_keys(data) {
         // Older versions of a sealed key are not encrypted to servers that joined later.
@@ -259,16 +269,17 @@ fn add_keys(data: &Path, needles: &mut Needles) {
     assert!(unsealed > 0, "this server's sealing key decrypts no root key");
 }
 
-/// The sealed keys in a server's log and snapshots.
+/// Returns the encrypted (sealed) keys in a server's Raft log and snapshots.
 fn sealed_keys(data: &Path) -> Vec<Vec<u8>> {
     let mut sealed = Vec::new();
     for path in files(data) {
-        let bytes = fs::read(&path).expect("the file is readable");
+        let bytes = fs::read(&path).expect("failed to read the file");
         for (position, window) in bytes.windows(AGE_HEADER.len()).enumerate() {
             if window != AGE_HEADER || position < LENGTH_BYTES {
                 continue;
             }
-            let length = bytes[position - LENGTH_BYTES..position].try_into().expect("the length prefix has 8 bytes");
+            let length =
+                bytes[position - LENGTH_BYTES..position].try_into().expect("the length prefix is not 8 bytes long");
             let end = usize::try_from(u64::from_le_bytes(length)).ok().and_then(|length| position.checked_add(length));
             sealed.extend(end.and_then(|end| bytes.get(position..end)).map(<[u8]>::to_vec));
         }
@@ -281,7 +292,7 @@ fn assert_responses_are_clean(cluster: &Cluster, client: Http, accessor: &str, n
     let management = client.with_token(&cluster.token);
     let (mut read, id) = (0, create_intentions(&management));
     let (role, rule) = create_role_and_rule(&management);
-    let requested = management.send("PUT", "/v1/carrack/ca/root-request", None).expect("the server responds");
+    let requested = management.send("PUT", "/v1/carrack/ca/root-request", None).expect("the server did not respond");
     assert_eq!(requested.status, 200, "{}", requested.body);
     // These routes return a secret by design: a newly generated key, or the token that the caller presented.
     let has_secret = |path: &str| ["/leaf/{service}", "/lookup-self"].iter().any(|end| path.ends_with(end));
@@ -305,7 +316,7 @@ fn assert_responses_are_clean(cluster: &Cluster, client: Http, accessor: &str, n
         assert!(!path.contains('{'), "{path}: add a replacement for this path parameter above");
         for query in ["", "pretty", "stale", "pem=true"] {
             let query = format!("{}{query}", if path.contains('?') { '&' } else { '?' });
-            let answer = management.send("GET", &format!("{path}{query}"), None).expect("the server responds");
+            let answer = management.send("GET", &format!("{path}{query}"), None).expect("the server did not respond");
             assert_eq!(answer.status, 200, "{path}: {}", answer.body);
             let whole = format!("{:?}\n{}", answer.headers, answer.body);
             assert_eq!(needles.found_in(whole.as_bytes()), Vec::<&str>::new(), "{path}{query}");
@@ -320,16 +331,16 @@ fn assert_responses_are_clean(cluster: &Cluster, client: Http, accessor: &str, n
 fn create_role_and_rule(management: &Http) -> (String, String) {
     let name = "global-management";
     let make = |path: &str, body: &Value| {
-        let answer = management.send("PUT", path, Some(body)).expect("the server responds");
+        let answer = management.send("PUT", path, Some(body)).expect("the server did not respond");
         assert_eq!(answer.status, 200, "{path}: {}", answer.body);
         answer.json()["ID"].as_str().unwrap_or_default().to_owned()
     };
-    management.send("PUT", "/v1/namespace", Some(&json!({ "Name": "team-a" }))).expect("the server responds");
+    management.send("PUT", "/v1/namespace", Some(&json!({ "Name": "team-a" }))).expect("the server did not respond");
     let config = json!({ "JWKSURL": "https://127.0.0.1:1/keys" });
     make("/v1/acl/auth-method", &json!({ "Name": name, "Type": "jwt", "Config": config }));
     let rule = json!({ "AuthMethod": name, "BindType": "service", "BindName": "web" });
     // This function runs once per server, so the role may already exist.
-    let role = management.send("GET", "/v1/acl/role/name/global-management", None).expect("the server responds");
+    let role = management.send("GET", "/v1/acl/role/name/global-management", None).expect("the server did not respond");
     let role = (role.status == 200).then(|| role.json()["ID"].as_str().unwrap_or_default().to_owned());
     (role.unwrap_or_else(|| make("/v1/acl/role", &json!({ "Name": name }))), make("/v1/acl/binding-rule", &rule))
 }
@@ -338,7 +349,7 @@ fn create_role_and_rule(management: &Http) -> (String, String) {
 /// through Consul's deprecated API.
 fn create_intentions(management: &Http) -> String {
     let send = |method: &str, path: &str, body: Value| {
-        let answer = management.send(method, path, Some(&body)).expect("the server responds");
+        let answer = management.send(method, path, Some(&body)).expect("the server did not respond");
         assert_eq!(answer.status, 200, "{method} {path}: {}", answer.body);
         answer.json()
     };
@@ -348,7 +359,7 @@ fn create_intentions(management: &Http) -> String {
     // This function runs once per server, so delete the intention from the previous call.
     send("DELETE", "/v1/connect/intentions/exact?source=api&destination=db", Value::Null);
     let draft = json!({ "SourceName": "api", "DestinationName": "db", "Action": "deny" });
-    send("POST", "/v1/connect/intentions", draft)["ID"].as_str().expect("an ID").to_owned()
+    send("POST", "/v1/connect/intentions", draft)["ID"].as_str().expect("the response has no ID").to_owned()
 }
 
 /// Asserts that no file outside `keys` contains a secret, and that file modes keep other users out.
@@ -356,14 +367,14 @@ fn assert_files_are_clean(data: &Path, needles: &Needles) {
     let keys = data.join("keys");
     let mut searched = Vec::new();
     for path in files(data) {
-        let mode = fs::metadata(&path).expect("the file exists").permissions().mode() & 0o7777;
+        let mode = fs::metadata(&path).expect("failed to read the file's metadata").permissions().mode() & 0o7777;
         if path.starts_with(&keys) {
             assert_eq!(mode, 0o600, "{}", path.display());
             continue;
         }
         assert_eq!(mode & 0o022, 0, "{} is writable by group or others", path.display());
-        let found = needles.found_in(&fs::read(&path).expect("the file is readable"));
-        assert_eq!(found, Vec::<&str>::new(), "in {}", path.display());
+        let found = needles.found_in(&fs::read(&path).expect("failed to read the file"));
+        assert_eq!(found, Vec::<&str>::new(), "the file {} contains secrets", path.display());
         searched.push(path);
     }
     for part in ["log", "snapshots", "identity.toml", "server-ca.pem"] {
@@ -371,7 +382,7 @@ fn assert_files_are_clean(data: &Path, needles: &Needles) {
         assert!(is_searched, "no file of {part} was searched: {searched:?}");
     }
     for directory in [data, &keys] {
-        let mode = fs::metadata(directory).expect("the file exists").permissions().mode() & 0o7777;
+        let mode = fs::metadata(directory).expect("failed to read the file's metadata").permissions().mode() & 0o7777;
         assert_eq!(mode, 0o700, "{}", directory.display());
     }
 }
@@ -379,8 +390,8 @@ fn assert_files_are_clean(data: &Path, needles: &Needles) {
 /// Every file below a directory.
 fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(directory).expect("a directory can be listed") {
-        let path = entry.expect("an entry can be read").path();
+    for entry in fs::read_dir(directory).expect("failed to list the directory") {
+        let path = entry.expect("failed to read a directory entry").path();
         if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
     }
     found

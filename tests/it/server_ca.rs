@@ -43,10 +43,10 @@ fn list_members_over_https(cluster: &Cluster, server_ca: &Path) -> Result<String
 #[test]
 fn a_server_ca_rotation_disconnects_no_server_agent_or_client() {
     let mut cluster = Cluster::form(3);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut agent = agent(&cluster, "n1", &directory);
     let old_ca = directory.path().join("kept.pem");
-    fs::copy(cluster.any().data_directory().join("server-ca.pem"), &old_ca).expect("a file can be copied");
+    fs::copy(cluster.any().data_directory().join("server-ca.pem"), &old_ca).expect("failed to copy the file");
     let before = wait_until_replaced(&cluster, 3);
     let token = cluster.join_token("d");
     // One server and the agent are down when the rotation starts.
@@ -67,9 +67,9 @@ fn a_server_ca_rotation_disconnects_no_server_agent_or_client() {
     agent.start(None);
     agent.wait_until_ready();
     expect_leaf(&agent.client().with_token(&cluster.token), "web");
-    list_members_over_https(&cluster, &old_ca).expect("a client that trusts only the old root can connect");
+    list_members_over_https(&cluster, &old_ca).expect("a client that trusts only the old root failed to connect");
     let now = cluster.any().data_directory().join("server-ca.pem");
-    list_members_over_https(&cluster, &now).expect("a client that trusts the new root can connect");
+    list_members_over_https(&cluster, &now).expect("a client that trusts the new root failed to connect");
     cluster.start_joining_with("d", token);
     cluster.wait_until_voting("d");
     wait_until_replaced(&cluster, 4);
@@ -87,7 +87,7 @@ fn revoking_a_server_replaces_the_server_ca_root_once() {
     assert_ne!(before, after);
     let again = cluster.server("a").carrack(&token, &["ca", "revoke", "--server", "dc1/3"]).expect_output();
     assert!(again.contains("Revoked in every datacenter"), "{again}");
-    assert_eq!(wait_until_replaced(&cluster, 2), after, "a repeated revocation must not replace the new root");
+    assert_eq!(wait_until_replaced(&cluster, 2), after, "a repeated revocation replaced the new root");
 
     cluster.server("c").start(Start::Again);
     wait::until("c to report its removal", || {
@@ -103,8 +103,10 @@ async fn an_operator_replaces_an_expired_server_ca() -> anyhow::Result<()> {
     const ELEVEN_YEARS: i64 = 11 * 365 * 86_400;
     let mut datacenter = Datacenter::form(1).await?;
     let place = &mut datacenter.nodes[0];
-    let created = block_in_place(|| place.client().send("PUT", "/v1/acl/bootstrap", None)).expect("a response").json();
-    let token = created["SecretID"].as_str().expect("a management token");
+    let created = block_in_place(|| place.client().send("PUT", "/v1/acl/bootstrap", None))
+        .expect("the server did not respond")
+        .json();
+    let token = created["SecretID"].as_str().expect("the ACL bootstrap response has no SecretID");
     place.stop().await;
     place.clock.set_ahead(ELEVEN_YEARS);
     place.start(carrack_startup::StartMode::Restart).await?;
@@ -117,10 +119,10 @@ async fn an_operator_replaces_an_expired_server_ca() -> anyhow::Result<()> {
 
     let (route, body) = ("/v1/carrack/ca/server-ca-rotation", serde_json::json!({}));
     let rotate = || block_in_place(|| place.client().with_token(token).send("PUT", route, Some(&body)));
-    let replaced = rotate().expect("a response");
+    let replaced = rotate().expect("the server did not respond");
     assert_eq!(replaced.status, 200, "{}", replaced.body);
     assert!(replaced.json()["Warning"].to_string().contains("Each agent must join again"), "{}", replaced.body);
-    assert_eq!(rotate().expect("a response").json()["IsNew"], false);
+    assert_eq!(rotate().expect("the server did not respond").json()["IsNew"], false);
     until("a server certificate under the new root", || {
         let state = context.replica.state().state.clone();
         let active = state.roots(Ca::Server).active().map(|root| root.made.id);

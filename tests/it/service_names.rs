@@ -26,28 +26,28 @@ fn assert_refused(cluster: &Cluster, arguments: &[&str], words: &str) {
 }
 
 fn dns_names(certificates: &str) -> Vec<String> {
-    let leaf = pem::decode_certificates(certificates).expect("PEM");
-    CertificateFacts::read(leaf[0].as_bytes()).expect("a leaf").dns_names
+    let leaf = pem::decode_certificates(certificates).expect("failed to decode the PEM text");
+    CertificateFacts::read(leaf[0].as_bytes()).expect("failed to parse the leaf certificate").dns_names
 }
 
 fn identity(cluster: &Cluster, service: &str) -> String {
-    let status = cluster.any().status(&cluster.token).expect("a status");
+    let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
     format!(
         "spiffe://{}/ns/default/dc/dc1/svc/{service}",
-        status["TrustDomain"].as_str().expect("the response has this field")
+        status["TrustDomain"].as_str().expect("the status has no trust domain")
     )
 }
 
 #[test]
 fn an_agent_renews_its_leaf_when_the_dns_names_change() {
     let cluster = Cluster::form(1);
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut agent = Agent::new("agent", scratch.path());
     agent.start(Some(&cluster.agent_token("web-1")));
     agent.wait_until_ready();
     let leaf = || agent.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web");
-    let text = |leaf: &Value| leaf["CertPEM"].as_str().expect("a leaf").to_owned();
-    assert_eq!(dns_names(&text(&leaf().expect("the server responds"))), [""; 0]);
+    let text = |leaf: &Value| leaf["CertPEM"].as_str().expect("the leaf response has no CertPEM").to_owned();
+    assert_eq!(dns_names(&text(&leaf().expect("the server did not respond"))), [""; 0]);
 
     let assigned = names(&cluster, &["web", "--dns", "Web.internal", "--dns", "shop.internal"]);
     assert_eq!(
@@ -61,8 +61,8 @@ fn an_agent_renews_its_leaf_when_the_dns_names_change() {
         });
     };
     wait_for(&["shop.internal", "web.internal"]);
-    fs::write(scratch.path().join("web.pem"), text(&leaf().expect("the server responds")))
-        .expect("the file is writable");
+    fs::write(scratch.path().join("web.pem"), text(&leaf().expect("the server did not respond")))
+        .expect("failed to write the file");
     let file = scratch.path().join("web.pem").display().to_string();
     let shown = expect_openssl(&["x509", "-in", &file, "-noout", "-checkhost", "web.internal"]);
     assert!(shown.contains("does match certificate"), "{shown}");
@@ -70,7 +70,7 @@ fn an_agent_renews_its_leaf_when_the_dns_names_change() {
     assert_refused(&cluster, &["db", "--dns", "web.internal"], "`--take-over` to move it to `db`");
     names(&cluster, &["db", "--dns", "web.internal", "--take-over"]);
     wait_for(&["shop.internal"]);
-    // The earlier leaf of `web` contains the name until that leaf expires.
+    // `api` cannot take the DNS name: `db` owns it now, and an unexpired leaf of `web` still contains it.
     assert_refused(&cluster, &["api", "--dns", "web.internal"], "the name belongs to service `db`");
     names(&cluster, &["db", "--remove", "web.internal"]);
     assert_refused(&cluster, &["api", "--dns", "web.internal"], "of service `web` may contain the name until 20");
@@ -91,17 +91,17 @@ fn a_request_gets_the_names_of_its_service_and_of_no_other() {
     let sign = |path: &str, field: &str, dns: &[&str]| {
         let names: Vec<San<'_>> = [San::Uri(&web)].into_iter().chain(dns.iter().map(|name| San::Dns(name))).collect();
         let answer = client.send("PUT", path, Some(&json!({ field: csr::pem(&key.request(&names)) })));
-        answer.expect("the server responds")
+        answer.expect("the server did not respond")
     };
     let own = |dns: &[&str]| sign("/v1/carrack/sign", "Csr", dns);
-    let of = |answer: &Value| dns_names(answer.as_str().expect("PEM"));
+    let of = |answer: &Value| dns_names(answer.as_str().expect("the PEM field is not a string"));
     assert_eq!(of(&own(&["WWW.internal"]).json()["CertPEM"]), ["www.internal"]);
     assert_eq!(
         of(&own(&[]).json()["CertPEM"]),
         ["web.internal", "www.internal"],
-        "a CSR without DNS names must get all"
+        "expected a CSR without DNS names to get all of the service's names"
     );
-    // cert-manager compares what it gets with its `Certificate`.
+    // cert-manager compares the DNS names in the issued certificate with those in its `Certificate` resource.
     let vault = |dns: &[&str]| sign("/v1/pki/sign/web", "csr", dns);
     assert_eq!(of(&vault(&["web.internal"]).json()["data"]["certificate"]), ["web.internal"]);
     assert_eq!(of(&vault(&[]).json()["data"]["certificate"]), [""; 0]);
@@ -109,7 +109,7 @@ fn a_request_gets_the_names_of_its_service_and_of_no_other() {
     assert_eq!(foreign.status, 400, "{}", foreign.body);
     assert!(foreign.body.contains("carrack service names web --dns db.internal"), "{}", foreign.body);
 
-    // Records with and without DNS names form one valid hash chain.
+    // Issuance log records with and without DNS names form one valid hash chain.
     cluster.carrack(&["issuance", "export"]).expect_output();
     let log = IssuanceLog::of(cluster.any(), &cluster.token);
     log.check_chain();

@@ -24,7 +24,7 @@ fn servers_join_issue_and_fail_over_with_a_round_trip_of_200_ms() {
     cluster.server(&leader).kill();
     expect_working(&cluster, "db");
 
-    // After a restart of all servers, the first election has no open connection to use.
+    // After a restart of all servers, the first election must also open new peer connections over the slow links.
     cluster.kill_all();
     cluster.servers.iter_mut().for_each(|server| server.start(Start::Again));
     expect_working(&cluster, "api");
@@ -43,10 +43,15 @@ fn status_reports_latency_without_a_leader_and_its_advice_works() {
         problems.find(|problem| problem.contains("latency")).map(str::to_owned).ok_or_else(|| status.to_string())
     });
     let word_after = |text: &str| {
-        let (_, rest) = problem.split_once(text).unwrap_or_else(|| panic!("no `{text}` in: {problem}"));
-        rest.split(' ').next().expect("a word").to_owned()
+        let (_, rest) =
+            problem.split_once(text).unwrap_or_else(|| panic!("`{text}` is missing from the problem: {problem}"));
+        rest.split(' ').next().expect("no word follows the text in the problem").to_owned()
     };
-    assert!(word_after("round-trip time is ").parse::<u32>().expect("milliseconds") > 250, "{problem}");
+    assert!(
+        word_after("round-trip time is ").parse::<u32>().expect("the round-trip time is not a number of milliseconds")
+            > 250,
+        "{problem}"
+    );
     assert!(problem.contains("ms to server b"), "{problem}");
 
     cluster.kill_all();

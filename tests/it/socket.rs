@@ -17,7 +17,7 @@ use tempfile::TempDir;
 /// A datacenter with an agent that has a socket.
 fn form() -> (Cluster, Agent, TempDir, std::path::PathBuf) {
     let cluster = Cluster::form(1);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let socket = directory.path().join("run/agent.sock");
     let mut agent = Agent::new("n1", directory.path());
     agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
@@ -51,7 +51,7 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
         wait::until("the proxy to have its leaf", || wait::holds(proxy.log().contains("proxy of"), || proxy.log()));
     }
 
-    // No intention allows it.
+    // No intention allows the client's connection yet.
     wait::until("the client to be denied", || {
         assert!(EchoClient::connect(outbound).is_err());
         wait::holds(web.log().contains("denied a client connection"), || web.log())
@@ -70,26 +70,26 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
         wait::holds(status["LastRotation"]["ID"] == rotated["ID"], || status["Rotation"].to_string())
     });
-    talk.echo("still here").expect("an open connection outlives a rotation");
+    talk.echo("still here").expect("the root rotation broke an open connection");
     wait::until("a new connection under the new root", || EchoClient::connect(outbound));
 
     manage(&["intention", "create", "--deny", "api", "web"]);
-    let error = talk.receive_line().expect_err("the open connection is reset");
+    let error = talk.receive_line().expect_err("expected the open connection to be reset");
     assert!(error.contains("reset"), "{error}: {}", web.log());
     assert!(web.log().contains("because the client is now denied"), "{}", web.log());
-    let counted = Http::new(metrics).send("GET", "/metrics", None).expect("the server responds").body;
+    let counted = Http::new(metrics).send("GET", "/metrics", None).expect("the server did not respond").body;
     assert!(counted.contains("carrack_proxy_bytes_total{direction=\"in\""), "{counted}");
 
     // Delete the binding rules and login tokens. The agent then rejects the proxies, which log the reason.
     let listed = |what: &[&str]| {
         let all = cluster.carrack(&[what, &["list", "--format", "json"]].concat()).expect_json();
-        all.as_array().expect("a list").clone()
+        all.as_array().expect("the value is not a JSON array").clone()
     };
     for rule in listed(&["acl", "binding-rule"]) {
-        manage(&["acl", "binding-rule", "delete", rule["ID"].as_str().expect("an ID")]);
+        manage(&["acl", "binding-rule", "delete", rule["ID"].as_str().expect("the response has no ID")]);
     }
     for token in listed(&["acl", "token"]).iter().filter(|token| token["AuthMethod"] == "unix") {
-        manage(&["acl", "token", "delete", token["AccessorID"].as_str().expect("an ID")]);
+        manage(&["acl", "token", "delete", token["AccessorID"].as_str().expect("the response has no ID")]);
     }
     wait::until("the proxy to log why it cannot authorize a client", || {
         drop(EchoClient::connect(outbound));
@@ -116,7 +116,7 @@ fn a_denial_closes_an_open_connection_while_the_agent_cannot_issue() {
     wait::until("the proxy to be refused a certificate", || {
         wait::holds(proxy.log().contains("halted"), || proxy.log())
     });
-    talk.echo("still open").expect("the connection is still allowed");
+    talk.echo("still open").expect("the proxy closed a connection that is still allowed");
     cluster.carrack(&["intention", "create", "--deny", "web", "web"]).expect_output();
     wait::until("the connection to be reset", || wait::holds(talk.echo("again").is_err(), || proxy.log()));
 }
@@ -160,12 +160,17 @@ fn a_program_has_no_identity_until_a_binding_rule_matches() {
     wait::until("the proxy to log that its identity is api", || {
         wait::holds(proxy.log().contains("/svc/api, not web"), || proxy.log())
     });
-    assert!(proxy.log().contains("`carrack acl token list`"), "the log must suggest the next command: {}", proxy.log());
+    assert!(
+        proxy.log().contains("`carrack acl token list`"),
+        "expected the log to suggest the next command: {}",
+        proxy.log()
+    );
     bind(&cluster, "web");
     // The existing login token grants only `api`. Delete it, so that the next login grants both services.
     let tokens = cluster.carrack(&["acl", "token", "list", "--format", "json"]).expect_json();
-    let login = tokens.as_array().expect("a list").iter().find(|token| token["AuthMethod"] == "unix");
-    let login = login.and_then(|token| token["AccessorID"].as_str()).expect("a login").to_owned();
+    let login =
+        tokens.as_array().expect("the value is not a JSON array").iter().find(|token| token["AuthMethod"] == "unix");
+    let login = login.and_then(|token| token["AccessorID"].as_str()).expect("no login token is listed").to_owned();
     cluster.carrack(&["acl", "token", "delete", &login]).expect_output();
     wait::until("the proxy to get the identity web", || {
         wait::holds(proxy.log().contains("proxy of web"), || proxy.log())
@@ -173,7 +178,7 @@ fn a_program_has_no_identity_until_a_binding_rule_matches() {
 
     // Only an agent may log in with the `unix` auth method.
     let token_file = socket.with_file_name("shown");
-    std::fs::write(&token_file, "eyJhbGciOiJub25lIn0.e30.").expect("the file is writable");
+    std::fs::write(&token_file, "eyJhbGciOiJub25lIn0.e30.").expect("failed to write the file");
     let token_file = token_file.display().to_string();
     let refused = cluster.any().carrack(
         "",
@@ -190,11 +195,11 @@ fn socket_clients_get_the_identity_from_the_pods_bearer_token() {
     let (platform, management) = (Platform::new(), cluster.any().client().with_token(&cluster.token));
     let rule = json!({ "AuthMethod": "pods", "BindType": "service", "BindName": "${value.name}" });
     for (path, body) in [("/v1/acl/auth-method", platform.method("pods", &["name"])), ("/v1/acl/binding-rule", rule)] {
-        let answer = management.send("PUT", path, Some(&body)).expect("the server responds");
+        let answer = management.send("PUT", path, Some(&body)).expect("the server did not respond");
         assert_eq!(answer.status, 200, "{}", answer.body);
     }
     let signed = directory.path().join("signed");
-    std::fs::write(&signed, platform.token(json!({ "name": "web" })) + "\n").expect("the file is writable");
+    std::fs::write(&signed, platform.token(json!({ "name": "web" })) + "\n").expect("failed to write the file");
     assert!(agent.stop());
     let signed = signed.display().to_string();
     let flags = ["--socket-auth-method", "pods", "--socket-bearer-token-file", &signed];

@@ -27,10 +27,11 @@ fn put(cluster: &Cluster, domain: &str, body: &Value) -> Result<Value, String> {
     if response.status == 200 { Ok(response.json()) } else { Err(response.body) }
 }
 
-/// Federates with `https_spiffe`, starting from the partner's root in PEM.
+/// Federates `cluster` with the partner trust domain through the `https_spiffe` profile. The initial bundle is the
+/// partner's root in PEM.
 fn federate(cluster: &Cluster, partner: &Partner, url: &str) {
     put(cluster, DOMAIN, &json!({ "URL": url, "SpiffeID": SERVER, "Bundle": partner.root.pem() }))
-        .expect("the bundle settings are accepted");
+        .expect("the server rejected the bundle settings");
 }
 
 #[track_caller]
@@ -61,11 +62,11 @@ fn a_partner_that_withdraws_its_keys_is_trusted_for_nothing() {
     federate(&cluster, &partner, &endpoint.url("/bundle"));
     wait_for_keys(&cluster, 1, 1);
 
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let _agent = agent(&cluster, directory.path(), &["web"]);
     let channel = runtime()
         .block_on(socket::connect(&directory.path().join("agent.sock")))
-        .expect("the agent listens on its socket");
+        .expect("failed to connect to the agent's socket");
     let mut client = SpiffeWorkloadApiClient::new(channel);
     let mut svids = wait::until("an SVID", || {
         runtime()
@@ -78,21 +79,44 @@ fn a_partner_that_withdraws_its_keys_is_trusted_for_nothing() {
             .block_on(client.clone().validate_jwtsvid(workload_request(request)))
             .map_err(|status| status.to_string())
     };
-    // The trust domains that have roots, and the partner's JWT keys.
+    // Returns the trust domains that have roots in the Workload API, and the partner trust domain's JWT keys.
     let bundles = || {
         runtime().block_on(async {
-            let mut x509 =
-                client.clone().fetch_x509_bundles(workload_request(X509BundlesRequest {})).await.expect("a stream");
-            let mut jwt =
-                client.clone().fetch_jwt_bundles(workload_request(JwtBundlesRequest {})).await.expect("a stream");
-            let x509 = x509.get_mut().message().await.expect("no error").expect("a message").bundles;
-            let jwt = jwt.get_mut().message().await.expect("no error").expect("a message").bundles;
+            let mut x509 = client
+                .clone()
+                .fetch_x509_bundles(workload_request(X509BundlesRequest {}))
+                .await
+                .expect("failed to open the Workload API stream");
+            let mut jwt = client
+                .clone()
+                .fetch_jwt_bundles(workload_request(JwtBundlesRequest {}))
+                .await
+                .expect("failed to open the Workload API stream");
+            let x509 = x509
+                .get_mut()
+                .message()
+                .await
+                .expect("the Workload API stream returned an error")
+                .expect("the Workload API stream ended without a message")
+                .bundles;
+            let jwt = jwt
+                .get_mut()
+                .message()
+                .await
+                .expect("the Workload API stream returned an error")
+                .expect("the Workload API stream ended without a message")
+                .bundles;
             assert!(jwt.contains_key("spiffe://own.test"));
-            let keys: Value = serde_json::from_slice(&jwt["spiffe://partner.test"]).expect("a key set");
+            let keys: Value = serde_json::from_slice(&jwt["spiffe://partner.test"]).expect("failed to parse the JWKS");
             (x509.into_keys().collect::<Vec<_>>().join(" "), keys["keys"].clone())
         })
     };
-    let mut next_svids = || runtime().block_on(svids.get_mut().message()).expect("no error").expect("a message");
+    let mut next_svids = || {
+        runtime()
+            .block_on(svids.get_mut().message())
+            .expect("the Workload API stream returned an error")
+            .expect("the Workload API stream ended without a message")
+    };
     assert_eq!(next_svids().federated_bundles["spiffe://partner.test"], partner.root.der().to_vec());
     assert_eq!(bundles(), ("spiffe://own.test spiffe://partner.test".into(), json!([partner.key_entry()])));
     assert!(validate("spiffe://partner.test/web").is_ok());
@@ -106,17 +130,21 @@ fn a_partner_that_withdraws_its_keys_is_trusted_for_nothing() {
         wait::holds(current == ("spiffe://own.test".into(), json!([])), || format!("{current:?}"))
     });
     while !next_svids().federated_bundles.is_empty() {}
-    assert!(validate("spiffe://partner.test/web").expect_err("no key is left").contains("has no JWT-SVID keys"));
+    assert!(
+        validate("spiffe://partner.test/web")
+            .expect_err("the JWT-SVID was accepted although its trust domain has no key left")
+            .contains("has no JWT-SVID keys")
+    );
     wait_for_error(&cluster, "no root of partner.test is trusted");
 }
 
 #[test]
 fn the_workload_api_returns_every_identity_and_has_no_wit_profile() {
-    let (cluster, directory) = (Cluster::form(1), tempfile::tempdir().expect("a directory"));
+    let (cluster, directory) = (Cluster::form(1), tempfile::tempdir().expect("failed to create a temporary directory"));
     let _agent = agent(&cluster, directory.path(), &["web", "api"]);
     let channel = runtime()
         .block_on(socket::connect(&directory.path().join("agent.sock")))
-        .expect("the agent listens on its socket");
+        .expect("failed to connect to the agent's socket");
     let mut client = SpiffeWorkloadApiClient::new(channel.clone());
     wait::until("a JWT-SVID for each identity", || {
         let request = workload_request(JwtsvidRequest { audience: vec!["db".into()], spiffe_id: String::new() });
@@ -125,12 +153,22 @@ fn the_workload_api_returns_every_identity_and_has_no_wit_profile() {
         wait::holds(hints == ["api", "web"], || hints.join(" "))
     });
     runtime().block_on(async {
-        let mut stream = client.fetch_x509svid(workload_request(X509svidRequest {})).await.expect("a stream");
-        let svids = stream.get_mut().message().await.expect("no error").expect("a message").svids;
+        let mut stream = client
+            .fetch_x509svid(workload_request(X509svidRequest {}))
+            .await
+            .expect("failed to open the Workload API stream");
+        let svids = stream
+            .get_mut()
+            .message()
+            .await
+            .expect("the Workload API stream returned an error")
+            .expect("the Workload API stream ended without a message")
+            .svids;
         assert_eq!(svids.iter().map(|svid| svid.hint.as_str()).collect::<Vec<_>>(), ["api", "web"]);
         let request = hyper::Request::post("http://localhost/SpiffeWorkloadAPI/FetchWITSVID");
         let request = request.header("content-type", "application/grpc").body(tonic::body::Body::empty());
-        let response = channel.oneshot(request.expect("a request")).await.expect("a response");
+        let response =
+            channel.oneshot(request.expect("failed to build the request")).await.expect("the server did not respond");
         assert_eq!(response.headers()["grpc-status"], "12");
     });
 }
@@ -157,7 +195,7 @@ fn https_spiffe_checks_the_id_against_the_latest_bundle() {
     wait_for_error(&cluster, "was expected, but the endpoint is spiffe://partner.test/web");
 
     for version in [&TLS12, &TLS13] {
-        let [certified, other] = [(); 2].map(|()| rcgen::KeyPair::generate().expect("a key"));
+        let [certified, other] = [(); 2].map(|()| rcgen::KeyPair::generate().expect("failed to generate a key"));
         let without_key = old.endpoint_with_keys(SERVER, version, &certified, &other);
         federate(&cluster, &old, &without_key.url("/bundle"));
         wait_for_error(&cluster, "handshake signature is invalid");
@@ -167,12 +205,13 @@ fn https_spiffe_checks_the_id_against_the_latest_bundle() {
     endpoint.publish(&[new.root_entry(), new.key_entry()], None);
     federate(&cluster, &old, &endpoint.url("/bundle"));
     wait_for_keys(&cluster, 1, 1);
-    // The endpoint's certificate is from the root that it has just withdrawn.
+    // The bundle endpoint's own certificate chains to the root that the endpoint has just removed from its bundle, so
+    // the next fetch fails.
     wait_for_error(&cluster, "is not signed by a root in the stored bundle of partner.test");
     let rotated = new.endpoint(SERVER, &TLS13);
     rotated.publish(&[new.root_entry()], None);
     put(&cluster, DOMAIN, &json!({ "URL": rotated.url("/bundle"), "SpiffeID": SERVER }))
-        .expect("the bundle settings are accepted");
+        .expect("the server rejected the bundle settings");
     wait_for_keys(&cluster, 1, 0);
 }
 
@@ -183,14 +222,18 @@ fn an_endpoint_in_another_trust_domain_is_authenticated_with_that_bundle() {
     let endpoint = host.endpoint(id, &TLS13);
     endpoint.publish(&[partner.root_entry(), partner.key_entry()], None);
     let settings = json!({ "URL": endpoint.url("/bundle"), "SpiffeID": id });
-    assert!(put(&cluster, DOMAIN, &settings).expect_err("no bundle").contains("carrack bundle set host.test"));
-    put(&cluster, "host.test", &json!({ "Bundle": host.root.pem() })).expect("the bundle settings are accepted");
-    put(&cluster, DOMAIN, &settings).expect("the bundle settings are accepted");
+    assert!(
+        put(&cluster, DOMAIN, &settings)
+            .expect_err("the settings were accepted without an initial bundle")
+            .contains("carrack bundle set host.test")
+    );
+    put(&cluster, "host.test", &json!({ "Bundle": host.root.pem() })).expect("the server rejected the bundle settings");
+    put(&cluster, DOMAIN, &settings).expect("the server rejected the bundle settings");
     wait_for_keys(&cluster, 1, 1);
 
     let forged = partner.endpoint(id, &TLS13);
     put(&cluster, DOMAIN, &json!({ "URL": forged.url("/bundle"), "SpiffeID": id }))
-        .expect("the bundle settings are accepted");
+        .expect("the server rejected the bundle settings");
     wait_for_error(&cluster, "is not signed by a root in the stored bundle of host.test");
 }
 
@@ -207,7 +250,11 @@ fn endpoint_parameters_are_validated() {
         assert!(error.contains(reason), "{error}");
     }
     let without_bundle = json!({ "URL": "https://127.0.0.1:1/bundle", "SpiffeID": SERVER });
-    assert!(put(&cluster, DOMAIN, &without_bundle).expect_err("no bundle").contains("--bundle"));
+    assert!(
+        put(&cluster, DOMAIN, &without_bundle)
+            .expect_err("the settings were accepted without an initial bundle")
+            .contains("--bundle")
+    );
 }
 
 #[test]
@@ -233,21 +280,22 @@ fn redirects_are_bounded_validated_and_not_remembered() {
 #[test]
 fn https_web_checks_the_system_trust_store_and_the_host_name() {
     let (public_ca, partner) = (Partner::with_root_name("public CA"), Partner::new());
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let (roots, program) = (directory.path().join("roots.pem"), directory.path().join("carrack"));
-    fs::write(&roots, public_ca.root.pem()).expect("the file is writable");
+    fs::write(&roots, public_ca.root.pem()).expect("failed to write the file");
     let script =
         format!("#!/bin/sh\nSSL_CERT_FILE='{}' exec '{}' \"$@\"\n", roots.display(), binary::carrack().display());
     // A child process writes the script: a file that this process opens for writing could leak into a fork and fail
     // with ETXTBSY.
     let install = ["-c", r#"printf %s "$0" >"$1" && chmod +x "$1""#, &script];
-    assert!(Command::new("sh").args(install).arg(&program).status().expect("a shell").success());
+    assert!(Command::new("sh").args(install).arg(&program).status().expect("failed to run sh").success());
     let cluster = Cluster::form_with_binary(&program, 1);
 
     let (front, back) = (public_ca.endpoint("127.0.0.1", &TLS13), public_ca.endpoint("127.0.0.1", &TLS12));
     back.publish(&[partner.root_entry(), partner.key_entry()], None);
     front.redirect("/moved", &back.url("/bundle"));
-    put(&cluster, DOMAIN, &json!({ "URL": front.url("/moved") })).expect("only the URL is required");
+    put(&cluster, DOMAIN, &json!({ "URL": front.url("/moved") }))
+        .expect("the server rejected bundle settings that have only a URL");
     wait_for_keys(&cluster, 1, 1);
     let (misnamed, untrusted) = (public_ca.endpoint("other.test", &TLS13), partner.endpoint("127.0.0.1", &TLS13));
     for (target, reason) in [
@@ -282,9 +330,10 @@ fn every_server_reports_a_failing_endpoint_until_it_recovers() {
     wait_for_all(false);
 }
 
-/// Requests the bundle without credentials, under a public host name. Returns the content type and the body.
+/// Requests carrack's own trust bundle without credentials, under a public host name. Returns the content type and the
+/// body.
 fn fetch_own(address: SocketAddr, version: Version) -> Result<(String, Value), String> {
-    // An error means that another test has installed it.
+    // Ignore the error: it means that another test has already installed the default crypto provider.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let client = reqwest::Client::builder().no_proxy().resolve("bundle.own.test", address);
     let client = client.tls_danger_accept_invalid_certs(true).tls_version_min(version).tls_version_max(version).build();
@@ -310,17 +359,18 @@ fn only_the_bundle_endpoint_accepts_tls_1_2() {
     }
     let server = cluster.any();
     for address in [server.https, server.grpc, server.raft, server.wan] {
-        let error = fetch_own(address, Version::TLS_1_2).expect_err("the port requires TLS 1.3");
+        let error = fetch_own(address, Version::TLS_1_2).expect_err("the bundle port accepted TLS 1.2");
         assert!(error.contains("ProtocolVersion"), "{address}: {error}");
     }
 }
 
 #[test]
 fn the_command_line_reads_and_prints_pem() {
-    let (cluster, partner, directory) = (Cluster::form(1), Partner::new(), tempfile::tempdir().expect("a directory"));
+    let (cluster, partner, directory) =
+        (Cluster::form(1), Partner::new(), tempfile::tempdir().expect("failed to create a temporary directory"));
     let set = |contents: &[u8]| {
         let file = directory.path().join("bundle");
-        fs::write(&file, contents).expect("the file is writable");
+        fs::write(&file, contents).expect("failed to write the file");
         cluster.carrack(&["bundle", "set", DOMAIN, &file.display().to_string()])
     };
     let show = || cluster.carrack(&["bundle", "show", DOMAIN, "--pem"]);
@@ -331,7 +381,7 @@ fn the_command_line_reads_and_prints_pem() {
     set(partner.root.der()).expect_output();
     assert_eq!(show().expect_output(), partner.root.pem());
 
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate().expect("failed to generate a key");
     assert!(set(format!("{own}{}", key.serialize_pem()).as_bytes()).errors.contains("contains a private key"));
     let ignored = set(br#"{"keys":[{"kty":"new","use":"jwt-svid","kid":"a"}]}"#);
     assert!(ignored.errors.contains("keys[0] is ignored") && ignored.output.contains("no usable keys"), "{ignored:?}");

@@ -23,7 +23,7 @@ fn set_flags(server: &mut Server, flags: &[&str]) {
 
 #[test]
 fn a_server_restarts_with_its_recorded_address_unless_its_port_changed() {
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut server = Server::new("a", directory.path());
     for address in [&mut server.raft, &mut server.grpc, &mut server.wan] {
         address.set_ip(Ipv4Addr::UNSPECIFIED.into());
@@ -54,11 +54,11 @@ fn a_restart_waits_for_the_lock_of_a_process_that_is_exiting() {
     let mut cluster = Cluster::form(1);
     let server = cluster.server("a");
     server.kill();
-    let lock = std::fs::File::open(server.data_directory().join("lock")).expect("the lock file");
-    lock.lock().expect("the lock is free");
+    let lock = std::fs::File::open(server.data_directory().join("lock")).expect("failed to open the lock file");
+    lock.lock().expect("failed to lock the data directory");
     server.start(Start::Again);
     wait_for_log(server, "waiting for another process to release the data directory");
-    lock.unlock().expect("the lock is held");
+    lock.unlock().expect("failed to unlock the data directory");
     server.wait_until_ready();
 }
 
@@ -91,7 +91,7 @@ fn a_restart_warns_about_tokens_and_settings_without_effect() {
 fn a_secondary_joins_through_server_address_when_the_tokens_address_is_unreachable() {
     let primary = Cluster::form_with(1, &["--advertise-grpc", &free_address().to_string()]);
     let token = primary.federation_token("dc2");
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut secondary = Server::new("b", directory.path());
     set_flags(&mut secondary, &["--without-recovery", "--server-address", &primary.any().grpc.to_string()]);
     secondary.start(Start::BootstrapSecondary(&token));
@@ -109,7 +109,7 @@ fn a_token_of_a_different_cluster_gets_no_advice_about_the_network() {
     let (mut issuing, other) = (Cluster::form(1), Cluster::form(1));
     let token = issuing.agent_token("n1");
     issuing.server("a").stop();
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let data = directory.path().join("data").display().to_string();
     let (http, wrong) = (free_address().to_string(), other.any().grpc.to_string());
     let flags = ["agent", "--data-dir", &data, "--listen-http", &http, "--join", &token, "--server-address", &wrong];

@@ -18,7 +18,7 @@ fn two_datacenters(primary_size: usize, secondary_size: usize) -> (Wan, Cluster,
     (wan, primary, secondary)
 }
 
-/// Waits until the server's problems contain `text`, or until they do not.
+/// Waits until `text` appears in, or disappears from, the problems in the server's status.
 #[track_caller]
 fn wait_for_problem(server: &Server, token: &str, text: &str, is_present: bool) {
     wait::until(&format!("`{text}` in the problems of {} (expected: {is_present})", server.name), || {
@@ -40,9 +40,9 @@ fn every_server_reports_a_compromised_root_until_it_leaves_the_bundle() {
     let (_wan, primary, secondary) = two_datacenters(2, 2);
     let token = &primary.token;
     let status = wait::until("a status", || primary.any().status(token));
-    let root = status["Ca"]["ActiveRootId"].as_str().expect("an active root");
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let out = directory.path().to_str().expect("a UTF-8 path");
+    let root = status["Ca"]["ActiveRootId"].as_str().expect("no root is active");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+    let out = directory.path().to_str().expect("the path is not valid UTF-8");
     primary.carrack(&["leaf", "get", "web", "--out", out]).expect_output();
     primary.carrack(&["ca", "rotate", "--pause-before", "activate"]).expect_output();
     wait_for_metric(primary.any(), "carrack_rotation_stalled 0");
@@ -78,9 +78,10 @@ fn a_halt_and_a_revocation_name_the_datacenter_that_has_not_confirmed() {
     let (wan, primary, secondary) = two_datacenters(2, 1);
     let token = &primary.token;
     let status = wait::until("a status", || primary.any().status(token));
-    let until = status["Members"][0]["CertificateExpiry"].as_str().expect("a time in the near future");
+    let until = status["Members"][0]["CertificateExpiry"].as_str().expect("the member has no CertificateExpiry");
     let revoke_leaf = |serial| ["leaf", "revoke", serial, "--until", until, "--format", "json"];
-    // Only one server of the primary receives the confirmation.
+    // Run the commands on every server of the primary, because only one of them receives the secondary's confirmation
+    // directly.
     for server in &primary.servers {
         for command in
             [&["ca", "halt", "--format", "json"][..], &["ca", "unhalt", "--format", "json"], &revoke_leaf("01")]
@@ -89,7 +90,10 @@ fn a_halt_and_a_revocation_name_the_datacenter_that_has_not_confirmed() {
                 let result = server.carrack(token, command).expect_json();
                 wait::holds(result["UnconfirmedDatacenters"] == json!([]), || result.to_string())
             });
-            assert_eq!(secondary.any().status(token).expect("a status")["Halted"], command[1] == "halt");
+            assert_eq!(
+                secondary.any().status(token).expect("failed to read the server's status")["Halted"],
+                command[1] == "halt"
+            );
         }
     }
     for cluster in [&primary, &secondary] {
@@ -146,10 +150,10 @@ fn a_secondary_joins_through_external_addresses_and_keeps_them_after_a_restart()
     let external = ["--external-address", &grpc, "--external-wan-address", &wan];
     let created = primary.carrack(&[&create[..], &external].concat()).expect_json();
 
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut secondary = Server::new("x", directory.path());
     secondary.flags.push("--without-recovery".into());
-    secondary.start(Start::BootstrapSecondary(created["Token"].as_str().expect("a token")));
+    secondary.start(Start::BootstrapSecondary(created["Token"].as_str().expect("the response has no join token")));
     secondary.wait_until_ready();
     wait::until("the management token", || secondary.status(&primary.token));
     secondary.stop();

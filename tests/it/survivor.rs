@@ -30,7 +30,7 @@ fn the_last_server_recovers_alone_once_and_new_servers_join_it() {
         cluster.server(name).stop();
     }
     let marker = cluster.server("c").data_directory().join("go-on-alone");
-    fs::write(&marker, "").expect("a file can be written");
+    fs::write(&marker, "").expect("failed to write the file");
 
     // Recovery must be refused while a supposedly lost server is running.
     cluster.server("b").start(Start::Again);
@@ -51,7 +51,7 @@ fn the_last_server_recovers_alone_once_and_new_servers_join_it() {
         let members: Option<Vec<Value>> = serde_json::from_str(&listed.output).ok();
         wait::holds(members.is_some_and(|members| members.len() == 1), || format!("{listed:?}"))
     });
-    let scratch = tempfile::tempdir().expect("a temporary directory");
+    let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
     let leaf = scratch.path().display().to_string();
     cluster.servers[2].carrack(&token, &["leaf", "get", "web", "--out", &leaf]).expect_output();
     let kept = cluster.servers[2].carrack(&token, &["intention", "list"]).expect_output();
@@ -81,7 +81,7 @@ fn recovery_is_refused_while_a_peer_responds_at_a_new_address() {
     wait_until_listening(moved);
     let address = moved.grpc.to_string();
     let last = cluster.server("b");
-    fs::write(last.data_directory().join("go-on-alone"), "").expect("a file can be written");
+    fs::write(last.data_directory().join("go-on-alone"), "").expect("failed to write the file");
     last.flags.extend(["--server-address".to_owned(), address.clone()]);
     last.start(Start::Again);
     assert!(!last.wait_for_exit().success());

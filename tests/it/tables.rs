@@ -17,14 +17,19 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
     let cell = |command: &str, row: &str, column: usize| {
         let table = on_terminal(command);
         let line = table.lines().find(|line| line.contains(row)).unwrap_or_else(|| panic!("{table}"));
-        line.split_whitespace().nth(column).expect("the row has the column").to_owned()
+        line.split_whitespace().nth(column).expect("the table row has too few columns").to_owned()
     };
     let long = "description-".repeat(20);
     run(&format!("acl policy create --name readers --description {long} --rules operator=\"read\""));
     run(&format!("acl role create --name team --description {long} --policy readers"));
     run(&format!("acl token create --description {long} --role team"));
     run(&format!("intention create api web --allow --description {long}"));
-    cluster.any().client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web").expect("a certificate");
+    cluster
+        .any()
+        .client()
+        .with_token(&cluster.token)
+        .read("/v1/agent/connect/ca/leaf/web")
+        .expect("failed to issue a leaf certificate");
     let lists = ["acl token list", "acl policy list", "acl role list", "intention list", "leaf list", "audit list"];
     for command in lists.into_iter().chain(["ca roots", "members list", "federation list", "jwt keys", "status"]) {
         let table = on_terminal(command);
@@ -45,7 +50,7 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
             .client()
             .with_token(&cluster.token)
             .send("PUT", "/v1/acl/token", Some(&body))
-            .expect("a response");
+            .expect("the server did not respond");
     }
     let refused = cluster.carrack(&["acl", "token", "delete", "abcdef01"]);
     assert!(refused.code == Some(2) && refused.errors.contains("2 IDs start with"), "{}", refused.errors);
@@ -56,8 +61,13 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
     assert!(run(&format!("leaf list --root {root} --accessor {accessor}")).contains(&serial));
     run(&format!("leaf revoke {serial}"));
     assert!(run("leaf revoked").contains(&serial));
-    // A root whose certificates are all revoked would be pruned immediately.
-    cluster.any().client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/api").expect("a certificate");
+    // Issue another leaf: a root whose certificates are all revoked would be removed from the trust bundle immediately.
+    cluster
+        .any()
+        .client()
+        .with_token(&cluster.token)
+        .read("/v1/agent/connect/ca/leaf/api")
+        .expect("failed to issue a leaf certificate");
     run("ca rotate");
     wait::until("the root to retire", || cluster.carrack(&["ca", "taint", "--root", &root]).output_or_reason());
 }

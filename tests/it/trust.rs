@@ -21,7 +21,7 @@ use tonic::{Code, Request, metadata::MetadataValue, transport::Channel};
 
 fn jwt_part(token: &str, position: usize) -> Value {
     let part = token.split('.').nth(position).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-    serde_json::from_slice(&part.expect("the JWT part is base64url")).expect("the text is valid JSON")
+    serde_json::from_slice(&part.expect("the JWT part is not valid base64url")).expect("the text is not valid JSON")
 }
 
 /// Returns the key IDs in a server's JWKS.
@@ -44,15 +44,16 @@ fn jwt_keys_are_published_in_every_datacenter_and_survive_a_restart() {
     let mut keys = Vec::new();
     for cluster in [&primary, &secondary] {
         let token = get(cluster);
-        let key = jwt_part(&token, 0)["kid"].as_str().expect("the JWT header has a key ID").to_owned();
+        let key = jwt_part(&token, 0)["kid"].as_str().expect("the JWT header has no key ID").to_owned();
         for publisher in [&primary, &secondary] {
-            let all = published_key_ids(publisher.any()).expect("the keys are public");
-            assert!(all.contains(&key), "{all:?} of {} lack {key}", publisher.any().name);
+            let all = published_key_ids(publisher.any()).expect("failed to read the JWKS without a token");
+            assert!(all.contains(&key), "the published keys {all:?} of {} do not include {key}", publisher.any().name);
         }
         let claims = jwt_part(&token, 1);
         assert_eq!(claims["aud"], json!(["sts.example.org"]));
         assert_eq!(
-            claims["exp"].as_u64().expect("an expiry time") - claims["iat"].as_u64().expect("an issue time"),
+            claims["exp"].as_u64().expect("the JWT has no exp claim")
+                - claims["iat"].as_u64().expect("the JWT has no iat claim"),
             300
         );
         keys.push(key);
@@ -109,12 +110,12 @@ type Client = SpiffeWorkloadApiClient<Channel>;
 #[test]
 fn a_program_gets_jwt_svids_at_the_socket_and_verifies_those_of_others() {
     let cluster = Cluster::form(1);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let agent = agent(&cluster, directory.path(), &["web", "api"]);
     let runtime = runtime();
     let channel = runtime
         .block_on(socket::connect(&directory.path().join("agent.sock")))
-        .expect("the agent listens on its socket");
+        .expect("failed to connect to the agent's socket");
     let mut client: Client = SpiffeWorkloadApiClient::new(channel);
     let audience = vec!["db".to_owned()];
     let request = JwtsvidRequest { audience, spiffe_id: String::new() };
@@ -127,10 +128,10 @@ fn a_program_gets_jwt_svids_at_the_socket_and_verifies_those_of_others() {
         let request = ValidateJwtsvidRequest { audience: audience.into(), svid: svid.into() };
         runtime.block_on(client.validate_jwtsvid(workload_request(request))).map(tonic::Response::into_inner)
     };
-    let valid = validate("db", &svids[1].svid).expect("a JWT-SVID from this trust domain is valid");
+    let valid = validate("db", &svids[1].svid).expect("a JWT-SVID from the local trust domain was rejected");
     assert_eq!(valid.spiffe_id, svids[1].spiffe_id);
-    assert!(valid.claims.expect("the response has claims").fields.contains_key("exp"));
-    let refused = validate("cache", &svids[1].svid).expect_err("the JWT-SVID is for another audience");
+    assert!(valid.claims.expect("the response has no claims").fields.contains_key("exp"));
+    let refused = validate("cache", &svids[1].svid).expect_err("a JWT-SVID for another audience was accepted");
     assert_eq!((refused.code(), refused.message().contains("another audience")), (Code::InvalidArgument, true));
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
 }
@@ -143,10 +144,10 @@ fn two_trust_domains_federate_by_exchanging_bundles() {
         (Cluster::form_with(1, &flags), bundle)
     };
     let ((here, _), (there, address)) = (form("here.org"), form("there.org"));
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let file = directory.path().join("there.json");
     let manage = |cluster: &Cluster, arguments: &[&str]| cluster.carrack(arguments);
-    fs::write(&file, manage(&there, &["bundle", "show"]).expect_output()).expect("the file is writable");
+    fs::write(&file, manage(&there, &["bundle", "show"]).expect_output()).expect("failed to write the file");
     // The bundle list must show a JWT key of `there.org` below, so wait until its server has one.
     wait::until("a JWT signing key in there.org", || {
         manage(&there, &["jwt", "get", "web", "--audience", "a"]).output_or_reason()
@@ -170,7 +171,7 @@ fn two_trust_domains_federate_by_exchanging_bundles() {
     let runtime = runtime();
     let channel = runtime
         .block_on(socket::connect(&directory.path().join("agent.sock")))
-        .expect("the agent listens on its socket");
+        .expect("failed to connect to the agent's socket");
     let mut client: Client = SpiffeWorkloadApiClient::new(channel);
     let first = wait::until("an SVID", || {
         let stream = runtime.block_on(client.fetch_x509svid(workload_request(X509svidRequest {})));
@@ -182,24 +183,24 @@ fn two_trust_domains_federate_by_exchanging_bundles() {
     let request = ValidateJwtsvidRequest { audience: "a".into(), svid: token.trim().into() };
     let valid = runtime
         .block_on(client.validate_jwtsvid(workload_request(request)))
-        .expect("a JWT-SVID from the federated trust domain is valid");
+        .expect("a JWT-SVID from the federated trust domain was rejected");
     assert!(valid.into_inner().spiffe_id.starts_with("spiffe://there.org/"));
 }
 
 #[test]
 fn intentions_are_suggested_from_observed_connections() {
     let cluster = Cluster::form_with(1, &["--default-intention-policy", "allow"]);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let agent = agent(&cluster, directory.path(), &[]);
-    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("the roots need no token");
-    let trust_domain = roots["TrustDomain"].as_str().expect("a trust domain").to_owned();
+    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots without a token");
+    let trust_domain = roots["TrustDomain"].as_str().expect("the response has no trust domain").to_owned();
     let authorize = |source: &str, destination: &str| {
         let client = format!("spiffe://{trust_domain}/ns/default/dc/dc1/svc/{source}");
         let request = json!({ "Target": destination, "ClientCertURI": client });
         let answer =
             agent.client().with_token(&cluster.token).send("POST", "/v1/agent/connect/authorize", Some(&request));
-        let answer = answer.expect("the server responds");
-        serde_json::from_str::<Value>(&answer.body).expect("the text is valid JSON")["Authorized"].clone()
+        let answer = answer.expect("the server did not respond");
+        serde_json::from_str::<Value>(&answer.body).expect("the text is not valid JSON")["Authorized"].clone()
     };
     let manage = |arguments: &[&str]| cluster.carrack(arguments);
     manage(&["intention", "create", "--deny", "web", "cache"]).expect_output();
@@ -213,11 +214,14 @@ fn intentions_are_suggested_from_observed_connections() {
         Ok(edges)
     });
     assert_eq!((&edges[0]["Destination"], &edges[0]["LastAllowed"]), (&json!("cache"), &json!(false)));
-    assert!(edges[0]["LastDecider"].as_str().expect("a text").contains("Matched L4 intention"), "{edges}");
+    assert!(
+        edges[0]["LastDecider"].as_str().expect("LastDecider is not a string").contains("Matched L4 intention"),
+        "{edges}"
+    );
     assert_eq!(manage(&["intention", "suggest"]).expect_output(), "carrack intention create --allow web db\n");
     manage(&["intention", "suggest", "--write"]).expect_output();
     assert!(manage(&["intention", "suggest"]).expect_output().contains("Every client that was seen has an intention"));
-    let metrics = agent.client().send("GET", "/metrics", None).expect("the server responds").body;
+    let metrics = agent.client().send("GET", "/metrics", None).expect("the server did not respond").body;
     let line = format!(
         "carrack_agent_flows_total{{source=\"spiffe://{trust_domain}/ns/default/dc/dc1/svc/web\",destination=\"db\""
     );

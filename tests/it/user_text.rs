@@ -5,7 +5,8 @@ use std::fs;
 use carrack_tests::{cluster::Cluster, command::Carrack};
 use serde_json::{Value, json};
 
-/// Tries to start a line, clear the screen and reverse the text. Ends with an emoji sequence that must survive.
+/// Untrusted text that tries to start a new line, clear the screen and reverse the text direction. It ends with an
+/// emoji sequence that must be printed unchanged.
 const HOSTILE: &str = "a\nFORGED\r\u{1b}[2J\u{9b}\u{2028}\u{202e}\u{2066}\u{200b} \u{1f469}\u{200d}\u{1f4bb}";
 const EMOJI: &str = "\u{1f469}\u{200d}\u{1f4bb}";
 
@@ -79,7 +80,7 @@ fn tokens_rules_and_certificates_are_read_in_every_encoding() {
         fs::write(path, bytes).unwrap();
         cluster.any().command(&reference, &["acl", "token", "list"]).run().expect_output();
     }
-    // A comment must end at a lone CR, or it would hide the rule.
+    // A comment in ACL rules must end at a lone CR, or it would hide the rule on the next line.
     let rules = "# comment\nacl = \"read\"\n";
     for (number, bytes) in encodings(rules).into_iter().enumerate() {
         fs::write(path, bytes).unwrap();

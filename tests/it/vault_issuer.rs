@@ -26,7 +26,7 @@ const SIGN: &str = "/v1/pki/sign/web";
 fn vault_request(server: &Server, token: Option<&str>, method: &str, path: &str, body: &Value) -> HttpResponse {
     let client = server.client().with_header("X-Vault-Request", "true");
     let client = token.map_or_else(|| client.clone(), |token| client.with_header("X-Vault-Token", token));
-    client.send(method, path, Some(body).filter(|body| !body.is_null())).expect("the server responds")
+    client.send(method, path, Some(body).filter(|body| !body.is_null())).expect("the server did not respond")
 }
 
 #[track_caller]
@@ -50,7 +50,7 @@ fn cluster_with_auth_method(kubernetes: &Kubernetes, reviewer: &str, size: usize
         "BindType": "service", "BindName": "${serviceaccount.name}" });
     for (path, body) in [("/v1/acl/auth-method", method), ("/v1/acl/binding-rule", rule)] {
         let client = cluster.any().client().with_token(&cluster.token);
-        let created = client.send("PUT", path, Some(&body)).expect("the server responds");
+        let created = client.send("PUT", path, Some(&body)).expect("the server did not respond");
         assert_eq!(created.status, 200, "{}", created.body);
     }
     cluster
@@ -86,25 +86,25 @@ impl Secret {
     /// Requests a certificate for a new key and one URI, and writes the files that cert-manager derives from the
     /// response.
     fn issue(server: &Server, kubernetes: &Kubernetes, id: &str, common_name: &str, directory: &Path) -> Self {
-        fs::create_dir(directory).expect("a new directory");
+        fs::create_dir(directory).expect("failed to create the directory");
         let path = |name: &str| directory.join(name).display().to_string();
         let subject = if common_name.is_empty() { "/".to_owned() } else { format!("/CN={common_name}") };
-        // The extension is critical where the subject is empty (RFC 5280 section 4.2.1.6).
+        // The subject alternative name extension must be critical if the subject is empty (RFC 5280 section 4.2.1.6).
         let critical = if common_name.is_empty() { "critical," } else { "" };
         let names = format!("subjectAltName={critical}URI:{id}");
         let make = ["req", "-new", "-newkey", "rsa:2048", "-nodes", "-subj", &subject, "-addext", &names];
         let usages = ["-addext", "keyUsage=critical,digitalSignature,keyEncipherment"];
         expect_openssl(&[&make[..], &usages, &["-keyout", &path("tls.key"), "-out", &path("csr")]].concat());
-        let csr = fs::read_to_string(path("csr")).expect("the file is readable");
+        let csr = fs::read_to_string(path("csr")).expect("failed to read the file");
         let token = token(server, kubernetes);
         let answer = vault_request(server, Some(&token), "POST", SIGN, &request(&csr, common_name, id));
         assert_eq!(answer.status, 200, "{}", answer.body);
         let answer = answer.json();
         let data = &answer["data"];
         let line = ordered_chain(data);
-        let (root, chain) = line.split_last().expect("a chain has certificates");
+        let (root, chain) = line.split_last().expect("the certificate chain is empty");
         let write = |name: &str, certificates: &[Der]| {
-            fs::write(path(name), pem::encode_certificates(certificates)).expect("the file is writable");
+            fs::write(path(name), pem::encode_certificates(certificates)).expect("failed to write the file");
         };
         write("ca.crt", std::slice::from_ref(root));
         write("tls.crt", chain);
@@ -113,7 +113,7 @@ impl Secret {
         let of_leaf = expect_openssl(&["x509", "-in", &path("tls.crt"), "-noout", "-pubkey"]);
         assert_eq!(of_leaf, expect_openssl(&["pkey", "-in", &path("tls.key"), "-pubout"]));
         // cert-manager schedules renewal from the certificate's expiry, which the response's `expiration` must match.
-        let facts = CertificateFacts::read(chain[0].as_bytes()).expect("a leaf");
+        let facts = CertificateFacts::read(chain[0].as_bytes()).expect("failed to parse the leaf certificate");
         assert_eq!((&facts.uris[..], facts.not_after.seconds()), (&[id.to_owned()][..], seconds(&data["expiration"])));
         assert_eq!((&answer["lease_duration"], &answer["renewable"]), (&json!(0), &json!(false)));
         let warnings = answer["warnings"].to_string();
@@ -126,29 +126,29 @@ impl Secret {
             leaf: path("tls.crt"),
             key: path("tls.key"),
         };
-        Self { files, serial: data["serial_number"].as_str().expect("the response has this field").to_owned() }
+        Self { files, serial: data["serial_number"].as_str().expect("the response has no serial_number").to_owned() }
     }
 }
 
 fn seconds(value: &Value) -> u64 {
-    value.as_u64().expect("seconds")
+    value.as_u64().expect("the value is not a number of seconds")
 }
 
 /// Orders the certificates of a response from leaf to root. cert-manager rejects them unless they form a single chain
 /// without branches.
 #[track_caller]
 fn ordered_chain(data: &Value) -> Vec<Der> {
-    let text = |value: &Value| value.as_str().expect("PEM").to_owned();
-    let chain = data["ca_chain"].as_array().expect("a list").iter().map(text);
+    let text = |value: &Value| value.as_str().expect("the PEM field is not a string").to_owned();
+    let chain = data["ca_chain"].as_array().expect("the value is not a JSON array").iter().map(text);
     let texts = chain.chain([text(&data["issuing_ca"])]).collect::<Vec<_>>().join("\n");
-    let mut others = pem::decode_certificates(&texts).expect("PEM");
+    let mut others = pem::decode_certificates(&texts).expect("failed to decode the PEM text");
     others.sort_by(|one, other| one.as_bytes().cmp(other.as_bytes()));
     others.dedup();
-    let mut line = pem::decode_certificates(&text(&data["certificate"])).expect("PEM");
+    let mut line = pem::decode_certificates(&text(&data["certificate"])).expect("failed to decode the PEM text");
     loop {
-        let last = CertificateFacts::read(line[line.len() - 1].as_bytes()).expect("a certificate");
+        let last = CertificateFacts::read(line[line.len() - 1].as_bytes()).expect("failed to parse the certificate");
         let is_above = |other: &Der| {
-            let facts = CertificateFacts::read(other.as_bytes()).expect("a certificate");
+            let facts = CertificateFacts::read(other.as_bytes()).expect("failed to parse the certificate");
             facts.subject == last.issuer && facts.key_id == last.authority_key_id
         };
         let above: Vec<usize> = (0..others.len()).filter(|position| is_above(&others[*position])).collect();
@@ -158,16 +158,16 @@ fn ordered_chain(data: &Value) -> Vec<Der> {
             _ => panic!("the chain has a branch: {data}"),
         }
     }
-    let root = CertificateFacts::read(line[line.len() - 1].as_bytes()).expect("a root");
+    let root = CertificateFacts::read(line[line.len() - 1].as_bytes()).expect("failed to parse the root certificate");
     assert!(others.is_empty() && root.is_self_issued(), "the chain is broken: {data}");
     line
 }
 
 fn identity(cluster: &Cluster, service: &str) -> String {
-    let status = cluster.any().status(&cluster.token).expect("a status");
+    let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
     format!(
         "spiffe://{}/ns/default/dc/dc1/svc/{service}",
-        status["TrustDomain"].as_str().expect("the response has this field")
+        status["TrustDomain"].as_str().expect("the status has no trust domain")
     )
 }
 
@@ -175,7 +175,7 @@ fn identity(cluster: &Cluster, service: &str) -> String {
 fn a_certificate_is_issued_and_renewed_while_the_root_is_rotated() {
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let cluster = cluster_with_auth_method(&kubernetes, &reviewer, 1);
-    let (server, directory) = (cluster.any(), tempfile::tempdir().expect("a directory"));
+    let (server, directory) = (cluster.any(), tempfile::tempdir().expect("failed to create a temporary directory"));
     let id = identity(&cluster, "web");
     assert_eq!(vault_request(server, None, "GET", "/v1/sys/health", &Value::Null).status, 200);
     let issue =
@@ -192,24 +192,28 @@ fn a_certificate_is_issued_and_renewed_while_the_root_is_rotated() {
         wait::holds(last["ID"] == rotation["ID"] && last["Phase"] == "finished", || status["Rotation"].to_string())
     });
     let second = issue("second", "web");
-    let chain = fs::read_to_string(&second.files.chain).expect("the file is readable");
+    let chain = fs::read_to_string(&second.files.chain).expect("failed to read the file");
     assert_eq!(chain.matches("BEGIN").count(), 2, "expected the issuer and a cross-signed certificate");
     for (leaf, roots) in [(&first, &second), (&second, &first)] {
         assert_verified(&leaf.files, &roots.files.roots);
     }
 
     // `ca.crt` holds the previous root while leaves still use it. After that root is revoked, it holds the new root.
-    let ca_status = status().expect("a status");
+    let ca_status = status().expect("failed to read the server's status");
     let unattended = ca_status["Roots"].to_string();
     assert!(unattended.contains(&first.serial) && !unattended.contains(&second.serial), "{unattended}");
-    let former = ca_status["LastRotation"]["FormerRootID"].as_str().expect("the response has this field");
+    let former = ca_status["LastRotation"]["FormerRootID"].as_str().expect("the last rotation has no FormerRootID");
     server.carrack(&cluster.token, &["ca", "revoke", "--root", former, "--force"]).expect_output();
     let last = issue("last", "");
     assert_verified(&last.files, &last.files.roots);
-    assert_ne!(fs::read(&last.files.roots).expect("a root"), fs::read(&first.files.roots).expect("a root"));
+    assert_ne!(
+        fs::read(&last.files.roots).expect("failed to read ca.crt"),
+        fs::read(&first.files.roots).expect("failed to read ca.crt")
+    );
     let bundle = directory.path().join("bundle");
-    let answer = server.client().send("GET", "/v1/connect/ca/roots?pem=true", None).expect("the server responds");
-    fs::write(&bundle, answer.body).expect("the file is writable");
+    let answer =
+        server.client().send("GET", "/v1/connect/ca/roots?pem=true", None).expect("the server did not respond");
+    fs::write(&bundle, answer.body).expect("failed to write the file");
     assert_verified(&second.files, &bundle.display().to_string());
 }
 
@@ -239,7 +243,7 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
         assert_refused(&sign(SIGN, names), 400, words);
     }
     assert_refused(&sign("/v1/pki/sign/db", &[San::Uri(&db)]), 403, "lacks permission 'service:write' on \\\"db\\\"");
-    assert_eq!(sign("/v1/pki_int/sign/web", &[uri]).status, 200, "any mount name must be accepted");
+    assert_eq!(sign("/v1/pki_int/sign/web", &[uri]).status, 200, "expected the server to accept any Vault mount name");
     let csr = csr::pem(&key.request(&[uri]));
     for (body, words) in [
         (json!({ "csr": "" }), "`csr` is missing"),
@@ -252,10 +256,10 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
     }
     assert_refused(&vault_request(server, Some(&token), "GET", SIGN, &Value::Null), 405, "allowed: POST, PUT");
     let tenant = server.client().with_header("X-Vault-Token", &token).with_header("X-Vault-Namespace", "team-a");
-    let answer = tenant.send("POST", SIGN, Some(&json!({ "csr": csr }))).expect("the server responds");
+    let answer = tenant.send("POST", SIGN, Some(&json!({ "csr": csr }))).expect("the server did not respond");
     assert_refused(&answer, 400, "leave `namespace` out of the Issuer");
 
-    // Login errors.
+    // Invalid logins are refused with an error that explains the cause.
     assert_refused(&log_in(server, &kubernetes, "db"), 403, "the binding rules grant only the service web");
     let app_role = json!({ "role_id": "a", "secret_id": "b" });
     let no_app_role = "AppRole is not supported; in the `auth` section of the cert-manager Issuer, use `kubernetes`";
@@ -277,8 +281,8 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
     assert_eq!(vault_request(server, Some(&cluster.token), "POST", SIGN, &json!({ "csr": csr })).status, 200);
     assert_eq!(vault_request(server, Some(&cluster.token), "GET", "/v1/acl/tokens", &Value::Null).status, 403);
 
-    // During a halt, the health check reports `sealed`. cert-manager rechecks an issuer that is not ready, whereas it
-    // waits an hour after a failed request.
+    // While the CA is halted, the Vault health check reports `sealed`. cert-manager rechecks an issuer that is not
+    // ready, whereas it waits an hour after a failed request.
     server.carrack(&cluster.token, &["ca", "halt"]).expect_output();
     assert_eq!(vault_request(server, None, "GET", "/v1/sys/health", &Value::Null).json()["sealed"], true);
     assert_refused(
@@ -296,7 +300,7 @@ fn health_distinguishes_the_leader_followers_and_a_server_without_quorum() {
         let answer = vault_request(server, None, "GET", &format!("/v1/sys/health{query}"), &Value::Null);
         (answer.status, answer.json())
     };
-    // The query of older cert-manager versions, which expect a success status in every state.
+    // Older cert-manager versions send this health check query, and expect a success status in every state.
     let legacy_query = "?uninitcode=299&sealedcode=299&standbycode=299&drsecondarycode=299&performancestandbycode=299";
     wait::until("the leader to report active and the followers standby", || {
         let states = cluster.servers.iter().map(|server| {

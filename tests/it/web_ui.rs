@@ -20,29 +20,35 @@ fn from_own_page(server: &Server) -> Http {
 
 #[track_caller]
 fn get(client: &Http, path: &str) -> HttpResponse {
-    client.send("GET", path, None).expect("the server responds")
+    client.send("GET", path, None).expect("the server did not respond")
 }
 
 #[track_caller]
 fn cookie(response: &HttpResponse) -> String {
     let header = response.header("set-cookie").unwrap_or_else(|| panic!("{}", response.body));
     assert!(header.contains("; HttpOnly; SameSite=Strict"), "{header}");
-    header.split(';').next().expect("the cookie has a value").into()
+    header.split(';').next().expect("the cookie has no value").into()
 }
 
 #[track_caller]
 fn sign_in(server: &Server, token: &str) -> String {
-    cookie(&from_own_page(server).post_form("/ui/sign-in", &format!("token={token}")).expect("a response"))
+    cookie(
+        &from_own_page(server).post_form("/ui/sign-in", &format!("token={token}")).expect("the server did not respond"),
+    )
 }
 
 fn csrf_token(client: &Http) -> String {
     let page = get(client, "/ui/intentions").body;
-    page.split("name=\"csrf\" value=\"").nth(1).and_then(|rest| rest.split('"').next()).expect("a CSRF token").into()
+    page.split("name=\"csrf\" value=\"")
+        .nth(1)
+        .and_then(|rest| rest.split('"').next())
+        .expect("the page has no CSRF token")
+        .into()
 }
 
 fn create_token(cluster: &Cluster, flags: &[&str]) -> Value {
     let token = cluster.carrack(&[&["acl", "token", "create", "--format", "json"], flags].concat()).expect_json();
-    cluster.wait_until_known(token["SecretID"].as_str().expect("a secret"));
+    cluster.wait_until_known(token["SecretID"].as_str().expect("the token has no SecretID"));
     token
 }
 
@@ -50,9 +56,10 @@ fn create_token(cluster: &Cluster, flags: &[&str]) -> Value {
 fn a_link_works_once_and_its_session_works_on_every_server_until_the_token_is_deleted() {
     let mut cluster = Cluster::form(3);
     let token = create_token(&cluster, &["--policy", "global-management"]);
-    let [secret, accessor] = ["SecretID", "AccessorID"].map(|field| token[field].as_str().expect("a token"));
+    let [secret, accessor] = ["SecretID", "AccessorID"]
+        .map(|field| token[field].as_str().expect("the token has no AccessorID or no SecretID"));
     let link = cluster.servers[0].carrack(secret, &["ui"]).expect_output();
-    let path = &link.trim()[link.find("/ui/").expect("a link")..];
+    let path = &link.trim()[link.find("/ui/").expect("the output has no link to the web UI")..];
     let session = cookie(&get(&cluster.servers[1].client(), path));
     assert!(!link.contains(&secret[..8]) && !session.contains(&secret[..8]));
     for server in &cluster.servers {
@@ -82,7 +89,7 @@ fn a_link_works_once_and_its_session_works_on_every_server_until_the_token_is_de
     cluster.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
     is_signed_out(&cluster, &session);
 
-    // Operators need the UI most during an outage.
+    // The UI must keep working during an outage, when operators need it most.
     cluster.wait_until_caught_up();
     cluster.servers[1..].iter_mut().for_each(Server::kill);
     let client = cluster.servers[0].client().with_header("cookie", &sign_in(&cluster.servers[0], &cluster.token));
@@ -96,7 +103,8 @@ fn a_link_works_once_and_its_session_works_on_every_server_until_the_token_is_de
 fn a_write_needs_the_origin_the_csrf_token_and_the_permission_and_is_audited() {
     let cluster = Cluster::form(1);
     let (server, halt) = (cluster.any(), "/ui/actions/halt");
-    let post = |client: &Http, path: &str, form: &str| client.post_form(path, form).expect("a response");
+    let post =
+        |client: &Http, path: &str, form: &str| client.post_form(path, form).expect("the server did not respond");
     let session = sign_in(server, &cluster.token);
     let (client, other) = (from_own_page(server).with_header("cookie", &session), sign_in(server, &cluster.token));
     let form = format!("csrf={}", csrf_token(&client));
@@ -109,17 +117,22 @@ fn a_write_needs_the_origin_the_csrf_token_and_the_permission_and_is_audited() {
     assert_eq!(post(&server.client(), "/ui/sign-in", &format!("token={}", cluster.token)).status, 403);
     assert!(get(&client, &format!("{halt}?{form}")).body.contains("carrack ca halt"));
     let api = from_own_page(server).with_token(&cluster.token);
-    assert_eq!(api.send("PUT", "/v1/carrack/halt", Some(&json!({ "Halted": true }))).expect("a response").status, 403);
+    assert_eq!(
+        api.send("PUT", "/v1/carrack/halt", Some(&json!({ "Halted": true })))
+            .expect("the server did not respond")
+            .status,
+        403
+    );
 
     let service = create_token(&cluster, &["--service-identity", "web"]);
-    let limited =
-        from_own_page(server).with_header("cookie", &sign_in(server, service["SecretID"].as_str().expect("a secret")));
+    let limited = from_own_page(server)
+        .with_header("cookie", &sign_in(server, service["SecretID"].as_str().expect("the token has no SecretID")));
     assert_eq!(post(&limited, halt, &format!("csrf={}", csrf_token(&limited))).status, 403);
     assert_eq!(
         VIEWS.map(|view| get(&limited, &format!("/ui/{view}")).status),
         [303, 403, 403, 403, 403, 200, 403, 403]
     );
-    assert_eq!(server.status(&cluster.token).expect("a status")["Halted"], false);
+    assert_eq!(server.status(&cluster.token).expect("failed to read the server's status")["Halted"], false);
 
     let save = |fields: &str| post(&client, "/ui/actions/save-intention", &format!("{form}&effect=allow&{fields}"));
     assert!(save("source=-a&destination=b&review=1").body.contains("carrack intention create --allow -- -a b"));
@@ -133,8 +146,11 @@ fn a_write_needs_the_origin_the_csrf_token_and_the_permission_and_is_audited() {
     );
 
     let halted = post(&client, halt, &form);
-    assert_eq!((halted.status, &server.status(&cluster.token).expect("a status")["Halted"]), (303, &Value::Bool(true)));
-    let request = halted.header("x-carrack-request-id").expect("a request ID");
+    assert_eq!(
+        (halted.status, &server.status(&cluster.token).expect("failed to read the server's status")["Halted"]),
+        (303, &Value::Bool(true))
+    );
+    let request = halted.header("x-carrack-request-id").expect("the response has no request ID");
     let record = cluster.carrack(&["audit", "list", "--request-id", request, "--format", "json"]).expect_json();
     assert_eq!(
         [&record["Action"], &record["Actor"]["Type"], &record["Address"]],
@@ -214,7 +230,10 @@ fn the_cookie_is_secure_over_tls_and_a_setting_turns_the_ui_off() {
     let (origin, mut curl) = (format!("https://{}", cluster.any().https), Command::new("curl"));
     curl.args(["--silent", "--show-error", "--include", "--noproxy", "*", "--header", &format!("Origin: {origin}")]);
     curl.args(["--data", &format!("token={}", cluster.token), &format!("{origin}/ui/sign-in"), "--cacert"]);
-    let output = curl.arg(cluster.any().data_directory().join("server-ca.pem")).output().expect("curl is installed");
+    let output = curl
+        .arg(cluster.any().data_directory().join("server-ca.pem"))
+        .output()
+        .expect("failed to run curl; check that it is installed");
     assert!(String::from_utf8_lossy(&output.stdout).contains("; SameSite=Strict; Secure"), "{output:?}");
 
     let disabled = Cluster::form_with(1, &["--ui-disabled"]);

@@ -12,8 +12,12 @@ use crate::{
 
 /// Returns the codes of the problems about trust that the leader reports.
 pub(crate) fn problems(cluster: &Cluster) -> Vec<String> {
-    let status = cluster.leader_server().status(&cluster.token).expect("a status");
-    let codes = status["ProblemDetails"].as_array().expect("a list").iter().filter_map(|it| it["Code"].as_str());
+    let status = cluster.leader_server().status(&cluster.token).expect("failed to read the server's status");
+    let codes = status["ProblemDetails"]
+        .as_array()
+        .expect("the value is not a JSON array")
+        .iter()
+        .filter_map(|it| it["Code"].as_str());
     codes.filter(|code| code.ends_with("_trusted") || code.contains("root_")).map(str::to_owned).collect()
 }
 
@@ -41,7 +45,11 @@ fn client(cluster: &Cluster, token: &str) -> Http {
 /// Calls `authorize` with the leaf alone, as Envoy does in TCP mode.
 #[track_caller]
 fn wait_for_decision(cluster: &Cluster, leaf: &Value, expected: bool) {
-    let pem = leaf["CertPEM"].as_str().expect("a chain").split_inclusive("-----END CERTIFICATE-----").next();
+    let pem = leaf["CertPEM"]
+        .as_str()
+        .expect("the leaf response has no CertPEM")
+        .split_inclusive("-----END CERTIFICATE-----")
+        .next();
     let body = json!({ "Target": "web", "ClientCertURI": leaf["ServiceURI"], "ClientCert": pem });
     wait::until(&format!("`Authorized` to be {expected}"), || {
         let response = client(cluster, &cluster.token).send("POST", "/v1/agent/connect/authorize", Some(&body))?;
@@ -112,7 +120,7 @@ fn a_removed_datacenter_is_reported_until_it_is_dismissed_and_can_still_be_revok
         let refused = primary.carrack(&["ca", "revoke", "--datacenter", name]);
         assert!(refused.code != Some(0) && refused.errors.contains(error), "{refused:?}");
     }
-    // The halt delays the rotation, which would end the need for the issuer's revocation.
+    // Halt the CA to delay the root rotation. Once that rotation finishes, the issuer's revocation is no longer needed.
     primary.carrack(&["ca", "halt"]).expect_output();
     let revoked = carrack(&primary, &["ca", "revoke", "--datacenter", "dc2", "--format", "json"]);
     assert_eq!(revoked["Issuers"], removed["IssuerIDs"]);
@@ -156,7 +164,7 @@ fn a_login_token_is_extended_only_with_what_the_current_binding_rules_grant() {
         .expect_output();
     cluster.carrack(&["acl", "binding-rule", "delete", shared.as_str().unwrap()]).expect_output();
 
-    // With a longer TTL, the next certificate makes each token due for an extension.
+    // With a longer `LeafCertTTL`, each login token's expiry is due to be extended when it gets its next certificate.
     cluster.carrack(&["ca", "config", "LeafCertTTL=2h"]).expect_output();
     let holder = |login: &Value| client(&cluster, login["SecretID"].as_str().unwrap());
     expect_leaf(&holder(&excluded), "api");
@@ -174,7 +182,8 @@ fn a_restarted_server_does_not_wait_for_agents_that_have_the_new_root_from_anoth
     let agent = agent(&cluster, "n1", &directory);
     expect_leaf(&agent.client().with_token(&cluster.token), "web");
     let follower = cluster.followers().remove(0);
-    // Each restart begins a new grace period, so only the shortcut can end the wait.
+    // Each restart of the follower begins a new grace period for agents to reconnect. The rotation can therefore finish
+    // only if the follower skips that wait for agents that got the new root from another server.
     let mut id = None;
     wait::until("the rotation to finish despite the restarts", || {
         cluster.server(&follower).kill();

@@ -52,7 +52,11 @@ fn binding_rules_bind_names_in_the_named_namespace() {
         (json_field(rule(&format!("{create} --namespace team-a")), "ID"), json_field(rule(create), "ID"));
     let names = |line: &str| {
         let rules = rule(line).expect_json();
-        let names = rules.as_array().expect("a list").iter().map(|rule| rule["BindName"].as_str().expect("a name"));
+        let names = rules
+            .as_array()
+            .expect("the value is not a JSON array")
+            .iter()
+            .map(|rule| rule["BindName"].as_str().expect("the binding rule has no BindName"));
         let mut names: Vec<String> = names.map(str::to_owned).collect();
         names.sort();
         names
@@ -73,7 +77,7 @@ fn binding_rules_bind_names_in_the_named_namespace() {
 
 #[test]
 fn proxies_use_the_named_namespace_for_their_service_and_upstreams() {
-    let (cluster, directory) = (cluster_with_team(), TempDir::new().expect("a directory"));
+    let (cluster, directory) = (cluster_with_team(), TempDir::new().expect("failed to create a temporary directory"));
     let (_agent, socket) = agent_with_socket(&cluster, &directory);
     let selector = format!("unix.uid == {}", getuid().as_raw());
     for service in ["web", "api"] {
@@ -100,7 +104,7 @@ fn proxies_use_the_named_namespace_for_their_service_and_upstreams() {
 fn envoy_bootstrap_pins_upstreams_to_the_named_namespace() {
     let bootstrap = |line: &str| Carrack::new(words(&format!("envoy bootstrap {line}=127.0.0.1:1@127.0.0.1:2")));
     let pins = |ended: &CommandResult, namespace: &str| {
-        // The matcher is a regular expression in JSON, in which `-` is escaped.
+        // The printed SPIFFE ID matcher is a regular expression in JSON, in which `-` is escaped.
         ended.output.replace('\\', "").contains(&format!("/ns/{namespace}/dc/[^/]+/svc/web"))
     };
     for command in [
@@ -125,7 +129,7 @@ fn envoy_bootstrap_pins_upstreams_to_the_named_namespace() {
 
 #[test]
 fn printed_service_names_mean_the_same_service_when_typed_back() {
-    let (cluster, directory) = (cluster_with_team(), TempDir::new().expect("a directory"));
+    let (cluster, directory) = (cluster_with_team(), TempDir::new().expect("failed to create a temporary directory"));
     let rules = "acl = \"write\" service_prefix \"\" { policy = \"write\" intentions = \"write\" }";
     let create = words("--namespace team-a acl policy create --name administrators --rules");
     cluster.carrack(&[&create[..], &[rules]].concat()).expect_output();
@@ -147,7 +151,8 @@ fn printed_service_names_mean_the_same_service_when_typed_back() {
             let (source, destination, meant) = (row[0], row[1], row[4]);
             let line = format!("intention create --allow {source} {destination} --description {meant} --format json");
             let written = run(&line).expect_json();
-            let field = |name: &str| written[name].as_str().expect("text").to_owned();
+            let field =
+                |name: &str| written[name].as_str().expect("the field is missing or is not a string").to_owned();
             assert_eq!(format!("{}/{}", field("SourceNS"), field("SourceName")), meant, "{table}");
         }
         assert_eq!(table.lines().any(|row| row.starts_with("web ")), token == &cluster.token && flag.is_empty());
@@ -158,7 +163,11 @@ fn printed_service_names_mean_the_same_service_when_typed_back() {
     assert!(identity.contains("/ns/default/"), "{identity}");
     for line in [get("default/web"), "acl token create --service-identity default/web".into()] {
         let ended = cluster.any().carrack(&administrator, &words(&line));
-        assert_eq!(ended.code, Some(1), "default/web must not become team-a/web: {ended:?}");
+        assert_eq!(
+            ended.code,
+            Some(1),
+            "expected the command to fail instead of treating default/web as team-a/web: {ended:?}"
+        );
     }
     for kind in ["token create", "role create --name web"] {
         manage(&cluster, &format!("--namespace team-a acl {kind} --service-identity web")).expect_output();
@@ -171,12 +180,14 @@ fn printed_service_names_mean_the_same_service_when_typed_back() {
 
 #[test]
 fn certificates_are_exported_and_revoked_only_in_the_named_namespace() {
-    let (cluster, directory) = (cluster_with_team(), TempDir::new().expect("a directory"));
+    let (cluster, directory) = (cluster_with_team(), TempDir::new().expect("failed to create a temporary directory"));
     let [own, other] = ["team-a/web", "default/web"].map(|service| {
         let out = directory.path().join(service);
         manage(&cluster, &format!("leaf get {service} --out {} --format json", out.display())).expect_json()
     });
-    let text = |leaf: &serde_json::Value, field: &str| leaf[field].as_str().expect("text").to_owned();
+    let text = |leaf: &serde_json::Value, field: &str| {
+        leaf[field].as_str().expect("the field is missing or is not a string").to_owned()
+    };
     let within = |line: &str| manage(&cluster, &format!("--namespace team-a {line}"));
     let exported = within("issuance export").expect_output();
     assert!(exported.lines().count() == 1 && exported.contains("/ns/team-a/"), "{exported}");
@@ -194,7 +205,7 @@ fn certificates_are_exported_and_revoked_only_in_the_named_namespace() {
 
 #[test]
 fn probes_use_the_named_namespace() {
-    let (cluster, directory) = (cluster_with_team(), TempDir::new().expect("a directory"));
+    let (cluster, directory) = (cluster_with_team(), TempDir::new().expect("failed to create a temporary directory"));
     let (agent, _) = agent_with_socket(&cluster, &directory);
     let probes = format!("web@{0},default/api@{0}", agent.http);
     manage(&cluster, &format!("--namespace team-a ca status --watch --probe {probes}")).expect_output();

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use super::*;
 
-/// A datacenter with both mesh listeners and a Kubernetes cluster.
+/// A datacenter that serves the Linkerd and Istio CA protocols, and a mock Kubernetes cluster.
 struct Meshes {
     cluster: Cluster,
     kubernetes: Kubernetes,
@@ -22,11 +22,11 @@ impl Meshes {
     }
 
     fn trust_domain(&self) -> String {
-        let status = self.cluster.any().status(&self.cluster.token).expect("a status");
-        status["TrustDomain"].as_str().expect("the status has the trust domain").into()
+        let status = self.cluster.any().status(&self.cluster.token).expect("failed to read the server's status");
+        status["TrustDomain"].as_str().expect("the status has no trust domain").into()
     }
 
-    /// Requests a certificate as a Linkerd proxy with these anchors does.
+    /// Requests a certificate like a Linkerd proxy that trusts the roots in `anchors`.
     fn certify(&self, trust_domain: &str, anchors: &Arc<RootCertStore>) -> Result<(), String> {
         let service = format!("linkerd-identity.linkerd.serviceaccount.identity.linkerd.{trust_domain}");
         let channel = runtime().block_on(connect(self.linkerd, service, anchors.clone()))?;
@@ -50,7 +50,7 @@ impl Meshes {
         runtime().block_on(client.create_certificate(request)).map(drop).map_err(text)
     }
 
-    /// Starts one pod of each mesh, and returns Linkerd's anchors.
+    /// Starts one Linkerd pod and one Istio pod, and returns the Linkerd pod's trust anchors.
     fn start_pods(&self) -> Arc<RootCertStore> {
         let (anchors, trust_domain) = (anchors(&self.cluster), self.trust_domain());
         wait::until("a Linkerd certificate", || self.certify(&trust_domain, &anchors));
@@ -63,7 +63,7 @@ fn text(error: impl Display) -> String {
     error.to_string()
 }
 
-/// Returns the standard output and the notes of a command that must succeed.
+/// Runs a command that must succeed, and returns its standard output and its notes on standard error.
 #[track_caller]
 fn run(cluster: &Cluster, arguments: &[&str]) -> String {
     let ended = cluster.carrack(arguments);
@@ -102,7 +102,7 @@ fn a_second_rotation_waits_for_the_proxies_of_a_secondary() {
     let rotation = primary.carrack(&["ca", "status", "--format", "json"]).expect_json()["Rotation"].take();
     assert_eq!((&rotation["Paused"], &rotation["OutdatedIstioProxies"]), (&json!(false), &json!(1)), "{rotation}");
 
-    meshes.renew_istio(&trust_domain).expect("the proxy renews");
+    meshes.renew_istio(&trust_domain).expect("the Istio proxy failed to renew its certificate");
     run(&primary, &["ca", "status", "--watch"]);
     wait::until("a renewal with the new anchors", || meshes.certify(&trust_domain, &new_anchors));
     wait::until("a healthy status", || meshes.cluster.carrack(&["status", "--quiet"]).output_or_reason());
@@ -125,9 +125,9 @@ fn a_revoked_root_is_reported_until_the_meshes_have_restarted() {
     run(cluster, &["ca", "rotate", "--watch"]);
     let both_roots = cluster.any().data_directory().with_file_name("anchors.pem").display().to_string();
     fs::write(&both_roots, format!("\u{feff}{}\r\n", run(cluster, &["ca", "roots", "--pem"]).replace('\n', "\r\n")))
-        .expect("the file can be written");
+        .expect("failed to write the file");
 
-    let revoked = run(cluster, &["ca", "revoke", "--root", root.as_str().expect("a root is active"), "--force"]);
+    let revoked = run(cluster, &["ca", "revoke", "--root", root.as_str().expect("no root is active"), "--force"]);
     assert!(
         revoked.contains("Linkerd proxies still accept") && revoked.contains("trusted by 1 Istio proxy"),
         "{revoked}"
@@ -136,7 +136,7 @@ fn a_revoked_root_is_reported_until_the_meshes_have_restarted() {
         let refused = cluster.carrack(&["ca", "confirm-mesh", mesh]);
         assert!(refused.code == Some(1) && refused.errors.contains("still trust that root"), "{refused:?}");
     }
-    meshes.renew_istio(&meshes.trust_domain()).expect("the proxy renews");
+    meshes.renew_istio(&meshes.trust_domain()).expect("the Istio proxy failed to renew its certificate");
     let confirmed = run(cluster, &["ca", "confirm-mesh", "linkerd", "--anchors", &both_roots]);
     assert!(confirmed.contains("Linkerd proxies still accept") && !confirmed.contains("Istio"), "{confirmed}");
     assert_eq!(cluster.carrack(&["status", "--quiet"]).code, Some(3));
@@ -151,7 +151,16 @@ fn a_pause_for_linkerd_is_reported_while_a_revoked_issuer_is_trusted() {
     let meshes = Meshes::form(|flags| Cluster::form_with(1, flags));
     let (cluster, _) = (&meshes.cluster, meshes.start_pods());
     let issuer = cluster.carrack(&["leaf", "list", "--format", "json"]).expect_json()[0]["Issuer"].take();
-    run(cluster, &["ca", "revoke", "--issuer", issuer.as_str().expect("a proxy has a certificate"), "--force"]);
+    run(
+        cluster,
+        &[
+            "ca",
+            "revoke",
+            "--issuer",
+            issuer.as_str().expect("no issuer ID was found for the proxy's certificate"),
+            "--force",
+        ],
+    );
     run(cluster, &["ca", "rotate", "--without-cross-signing"]);
     wait_for_text(cluster, &["status", "--quiet"], "replaces the root of a revoked issuer, but");
 }
@@ -161,12 +170,16 @@ fn a_mesh_with_another_trust_domain_is_reported_until_a_request_succeeds() {
     let meshes = Meshes::form(|flags| Cluster::form_with(1, flags));
     let anchors = anchors(&meshes.cluster);
     for _ in 0..5 {
-        runtime().block_on(connect(meshes.linkerd, "scanner.test".into(), anchors.clone())).expect_err("a wrong name");
+        runtime()
+            .block_on(connect(meshes.linkerd, "scanner.test".into(), anchors.clone()))
+            .expect_err("the TLS handshake succeeded with a wrong server name");
     }
     assert!(!problems(&meshes.cluster).contains("Linkerd"), "{}", problems(&meshes.cluster));
     for _ in 0..5 {
-        meshes.certify("cluster.local", &anchors).expect_err("the identity service has another name");
-        meshes.renew_istio("cluster.local").expect_err("the CSR has another trust domain");
+        meshes
+            .certify("cluster.local", &anchors)
+            .expect_err("the request succeeded although the identity service has another name");
+        meshes.renew_istio("cluster.local").expect_err("the server signed a CSR for another trust domain");
     }
     let reported = wait_for_text(&meshes.cluster, &["status", "--quiet"], "Linkerd must use carrack's trust domain");
     assert!(reported.contains("Istio proxies cannot get certificates: the last 5 requests"), "{reported}");

@@ -19,7 +19,8 @@ impl PartnerCa {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let root = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a root");
+        let root = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("failed to generate a key"))
+            .expect("failed to self-sign the root certificate");
         set_bundle(host, trust_domain, &root.pem());
         Self(root)
     }
@@ -29,19 +30,19 @@ impl PartnerCa {
     }
 
     fn issue_until(&self, id: &str, not_after: OffsetDateTime) -> Credential {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("a key"));
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("failed to generate a key"));
         params.distinguished_name.push(DnType::OrganizationName, "workload");
-        params.subject_alt_names = vec![SanType::URI(id.try_into().expect("ASCII"))];
+        params.subject_alt_names = vec![SanType::URI(id.try_into().expect("the SPIFFE ID is not ASCII"))];
         (params.is_ca, params.not_after) = (IsCa::ExplicitNoCa, not_after);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        let leaf = params.signed_by(&key, &self.0).expect("a leaf");
+        let leaf = params.signed_by(&key, &self.0).expect("failed to sign the leaf certificate");
         Credential { chain: vec![leaf.der().clone()], key: PrivateKeyDer::Pkcs8(key.serialize_der().into()) }
     }
 }
 
 fn set_bundle(host: &Host, trust_domain: &str, text: &str) {
     let file = host.directory.path().join("bundle");
-    std::fs::write(&file, text).expect("the bundle is saved");
+    std::fs::write(&file, text).expect("failed to write the bundle file");
     host.cluster.carrack(&["bundle", "set", trust_domain, &file.display().to_string()]).expect_output();
 }
 
@@ -70,14 +71,19 @@ fn a_partner_is_accepted_only_by_its_full_id_and_its_own_bundle() {
     let web = host.proxy("web", &line);
     wait::until("the partner's client to be allowed", || partner.issue(BILLING).reach(inbound));
     for (index, (listen, is_accepted)) in upstreams.into_iter().enumerate() {
-        assert_eq!(greet(listen).is_ok(), is_accepted, "upstream {index}: {}", web.log());
+        assert_eq!(
+            greet(listen).is_ok(),
+            is_accepted,
+            "the proxy made the wrong decision for upstream {index}: {}",
+            web.log()
+        );
     }
-    // Our own `api` may reach `web`.
+    // The service `api` of the local trust domain may reach `web`.
     let own_api = "spiffe://ours.test/ns/default/dc/dc1/svc/api";
     for client in [partner.issue(PARTNER_API), partner.issue(own_api), third.issue(BILLING)] {
         assert!(client.reach(inbound).is_err(), "{:?}", client.facts(0).uris);
     }
-    let counted = Http::new(metrics).send("GET", "/metrics", None).expect("metrics").body;
+    let counted = Http::new(metrics).send("GET", "/metrics", None).expect("failed to fetch the metrics").body;
     for labels in [
         format!(r#"direction="in",peer="{BILLING}",outcome="allowed""#),
         format!(r#"direction="in",peer="{PARTNER_API}",outcome="denied""#),
@@ -103,7 +109,7 @@ fn connections_with_a_partner_are_reset_when_its_root_is_withdrawn() {
         let _web =
             host.proxy("web", &format!("--listen {inbound} --to {program} --upstream {BILLING}={outbound}@{remote}"));
         let mut client = wait::until("the partner's client to be allowed", || billing.reach(inbound));
-        let (mut program, _) = greet(outbound).expect("the partner's server is trusted");
+        let (mut program, _) = greet(outbound).expect("failed to connect to the partner trust domain's server");
         withdraw();
         assert_reset(&mut client);
         assert_reset(&mut program);
@@ -116,7 +122,7 @@ fn a_connection_is_reset_when_the_upstreams_certificate_expires() {
     let host = Host::form();
     let (partner, listen) = (PartnerCa::federate(&host, "partner.test"), free_address());
     let (api, mut open) = wait::until("a connection within the certificate's lifetime", || {
-        let now = std::time::UNIX_EPOCH.elapsed().expect("a time");
+        let now = std::time::UNIX_EPOCH.elapsed().expect("the system clock is before the Unix epoch");
         let remote = partner.issue_until(BILLING, OffsetDateTime::UNIX_EPOCH + now + Duration::from_secs(6)).serve("");
         let api = host.proxy("api", &format!("--upstream {BILLING}={listen}@{remote}"));
         Ok((api, greet(listen)?.0))

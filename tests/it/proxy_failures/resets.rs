@@ -6,10 +6,10 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::*;
 
-/// More than all socket buffers between client and server can hold.
+/// A payload size in bytes that exceeds all socket buffers between client and server.
 const LARGE_BYTES: usize = 24 << 20;
 
-/// A program behind two proxies.
+/// A TCP server that clients reach through a client-side proxy and a server-side proxy.
 struct Route {
     program: TcpListener,
     inbound: SocketAddr,
@@ -20,26 +20,27 @@ struct Route {
 
 impl Route {
     fn start(host: &Host) -> Self {
-        let program = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let (inbound, outbound, to) = (free_address(), free_address(), program.local_addr().expect("an address"));
+        let program = TcpListener::bind("127.0.0.1:0").expect("failed to bind a free port");
+        let (inbound, outbound, to) =
+            (free_address(), free_address(), program.local_addr().expect("failed to get the listener's address"));
         let api = host.proxy("api", &format!("--upstream web={outbound}@{inbound}"));
         let web = host.proxy("web", &format!("--listen {inbound} --to {to}"));
         Self { program, inbound, outbound, proxies: [api, web] }
     }
 
     fn accept(&self) -> TcpStream {
-        self.program.set_nonblocking(true).expect("a socket option");
+        self.program.set_nonblocking(true).expect("failed to set the socket's blocking mode");
         let (stream, _) = wait::until("a connection", || self.program.accept().map_err(|error| error.to_string()));
-        stream.set_nonblocking(false).expect("a socket option");
-        stream.set_read_timeout(Some(READ_TIMEOUT)).expect("a timeout");
+        stream.set_nonblocking(false).expect("failed to set the socket's blocking mode");
+        stream.set_read_timeout(Some(READ_TIMEOUT)).expect("failed to set the read timeout");
         stream
     }
 
     /// Returns the client's end and the server's end of a connection that has carried data.
     fn open(&self) -> [TcpStream; 2] {
         let (mut client, mut server) = (connect(self.outbound), self.accept());
-        client.write_all(b"half").expect("the client writes");
-        server.read_exact(&mut [0; 4]).expect("the server reads");
+        client.write_all(b"half").expect("the client failed to write");
+        server.read_exact(&mut [0; 4]).expect("the server failed to read");
         [client, server]
     }
 }
@@ -56,19 +57,22 @@ fn resets_and_half_closes_are_passed_on_in_both_directions() {
         };
         // Closing a socket that has unread data sends a reset.
         let [mut near, mut far] = open();
-        far.write_all(b"unread").expect("the write succeeds");
-        near.peek(&mut [0]).expect("the data arrives");
-        near.write_all(b"error").expect("the write succeeds");
+        far.write_all(b"unread").expect("failed to write to the connection");
+        near.peek(&mut [0]).expect("the data did not arrive");
+        near.write_all(b"error").expect("failed to write to the connection");
         drop(near);
-        far.read_exact(&mut [0; 5]).expect("the data before the reset arrives");
+        far.read_exact(&mut [0; 5]).expect("the data sent before the reset did not arrive");
         assert_reset(&mut far);
 
         let [mut near, mut far] = open();
-        near.shutdown(Shutdown::Write).expect("the half-close succeeds");
-        assert_eq!(far.read(&mut [0]).expect("a clean end"), 0);
+        near.shutdown(Shutdown::Write).expect("failed to half-close the connection");
+        assert_eq!(far.read(&mut [0]).expect("the stream ended with an error instead of EOF"), 0);
         let writer = thread::spawn(move || far.write_all(&vec![7; LARGE_BYTES]));
-        assert_eq!(near.read_to_end(&mut Vec::new()).expect("a clean end"), LARGE_BYTES);
-        writer.join().expect("no panic").expect("the other direction stayed open");
+        assert_eq!(
+            near.read_to_end(&mut Vec::new()).expect("the stream ended with an error instead of EOF"),
+            LARGE_BYTES
+        );
+        writer.join().expect("the writer thread panicked").expect("the half-close also closed the other direction");
     }
 }
 
@@ -79,9 +83,10 @@ fn a_tls_stream_without_close_notify_is_delivered_and_then_reset() {
     let mut client = host.credential("api").connect(route.inbound);
     let writer = thread::spawn(move || client.write_all(&vec![7; LARGE_BYTES]).and_then(|()| client.flush()));
     let mut received = Vec::new();
-    let error = route.accept().read_to_end(&mut received).expect_err("the end is not clean");
+    let error =
+        route.accept().read_to_end(&mut received).expect_err("the stream ended with a clean EOF instead of a reset");
     assert_eq!((error.kind(), received.len()), (ErrorKind::ConnectionReset, LARGE_BYTES));
-    writer.join().expect("no panic").expect("the client wrote everything");
+    writer.join().expect("the writer thread panicked").expect("the client failed to write all of its data");
 }
 
 #[test]
@@ -91,7 +96,7 @@ fn both_programs_see_a_reset_when_a_proxy_exits_or_denies() {
         let route = Route::start(&host);
         let mut ends = route.open();
         let process = i32::try_from(route.proxies[side].process_id()).ok().and_then(Pid::from_raw);
-        kill_process(process.expect("a process ID"), signal).expect("the proxy is our child");
+        kill_process(process.expect("the proxy has no valid process ID"), signal).expect("failed to signal the proxy");
         ends.iter_mut().for_each(assert_reset);
     }
     let route = Route::start(&host);

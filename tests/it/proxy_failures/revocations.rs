@@ -12,7 +12,7 @@ fn a_revoked_upstream_is_disconnected_and_stays_rejected_while_the_agent_is_down
         "--upstream web={to_stolen}@{thief} --upstream web={to_unseen}@{other_thief} --upstream web={to_any}@{thief},{good}"
     );
     let api = host.proxy("api", &upstreams);
-    let (mut open, _) = greet(to_stolen).expect("the certificate is still valid");
+    let (mut open, _) = greet(to_stolen).expect("failed to connect before the certificate was revoked");
     for credential in [&unseen, &stolen] {
         host.run(&format!("leaf revoke {}", credential.facts(0).serial));
     }
@@ -21,10 +21,10 @@ fn a_revoked_upstream_is_disconnected_and_stays_rejected_while_the_agent_is_down
 
     let check = || {
         for address in [to_stolen, to_unseen] {
-            greet(address).expect_err("the certificate is revoked");
+            greet(address).expect_err("the proxy accepted a revoked certificate");
         }
         for _ in 0..4 {
-            assert_eq!(greet(to_any).expect("another address is valid").1, "good");
+            assert_eq!(greet(to_any).expect("failed to connect through the upstream's other address").1, "good");
         }
     };
     check();
@@ -37,13 +37,13 @@ fn a_revoked_upstream_is_disconnected_and_stays_rejected_while_the_agent_is_down
     let (later, listen) = (host.credential("web"), free_address());
     drop(api);
     let _api = host.proxy("api", &format!("--upstream web={listen}@{},{thief}", later.serve("later")));
-    let (mut open, name) = greet(listen).expect("this certificate is valid");
+    let (mut open, name) = greet(listen).expect("failed to connect to an upstream with a valid certificate");
     assert_eq!(name, "later");
     host.agent.kill();
     host.run(&format!("leaf revoke {}", later.facts(0).serial));
     host.agent.start(None);
     assert_reset(&mut open);
-    greet(listen).expect_err("both certificates are revoked");
+    greet(listen).expect_err("the connection succeeded although both certificates are revoked");
 }
 
 #[test]
@@ -52,17 +52,18 @@ fn an_upstream_under_a_revoked_issuer_is_disconnected() {
     let (stolen, to_stolen, to_new, new) = (host.credential("web"), free_address(), free_address(), free_address());
     let api =
         host.proxy("api", &format!("--upstream web={to_stolen}@{} --upstream web={to_new}@{new}", stolen.serve("")));
-    let (mut open, _) = greet(to_stolen).expect("the issuer is still valid");
+    let (mut open, _) = greet(to_stolen).expect("failed to connect before the issuer was revoked");
     let issuer = stolen.facts(1).public_key.id;
     host.run(&format!("ca revoke --issuer {issuer} --force"));
     assert_reset(&mut open);
     api.wait_for_log(&format!("the issuing CA with key ID {issuer} is revoked"));
-    greet(to_stolen).expect_err("the issuer is revoked");
-    // The status still lists the revoked issuer, so only a certificate shows that the next issuer is active.
+    greet(to_stolen).expect_err("the proxy accepted a certificate from a revoked issuer");
+    // The status still lists the revoked issuer, so request a certificate to find out whether its replacement is
+    // active.
     let client = host.cluster.any().client().with_token(&host.cluster.token);
     wait::until("a certificate from the next issuer", || client.read("/v1/agent/connect/ca/leaf/web"));
     host.credential("web").serve_at(new, "new");
-    greet(to_new).expect("the next issuer is valid");
+    greet(to_new).expect("the proxy rejected a certificate from the replacement issuer");
 }
 
 #[test]
@@ -70,14 +71,14 @@ fn an_upstream_under_a_revoked_root_is_disconnected() {
     let host = Host::form();
     let (stolen, listen) = (host.credential("web"), free_address());
     let _api = host.proxy("api", &format!("--upstream web={listen}@{}", stolen.serve("")));
-    let (mut open, _) = greet(listen).expect("the root is still valid");
+    let (mut open, _) = greet(listen).expect("failed to connect while the root was still valid");
     host.run("ca rotate");
     let former = wait::until("the rotation to finish", || {
         let status = host.cluster.any().client().with_token(&host.cluster.token).read("/v1/carrack/ca?stale")?;
         status["LastRotation"]["FormerRootID"].as_str().map(str::to_owned).ok_or_else(|| status.to_string())
     });
-    greet(listen).expect("a retired root is still trusted");
+    greet(listen).expect("the proxy rejected a certificate under a retired root that is still trusted");
     host.run(&format!("ca revoke --root {former} --force"));
     assert_reset(&mut open);
-    greet(listen).expect_err("the root has left the bundle");
+    greet(listen).expect_err("the proxy accepted a root that is no longer in the trust bundle");
 }

@@ -13,9 +13,10 @@ const EC_SCALAR_MARK: [u8; 5] = [0x02, 0x01, 0x01, 0x04, 0x20];
 /// PKCS#8 version 0 and the EC algorithm identifier, which start every PKCS#8 EC private key.
 const PKCS8_EC_MARK: [u8; 15] =
     [0x02, 0x01, 0x00, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06];
-/// Length of the base64 prefix and suffix to search for (18 bytes). A line break between them does not hide a match.
+/// Number of characters (18 bytes) at the start and at the end of a secret's base64 encoding to search for. A line
+/// break between them does not hide a match.
 const BASE64_CHARACTERS: usize = 24;
-/// Number of leading bytes to search for as a list of decimal numbers.
+/// Number of a secret's leading bytes to search for as a list of decimal numbers.
 const LISTED_BYTES: usize = 8;
 
 struct Needle {
@@ -44,7 +45,7 @@ impl Needles {
         needles
     }
 
-    /// Adds a string as given, in lowercase and in uppercase.
+    /// Adds a secret string to search for, as given, in lowercase and in uppercase.
     pub(crate) fn add_text(&mut self, what: &str, text: &str) {
         self.push(what, text.as_bytes().to_vec());
         if text.to_lowercase() != text.to_uppercase() {
@@ -53,7 +54,7 @@ impl Needles {
         }
     }
 
-    /// Adds bytes in raw form, in hex, in base64 at each of the three alignments, and as a decimal list.
+    /// Adds secret bytes to search for: raw, in hex, in base64 at each of the three alignments, and as a decimal list.
     pub(crate) fn add_bytes(&mut self, what: &str, bytes: &[u8]) {
         self.push(what, bytes.to_vec());
         for separator in ["", ":"] {
@@ -78,7 +79,7 @@ impl Needles {
     /// Adds a UUID token secret, as text and as bytes.
     pub(crate) fn add_uuid(&mut self, what: &str, secret: &str) {
         self.add_text(what, secret);
-        let uuid: uuid::Uuid = secret.parse().expect("a secret is a UUID");
+        let uuid: uuid::Uuid = secret.parse().expect("the secret is not a UUID");
         self.add_bytes(what, uuid.as_bytes());
     }
 
@@ -120,10 +121,10 @@ impl Needles {
 
 /// Returns the 32-byte private scalar of a PEM-encoded EC key.
 pub(crate) fn scalar(pem: &[u8]) -> Vec<u8> {
-    let key = PrivateKeyDer::from_pem_slice(pem).expect("a PEM private key");
+    let key = PrivateKeyDer::from_pem_slice(pem).expect("failed to parse the PEM private key");
     let der = key.secret_der();
     let mark = der.windows(EC_SCALAR_MARK.len()).position(|window| window == EC_SCALAR_MARK);
-    let begin = mark.expect("the key is an EC key") + EC_SCALAR_MARK.len();
+    let begin = mark.expect("the key is not an EC key") + EC_SCALAR_MARK.len();
     der[begin..begin + 32].to_vec()
 }
 
@@ -132,15 +133,15 @@ fn age_secret(text: &str) -> Vec<u8> {
     const ALPHABET: &str = "qpzry9x8gf2tvdw0s3jn54khce6mua7l";
     const CHECKSUM_CHARACTERS: usize = 6;
     let text = text.trim().to_lowercase();
-    let (_, data) = text.rsplit_once('1').expect("bech32 has a separator");
+    let (_, data) = text.rsplit_once('1').expect("the bech32 text has no separator");
     let data = &data[..data.len() - CHECKSUM_CHARACTERS];
     let mut bits = String::new();
     for character in data.chars() {
-        let value = ALPHABET.find(character).expect("a bech32 character");
-        write!(bits, "{value:05b}").expect("writing to a String cannot fail");
+        let value = ALPHABET.find(character).expect("the text has a character that is invalid in bech32");
+        write!(bits, "{value:05b}").expect("failed to write to a String");
     }
     let bytes = bits.as_bytes().chunks_exact(8).filter_map(|bits| std::str::from_utf8(bits).ok());
-    bytes.map(|bits| u8::from_str_radix(bits, 2).expect("eight binary digits")).collect()
+    bytes.map(|bits| u8::from_str_radix(bits, 2).expect("failed to parse eight binary digits")).collect()
 }
 
 #[test]

@@ -47,8 +47,9 @@ impl Partner {
         root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         root.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         Self {
-            root: CertifiedIssuer::self_signed(root, KeyPair::generate().expect("a key")).expect("a root"),
-            jwt_key: EcdsaKeyPair::generate(&ECDSA_P521_SHA512_FIXED_SIGNING).expect("a key"),
+            root: CertifiedIssuer::self_signed(root, KeyPair::generate().expect("failed to generate a key"))
+                .expect("failed to self-sign the root certificate"),
+            jwt_key: EcdsaKeyPair::generate(&ECDSA_P521_SHA512_FIXED_SIGNING).expect("failed to generate a key"),
         }
     }
 
@@ -66,13 +67,13 @@ impl Partner {
     pub(super) fn token(&self, subject: &str) -> String {
         let parts = [json!({ "alg": "ES512" }), json!({ "sub": subject, "aud": "db", "exp": 4_000_000_000_u64 })];
         let input = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-        let signature = self.jwt_key.sign(&SystemRandom::new(), input.as_bytes()).expect("a signature");
+        let signature = self.jwt_key.sign(&SystemRandom::new(), input.as_bytes()).expect("failed to sign the JWT");
         format!("{input}.{}", URL_SAFE_NO_PAD.encode(signature))
     }
 
     /// Starts an endpoint whose certificate has one name: a SPIFFE ID, a DNS name or an IP address.
     pub(super) fn endpoint(&self, name: &str, version: &'static SupportedProtocolVersion) -> Endpoint {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate().expect("failed to generate a key");
         self.endpoint_with_keys(name, version, &key, &key)
     }
 
@@ -84,20 +85,25 @@ impl Partner {
         certified: &KeyPair,
         signing: &KeyPair,
     ) -> Endpoint {
-        let mut leaf = CertificateParams::new([name.to_owned()]).expect("a name");
+        let mut leaf =
+            CertificateParams::new([name.to_owned()]).expect("the name is not a valid subject alternative name");
         if name.starts_with("spiffe://") {
             leaf.subject_alt_names = vec![SanType::URI(name.try_into().expect("a URI"))];
         }
         leaf.is_ca = IsCa::ExplicitNoCa;
         leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        let chain = vec![leaf.signed_by(certified, &self.root).expect("a leaf").der().clone()];
+        let chain =
+            vec![leaf.signed_by(certified, &self.root).expect("failed to sign the leaf certificate").der().clone()];
         let key =
             default_provider().key_provider.load_private_key(PrivateKeyDer::Pkcs8(signing.serialize_der().into()));
         let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
             .with_protocol_versions(&[version])
-            .expect("a supported version")
+            .expect("the TLS version is not supported")
             .with_no_client_auth()
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key.expect("a key")))));
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(
+                chain,
+                key.expect("failed to load the signing key"),
+            ))));
         Endpoint::start(TlsAcceptor::from(Arc::new(config)))
     }
 }
@@ -113,12 +119,14 @@ pub(super) struct Endpoint {
 
 impl Endpoint {
     fn start(tls: TlsAcceptor) -> Self {
-        let listener = runtime().block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
-        let (address, responses) = (listener.local_addr().expect("an address"), Responses::default());
+        let listener = runtime().block_on(TcpListener::bind("127.0.0.1:0")).expect("failed to bind a free port");
+        let (address, responses) =
+            (listener.local_addr().expect("failed to get the listener's address"), Responses::default());
         let served = responses.clone();
         let task = runtime().spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                // Handshakes fail on purpose, and the tests check the client's view of that.
+                // Ignore handshake errors: some tests cause them on purpose, and check the error that the client
+                // reports.
                 tokio::spawn(respond(tls.clone(), stream, served.clone()));
             }
         });
@@ -144,7 +152,7 @@ impl Endpoint {
 
     pub(super) fn serve(&self, path: &str, head: &str, body: &str) {
         let response = format!("HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-        self.responses.lock().expect("no panic").insert(path.into(), response);
+        self.responses.lock().expect("the mutex of the responses is poisoned").insert(path.into(), response);
     }
 }
 
@@ -159,7 +167,7 @@ async fn respond(tls: TlsAcceptor, stream: TcpStream, responses: Responses) -> i
     let mut request = String::new();
     while !request.ends_with("\r\n\r\n") && stream.read_line(&mut request).await? > 0 {}
     let path = request.split(' ').nth(1).unwrap_or_default();
-    let response = responses.lock().expect("no panic").get(path).cloned();
+    let response = responses.lock().expect("the mutex of the responses is poisoned").get(path).cloned();
     stream.write_all(response.as_deref().unwrap_or("HTTP/1.1 404 Not Found\r\n\r\n").as_bytes()).await?;
     stream.shutdown().await
 }
