@@ -49,8 +49,8 @@ fn a_revoked_root_is_rejected_once_its_cross_signer_is_removed_too() {
         let warning = revoke(&second).errors;
         assert!(warning.contains(&format!("root {first} is in the trust bundle")), "{warning}");
         wait_for_rotation("the leader to replace the cross-signer", "FormerRootID");
-        // Even with `--force`, revoking the root does not invalidate certificates under another root that was once
-        // active.
+        // `ca revoke --force` keeps the first root trusted while `good` is in use. `stolen` therefore still verifies,
+        // through the cross-signed certificate that leads to the first root.
         assert!(is_accepted(&good) && is_accepted(&stolen));
         assert_eq!(problems(&cluster), ["root_compromised"]);
 
