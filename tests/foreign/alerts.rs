@@ -18,7 +18,7 @@ fn packaged(name: &str) -> PathBuf {
 
 #[track_caller]
 fn test_rules(file: &Path) {
-    let output = Command::new("promtool").args(["test", "rules"]).arg(file).output().expect("promtool is installed");
+    let output = Command::new("promtool").args(["test", "rules"]).arg(file).output().expect("failed to run promtool");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
 }
 
@@ -30,11 +30,11 @@ fn promtool_accepts_the_rules_and_each_problem_fires_exactly_one_alert() {
         let alerts = |time, count| json!({ "expr": "count(ALERTS{alertstate=\"firing\"}) or vector(0)", "eval_time": time, "exp_samples": [{ "value": count }] });
         json!({ "interval": "1m", "input_series": [{ "series": series, "values": "0 0 1x20 0x5" }], "promql_expr_test": [alerts("1m", 0), alerts("20m", 1), alerts("25m", 0)] })
     };
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let file = directory.path().join("all.json");
     let tests =
         json!({ "rule_files": [packaged("alerts.yaml")], "tests": Vec::from_iter(ProblemCode::ALL.iter().map(case)) });
-    fs::write(&file, tests.to_string()).expect("the file can be written");
+    fs::write(&file, tests.to_string()).expect("failed to write a test file");
     test_rules(&file);
 }
 
@@ -56,14 +56,14 @@ impl Prometheus {
             "rule_files": [packaged("alerts.yaml")],
             "scrape_configs": [{ "job_name": "carrack", "static_configs": [{ "targets": targets }] }],
         });
-        fs::write(directory.join("prometheus.yml"), config.to_string()).expect("the file can be written");
+        fs::write(directory.join("prometheus.yml"), config.to_string()).expect("failed to write a test file");
         let (address, mut command) = (free_address(), Command::new("prometheus"));
         command.args([
             "--config.file=prometheus.yml",
             "--storage.tsdb.path=series",
             &format!("--web.listen-address={address}"),
         ]);
-        let process = command.current_dir(directory).stderr(Stdio::null()).spawn().expect("Prometheus is installed");
+        let process = command.current_dir(directory).stderr(Stdio::null()).spawn().expect("failed to start Prometheus");
         Self { process, client: Http::new(address) }
     }
 
@@ -73,7 +73,8 @@ impl Prometheus {
         Ok(response["data"]["result"].as_array().cloned().unwrap_or_default())
     }
 
-    /// Waits until exactly these alerts fire. Each is a name, followed by its datacenter if it has one.
+    /// Waits until exactly these alerts fire. Each entry is an alert name, followed by its datacenter label if it has
+    /// one.
     #[track_caller]
     fn expect_alerts(&self, expected: &[&str]) {
         wait::until_within(&format!("the alerts {expected:?}"), Duration::from_secs(600), || {
@@ -90,8 +91,8 @@ impl Prometheus {
 /// Returns the PromQL expressions of the dashboard's panels, for all jobs.
 fn dashboard_queries() -> Vec<String> {
     let dashboard: Value =
-        serde_json::from_str(&fs::read_to_string(packaged("dashboard.json")).expect("the file can be read"))
-            .expect("the dashboard is valid JSON");
+        serde_json::from_str(&fs::read_to_string(packaged("dashboard.json")).expect("failed to read a test file"))
+            .expect("the dashboard is not valid JSON");
     let targets =
         dashboard["panels"].as_array().into_iter().flatten().filter_map(|panel| panel["targets"].as_array()).flatten();
     targets
@@ -102,20 +103,21 @@ fn dashboard_queries() -> Vec<String> {
 #[test]
 fn every_metric_in_the_dashboard_and_the_rules_is_in_the_generated_reference() {
     let reference = include_str!("../../docs/reference/metrics.md");
-    let rules = fs::read_to_string(packaged("alerts.yaml")).expect("the file can be read");
+    let rules = fs::read_to_string(packaged("alerts.yaml")).expect("failed to read a test file");
     let text = dashboard_queries().join(" ") + &rules;
     let words = text.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
     let metrics: BTreeSet<&str> = words.filter(|word| word.starts_with("carrack_")).collect();
     assert!(metrics.len() > 15, "{metrics:?}");
     for metric in metrics {
-        assert!(reference.contains(&format!("\n| `{metric}` |")), "{metric} does not exist");
+        assert!(reference.contains(&format!("\n| `{metric}` |")), "{metric} is missing from docs/reference/metrics.md");
     }
 }
 
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn prometheus_fires_the_right_alert_for_each_failure() {
-    let (directory, wan) = (tempfile::tempdir().expect("a directory"), Wan::new(Duration::ZERO));
+    let (directory, wan) =
+        (tempfile::tempdir().expect("failed to create a temporary directory"), Wan::new(Duration::ZERO));
     let mut primary = Cluster::form_primary(3, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let backups = directory.path().join("backups");
@@ -129,7 +131,11 @@ fn prometheus_fires_the_right_alert_for_each_failure() {
     let mut agent = Agent::new("host", directory.path());
     agent.start(Some(&primary.agent_token("host")));
     agent.wait_until_ready();
-    agent.client().with_token(&primary.token).read("/v1/agent/connect/ca/leaf/web").expect("a certificate");
+    agent
+        .client()
+        .with_token(&primary.token)
+        .read("/v1/agent/connect/ca/leaf/web")
+        .expect("failed to get a leaf from the agent");
     let targets = primary.servers.iter().chain(&secondary.servers).map(|server| server.http).chain([agent.http]);
     let prometheus = Prometheus::start(directory.path(), &Vec::from_iter(targets.map(|address| address.to_string())));
     wait::until("five scrapes", || wait::holds(prometheus.query("up == 1")?.len() == 5, String::new));
@@ -138,8 +144,9 @@ fn prometheus_fires_the_right_alert_for_each_failure() {
         prometheus.query(&query).unwrap_or_else(|error| panic!("{query}: {error}"));
     }
 
-    let root = primary.any().status(&primary.token).expect("a status")["Ca"]["ActiveRootId"].clone();
-    let root = root.as_str().expect("an active root");
+    let root =
+        primary.any().status(&primary.token).expect("failed to read the server's status")["Ca"]["ActiveRootId"].clone();
+    let root = root.as_str().expect("the status has no active root");
     primary.carrack(&["ca", "rotate"]).expect_output();
     wait::until("the root to retire", || primary.carrack(&["ca", "taint", "--root", root]).output_or_reason());
     let tainted = ["CarrackRootCompromised dc1", "CarrackRootCompromised dc2"];
@@ -147,11 +154,12 @@ fn prometheus_fires_the_right_alert_for_each_failure() {
     primary.carrack(&["ca", "revoke", "--root", root, "--force"]).expect_output();
     prometheus.expect_alerts(&[]);
 
-    // The remaining failures overlap, because each alert takes minutes. The rotation stalls without the secondary.
+    // Inject the remaining failures together, because each alert takes minutes to fire. Cutting the WAN also stalls the
+    // next root rotation, which waits for the secondary datacenter.
     wan.cut();
     wait::until("the next rotation", || primary.carrack(&["ca", "rotate"]).output_or_reason());
-    fs::rename(&backups, backups.with_extension("moved")).expect("the backup directory can be renamed");
-    fs::write(&backups, "").expect("a file blocks the directory");
+    fs::rename(&backups, backups.with_extension("moved")).expect("failed to rename the backup directory");
+    fs::write(&backups, "").expect("failed to replace the backup directory with a file");
     primary.server("c").kill();
     prometheus.expect_alerts(&[
         "CarrackBackupFailing dc1",

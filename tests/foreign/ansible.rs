@@ -5,14 +5,14 @@ use carrack_tests::{cluster::Cluster, foreign::Python, openssl::expect_openssl};
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn ansible_writes_policies_roles_tokens_and_auth_methods_idempotently() {
-    let python = Python::with_clients().expect("the clients can be installed");
+    let python = Python::with_clients().expect("failed to install the third-party clients");
     let cluster = Cluster::form(1);
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
     expect_openssl(&["genpkey", "-algorithm", "ed25519", "-out", &path("platform.key")]);
     expect_openssl(&["pkey", "-in", &path("platform.key"), "-pubout", "-out", &path("platform.pub")]);
-    let key = std::fs::read_to_string(path("platform.pub")).expect("the file can be read");
-    std::fs::write(path("playbook.yml"), include_str!("ansible.yml")).expect("the file can be written");
+    let key = std::fs::read_to_string(path("platform.pub")).expect("failed to read a test file");
+    std::fs::write(path("playbook.yml"), include_str!("ansible.yml")).expect("failed to write a test file");
     let variables = serde_json::json!({ "port": cluster.any().http.port(), "token": cluster.token, "key": key });
     let mut command = python.command();
     command.args(["-m", "ansible", "playbook", "--inventory", "localhost,", "--extra-vars", &variables.to_string()]);
@@ -23,7 +23,7 @@ fn ansible_writes_policies_roles_tokens_and_auth_methods_idempotently() {
         .env("ANSIBLE_PYTHON_INTERPRETER", python.path())
         .env("LC_ALL", "C.UTF-8")
         .output()
-        .expect("python runs");
+        .expect("failed to run Python");
     let text = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
     assert!(output.status.success(), "{text}");
 }

@@ -26,8 +26,8 @@ subjects:
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn a_pod_can_log_in_until_its_service_account_is_deleted() {
-    let kubernetes = RealApiServer::start().expect("an API server starts");
-    let kubectl = |arguments: &[&str]| kubernetes.kubectl(arguments).expect("kubectl succeeds");
+    let kubernetes = RealApiServer::start().expect("failed to start the Kubernetes API server");
+    let kubectl = |arguments: &[&str]| kubernetes.kubectl(arguments).expect("kubectl failed");
     for namespace in ["carrack", "shop"] {
         kubectl(&["create", "namespace", namespace]);
     }
@@ -39,21 +39,22 @@ fn a_pod_can_log_in_until_its_service_account_is_deleted() {
 
     let cluster = Cluster::form(1);
     let client = cluster.any().client().with_token(&cluster.token);
-    let put = |path: &str, body: &Value| client.send("PUT", path, Some(body)).expect("the server responds");
+    let put = |path: &str, body: &Value| client.send("PUT", path, Some(body)).expect("the server did not respond");
     let method = json!({ "Name": "k8s", "Type": "kubernetes", "Config": {
         "Host": kubernetes.address.to_string(),
-        "CACert": fs::read_to_string(kubernetes.ca()).expect("the API server's CA file can be read"),
+        "CACert": fs::read_to_string(kubernetes.ca()).expect("failed to read the API server's CA file"),
         "ServiceAccountJWT": token("reviewer", "carrack", &[]), "BoundAudiences": ["carrack"],
         "PublishServerCATo": ["shop"],
     }});
-    // The reviewer has no permissions yet, so the write is rejected with the RBAC resources to apply. If Kubernetes
-    // responds too slowly, the auth method is stored unchecked and the response has a note, so retry.
+    // The `reviewer` service account has no permissions yet, so carrack rejects the auth method and prints the RBAC
+    // resources to apply. If Kubernetes responds too slowly, the auth method is stored unchecked and the response has a
+    // note, so retry.
     let refused = wait::until("the auth method to be rejected", || {
         let response = put("/v1/acl/auth-method", &method);
         wait::holds(response.header("x-carrack-note").is_none(), || format!("{response:?}")).map(|()| response)
     });
-    let (_, resources) = refused.body.split_once("\n\n").expect("the resources follow the reason");
-    kubernetes.apply(resources).expect("the recommended resources can be applied unchanged");
+    let (_, resources) = refused.body.split_once("\n\n").expect("the error message has no RBAC resources");
+    kubernetes.apply(resources).expect("failed to apply the recommended RBAC resources");
     wait::until("the reviewer's permissions to take effect", || {
         let written = put("/v1/acl/auth-method", &method);
         wait::holds(written.status == 200 && written.header("x-carrack-note").is_none(), || format!("{written:?}"))
@@ -63,7 +64,7 @@ fn a_pod_can_log_in_until_its_service_account_is_deleted() {
 
     let log_in = |jwt: &str| {
         let body = json!({ "AuthMethod": "k8s", "BearerToken": jwt });
-        client.send("POST", "/v1/acl/login", Some(&body)).expect("the server responds")
+        client.send("POST", "/v1/acl/login", Some(&body)).expect("the server did not respond")
     };
     let jwt = token("web", "shop", &["--audience", "carrack"]);
     let login = log_in(&jwt);
@@ -71,16 +72,16 @@ fn a_pod_can_log_in_until_its_service_account_is_deleted() {
     let pod = cluster
         .any()
         .client()
-        .with_token(login.json()["SecretID"].as_str().expect("the login response has a SecretID"));
-    let leaf = pod.read("/v1/agent/connect/ca/leaf/web").expect("the login token may request a leaf for web");
+        .with_token(login.json()["SecretID"].as_str().expect("the login response has no SecretID"));
+    let leaf = pod.read("/v1/agent/connect/ca/leaf/web").expect("failed to get a leaf for web with the login token");
     assert!(leaf["ServiceURI"].as_str().is_some_and(|uri| uri.ends_with("/svc/web")), "{leaf}");
     let wrong_audience = log_in(&token("web", "shop", &["--audience", "vault"]));
     assert_eq!(wrong_audience.status, 403, "{}", wrong_audience.body);
 
-    kubernetes.apply(PUBLISH_CA_RBAC).expect("the RBAC resources can be applied");
+    kubernetes.apply(PUBLISH_CA_RBAC).expect("failed to apply the RBAC resources");
     wait::until("the server CA to be published in a ConfigMap", || {
         let server_ca = fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"))
-            .expect("the server has server-ca.pem");
+            .expect("failed to read the server's server-ca.pem");
         let found = ["get", "configmap", "carrack-server-ca", "--namespace", "shop", "--output", "json"];
         let found: Value = serde_json::from_str(&kubernetes.kubectl(&found)?).map_err(|error| error.to_string())?;
         wait::holds(found["data"]["server-ca.pem"] == json!(server_ca), || found.to_string())

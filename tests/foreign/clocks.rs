@@ -21,7 +21,7 @@ pub(crate) struct Clock {
 impl Clock {
     /// Creates a clock with this offset from the real time, in `faketime` syntax such as `+2h`.
     pub(crate) fn wrong_by(offset: &str) -> Self {
-        let clock = Self { directory: tempfile::tempdir().expect("a temporary directory can be created") };
+        let clock = Self { directory: tempfile::tempdir().expect("failed to create a temporary directory") };
         clock.set(offset);
         let library = std::env::var(LIBRARY_VARIABLE).unwrap_or_else(|_| LIBRARY.into());
         assert!(
@@ -40,8 +40,8 @@ impl Clock {
     pub(crate) fn set(&self, offset: &str) {
         // Replace the file atomically, because a server that read a partial offset would use the wrong time.
         let new = self.directory.path().join("new");
-        fs::write(&new, offset).expect("a file can be written");
-        fs::rename(new, self.file()).expect("a file can be renamed");
+        fs::write(&new, offset).expect("failed to write a test file");
+        fs::rename(new, self.file()).expect("failed to replace the clock offset file");
     }
 
     pub(crate) fn set_right(&self) {
@@ -61,7 +61,7 @@ impl Clock {
 /// Issues a leaf and verifies it with OpenSSL, which uses the real clock.
 #[track_caller]
 fn expect_new_leaf_is_valid(cluster: &Cluster) {
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let out = directory.path().join("leaf");
     let out_path = out.display().to_string();
     cluster.carrack(&["leaf", "get", "web", "--out", &out_path]).expect_output();
@@ -73,7 +73,7 @@ fn expect_new_leaf_is_valid(cluster: &Cluster) {
 /// Returns the year of the cluster time.
 fn year(cluster: &Cluster) -> u32 {
     let clock = cluster.carrack(&["clock", "status", "--format", "json"]).expect_json();
-    clock["LogTime"].as_str().and_then(|time| time.get(..4)?.parse().ok()).expect("LogTime starts with a year")
+    clock["LogTime"].as_str().and_then(|time| time.get(..4)?.parse().ok()).expect("LogTime does not start with a year")
 }
 
 #[track_caller]
@@ -94,7 +94,7 @@ fn leaves_are_valid_immediately_after_every_clock_was_two_hours_ahead() {
     expect_new_leaf_is_valid(&cluster);
     let status = cluster.carrack(&["status"]).expect_output();
     assert!(status.contains("ahead of the servers' clocks, which were wrong for a while"), "{status}");
-    assert_eq!(cluster.any().client().send("GET", "/readyz", None).expect("an HTTP response").status, 200);
+    assert_eq!(cluster.any().client().send("GET", "/readyz", None).expect("the HTTP request failed").status, 200);
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn a_clock_jump_of_years_blocks_issuance_and_expiry_until_set_back() {
     wrong.set_right();
     wait_until_ahead(&cluster, 799 * 86_400..801 * 86_400);
 
-    let ready = cluster.any().client().send("GET", "/readyz", None).expect("an HTTP response");
+    let ready = cluster.any().client().send("GET", "/readyz", None).expect("the HTTP request failed");
     assert!(ready.status == 503 && ready.body.contains("`carrack clock set-back`"), "{ready:?}");
     let refused = cluster.carrack(&["leaf", "get", "web", "--out", "/nowhere"]);
     assert!(refused.code == Some(1) && refused.errors.contains("`carrack clock set-back`"), "{refused:?}");
@@ -134,6 +134,6 @@ fn a_clock_jump_of_years_blocks_issuance_and_expiry_until_set_back() {
         wait::holds(response.status == 200, || response.body.clone())
     });
     expect_new_leaf_is_valid(&cluster);
-    let accessor = token["AccessorID"].as_str().expect("the token has an AccessorID");
+    let accessor = token["AccessorID"].as_str().expect("the token has no AccessorID");
     cluster.carrack(&["acl", "token", "read", accessor]).expect_output();
 }

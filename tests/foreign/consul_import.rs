@@ -26,9 +26,9 @@ pub(crate) use self::consul::Consul;
 use self::consul::{send, text};
 
 fn active_root(client: &Http) -> String {
-    let roots = client.read("/v1/connect/ca/roots").expect("the roots are public");
+    let roots = client.read("/v1/connect/ca/roots").expect("failed to read the roots");
     let active = roots["Roots"].as_array().into_iter().flatten().find(|root| root["Active"] == true);
-    text(active.expect("a root is active"), "RootCert").trim().into()
+    text(active.expect("no root is active"), "RootCert").trim().into()
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn services_move_one_at_a_time_without_a_failed_handshake() {
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
 
-    // `db` keeps Consul's proxy and its token, and changes only its agent.
+    // The service `db` keeps Consul's proxy and its ACL token, and only switches to a carrack agent.
     let _new_db_proxy = inbound(agent.http, new_db);
     wait::until("the new proxy of db", || TcpStream::connect(new_db).map_err(|error| error.to_string()));
     consul.register_db(new_db);
@@ -109,7 +109,8 @@ fn services_move_one_at_a_time_without_a_failed_handshake() {
     assert!(cluster.carrack(&["ca", "roots", "--pem"]).expect_output().contains(&consul_root));
 }
 
-/// Returns a token's decisions, or `None` if the token is rejected.
+/// Returns an ACL token's allow or deny decisions for a fixed list of resources, or `None` if the server rejects the
+/// token.
 fn decisions(address: SocketAddr, secret: &str) -> Option<Vec<Value>> {
     let named = ["service", "intention", "node", "agent"]
         .into_iter()
@@ -119,8 +120,9 @@ fn decisions(address: SocketAddr, secret: &str) -> Option<Vec<Value>> {
     });
     let response =
         Http::new(address).with_token(secret).send("POST", "/v1/internal/acl/authorize", Some(&checks.collect()));
-    let response = response.expect("the server responds");
-    (response.status != 403).then(|| response.json().as_array().expect("a list of decisions").clone())
+    let response = response.expect("the server did not respond");
+    (response.status != 403)
+        .then(|| response.json().as_array().expect("the authorization response is not a list").clone())
 }
 
 fn assert_same_decisions(consul: &Consul, cluster: &Cluster, secrets: &[String]) {

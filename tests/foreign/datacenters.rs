@@ -22,13 +22,13 @@ fn roots(cluster: &Cluster, directory: &Path, name: &str) -> String {
         wait::holds(response.status == 200, || response.body.clone()).map(|()| response.body)
     });
     let file = directory.join(name);
-    fs::write(&file, response).expect("the roots can be written");
-    file.to_str().expect("the path is valid UTF-8").to_owned()
+    fs::write(&file, response).expect("failed to write the roots");
+    file.to_str().expect("the path is not valid UTF-8").to_owned()
 }
 
 #[test]
 fn leaves_of_either_datacenter_verify_at_the_other_before_during_and_after_an_outage() {
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let directory = directory.path();
     let wan = Wan::new(DELAY);
     let mut primary = Cluster::form_primary(3, &wan);

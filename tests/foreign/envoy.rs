@@ -1,5 +1,5 @@
-//! The real Envoy, with the configuration from `carrack envoy bootstrap` and secrets and decisions from a real agent.
-//! This file has the fixtures.
+//! The real Envoy, with the configuration from `carrack envoy bootstrap`. A real agent supplies the certificates and
+//! the authorization decisions. This file has the fixtures.
 
 mod addresses;
 mod federation;
@@ -53,7 +53,7 @@ impl Mesh {
     /// Writes a temporary file and returns its path.
     fn write(&self, name: &str, content: &str) -> String {
         let path = self.directory.path().join(name);
-        fs::write(&path, content).expect("the file can be written");
+        fs::write(&path, content).expect("failed to write a test file");
         path.display().to_string()
     }
 
@@ -72,11 +72,12 @@ impl Mesh {
         edit(&mut configuration);
         let file = self.write(&format!("{service}-{}.json", admin.port()), &configuration.to_string());
         let log = PathBuf::from(&file).with_extension("log");
-        let python = Python::with_clients().expect("the clients can be installed");
+        let python = Python::with_clients().expect("failed to install the third-party clients");
         let mut command = Command::new(python.path().with_file_name("envoy"));
         command.args(["-c", &file, "--disable-hot-restart", "--concurrency", "1"]);
-        let process = command.stderr(File::create(&log).expect("a log file can be created")).spawn();
-        let mut envoy = Envoy { process: Killed(process.expect("Envoy can be started")), admin: Http::new(admin), log };
+        let process = command.stderr(File::create(&log).expect("failed to create a log file")).spawn();
+        let mut envoy =
+            Envoy { process: Killed(process.expect("failed to start Envoy")), admin: Http::new(admin), log };
         wait::until("Envoy to be ready", || {
             assert!(matches!(envoy.process.0.try_wait(), Ok(None)), "Envoy has exited: {}", envoy.log());
             wait::holds(envoy.count("listener_manager.workers_started")? == 1, || envoy.log())
@@ -91,8 +92,8 @@ impl Mesh {
         (self.envoy("web", &[&["--listen", &listen.to_string(), "--to", program], arguments].concat()), listen)
     }
 
-    /// Starts an Envoy for `api` with these upstreams, each a target and its remote addresses. Returns it with the
-    /// local addresses.
+    /// Starts an Envoy for `api` with these upstreams, each a destination service and its remote addresses. Returns the
+    /// Envoy and the local listen address of each upstream.
     #[track_caller]
     fn api<const N: usize>(&self, upstreams: [(&str, &dyn ToString); N]) -> (Envoy, [SocketAddr; N]) {
         let listens = [(); N].map(|()| free_address());
@@ -117,7 +118,7 @@ impl Envoy {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// The sum of the statistics whose names end with `suffix`.
+    /// The sum of Envoy's statistics whose names end with `suffix`.
     fn count(&self, suffix: &str) -> Result<u64, String> {
         let stats = self.admin.send("GET", "/stats", None)?;
         let lines = stats.body.lines().filter_map(|line| line.split_once(": "));
@@ -135,7 +136,7 @@ impl Envoy {
 
 /// Handles each connection in a separate thread, until the test process exits.
 fn serve(address: SocketAddr, handle: impl Fn(&TcpStream) -> Option<()> + Clone + Send + 'static) -> SocketAddr {
-    let listener = TcpListener::bind(address).expect("the port is free");
+    let listener = TcpListener::bind(address).expect("failed to bind the TCP port");
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let handle = handle.clone();

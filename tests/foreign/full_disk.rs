@@ -29,7 +29,7 @@ impl Fixture {
     fn start_server(directory: &Path, flags: &[&str]) -> Self {
         let mut server = Server::new("a", directory);
         let disk =
-            SmallDisk::mount(server.data_directory().parent().expect("the data directory has a parent"), 128 * MIB);
+            SmallDisk::mount(server.data_directory().parent().expect("the data directory has no parent"), 128 * MIB);
         server.program = Some(disk.program().to_owned());
         server.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
         server.flags.push("--without-recovery".into());
@@ -39,8 +39,8 @@ impl Fixture {
         let token = wait::until("the ACL bootstrap token", || {
             server.carrack("", &["acl", "bootstrap", "--format", "json"]).output_or_reason()
         });
-        let token: Value = serde_json::from_str(&token).expect("the output is JSON");
-        let token = token["SecretID"].as_str().expect("the token has a SecretID").to_owned();
+        let token: Value = serde_json::from_str(&token).expect("the output of `acl bootstrap` is not JSON");
+        let token = token["SecretID"].as_str().expect("the token has no SecretID").to_owned();
         Self { server, token, policies: 0, disk }
     }
 
@@ -49,7 +49,7 @@ impl Fixture {
         self.policies += 1;
         let created = self.put("/v1/acl/policy", self.policies)?;
         wait::holds(created.status == 200, || format!("{} {}", created.status, created.body))?;
-        Ok(format!("/v1/acl/policy/{}", created.json()["ID"].as_str().expect("the policy has an ID")))
+        Ok(format!("/v1/acl/policy/{}", created.json()["ID"].as_str().expect("the policy has no ID")))
     }
 
     fn put(&self, path: &str, number: usize) -> Result<HttpResponse, String> {
@@ -64,16 +64,16 @@ impl Fixture {
     /// Returns the index of the last log entry in the newest snapshot.
     fn snapshot_index(&self) -> u64 {
         let status = wait::until("the server's status", || self.server.status(&self.token));
-        status["SnapshotIndex"].as_u64().expect("an index is a number")
+        status["SnapshotIndex"].as_u64().expect("SnapshotIndex is not a number")
     }
 }
 
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn below_the_disk_reserve_creation_fails_but_snapshots_and_deletions_work() {
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut fixture = Fixture::start_server(directory.path(), &["--raft-snapshot-threshold", "100"]);
-    let existing = fixture.create_policy().expect("a policy can be created while the disk has free space");
+    let existing = fixture.create_policy().expect("failed to create a policy although the disk has free space");
     fixture.disk.fill_until_free(20 * MIB);
     let refused = wait::until("a new policy to be rejected with 503", || match fixture.create_policy() {
         Err(error) if error.starts_with("503") => Ok(error),
@@ -87,7 +87,7 @@ fn below_the_disk_reserve_creation_fails_but_snapshots_and_deletions_work() {
         assert_eq!(changed.status, 200, "{changed:?}");
         wait::holds(fixture.snapshot_index() > before, || "the snapshot index has not advanced".into())
     });
-    let deleted = fixture.client().send("DELETE", &existing, None).expect("the server responds");
+    let deleted = fixture.client().send("DELETE", &existing, None).expect("the server did not respond");
     assert_eq!(deleted.status, 200, "{deleted:?}");
     fixture.disk.remove_filler();
     wait::until("a new policy", || fixture.create_policy());
@@ -96,7 +96,7 @@ fn below_the_disk_reserve_creation_fails_but_snapshots_and_deletions_work() {
 
 #[test]
 fn a_server_exits_on_a_full_disk_and_restarts_without_data_loss() {
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut fixture = Fixture::start_server(directory.path(), &["--disk-reserve", "0MiB"]);
     let mut acknowledged = Vec::new();
     fixture.disk.fill_until_free(MIB);
@@ -108,7 +108,7 @@ fn a_server_exits_on_a_full_disk_and_restarts_without_data_loss() {
     assert_eq!(exit_status.code(), Some(STORE_FAILED), "{}", fixture.server.log_tail());
     assert!(fixture.server.log().contains("No space left on device"), "{}", fixture.server.log_tail());
 
-    // While the disk is full, every start fails, and the log gives the cause.
+    // While the disk is full, the server fails to start, and its log gives the cause.
     for _ in 0..3 {
         fixture.disk.fill_until_free(0);
         fixture.server.start(Start::Again);
@@ -124,7 +124,7 @@ fn a_server_exits_on_a_full_disk_and_restarts_without_data_loss() {
         let found = fixture.client().read(path);
         assert!(found.is_ok(), "the acknowledged policy {path} cannot be read: {found:?}");
     }
-    fixture.create_policy().expect("a policy can be created while the disk has free space");
+    fixture.create_policy().expect("failed to create a policy although the disk has free space");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn elections_work_below_the_disk_reserve_and_a_leader_with_a_full_disk_is_replac
     };
     cluster.wait_until_caught_up();
     let created = put(&cluster, "/v1/acl/policy", &policy, 200).json();
-    let path = format!("/v1/acl/policy/{}", created["ID"].as_str().expect("the policy has an ID"));
+    let path = format!("/v1/acl/policy/{}", created["ID"].as_str().expect("the policy has no ID"));
     let change =
         |cluster: &Cluster, text: &str| put(cluster, &path, &json!({ "Name": "kept", "Description": text }), 200);
     disks.values().for_each(|disk| disk.fill_until_free(20 * MIB));
@@ -170,13 +170,13 @@ fn elections_work_below_the_disk_reserve_and_a_leader_with_a_full_disk_is_replac
     cluster.server(&full).start(Start::Again);
     cluster.wait_until_caught_up();
     let read = cluster.server(&full).client().with_token(&secret).read(&format!("{path}?stale"));
-    assert_eq!(read.expect("the restarted server has the policy")["Description"], "without it");
+    assert_eq!(read.expect("failed to read the policy from the restarted server")["Description"], "without it");
     put(&cluster, "/v1/acl/token", &json!({}), 200);
 }
 
 fn move_to_a_small_disk(server: &mut Server) -> SmallDisk {
     assert!(server.stop().success(), "{}", server.log_tail());
-    let disk = SmallDisk::mount(server.data_directory().parent().expect("the data directory has a parent"), 128 * MIB);
+    let disk = SmallDisk::mount(server.data_directory().parent().expect("the data directory has no parent"), 128 * MIB);
     disk.take(&server.data_directory());
     server.program = Some(disk.program().to_owned());
     server.start(Start::Again);

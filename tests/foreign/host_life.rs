@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::clocks::Clock;
 
-/// The number of handshakes that must succeed after each event.
+/// The number of mTLS handshakes that must succeed after each lifecycle event, such as a reboot.
 const HANDSHAKES: u64 = 50;
 
 struct Host {
@@ -41,7 +41,7 @@ impl Host {
                 format!("{handshakes} handshakes, {:?}", self.workloads.failures())
             })
         });
-        assert_eq!(self.workloads.failures(), Vec::<String>::new(), "after {event}");
+        assert_eq!(self.workloads.failures(), Vec::<String>::new(), "handshakes failed after {event}");
     }
 
     #[track_caller]
@@ -86,9 +86,9 @@ impl Host {
         self.agent.kill();
         let mut clone = Agent::new("clone", directory.path());
         let (from, to) = (self.agent.data_directory(), clone.data_directory());
-        std::fs::create_dir_all(to.parent().expect("the data directory has a parent"))
-            .expect("a directory can be created");
-        assert!(Command::new("cp").arg("-a").arg(from).arg(&to).status().expect("cp runs").success());
+        std::fs::create_dir_all(to.parent().expect("the data directory has no parent"))
+            .expect("failed to create a directory");
+        assert!(Command::new("cp").arg("-a").arg(from).arg(&to).status().expect("failed to run cp").success());
         self.start_agent();
         clone.start(Some(&self.token));
         clone.wait_until_ready();
@@ -96,7 +96,7 @@ impl Host {
             status.contains("two processes run with")
         });
         assert!(clone.stop(), "the cloned agent did not exit cleanly");
-        std::fs::remove_dir_all(&to).expect("a directory can be removed");
+        std::fs::remove_dir_all(&to).expect("failed to remove a directory");
         clone.start(Some(&self.cluster.agent_token("web-3")));
         clone.wait_until_ready();
         // Servers remember a disconnected agent for one minute, and report a cloned agent for one more minute.
@@ -112,7 +112,7 @@ impl Host {
             let refused = self.request_leaf("late").err().unwrap_or_default();
             wait::holds(refused.contains("this host's clock is about"), || refused.clone())
         });
-        let ready = self.agent.client().send("GET", "/readyz", None).expect("an HTTP response");
+        let ready = self.agent.client().send("GET", "/readyz", None).expect("the HTTP request failed");
         assert!(ready.status == 503 && ready.body.contains("this host's clock is about"), "{ready:?}");
         clock.set_right();
         self.agent.wait_until_ready();
@@ -123,7 +123,7 @@ impl Host {
         let token = self.cluster.token.clone();
         for (old, new) in [("a", "d"), ("b", "e"), ("c", "f")] {
             self.cluster.add(new);
-            let last = self.cluster.servers.last().expect("the cluster has the new server");
+            let last = self.cluster.servers.last().expect("the new server is missing from the cluster");
             // Removal by node ID can be retried after an election, and while the removal is in progress.
             let id = wait::until("the old server's node ID", || self.cluster.servers[0].status(&token))["NodeId"]
                 .to_string();
@@ -141,7 +141,7 @@ impl Host {
 #[ignore = "run by .ci/full slow"]
 fn workloads_are_unaffected_by_reboots_clones_clock_skew_and_server_replacement() {
     let cluster = Cluster::form(3);
-    let directory = TempDir::new().expect("a temporary directory");
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let clock = Clock::wrong_by("+0");
     let mut agent = Agent::new("web-1", directory.path());
     agent.program = Some(clock.program());

@@ -46,7 +46,7 @@ fn form(services: &[&str]) -> (Cluster, Agent, TempDir, PathBuf) {
 /// Like [`form`], with more flags for the server.
 pub(crate) fn form_with(flags: &[&str], services: &[&str]) -> (Cluster, Agent, TempDir, PathBuf) {
     let cluster = Cluster::form_with(1, flags);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let socket = directory.path().join("agent.sock");
     let mut agent = Agent::new("n1", directory.path());
     agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
@@ -71,12 +71,12 @@ pub(crate) fn rotate(cluster: &Cluster) {
 
 #[test]
 fn spiffes_python_client_follows_a_rotation() {
-    let python = Python::with_clients().expect("the clients can be installed");
+    let python = Python::with_clients().expect("failed to install the third-party clients");
     let (cluster, agent, directory, socket) = form(&["web"]);
     // The client connects through a symlink, so its socket path differs from the agent's.
     let link = directory.path().join("link");
-    std::os::unix::fs::symlink(directory.path(), &link).expect("a symlink can be created");
-    let linked_socket = link.join(socket.file_name().expect("the socket path has a file name"));
+    std::os::unix::fs::symlink(directory.path(), &link).expect("failed to create a symlink");
+    let linked_socket = link.join(socket.file_name().expect("the socket path has no file name"));
     let (address, ready_file) = (format!("unix://{}", linked_socket.display()), directory.path().join("rotate"));
     let result = std::thread::scope(|scope| {
         let patience = wait::DEFAULT_TIMEOUT.as_secs().to_string();
@@ -87,9 +87,9 @@ fn spiffes_python_client_follows_a_rotation() {
             wait::holds(ready_file.exists() || script.is_finished(), || agent.log())
         });
         rotate(&cluster);
-        script.join().expect("the script's thread does not panic")
+        script.join().expect("the Python script's thread panicked")
     });
-    assert!(result.expect("the script succeeds").ends_with("/ns/default/dc/dc1/svc/web"));
+    assert!(result.expect("the Python SPIFFE client failed").ends_with("/ns/default/dc/dc1/svc/web"));
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
 }
 
@@ -103,17 +103,21 @@ async fn identity(socket: &str) -> Result<(X509Source, Arc<X509Svid>, Arc<X509Bu
 /// Verifies the SVID's chain against its bundle, and that its private key matches. Returns the number of roots.
 #[track_caller]
 fn verify_and_count_roots(svid: &X509Svid, bundles: &X509BundleSet) -> usize {
-    let bundle =
-        bundles.get(svid.spiffe_id().trust_domain()).expect("the set has the bundle of the SVID's trust domain");
+    let bundle = bundles.get(svid.spiffe_id().trust_domain()).expect("the SVID's trust domain has no bundle");
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(bundle.authorities().iter().map(|root| CertificateDer::from(root.as_bytes())));
     let (count, provider) = (roots.len(), Arc::new(default_provider()));
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build();
     let chain: Vec<_> = svid.cert_chain().iter().map(|one| CertificateDer::from(one.as_bytes().to_vec())).collect();
-    let verified = verifier.expect("the bundle has roots").verify_client_cert(&chain[0], &chain[1..], UnixTime::now());
-    verified.expect("the leaf verifies against the bundle");
-    let key = PrivateKeyDer::try_from(svid.private_key().as_bytes().to_vec()).expect("a private key");
-    CertifiedKey::from_der(chain, key, &provider).expect("the private key matches the leaf");
+    let verified = verifier.expect("failed to build a verifier from the bundle").verify_client_cert(
+        &chain[0],
+        &chain[1..],
+        UnixTime::now(),
+    );
+    verified.expect("the leaf does not verify against the bundle");
+    let key = PrivateKeyDer::try_from(svid.private_key().as_bytes().to_vec())
+        .expect("failed to parse the SVID's private key");
+    CertifiedKey::from_der(chain, key, &provider).expect("the private key does not match the leaf");
     count
 }
 
@@ -125,30 +129,37 @@ fn spiffes_rust_client_follows_a_rotation() {
     }
     let (cluster, agent, _directory, socket) = form(&["web"]);
     let socket = format!("unix://{}", socket.display());
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime can be created");
-    let (source, first, roots) = runtime.block_on(identity(&socket)).expect("the program has an identity");
+    let runtime = tokio::runtime::Runtime::new().expect("failed to create a runtime");
+    let (source, first, roots) =
+        runtime.block_on(identity(&socket)).expect("failed to fetch an X.509-SVID from the agent");
     assert!(first.spiffe_id().path().ends_with("/dc/dc1/svc/web"), "{}", first.spiffe_id());
     assert_eq!((first.hint(), verify_and_count_roots(&first, &roots)), (Some("web"), 1));
 
     rotate(&cluster);
     wait::until("the client to have a new leaf and both roots", || {
-        let (svid, roots) =
-            (source.svid().expect("the source has an SVID"), source.bundle_set().expect("the source has bundles"));
+        let (svid, roots) = (
+            source.svid().expect("the X509Source has no SVID"),
+            source.bundle_set().expect("the X509Source has no bundles"),
+        );
         let count = verify_and_count_roots(&svid, &roots);
         wait::holds(svid.leaf() != first.leaf() && count == 2, || format!("{count} roots\n{}", agent.log()))
     });
 
     runtime.block_on(async {
-        let client = WorkloadApiClient::connect_to(&socket).await.expect("the client connects to the socket");
-        let signed = client.fetch_jwt_svid(["db"], None).await.expect("a JWT-SVID is issued");
-        let valid = client.validate_jwt_token("db", signed.token()).await.expect("the JWT-SVID is valid for db");
+        let client =
+            WorkloadApiClient::connect_to(&socket).await.expect("failed to connect to the Workload API socket");
+        let signed = client.fetch_jwt_svid(["db"], None).await.expect("failed to fetch a JWT-SVID");
+        let valid = client
+            .validate_jwt_token("db", signed.token())
+            .await
+            .expect("the JWT-SVID was rejected for its audience db");
         assert_eq!(valid.spiffe_id(), first.spiffe_id());
         client
             .validate_jwt_token("cache", signed.token())
             .await
-            .expect_err("the JWT-SVID is invalid for another audience");
-        let keys = client.fetch_jwt_bundles().await.expect("the JWT bundles can be fetched");
-        let keys = keys.get(first.spiffe_id().trust_domain()).expect("the local trust domain has a JWT bundle");
+            .expect_err("the JWT-SVID was accepted for the wrong audience");
+        let keys = client.fetch_jwt_bundles().await.expect("failed to fetch the JWT bundles");
+        let keys = keys.get(first.spiffe_id().trust_domain()).expect("the local trust domain has no JWT bundle");
         assert!(keys.find_jwt_authority(signed.key_id()).is_some(), "{} is not among {keys:?}", signed.key_id());
     });
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
@@ -163,21 +174,21 @@ struct Service {
 impl Service {
     fn start(python: &Python, name: &str, socket: &Path, program: &str) -> Self {
         let log = socket.with_file_name(format!("{name}.log"));
-        let output = File::create(&log).expect("a log file can be created");
-        let errors = output.try_clone().expect("the file handle can be cloned");
+        let output = File::create(&log).expect("failed to create a log file");
+        let errors = output.try_clone().expect("failed to clone the file handle");
         let mut command = python.command();
         command
             .args(["-u", "-c", &[include_str!("spiffe_tls.py"), program].concat()])
             .current_dir(socket.with_file_name(""));
         command.env("SPIFFE_ENDPOINT_SOCKET", format!("unix://{}", socket.display()));
         let started = command.stdin(Stdio::piped()).stdout(output).stderr(errors).spawn();
-        Self { program: Killed(started.expect("Python can be started")), log }
+        Self { program: Killed(started.expect("failed to start Python")), log }
     }
 
     /// Writes a line to the program's standard input.
     fn send_line(&mut self, line: &str) {
-        let input = self.program.0.stdin.as_mut().expect("stdin is piped");
-        writeln!(input, "{line}").expect("the program's stdin is open");
+        let input = self.program.0.stdin.as_mut().expect("the program's stdin is not piped");
+        writeln!(input, "{line}").expect("failed to write to the program's stdin");
     }
 
     #[track_caller]
@@ -198,14 +209,14 @@ fn served_leaf(address: SocketAddr) -> Result<String, String> {
 
 #[test]
 fn python_services_use_mtls_during_a_rotation_and_reject_another_service() {
-    let python = Python::with_clients().expect("the clients can be installed");
+    let python = Python::with_clients().expect("failed to install the third-party clients");
     let (cluster, agent, directory, socket) = form(&["web", "api", "db"]);
     let address = free_address();
     let programs = code_blocks(GUIDE, "Mutual TLS in Python");
     let [shared, serving, connecting] = programs.as_slice() else {
         panic!("expected three code blocks in the guide, found {programs:?}")
     };
-    fs::write(directory.path().join("identity.py"), shared).expect("a file can be written");
+    fs::write(directory.path().join("identity.py"), shared).expect("failed to write a test file");
     let port = ("8643", &*address.port().to_string());
     let [serving, connecting] = [serving, connecting].map(|program| substitute(program, &[port]));
 
@@ -224,7 +235,7 @@ fn python_services_use_mtls_during_a_rotation_and_reject_another_service() {
     for service in [&web, &api] {
         service.wait_for_output("another leaf");
     }
-    assert_ne!(served_leaf(address).expect("web still serves TLS"), leaf);
+    assert_ne!(served_leaf(address).expect("web stopped serving TLS after the rotation"), leaf);
     api.send_line("after");
     api.wait_for_output("hello after");
     assert!(!agent.log().contains("panicked"), "{}", agent.log());

@@ -32,11 +32,11 @@ use carrack_tests::foreign::Python;
 
 #[test]
 fn the_python_clients_are_installed_at_their_pinned_versions() {
-    let python = Python::with_clients().expect("the clients can be installed");
+    let python = Python::with_clients().expect("failed to install the third-party clients");
     let requirements = include_str!("requirements.txt").lines().map(str::trim).filter(|line| !line.is_empty());
     let script = "import sys; from importlib.metadata import version; print(version(sys.argv[1]), end='')";
     for requirement in requirements {
-        let (name, version) = requirement.split_once("==").expect("each client is pinned");
-        assert_eq!(python.run(script, &[name]).expect("python runs"), version, "{name}");
+        let (name, version) = requirement.split_once("==").expect("a line of requirements.txt has no pinned version");
+        assert_eq!(python.run(script, &[name]).expect("failed to run Python"), version, "{name}");
     }
 }

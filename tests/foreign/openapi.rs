@@ -6,8 +6,8 @@ use carrack_tests::{binary, foreign::Python};
 
 /// Runs a script in a new network namespace, in which it starts its own server.
 fn run(script: &str) {
-    let python =
-        Python::with("foreign/openapi", include_str!("openapi/requirements.txt")).expect("pip installs the programs");
+    let python = Python::with("foreign/openapi", include_str!("openapi/requirements.txt"))
+        .expect("failed to install the OpenAPI tools with pip");
     let mut unshare = Command::new("unshare");
     if !rustix::process::geteuid().is_root() {
         unshare.args(["--user", "--map-root-user"]);
@@ -19,7 +19,7 @@ fn run(script: &str) {
         .args(["-B", &script])
         .arg(binary::carrack())
         .output()
-        .expect("unshare starts");
+        .expect("failed to run unshare");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 

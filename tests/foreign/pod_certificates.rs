@@ -28,7 +28,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_else(|| panic!("{value} is not a string")).into()
 }
 
-/// Retries, because admission plugins see new objects with a delay.
+/// Creates a Kubernetes object. Retries, because the API server's admission plugins see new objects with a delay.
 fn create(client: &Http, path: &str, object: &Value) -> Value {
     wait::until(path, || {
         let response = client.send("POST", path, Some(object))?;
@@ -60,7 +60,7 @@ impl ProjectedFiles {
 }
 
 impl Kubelet {
-    /// Creates a pod, and returns the spec of its requests without a key.
+    /// Creates a pod, and returns the `PodCertificateRequest` spec for it, without the public key fields.
     fn create_pod(&self, account: &Value, seconds: u32) -> Value {
         let source = json!({ "signerName": SIGNER, "keyType": "ECDSAP256", "credentialBundlePath": "bundle.pem" });
         let pod = json!({ "metadata": { "generateName": "pod-" }, "spec": {
@@ -77,10 +77,10 @@ impl Kubelet {
     }
 
     fn request(&self, pod: &Value) -> Request {
-        let (key, mut spec) = (KeyPair::generate().expect("a key"), pod.clone());
+        let (key, mut spec) = (KeyPair::generate().expect("failed to generate a key"), pod.clone());
         spec["pkixPublicKey"] = STANDARD.encode(key.subject_public_key_info()).into();
         spec["proofOfPossession"] =
-            STANDARD.encode(key.sign(text(&pod["podUID"]).as_bytes()).expect("a signature")).into();
+            STANDARD.encode(key.sign(text(&pod["podUID"]).as_bytes()).expect("failed to sign the pod UID")).into();
         let created = create(&self.own, REQUESTS, &json!({ "metadata": { "generateName": "req-" }, "spec": spec }));
         Request { path: format!("{REQUESTS}/{}", text(&created["metadata"]["name"])), key }
     }
@@ -104,12 +104,13 @@ impl Kubelet {
         ProjectedFiles {
             credential_bundle: request.key.serialize_pem()
                 + &text(&self.wait_for("Issued", request)["certificateChain"]),
-            roots: text(&self.own.read(BUNDLE).expect("the bundle exists")["spec"]["trustBundle"]),
+            roots: text(&self.own.read(BUNDLE).expect("failed to read the ClusterTrustBundle")["spec"]["trustBundle"]),
         }
     }
 }
 
-/// Waits until a follower reports a missing permission, and returns the manifest in its advice.
+/// Waits until a follower reports a missing Kubernetes permission, and returns the RBAC manifest that its message
+/// recommends.
 fn advised_rbac(cluster: &mut Cluster) -> String {
     let (follower, token) = (cluster.followers().remove(0), cluster.token.clone());
     let client = cluster.server(&follower).client().with_token(&token);
@@ -155,7 +156,7 @@ fn a_thousand_pods_get_certificates_through_a_leader_kill_and_a_rotation() {
 
     let denied = kubelet.wait_for("Denied", &kubelet.request(&kubelet.create_pod(&unbound, 3600)));
     assert!(text(&denied["conditions"][0]["message"]).contains("no binding rule"), "{denied}");
-    // The shortest and longest lifetimes that Kubernetes allows.
+    // The shortest and longest pod certificate lifetimes that Kubernetes allows, in seconds.
     let peers = [3600, 7_862_400].map(|seconds| kubelet.create_pod(&web, seconds));
     let files = Arc::new(RwLock::new(peers.each_ref().map(|pod| kubelet.project(&kubelet.request(pod)))));
     let current = files.clone();
@@ -205,7 +206,7 @@ fn a_thousand_pods_get_certificates_through_a_leader_kill_and_a_rotation() {
     wait_for_status("has not stored the new root in the ClusterTrustBundle");
     kubernetes.apply(&rbac).unwrap();
     wait_for_status("1003 pod certificates; the kubelet refreshes the last at");
-    // At first the second pod has only the old root, as with a slow kubelet.
+    // Renew one pod at a time. Until its turn, the second pod trusts only the old root, as with a slow kubelet.
     for (index, pod) in peers.iter().enumerate() {
         let renewed = kubelet.project(&kubelet.request(pod));
         assert_eq!(renewed.roots.matches("BEGIN CERTIFICATE").count(), 2);

@@ -31,7 +31,8 @@ fn carrack(cluster: &Cluster, line: &str) -> CommandResult {
     cluster.carrack(&Vec::from_iter(line.split(' ')))
 }
 
-/// Waits until a command fails with the expected text. Secondaries report their state periodically.
+/// Waits until a command fails with the expected text. The failure may be delayed, because secondary datacenters report
+/// their state to the primary only periodically.
 fn expect_refusal(cluster: &Cluster, line: &str, expected: &str) {
     wait::until(expected, || match carrack(cluster, line).output_or_reason() {
         Err(reason) if reason.contains(expected) => Ok(()),
@@ -48,18 +49,20 @@ fn wait_for_rotation(cluster: &Cluster) {
 
 /// Runs OpenSSL 3.5 in `directory`, with the file `input` as its standard input if that exists.
 fn openssl(directory: &Path, line: &str) -> String {
-    let program = program::install("openssl=3.5.9").expect("OpenSSL can be installed").join("bin/openssl");
+    let program = program::install("openssl=3.5.9").expect("failed to install OpenSSL").join("bin/openssl");
     let input = fs::File::open(directory.join("input")).map_or_else(|_| Stdio::null(), Stdio::from);
     let output = Command::new(program).args(line.split(' ')).current_dir(directory).stdin(input).output();
-    let output = output.expect("OpenSSL starts");
+    let output = output.expect("failed to run OpenSSL");
     assert!(output.status.success(), "openssl {line}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into()
 }
 
 /// Returns the key types of a leaf and its issuer.
 fn key_types(leaf: &Leaf) -> [KeyKind; 2] {
-    let chain = pem::decode_certificates(&leaf.chain_pem).expect("the chain is PEM");
-    [0, 1].map(|index| CertificateFacts::read(chain[index].as_bytes()).expect("a certificate").public_key.kind)
+    let chain = pem::decode_certificates(&leaf.chain_pem).expect("the chain is not valid PEM");
+    [0, 1].map(|index| {
+        CertificateFacts::read(chain[index].as_bytes()).expect("failed to parse a certificate").public_key.kind
+    })
 }
 
 fn start_agent(cluster: &Cluster, directory: &Path, leaf_key_type: &str) -> Agent {
@@ -120,7 +123,7 @@ fn two_datacenters_rotate_to_ml_dsa_and_back_without_a_failed_handshake() {
         fs::write(directory.join("new.pem"), active_root()).unwrap();
         let (host, leaf) = (&mesh.hosts()[0], mesh.hosts()[0].workloads()[1].leaf());
         fs::write(directory.join("leaf.pem"), format!("{}{}", leaf.chain_pem, leaf.key_pem)).unwrap();
-        // A rollback returns to a root that the newer one has not cross-signed.
+        // After `ca rollback`, verify against the active root only: the root that it replaces has not cross-signed it.
         for roots in ["new.pem", "old.pem"].iter().take(if command == "ca rollback" { 1 } else { 2 }) {
             openssl(directory, &format!("verify -x509_strict -CAfile {roots} -untrusted leaf.pem leaf.pem"));
             let server = format!("-connect {} -servername {}.mesh.test", host.accepts, host.workloads()[0].service);
@@ -191,7 +194,7 @@ fn a_full_bundle_of_imported_and_generated_ml_dsa_87_roots_fits_every_limit() {
     expect_refusal(&cluster, "ca csr Provider=pkcs11 --key-type ml-dsa-44", "does not support ml-dsa-44");
     let mut agent = start_agent(&cluster, directory, "ml-dsa-87");
     let rotate = |command: &str| {
-        // A certificate keeps the old root in the bundle.
+        // Issue a leaf first, because an unexpired leaf keeps the old root in the trust bundle after the rotation.
         LeafFiles::generate_with_key_type(&cluster, "web", "ml-dsa-44", tempfile::tempdir().unwrap().path());
         carrack(&cluster, command).expect_output();
         wait_for_rotation(&cluster);

@@ -26,13 +26,14 @@ const CONNECTIONS: u64 = 50;
 
 /// Returns the indented code blocks in a section of a Markdown page.
 pub(crate) fn code_blocks(page: &str, section: &str) -> Vec<String> {
-    let (_, section) = page.split_once(&format!("\n## {section}\n")).expect("the page has the section");
-    let section = section.split("\n## ").next().expect("split yields at least one part");
+    let (_, section) =
+        page.split_once(&format!("\n## {section}\n")).expect("the section is missing from the Markdown page");
+    let section = section.split("\n## ").next().expect("split returned no parts");
     let mut blocks = vec![String::new()];
     for line in section.lines() {
         match line.strip_prefix("    ") {
-            Some(line) => *blocks.last_mut().expect("the list of blocks is never empty") += &format!("{line}\n"),
-            None if line.is_empty() => blocks.last_mut().expect("the list of blocks is never empty").push('\n'),
+            Some(line) => *blocks.last_mut().expect("the list of code blocks is empty") += &format!("{line}\n"),
+            None if line.is_empty() => blocks.last_mut().expect("the list of code blocks is empty").push('\n'),
             None => blocks.push(String::new()),
         }
     }
@@ -54,8 +55,8 @@ struct Program(Child);
 impl Program {
     #[track_caller]
     fn start(command: &mut Command, log: &Path, package: &str) -> Self {
-        let log = fs::File::options().create(true).append(true).open(log).expect("a log file can be created");
-        let errors = log.try_clone().expect("the file handle can be cloned");
+        let log = fs::File::options().create(true).append(true).open(log).expect("failed to create a log file");
+        let errors = log.try_clone().expect("failed to clone the file handle");
         let started = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn();
         Self(started.unwrap_or_else(|error| panic!("{command:?}: {error} (Debian: apt install {package})")))
     }
@@ -82,10 +83,11 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let (cluster, directory) = (Cluster::form(1), tempfile::tempdir().expect("a directory"));
+        let (cluster, directory) =
+            (Cluster::form(1), tempfile::tempdir().expect("failed to create a temporary directory"));
         // Some programs read their files as a different user.
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))
-            .expect("the directory's mode can be set");
+            .expect("failed to set the directory's mode");
         let client = LeafFiles::generate(&cluster, "client", directory.path());
         Self { cluster, directory, client, address: free_address() }
     }
@@ -112,7 +114,7 @@ impl Fixture {
     #[track_caller]
     fn rotate_under_load(&self, load: SteadyLoad, renewal: &Renewal, protocol: &[&str]) {
         load.wait_for(CONNECTIONS);
-        let old_leaf = fs::read_to_string(renewal.leaf()).expect("the leaf file can be read");
+        let old_leaf = fs::read_to_string(renewal.leaf()).expect("failed to read the leaf file");
         self.cluster.carrack(&["ca", "rotate"]).expect_output();
         renewal.wait_for_new_leaf(&old_leaf);
         wait::until("the program to present the new leaf", || {
@@ -154,9 +156,9 @@ fn nginx_serves_through_a_rotation() {
         "daemon off;\npid {};\nerror_log stderr;\nevents {{}}\nhttp {{\naccess_log off;\n{page}}}\n",
         fixture.path("nginx.pid")
     );
-    fs::write(&configuration, whole).expect("the file can be written");
-    // nginx is not running when the first files are written, so that reload fails. The hook runs again after a minute,
-    // or when the files next change.
+    fs::write(&configuration, whole).expect("failed to write a test file");
+    // nginx is not running when the first files are written, so that reload fails. The `--exec` reload hook runs again
+    // after a minute, or when the files next change.
     let reload = format!("nginx -c {configuration} -s reload");
     let renewal = Renewal::start(&fixture.cluster, "web", Path::new(&directory), &["--exec", &reload]);
     renewal.wait_for_new_leaf("");
@@ -174,7 +176,7 @@ fn haproxy_serves_through_a_rotation() {
         &code_blocks(GUIDE, "HAProxy")[0],
         &[("/var/lib/carrack-certs/web", &directory), (":8443", &address)],
     );
-    fs::write(&configuration, page).expect("the file can be written");
+    fs::write(&configuration, page).expect("failed to write a test file");
     let pid = fixture.path("haproxy.pid");
     let renewal = Renewal::start(&fixture.cluster, "web", Path::new(&directory), &["--signal", &format!("USR2:{pid}")]);
     renewal.wait_for_new_leaf("");
@@ -197,10 +199,10 @@ impl Postgres {
         let programs =
             versions.map(|version| version.path().join("bin")).find(|programs| programs.join("initdb").exists());
         let number = |flag: &str| {
-            let output = Command::new("id").args([flag, "postgres"]).output().expect("id runs");
-            String::from_utf8_lossy(&output.stdout).trim().parse().expect("the user postgres exists")
+            let output = Command::new("id").args([flag, "postgres"]).output().expect("failed to run `id`");
+            String::from_utf8_lossy(&output.stdout).trim().parse().expect("the user postgres does not exist")
         };
-        let programs = programs.expect("PostgreSQL is installed (Debian: apt install postgresql)");
+        let programs = programs.expect("PostgreSQL is not installed (Debian: apt install postgresql)");
         Self { programs, user: getuid().is_root().then(|| (number("-u"), number("-g"))) }
     }
 
@@ -219,15 +221,18 @@ fn postgresql_serves_through_a_rotation() {
     let fixture = Fixture::new();
     let postgres = Postgres::find();
     let (data, password) = (fixture.path("database/data"), fixture.path("password"));
-    fs::create_dir(fixture.path("database")).expect("a directory can be created");
+    fs::create_dir(fixture.path("database")).expect("failed to create a directory");
     if let Some((user, group)) = postgres.user {
         std::os::unix::fs::chown(fixture.path("database"), Some(user), Some(group))
-            .expect("the directory's owner can be changed");
+            .expect("failed to change the directory's owner");
     }
-    fs::write(&password, "secret\n").expect("the file can be written");
+    fs::write(&password, "secret\n").expect("failed to write a test file");
     let file = format!("--pwfile={password}");
-    let initialized =
-        postgres.command("initdb").args(["-D", &data, "-U", "app", &file, "--no-sync"]).output().expect("initdb runs");
+    let initialized = postgres
+        .command("initdb")
+        .args(["-D", &data, "-U", "app", &file, "--no-sync"])
+        .output()
+        .expect("failed to run initdb");
     assert!(initialized.status.success(), "{}", String::from_utf8_lossy(&initialized.stderr));
 
     let names = code_blocks(GUIDE, "Host names").concat();
@@ -242,12 +247,12 @@ fn postgresql_serves_through_a_rotation() {
     let (host, port) = (fixture.address.ip(), fixture.address.port());
     let settings =
         format!("{settings}listen_addresses = '{host}'\nport = {port}\nunix_socket_directories = ''\nfsync = off\n");
-    fs::write(format!("{data}/postgresql.conf"), settings).expect("the file can be written");
+    fs::write(format!("{data}/postgresql.conf"), settings).expect("failed to write a test file");
     let by_name = "hostssl template1 all all cert\n";
-    fs::write(format!("{data}/pg_hba.conf"), format!("{by_name}{clients}")).expect("the file can be written");
+    fs::write(format!("{data}/pg_hba.conf"), format!("{by_name}{clients}")).expect("failed to write a test file");
 
     let signal = substitute(get.trim(), &[("/var/lib/postgresql/15/main", &data)]);
-    let signal = signal.rsplit(' ').next().expect("the signal is the last argument").to_owned();
+    let signal = signal.rsplit(' ').next().expect("the guide's command has no signal argument").to_owned();
     let owner = if postgres.user.is_some() { &["--owner", "postgres"][..] } else { &[] };
     let flags = [owner, &["--signal", &signal]].concat();
     let renewal = Renewal::start(&fixture.cluster, "db", Path::new(&directory), &flags);
@@ -272,13 +277,14 @@ fn postgresql_serves_through_a_rotation() {
     };
     fixture.wait_until_served(|| query(&connection));
     let refused = query(&connection.replace("dbname=postgres", "dbname=template1"))
-        .expect_err("the client certificate does not name the database user");
+        .expect_err("PostgreSQL accepted a client certificate that does not name the database user");
     assert!(refused.contains("certificate authentication failed"), "{refused}");
     let refused = query(&connection.replace("db.internal", "web.internal"))
-        .expect_err("the server certificate is for another host name");
+        .expect_err("psql accepted a server certificate for another host name");
     assert!(refused.contains("does not match host name"), "{refused}");
-    let anonymous = connection.split(" sslcert=").next().expect("split yields at least one part");
-    let refused = query(&format!("{anonymous} sslcert=none")).expect_err("a client certificate is required");
+    let anonymous = connection.split(" sslcert=").next().expect("split returned no parts");
+    let refused =
+        query(&format!("{anonymous} sslcert=none")).expect_err("PostgreSQL accepted a client without a certificate");
     assert!(refused.contains("client certificate"), "{refused}");
     fixture.rotate_under_load(SteadyLoad::start(move || query(&connection)), &renewal, &["-starttls", "postgres"]);
 }
@@ -287,7 +293,7 @@ fn postgresql_serves_through_a_rotation() {
 fn java_loads_the_pkcs12_key_store_unchanged() {
     let fixture = Fixture::new();
     let (directory, password) = (fixture.path("web"), fixture.path("web.password"));
-    fs::write(&password, "pass word 1\n").expect("the file can be written");
+    fs::write(&password, "pass word 1\n").expect("failed to write a test file");
     let flags = ["--pkcs12-password-file", &password];
     let renewal = Renewal::start(&fixture.cluster, "web", Path::new(&directory), &flags);
     renewal.wait_for_new_leaf("");
@@ -295,13 +301,13 @@ fn java_loads_the_pkcs12_key_store_unchanged() {
         &code_blocks(GUIDE, "Java")[0],
         &[("/etc/web/keystore.password", &password), ("/var/lib/carrack-certs/web/", &format!("{directory}/"))],
     );
-    let (list, serve) = page.split_once('\n').expect("two commands");
+    let (list, serve) = page.split_once('\n').expect("expected two commands in the guide's Java example");
     let shell = |command: &str| {
         let mut shell = Command::new("sh");
         shell.env("LC_ALL", "C.UTF-8").arg("-c").arg(command);
         shell
     };
-    let listed = shell(list).output().expect("a shell runs");
+    let listed = shell(list).output().expect("failed to run sh");
     let listed = String::from_utf8_lossy(&[listed.stdout, listed.stderr].concat()).into_owned();
     assert!(
         listed.contains("web, ") && listed.contains("PrivateKeyEntry"),

@@ -11,8 +11,8 @@ use serde_json::json;
 
 #[test]
 fn py_consul_manages_acls_and_intentions_gets_leaves_and_uses_blocking_queries() {
-    let python = Python::with_clients().expect("the clients can be installed");
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let python = Python::with_clients().expect("failed to install the third-party clients");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut server = Server::new("a", directory.path());
     server.flags.push("--without-recovery".into());
     server.start(Start::Bootstrap);
@@ -21,14 +21,14 @@ fn py_consul_manages_acls_and_intentions_gets_leaves_and_uses_blocking_queries()
     let secret = python
         .run(concat!(include_str!("py_consul_common.py"), include_str!("py_consul.py")), &["127.0.0.1", &port, &raft])
         .unwrap();
-    let status = server.status(&secret).expect("the bootstrap token is valid");
+    let status = server.status(&secret).expect("failed to read the status with the bootstrap token");
     assert_eq!(status["Leader"]["NodeName"], "a", "{status}");
     assert!(!server.log().contains("panicked"), "{}", server.log());
 }
 
 #[test]
 fn py_consul_creates_auth_methods_and_binding_rules_and_logs_in() {
-    let python = Python::with_clients().expect("the clients can be installed");
+    let python = Python::with_clients().expect("failed to install the third-party clients");
     let (cluster, platform) = (Cluster::form(1), Platform::new());
     let port = cluster.any().http.port().to_string();
     let [web, other] = ["shop", "other"].map(|team| platform.token(json!({ "name": "web", "team": team })));
@@ -40,9 +40,9 @@ fn py_consul_creates_auth_methods_and_binding_rules_and_logs_in() {
 
 #[test]
 fn py_consul_gets_roots_leaves_and_verdicts_from_an_agent() {
-    let python = Python::with_clients().expect("the clients can be installed");
+    let python = Python::with_clients().expect("failed to install the third-party clients");
     let cluster = Cluster::form(1);
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut agent = Agent::new("n1", directory.path());
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();

@@ -31,8 +31,8 @@ fn expect_verified(served: &ServedFiles, roots: &str, options: &[&str]) {
 
 #[test]
 fn openssl_gnutls_and_python_verify_cross_signing_for_each_pair_of_key_types() {
-    let python = Python::with_clients().expect("the clients can be installed");
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let python = Python::with_clients().expect("failed to install the third-party clients");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let (ca, mut python_arguments) = (MeshCa::default(), Vec::new());
     let old = KeyKind::CLASSICAL.map(|kind| (kind, ca.mesh(kind)));
     let new = KeyKind::CLASSICAL.map(|kind| (kind, ca.mesh(kind)));
@@ -74,8 +74,8 @@ impl Company {
         let path = |name: &str| directory.join(name).display().to_string();
         let (root_key, root, csr) = (path("root.key"), path("root.pem"), path("mesh.csr"));
         let (key, mesh, extensions) = (path("mesh.key"), path("mesh.pem"), path("extensions"));
-        std::fs::create_dir_all(directory).expect("a directory can be created");
-        std::fs::write(&extensions, EXTENSIONS).expect("a file can be written");
+        std::fs::create_dir_all(directory).expect("failed to create a directory");
+        std::fs::write(&extensions, EXTENSIONS).expect("failed to write a test file");
         let new = [
             "req",
             "-x509",
@@ -102,15 +102,15 @@ impl Company {
         ]);
         let sign = ["x509", "-req", "-in", &csr, "-CA", &root, "-CAkey", &root_key, "-CAcreateserial", "-days", "3000"];
         expect_openssl(&[&sign[..], &["-extfile", &extensions, "-out", &mesh]].concat());
-        let read = |path: &str| std::fs::read_to_string(path).expect("openssl has written the file");
+        let read = |path: &str| std::fs::read_to_string(path).expect("failed to read an output file of openssl");
         Self { mesh_key: read(&key), mesh: read(&mesh), root }
     }
 }
 
 #[test]
 fn a_company_ca_from_openssl_becomes_a_root_and_cross_signs_in_both_directions() {
-    let python = Python::with_clients().expect("the clients can be installed");
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let python = Python::with_clients().expect("failed to install the third-party clients");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let (ca, mut python_arguments) = (MeshCa::default(), Vec::new());
     let own = ca.mesh(KeyKind::EcP256);
     let own_root = write_roots(&[&own.root], directory.path(), "own.pem");
@@ -122,7 +122,7 @@ fn a_company_ca_from_openssl_becomes_a_root_and_cross_signs_in_both_directions()
     for (kind, mesh_key) in kinds {
         let directory = directory.path().join(kind);
         let company = Company::generate(&directory, mesh_key);
-        let top = std::fs::read_to_string(&company.root).expect("openssl has written the file");
+        let top = std::fs::read_to_string(&company.root).expect("failed to read an output file of openssl");
         let supplied = ca.import(&company.mesh_key, &format!("{}{top}", company.mesh));
         let anchor = write_roots(&[&supplied.root], &directory, "anchor.pem");
         let bundle = write_roots(&[&own.root, &supplied.root], &directory, "bundle.pem");
@@ -149,8 +149,8 @@ fn a_company_ca_from_openssl_becomes_a_root_and_cross_signs_in_both_directions()
             let files = [root, &served.chain, &served.leaf, &served.identity].map(Clone::clone);
             python_arguments.extend(files.into_iter().filter(|_| kind != "ed25519"));
         }
-        // GnuTLS would have to ignore the certificates after the cross-signed one. It does that only with the full
-        // bundle.
+        // Verify this case with OpenSSL only. The verifier must ignore the certificates after the cross-signed one, and
+        // GnuTLS does that only if it trusts the full bundle.
         expect_openssl_verifies(&from_supplied, &own_root, &[]);
     }
     let files: Vec<&str> = python_arguments.iter().map(String::as_str).collect();
@@ -160,20 +160,20 @@ fn a_company_ca_from_openssl_becomes_a_root_and_cross_signs_in_both_directions()
 /// An operator imports a company's CA by setting `PrivateKey` and `RootCert` from files.
 #[test]
 fn an_operator_imports_a_company_ca_and_openssl_verifies_a_leaf_under_it() {
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let company = Company::generate(
         &directory.path().join("company"),
         &["-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-384"],
     );
     let path = |name: &str| directory.path().join(name).display().to_string();
     let (key, certificates) = (path("mesh.key"), path("mesh.pem"));
-    let top = std::fs::read_to_string(&company.root).expect("openssl has written the file");
-    std::fs::write(&key, &company.mesh_key).expect("a file can be written");
-    std::fs::write(&certificates, format!("{}{top}", company.mesh)).expect("a file can be written");
+    let top = std::fs::read_to_string(&company.root).expect("failed to read an output file of openssl");
+    std::fs::write(&key, &company.mesh_key).expect("failed to write a test file");
+    std::fs::write(&certificates, format!("{}{top}", company.mesh)).expect("failed to write a test file");
     let cluster = Cluster::form(1);
     let client = cluster.any().client().with_token(&cluster.token);
-    let get = |path: &str| client.send("GET", path, None).expect("an HTTP response").body;
-    std::fs::write(path("own.pem"), get("/v1/connect/ca/roots?pem=true")).expect("a file can be written");
+    let get = |path: &str| client.send("GET", path, None).expect("the HTTP request failed").body;
+    std::fs::write(path("own.pem"), get("/v1/connect/ca/roots?pem=true")).expect("failed to write a test file");
 
     let (key, certificates) = (format!("PrivateKey=@{key}"), format!("RootCert=@{certificates}"));
     let without_key = cluster.any().command(&cluster.token, &["ca", "config", &certificates]).run();
@@ -194,8 +194,8 @@ fn an_operator_imports_a_company_ca_and_openssl_verifies_a_leaf_under_it() {
         wait::holds(chain.matches("BEGIN CERTIFICATE").count() == 4, || chain.clone())?;
         Ok(chain)
     });
-    std::fs::write(path("served.pem"), served).expect("a file can be written");
-    std::fs::write(path("bundle.pem"), get("/v1/connect/ca/roots?pem=true")).expect("a file can be written");
+    std::fs::write(path("served.pem"), served).expect("failed to write a test file");
+    std::fs::write(path("bundle.pem"), get("/v1/connect/ca/roots?pem=true")).expect("failed to write a test file");
     let served = path("served.pem");
     // With default OpenSSL options, the chain verifies against the old root alone and against the full bundle.
     for roots in ["own.pem", "bundle.pem"] {

@@ -30,7 +30,8 @@ use serde_json::{Value, json};
 
 /// The number of workloads for each of the two agents.
 const WORKLOADS: usize = 250;
-/// A restarted server waits one minute for the agents that were connected to its previous process.
+/// The timeout for each rotation step. It is long because a restarted server waits one minute for the agents that were
+/// connected to its previous process.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 /// The rotation phase in which the leader is killed.
@@ -68,8 +69,8 @@ struct Fixture {
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn no_handshake_fails_when_the_leader_is_killed_in_each_rotation_phase() {
-    let python = Python::with_clients().expect("the clients can be installed");
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let python = Python::with_clients().expect("failed to install the third-party clients");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let wan = Wan::new(Duration::from_millis(5));
     let primary = Cluster::form_primary(3, &wan);
     let secondary = Cluster::form_secondary(3, "dc2", &primary);
@@ -83,11 +84,14 @@ fn no_handshake_fails_when_the_leader_is_killed_in_each_rotation_phase() {
         let (handshakes, failures) = (fixture.mesh.handshakes(), fixture.mesh.failures());
         assert!(
             failures.is_empty(),
-            "rotation {number} to {key}, {phase:?}, after {handshakes} handshakes: {failures:#?}"
+            "handshakes failed in rotation {number} to {key}, {phase:?}, after {handshakes} handshakes: {failures:#?}"
         );
     }
     let (handshakes, by_openssl) = (fixture.mesh.handshakes(), by_openssl.stop());
-    assert!(handshakes > 1_000 && by_openssl > 10, "{handshakes} handshakes of rustls, {by_openssl} of OpenSSL");
+    assert!(
+        handshakes > 1_000 && by_openssl > 10,
+        "too few handshakes: {handshakes} with rustls, {by_openssl} with OpenSSL"
+    );
     let arguments: Vec<&str> = fixture.python_arguments.iter().map(String::as_str).collect();
     python.run(include_str!("chains_verify.py"), &arguments).unwrap();
     for cluster in [&fixture.primary, &fixture.secondary] {
@@ -154,11 +158,12 @@ impl Fixture {
             }
             let response = client.send("PUT", "/v1/carrack/ca/rotation", Some(body))?;
             wait::holds(response.status == 200, || response.body.clone())?;
-            Ok(response.json()["ID"].as_u64().expect("a rotation has an id"))
+            Ok(response.json()["ID"].as_u64().expect("the rotation has no ID"))
         })
     }
 
-    /// Returns the current trust bundle. It stands for a verifier that has no agent and receives no later updates.
+    /// Returns the current trust bundle. The test keeps it to simulate a verifier that has no agent and receives no
+    /// later updates.
     fn current_roots(&self) -> Vec<Vec<u8>> {
         self.mesh.hosts()[0].bundle().iter().map(|der| der.to_vec()).collect()
     }
@@ -222,14 +227,14 @@ impl Fixture {
     fn check_chains(&mut self, number: usize, phase: &str, previous: &[Vec<u8>]) {
         for (index, host) in self.mesh.hosts().to_vec().iter().enumerate() {
             let directory = self.directory.path().join(format!("{number}-{phase}-{index}"));
-            std::fs::create_dir_all(&directory).expect("a directory can be created");
+            std::fs::create_dir_all(&directory).expect("failed to create a directory");
             let write = |name: &str, text: String| {
                 let path = directory.join(name).display().to_string();
-                std::fs::write(&path, text).expect("a file can be written");
+                std::fs::write(&path, text).expect("failed to write a test file");
                 path
             };
             let leaf = leaf_of(host, number);
-            let certificates = pem::decode_certificates(&leaf.chain_pem).expect("a chain is PEM");
+            let certificates = pem::decode_certificates(&leaf.chain_pem).expect("the chain is not valid PEM");
             let encode = |ders: &[&[u8]]| {
                 ders.iter().map(|der| pem::encode(pem::CERTIFICATE, &(*der).to_vec().into())).collect::<String>()
             };
@@ -257,9 +262,9 @@ fn leaf_of(host: &Host, number: usize) -> Arc<Leaf> {
 
 /// Returns the key ID of the leaf's root, in the API's format.
 fn root_of(leaf: &Leaf) -> String {
-    let certificates = pem::decode_certificates(&leaf.chain_pem).expect("a chain is PEM");
-    let issuer = CertificateFacts::read(certificates[1].as_bytes()).expect("an issuer can be read");
-    issuer.authority_key_id.expect("the issuer has an authority key ID").to_string()
+    let certificates = pem::decode_certificates(&leaf.chain_pem).expect("the chain is not valid PEM");
+    let issuer = CertificateFacts::read(certificates[1].as_bytes()).expect("failed to parse the issuer certificate");
+    issuer.authority_key_id.expect("the issuer has no authority key ID").to_string()
 }
 
 /// Kills the leader, and restarts it after another server is elected.
@@ -285,7 +290,7 @@ impl OpensslClient {
     fn start(mesh: &Mesh, directory: &Path) -> Self {
         let (is_over, handshakes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (hosts, path) = (mesh.hosts().to_vec(), directory.join("openssl"));
-        std::fs::create_dir_all(&path).expect("a directory can be created");
+        std::fs::create_dir_all(&path).expect("failed to create a directory");
         let (should_stop, counter) = (is_over.clone(), handshakes.clone());
         let thread = thread::spawn(move || {
             for number in (0..WORKLOADS).cycle() {
@@ -302,7 +307,7 @@ impl OpensslClient {
 
     fn stop(self) -> u64 {
         self.is_over.store(true, Ordering::Relaxed);
-        self.thread.join().expect("the OpenSSL client thread does not panic").unwrap_or_else(|error| panic!("{error}"));
+        self.thread.join().expect("the OpenSSL client thread panicked").unwrap_or_else(|error| panic!("{error}"));
         self.handshakes.load(Ordering::Relaxed)
     }
 }
@@ -324,7 +329,8 @@ fn connect(from: &Host, to: &Host, number: usize, directory: &Path) -> Result<()
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = child.map_err(|error| error.to_string())?;
     let mut stdin = child.stdin.take().ok_or("the stdin of openssl is not piped")?;
-    // Keep stdin open until the response arrives. The response shows that the workload accepted the client certificate.
+    // Keep stdin open until the response arrives. The `!` response shows that the workload accepted the client
+    // certificate.
     std::io::Write::write_all(&mut stdin, b"?").map_err(|error| error.to_string())?;
     let output = child.wait_with_output().map_err(|error| error.to_string())?;
     drop(stdin);
@@ -332,5 +338,5 @@ fn connect(from: &Host, to: &Host, number: usize, directory: &Path) -> Result<()
         return Ok(());
     }
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    Err(format!("OpenSSL's client to {name}: {text}"))
+    Err(format!("`openssl s_client` failed to connect to {name}: {text}"))
 }

@@ -19,29 +19,29 @@ struct Workspace {
 impl Workspace {
     fn new(address: SocketAddr, token: &str) -> Self {
         let workspace =
-            Self { directory: TempDir::new().expect("a directory can be created"), address, token: token.into() };
+            Self { directory: TempDir::new().expect("failed to create a directory"), address, token: token.into() };
         let mirror = program::install("terraform-provider-consul=2.23.0")
-            .expect("the provider can be installed")
+            .expect("failed to install Terraform's consul provider")
             .join("plugins");
         workspace
             .write("tofurc", &format!("provider_installation {{\n  filesystem_mirror {{ path = {mirror:?} }}\n}}\n"));
         let example = GUIDE.split("```hcl\n").nth(1).and_then(|rest| rest.split("```").next());
-        workspace.write("main.tf", example.expect("the guide has an example"));
+        workspace.write("main.tf", example.expect("the Terraform guide has no HCL example"));
         workspace.run("init");
         workspace
     }
 
     fn write(&self, name: &str, content: &str) {
-        fs::write(self.directory.path().join(name), content).expect("the file can be written");
+        fs::write(self.directory.path().join(name), content).expect("failed to write a test file");
     }
 
     #[track_caller]
     fn run(&self, line: &str) -> String {
-        let mut tofu = Command::new(program::find("tofu", "opentofu=1.11.5").expect("OpenTofu can be installed"));
+        let mut tofu = Command::new(program::find("tofu", "opentofu=1.11.5").expect("failed to install OpenTofu"));
         tofu.env_clear().current_dir(&self.directory).env("HOME", self.directory.path()).args(line.split(' '));
         tofu.envs([("TF_CLI_CONFIG_FILE", "tofurc"), ("TF_CLI_ARGS", "-no-color"), ("CHECKPOINT_DISABLE", "1")]);
         tofu.env("CONSUL_HTTP_ADDR", self.address.to_string()).env("CONSUL_HTTP_TOKEN", &self.token);
-        let result = tofu.output().expect("OpenTofu runs");
+        let result = tofu.output().expect("failed to run OpenTofu");
         let [output, errors] = [&result.stdout, &result.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         assert!(result.status.success(), "tofu {line}:\n{output}\n{errors}");
         output.into()

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 const CLIENTS: usize = 4;
 /// The number of certificates to issue between two steps of the upgrade.
 const CERTIFICATES_PER_STEP: usize = 200;
-/// Reads for which every server must return the same response.
+/// API paths for which every server must return the same response.
 const COMPARED_PATHS: [&str; 6] = [
     "/v1/acl/tokens?stale",
     "/v1/acl/policies?stale",
@@ -47,7 +47,7 @@ fn leadership_and_snapshots_pass_between_releases_in_both_directions() {
         server.flags.extend(["--raft-snapshot-threshold", "100", "--raft-trailing-logs", "10"].map(str::to_owned));
         install(server, program);
     }
-    // Both servers purge the start of their logs meanwhile, so a new server needs a snapshot.
+    // These writes make both servers compact their Raft logs, so a new server needs a snapshot.
     for _ in 0..300 {
         write(&cluster, "/v1/acl/token", || json!({}));
     }
@@ -57,7 +57,7 @@ fn leadership_and_snapshots_pass_between_releases_in_both_directions() {
         let transfers =
             |cluster: &mut Cluster| cluster.server(leader).log().matches("snapshot transfer completed").count();
         let before = transfers(&mut cluster);
-        // A new server runs the program that is set for the first one.
+        // `Cluster::add` starts the new server with the binary that is set for `servers[0]`.
         cluster.servers[0].program = program.map(Path::to_owned);
         cluster.add(newcomer);
         wait::until(&format!("{leader} to send a snapshot"), || {
@@ -72,14 +72,15 @@ fn leadership_and_snapshots_pass_between_releases_in_both_directions() {
 fn upgrade_under_load(release: Release) {
     let released = &*release.carrack();
     let mut cluster = Cluster::form_with_binary(released, 5);
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut agent = Agent::new("host", directory.path());
     agent.start(Some(&cluster.agent_token("host")));
     agent.wait_until_ready();
     let mut traffic = Traffic { load: Load::start(&cluster, CLIENTS), written: 0, received: 0 };
     traffic.write_and_verify(&cluster, &agent);
 
-    // Upgrade the followers first, as `carrack upgrade status` advises. The leader is still killed partway through.
+    // Upgrade the followers first, as `carrack upgrade status` advises. The test also kills the leader partway through,
+    // to force an election.
     let leader = cluster.leader();
     let mut names: Vec<String> = cluster.servers.iter().map(|server| server.name.clone()).collect();
     names.sort_by_key(|name| *name == leader);
@@ -132,8 +133,8 @@ struct Traffic {
 }
 
 impl Traffic {
-    /// Waits for more leaves, writes a policy, a token and an intention, and checks that the servers and the agent
-    /// agree.
+    /// Waits for more leaves, writes a policy, a token and an intention, and checks that all servers have the same
+    /// state and that the agent accepts the new token.
     fn write_and_verify(&mut self, cluster: &Cluster, agent: &Agent) {
         self.received += CERTIFICATES_PER_STEP;
         self.load.wait_for_count(self.received);
@@ -148,7 +149,7 @@ impl Traffic {
         });
         let token = json!({ "Description": format!("t{number}"), "Policies": [{ "ID": policy["ID"] }] });
         let token = write(cluster, "/v1/acl/token", || token.clone());
-        let secret = token["SecretID"].as_str().expect("a secret").to_owned();
+        let secret = token["SecretID"].as_str().expect("the token has no SecretID").to_owned();
         let intention = format!("/v1/connect/intentions/exact?source=s{number}&destination=web");
         write(cluster, &intention, || json!({ "Action": "allow" }));
         expect_equal(cluster);
@@ -163,12 +164,12 @@ impl Traffic {
 fn expect_audited(cluster: &Cluster, last: usize, release: Release) {
     let list = |flags: &[&str]| -> Vec<Value> {
         let lines = cluster.carrack(&[&["audit", "list", "--format", "json"], flags].concat()).expect_output();
-        lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
+        lines.lines().map(|line| serde_json::from_str(line).expect("a line of `audit list` is not JSON")).collect()
     };
     let change = |number: usize| list(&["--target", &format!("intention/s{number} => web")]).remove(0);
     assert_eq!(change(last)["Actor"]["Type"], "token");
     let (earlier, requests) = (change(last - 2), list(&["--actor", "token", "--action", "intention"]));
-    // Log entries carry their actor from feature level 3.
+    // Raft log entries record who made the write only at feature level 3 and later.
     let actor = if release.level < 3 { "unknown" } else { "token" };
     assert_eq!([&earlier["Actor"]["Type"], &earlier["Changes"][0]["New"]["Action"]], [actor, "allow"]);
     assert!(requests.iter().any(|request| request["Index"] == earlier["Index"]), "{earlier} {requests:?}");
@@ -235,7 +236,7 @@ fn upgrade(cluster: &Cluster) -> Value {
 
 /// Runs `carrack upgrade finish` against the first server that runs the build under test.
 fn finish(cluster: &Cluster) -> CommandResult {
-    let new = cluster.servers.iter().find(|server| server.program.is_none()).expect("at least one server was upgraded");
+    let new = cluster.servers.iter().find(|server| server.program.is_none()).expect("no server has been upgraded");
     new.carrack(&cluster.token, &["upgrade", "finish"])
 }
 

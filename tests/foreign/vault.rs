@@ -39,7 +39,7 @@ impl Vault<'_> {
 
 #[test]
 fn the_vault_cli_logs_in_and_gets_a_csr_signed() {
-    let program = program::find("vault", "vault=1.21.4").expect("the Vault CLI can be installed");
+    let program = program::find("vault", "vault=1.21.4").expect("failed to install the Vault CLI");
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let cluster = Cluster::form(1);
     let client = cluster.any().client().with_token(&cluster.token);
@@ -50,17 +50,17 @@ fn the_vault_cli_logs_in_and_gets_a_csr_signed() {
         ("/v1/acl/auth-method", json!({ "Name": "k8s", "Type": "kubernetes", "Config": config })),
         ("/v1/acl/binding-rule", rule),
     ] {
-        let response = client.send("PUT", path, Some(&body)).expect("the server responds");
+        let response = client.send("PUT", path, Some(&body)).expect("the server did not respond");
         assert_eq!(response.status, 200, "{}", response.body);
     }
-    let status = cluster.any().status(&cluster.token).expect("a status");
+    let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
     let id = format!(
         "spiffe://{}/ns/default/dc/dc1/svc/web",
-        status["TrustDomain"].as_str().expect("the status has a TrustDomain")
+        status["TrustDomain"].as_str().expect("the status has no TrustDomain")
     );
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
-    fs::write(path("token"), kubernetes.token("shop", "web", &[])).expect("the file can be written");
+    fs::write(path("token"), kubernetes.token("shop", "web", &[])).expect("failed to write a test file");
     let request = |name: &str, names: &str| {
         let make = ["req", "-new", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-subj", "/"];
         expect_openssl(&[&make[..], &["-addext", names, "-keyout", &path("key"), "-out", &path(name)]].concat());
@@ -71,15 +71,15 @@ fn the_vault_cli_logs_in_and_gets_a_csr_signed() {
     let vault =
         Vault { program: &program, directory: directory.path(), address: format!("http://{}", cluster.any().http) };
     let login = vault.json("", &["write", "auth/k8s/login", "role=web", "jwt=@token"]);
-    let token = login["auth"]["client_token"].as_str().expect("the login response has a client_token");
+    let token = login["auth"]["client_token"].as_str().expect("the login response has no client_token");
     assert_eq!(login["auth"]["policies"], json!(["web"]));
 
     let signed = vault.json(token, &["write", "pki/sign/web", "csr=@web.csr", "ttl=1h"]);
     assert_eq!(signed["warnings"], Value::Null, "{signed}");
-    let text = |value: &Value| value.as_str().expect("PEM").to_owned() + "\n";
-    fs::write(path("leaf"), text(&signed["data"]["certificate"])).expect("the file can be written");
-    fs::write(path("issuer"), text(&signed["data"]["issuing_ca"])).expect("the file can be written");
-    fs::write(path("root"), text(&signed["data"]["ca_chain"][1])).expect("the file can be written");
+    let text = |value: &Value| value.as_str().expect("a certificate field is not a string").to_owned() + "\n";
+    fs::write(path("leaf"), text(&signed["data"]["certificate"])).expect("failed to write a test file");
+    fs::write(path("issuer"), text(&signed["data"]["issuing_ca"])).expect("failed to write a test file");
+    fs::write(path("root"), text(&signed["data"]["ca_chain"][1])).expect("failed to write a test file");
     expect_openssl(&["verify", "-x509_strict", "-CAfile", &path("root"), "-untrusted", &path("issuer"), &path("leaf")]);
     // The `pem_bundle` format returns the whole chain in one field.
     let bundle = ["write", "-field=certificate", "pki/sign/web", "csr=@web.csr", "format=pem_bundle"];

@@ -11,8 +11,8 @@ use carrack_tests::{
 
 #[test]
 fn openssl_and_python_verify_leaves_of_each_key_type() {
-    let python = Python::with_clients().expect("the clients can be installed");
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let python = Python::with_clients().expect("failed to install the third-party clients");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let cluster = Cluster::form(1);
     for kind in ["ec-p256", "ec-p384", "rsa-2048"] {
         let issued = LeafFiles::generate_with_key_type(&cluster, "web", kind, directory.path());
@@ -30,13 +30,13 @@ fn openssl_and_python_verify_leaves_of_each_key_type() {
 
 #[test]
 fn an_openssl_csr_is_signed_and_the_servers_tls_certificate_verifies() {
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let cluster = Cluster::form(1);
     let path = |name: &str| directory.path().join(name).display().to_string();
-    let status = cluster.any().status(&cluster.token).expect("the server returns its status");
+    let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
     let id = format!(
         "spiffe://{}/ns/default/dc/dc1/svc/api",
-        status["TrustDomain"].as_str().expect("the status has a TrustDomain")
+        status["TrustDomain"].as_str().expect("the status has no TrustDomain")
     );
     let (key, request, leaf, roots) = (path("api.key"), path("api.csr"), path("api.pem"), path("roots.pem"));
     let names = format!("subjectAltName=URI:{id}");
@@ -44,9 +44,9 @@ fn an_openssl_csr_is_signed_and_the_servers_tls_certificate_verifies() {
     expect_openssl(&[&new[..], &["-addext", &names, "-keyout", &key, "-out", &request]].concat());
     let server = cluster.any();
     let signed = server.carrack(&cluster.token, &["sign", "--csr", &request]).expect_output();
-    fs::write(&leaf, &signed).expect("the leaf can be written");
+    fs::write(&leaf, &signed).expect("failed to write the leaf");
     let bundle = server.carrack("", &["ca", "roots", "--pem"]).expect_output();
-    fs::write(&roots, &bundle).expect("the roots can be written");
+    fs::write(&roots, &bundle).expect("failed to write the roots");
     let verified = expect_openssl(&["verify", "-x509_strict", "-CAfile", &roots, "-untrusted", &leaf, &leaf]);
     assert_eq!(verified, format!("{leaf}: OK\n"));
     let public_key = expect_openssl(&["pkey", "-in", &key, "-pubout"]);

@@ -1,4 +1,5 @@
-//! The web UI in Chromium. `CARRACK_SCREENSHOTS=DIR` saves every view at both widths and in both themes.
+//! The web UI in Chromium. `CARRACK_SCREENSHOTS=DIR` saves a screenshot of every view, at two window widths and in the
+//! light and dark themes.
 
 use std::time::Duration;
 
@@ -8,8 +9,9 @@ use serde_json::json;
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn an_operator_works_with_every_view_in_chromium() {
-    let node = Node::with_clients().expect("the clients can be installed");
-    let (directory, wan) = (tempfile::tempdir().expect("a directory"), Wan::new(Duration::ZERO));
+    let node = Node::with_clients().expect("failed to install the third-party clients");
+    let (directory, wan) =
+        (tempfile::tempdir().expect("failed to create a temporary directory"), Wan::new(Duration::ZERO));
     let primary = Cluster::form_primary(3, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let mut agent = Agent::new("host-1", directory.path());

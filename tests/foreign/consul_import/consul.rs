@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 pub(super) const MANAGEMENT: &str = "6f1f4c1e-52a7-4a53-9d0c-3b1f0c7a9e11";
 
 fn program() -> PathBuf {
-    program::find("consul", "consul=1.7.3").expect("Consul can be installed")
+    program::find("consul", "consul=1.7.3").expect("failed to install Consul")
 }
 
 pub(super) fn text(object: &Value, field: &str) -> String {
@@ -19,16 +19,17 @@ pub(super) fn text(object: &Value, field: &str) -> String {
 }
 
 pub(super) fn send(client: &Http, method: &str, path: &str, body: &Value) -> Value {
-    let response = client.send(method, path, Some(body).filter(|body| !body.is_null())).expect("the server responds");
+    let response =
+        client.send(method, path, Some(body).filter(|body| !body.is_null())).expect("the server did not respond");
     assert_eq!(response.status, 200, "{method} {path}: {}", response.body);
     if response.body.is_empty() { Value::Null } else { response.json() }
 }
 
-/// Starts `consul connect proxy` against an agent of either product.
+/// Starts `consul connect proxy` against a Consul agent or a carrack agent.
 pub(super) fn proxy(agent: SocketAddr, token: &str, service: &str, flags: &[&str]) -> ServerProcesses {
-    let mut process = ServerProcesses::new().expect("a directory can be created");
+    let mut process = ServerProcesses::new().expect("failed to create a directory");
     let common = ["connect", "proxy", "-http-addr", &agent.to_string(), "-token", token, "-service", service];
-    process.spawn(&program(), &[&common, flags].concat()).expect("the proxy starts");
+    process.spawn(&program(), &[&common, flags].concat()).expect("failed to start Consul's proxy");
     process
 }
 
@@ -41,7 +42,7 @@ pub(crate) struct Consul {
 }
 
 impl Consul {
-    /// Starts a server with these `connect` settings, and waits for its CA.
+    /// Starts a Consul server with these `connect` settings, and waits for its CA.
     pub(crate) fn start(mut connect: Value) -> Self {
         connect["enabled"] = true.into();
         Self::start_with(&json!({ "connect": connect }))
@@ -50,7 +51,7 @@ impl Consul {
     /// Starts a Consul agent, by default a server with ACLs and a service mesh. Each key of `settings` replaces a
     /// top-level setting, and a key `ports.NAME` sets one port.
     pub(super) fn start_with(settings: &Value) -> Self {
-        let mut process = ServerProcesses::new().expect("a directory can be created");
+        let mut process = ServerProcesses::new().expect("failed to create a directory");
         let [address, gossip, raft] = [(); 3].map(|()| free_address());
         let started = process.start(&program(), &["agent", "-config-file"], |data| {
             let mut config = json!({
@@ -61,7 +62,7 @@ impl Consul {
                 "acl": { "enabled": true, "default_policy": "deny", "tokens": { "master": MANAGEMENT, "agent": MANAGEMENT } },
                 "connect": { "enabled": true },
             });
-            for (name, value) in settings.as_object().expect("the settings are an object") {
+            for (name, value) in settings.as_object().expect("the Consul settings are not a JSON object") {
                 match name.strip_prefix("ports.") {
                     Some(port) => config["ports"][port] = value.clone(),
                     None => config[name] = value.clone(),
@@ -69,7 +70,7 @@ impl Consul {
             }
             config
         });
-        started.expect("Consul starts");
+        started.expect("failed to start Consul");
         let client = Http::new(address).with_token(MANAGEMENT);
         let trust_domain = process.retry(|| {
             let read = |path| client.read(path).map_err(Error::msg);
@@ -83,7 +84,13 @@ impl Consul {
             );
             Ok(text(&roots, "TrustDomain"))
         });
-        Self { address, gossip, client, trust_domain: trust_domain.expect("Consul becomes ready"), _process: process }
+        Self {
+            address,
+            gossip,
+            client,
+            trust_domain: trust_domain.expect("Consul did not become ready"),
+            _process: process,
+        }
     }
 
     pub(super) fn put(&self, path: &str, body: Value) -> Value {
@@ -113,13 +120,14 @@ impl Consul {
     }
 
     pub(crate) fn import_snapshot(&self, cluster: &Cluster, flags: &[&str]) -> CommandResult {
-        let directory = tempfile::tempdir().expect("a directory can be created");
+        let directory = tempfile::tempdir().expect("failed to create a directory");
         let file = directory.path().join("consul.snap").display().to_string();
         let save = ["snapshot", "save", "-http-addr", &self.address.to_string(), "-token", MANAGEMENT, &file];
-        let saved = Command::new(program()).env_clear().args(save).output().expect("Consul runs");
+        let saved =
+            Command::new(program()).env_clear().args(save).output().expect("failed to run `consul snapshot save`");
         assert!(saved.status.success(), "{saved:?}");
         let import = ["import", "consul", "--snapshot", &file, "--default-policy", "deny", "--format", "json"];
-        let newest = cluster.servers.last().expect("the datacenter has a server");
+        let newest = cluster.servers.last().expect("the datacenter has no server");
         newest.carrack(&cluster.token, &[&import, flags].concat())
     }
 

@@ -1,4 +1,4 @@
-//! Imports through a client agent and over mTLS, and from a Consul whose root expires soon.
+//! Runs `carrack import consul` through a Consul client agent and over mTLS, and from a Consul whose root expires soon.
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
@@ -16,7 +16,7 @@ fn certificate(directory: &Path, name: &str, options: &str) -> [String; 2] {
             .args(arguments.split_whitespace())
             .current_dir(directory)
             .output()
-            .expect("openssl runs");
+            .expect("failed to run openssl");
         assert!(output.status.success(), "{output:?}");
     }
     ["pem", "key"].map(|extension| directory.join(name).with_extension(extension).display().to_string())
@@ -62,7 +62,13 @@ fn consuls_api_is_read_with_a_client_certificate() {
 }
 
 fn effective_config(cluster: &Cluster) -> Value {
-    cluster.any().client().with_token(&cluster.token).read("/v1/connect/ca/configuration").expect("a response")["Effective"].clone()
+    cluster
+        .any()
+        .client()
+        .with_token(&cluster.token)
+        .read("/v1/connect/ca/configuration")
+        .expect("failed to read the CA configuration")["Effective"]
+        .clone()
 }
 
 #[test]

@@ -23,11 +23,11 @@ fn open_mesh() -> Mesh {
     mesh
 }
 
-/// The distinct responses to 30 requests, none of which may fail.
+/// Sends 30 requests and returns the distinct response bodies. Panics if a request fails.
 #[track_caller]
 fn responders(address: SocketAddr) -> Vec<String> {
     let bodies: Result<BTreeSet<String>, String> = (0..30).map(|_| get(address)).collect();
-    bodies.expect("every request succeeds").into_iter().collect()
+    bodies.expect("a request through Envoy failed").into_iter().collect()
 }
 
 #[test]
@@ -58,8 +58,8 @@ fn a_list_of_addresses_is_balanced_and_dead_ones_are_skipped() {
     let [(first, one), (_second, two)] =
         ["one", "two"].map(|body| mesh.web(&http_program(free_address(), body).to_string(), &[]));
     // This address accepts connections and never starts a handshake.
-    let hung = TcpListener::bind(free_address()).expect("the port is free");
-    let dead = [free_address(), free_address(), hung.local_addr().expect("the socket has a local address")];
+    let hung = TcpListener::bind(free_address()).expect("failed to bind the TCP port");
+    let dead = [free_address(), free_address(), hung.local_addr().expect("failed to get the socket's address")];
     let list = format!("{},{one},{},{},{two}", dead[0], dead[1], dead[2]);
     let (_api, [direct, outbound]) = mesh.api([("web", &one), ("web", &list)]);
     wait_for_status(direct, 200);
@@ -76,27 +76,28 @@ fn a_list_of_addresses_is_balanced_and_dead_ones_are_skipped() {
 fn dns_server() -> SocketAddr {
     const HEADER_BYTES: usize = 12;
     const TYPE_A: u8 = 1;
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
-    let address = socket.local_addr().expect("the socket has a local address");
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("failed to bind a UDP port");
+    let address = socket.local_addr().expect("failed to get the socket's address");
     thread::spawn(move || {
         let mut query = [0; 512];
         while let Ok((_, client)) = socket.recv_from(&mut query) {
-            // A zero byte terminates the name. The type and the class follow.
-            let name_bytes = query[HEADER_BYTES..].iter().position(|byte| *byte == 0).expect("a name") + 1;
+            // In a DNS question, a zero byte terminates the name. The type and the class follow, 2 bytes each.
+            let name_bytes =
+                query[HEADER_BYTES..].iter().position(|byte| *byte == 0).expect("the DNS query has no name") + 1;
             let question = &query[HEADER_BYTES..HEADER_BYTES + name_bytes + 4];
             let kind = question[name_bytes + 1];
             let records: Vec<Vec<u8>> = match kind {
                 TYPE_A => (1..=3).map(|last| vec![127, 0, 0, last]).collect(),
                 _ => vec![Ipv6Addr::LOCALHOST.octets().into()],
             };
-            let byte = |length: usize| u8::try_from(length).expect("the length fits in a byte");
+            let byte = |length: usize| u8::try_from(length).expect("the length does not fit in a byte");
             let mut response = vec![query[0], query[1], 0x81, 0x80, 0, 1, 0, byte(records.len()), 0, 0, 0, 0];
             response.extend(question);
             for record in records {
                 response.extend([0xc0, byte(HEADER_BYTES), 0, kind, 0, 1, 0, 0, 0, 60, 0, byte(record.len())]);
                 response.extend(record);
             }
-            socket.send_to(&response, client).expect("the response can be sent");
+            socket.send_to(&response, client).expect("failed to send the DNS response");
         }
     });
     address
@@ -115,7 +116,7 @@ fn the_addresses_of_a_dns_name_are_balanced_and_dead_ones_are_skipped() {
         });
     };
     let port = free_address().port();
-    // Each program is also reached by a name, and listens on only one of the name's addresses.
+    // Envoy also reaches each backend program by a DNS name. The program listens on only one of that name's addresses.
     let _webs = [(1, "one"), (3, "three")].map(|(last, body)| {
         let program = http_program(([127, 0, 0, last], free_address().port()).into(), body);
         let (listen, to) = (format!("127.0.0.{last}:{port}"), format!("program.test:{}", program.port()));
@@ -126,10 +127,10 @@ fn the_addresses_of_a_dns_name_are_balanced_and_dead_ones_are_skipped() {
     wait::until("both instances to respond", || wait::holds(responders(outbound) == ["one", "three"], String::new));
 }
 
-/// Whether the kernel runs a keep-alive timer for a connection whose local (column 1) or remote (column 2) address has
-/// this port.
+/// Whether the kernel runs a keep-alive timer for a connection whose local (column 1) or remote (column 2) address in
+/// `/proc/net/tcp` has this port.
 fn has_keepalive(column: usize, port: u16) -> bool {
-    let table = fs::read_to_string("/proc/net/tcp").expect("Linux lists its connections");
+    let table = fs::read_to_string("/proc/net/tcp").expect("failed to read /proc/net/tcp");
     let mut rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     rows.any(|row| row[column].ends_with(&format!(":{port:04X}")) && row[5].starts_with("02:"))
 }
@@ -142,7 +143,9 @@ fn every_connection_of_envoy_has_tcp_keepalive() {
     let _open = wait::until("a connection", || EchoClient::connect(outbound));
     for (column, address) in [(1, outbound), (2, inbound), (1, inbound), (2, program)] {
         wait::until("a keep-alive timer", || {
-            wait::holds(has_keepalive(column, address.port()), || format!("none in column {column} for {address}"))
+            wait::holds(has_keepalive(column, address.port()), || {
+                format!("no timer for {address} in column {column} of /proc/net/tcp")
+            })
         });
     }
 }

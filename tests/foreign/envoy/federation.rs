@@ -17,7 +17,7 @@ const OUR_WEB: &str = "spiffe://ours.test/ns/default/dc/dc1/svc/web";
 const PARTNER_API: &str = "spiffe://partner.test/ns/default/dc/dc1/svc/api";
 const PARTNER_WEB: &str = "spiffe://partner.test/ns/default/dc/dc1/svc/web";
 
-/// A root that signs any names.
+/// A test root CA that signs certificates with arbitrary SANs.
 struct Root(CertifiedIssuer<'static, KeyPair>);
 
 impl Root {
@@ -26,24 +26,24 @@ impl Root {
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate().expect("a key can be generated");
-        Self(CertifiedIssuer::self_signed(parameters, key).expect("the root can be signed"))
+        let key = KeyPair::generate().expect("failed to generate a key");
+        Self(CertifiedIssuer::self_signed(parameters, key).expect("failed to sign the root"))
     }
 
     /// Starts an HTTPS server whose certificate has these URI SANs.
     fn serve_as(&self, mesh: &Mesh, ids: &[&str]) -> (Killed, SocketAddr) {
         let (mut parameters, address) = (CertificateParams::default(), free_address());
         parameters.subject_alt_names =
-            ids.iter().map(|id| SanType::URI((*id).try_into().expect("the ID is ASCII"))).collect();
+            ids.iter().map(|id| SanType::URI((*id).try_into().expect("the SPIFFE ID is not ASCII"))).collect();
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.is_ca = IsCa::ExplicitNoCa;
-        let key = KeyPair::generate().expect("a key can be generated");
-        let certificate = parameters.signed_by(&key, &self.0).expect("the certificate can be signed");
+        let key = KeyPair::generate().expect("failed to generate a key");
+        let certificate = parameters.signed_by(&key, &self.0).expect("failed to sign the certificate");
         let file = mesh.write(&format!("{}.pem", address.port()), &(certificate.pem() + &key.serialize_pem()));
         let mut command = Command::new("openssl");
         command.args(["s_server", "-www", "-accept", &address.to_string(), "-cert", &file]);
         let server = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let server = Killed(server.expect("OpenSSL can be started"));
+        let server = Killed(server.expect("failed to start OpenSSL"));
         wait::until("OpenSSL to listen", || TcpStream::connect(address).map_err(|error| error.to_string()));
         (server, address)
     }
@@ -54,7 +54,7 @@ impl Root {
 fn assert_rejected(envoy: &Envoy, address: SocketAddr, case: &str) {
     let rejections = || {
         let counts = ["ssl.fail_verify_error", "ssl.fail_verify_san"].map(|name| envoy.count(name));
-        counts.into_iter().sum::<Result<u64, _>>().expect("Envoy responds")
+        counts.into_iter().sum::<Result<u64, _>>().expect("Envoy did not respond")
     };
     let before = rejections();
     assert!(get(address).is_err(), "{case} was accepted");
@@ -137,7 +137,8 @@ fn a_running_envoy_stops_trusting_a_partner_without_keys() {
     ours.run(&["bundle", "delete", "partner.test"]);
     expect_distrust();
 
-    // The restarted agent does not know which secrets Envoy holds.
+    // Delete the partner's bundle while the agent is down. The restarted agent must withdraw it without knowing which
+    // SDS secrets Envoy holds.
     expect_trust(&ours);
     assert!(ours.agent.stop());
     ours.run(&["bundle", "delete", "partner.test"]);
@@ -151,7 +152,7 @@ fn a_root_that_envoy_cannot_load_blocks_no_other_bundle() {
     let (ours, partner) = (Mesh::form(), Mesh::form_as("partner.test", &[]));
     // Invalid UTF-8 in the root's name: carrack does not decode names, and BoringSSL does.
     let mut root = Root::new("broken").0.der().to_vec();
-    let name = root.windows(6).position(|bytes| bytes == b"broken").expect("the root has its name");
+    let name = root.windows(6).position(|bytes| bytes == b"broken").expect("the root's DER does not contain its name");
     root[name] = 0xff;
     let root = encode_certificates([&Der::from(root.as_slice())]);
     let (web, inbound) = ours.web(&http_program(free_address(), "hello").to_string(), &[]);
@@ -184,8 +185,8 @@ fn two_trust_domains_exchange_traffic_while_both_rotate_twice() {
     let (our_api, [to_partner, local]) = ours.api([(PARTNER_WEB, &partner_inbound), ("web", &our_inbound)]);
     let (partner_api, [to_us]) = partner.api([(OUR_WEB, &our_inbound)]);
 
-    // Neither the default policy, the wildcard nor the bare name admits the partner's `api`. The status of our own
-    // `api` shows when the agent has received each change.
+    // The partner's `api` must not be allowed by the default policy, or by an intention from `*` or `api`. The HTTP
+    // status that the local `api` gets shows when the agent has received each intention.
     wait_for_status(local, 200);
     wait_for_status(to_us, 403);
     for source in ["*", "api"] {
@@ -193,7 +194,10 @@ fn two_trust_domains_exchange_traffic_while_both_rotate_twice() {
             ours.run(&["intention", "create", action, source, "web"]);
             wait_for_status(local, status);
         }
-        assert!(get(to_us).is_err_and(|error| error.starts_with("403")), "`{source}` admits the partner");
+        assert!(
+            get(to_us).is_err_and(|error| error.starts_with("403")),
+            "expected 403 for the partner's api despite the intention from `{source}`"
+        );
     }
 
     ours.run(&["intention", "create", "--allow", PARTNER_API, "web"]);
@@ -204,7 +208,7 @@ fn two_trust_domains_exchange_traffic_while_both_rotate_twice() {
     });
     let envoys = [&our_web, &partner_web, &our_api, &partner_api];
     for _ in 0..2 {
-        let updates = envoys.map(|envoy| envoy.count("update_success").expect("Envoy responds"));
+        let updates = envoys.map(|envoy| envoy.count("update_success").expect("Envoy did not respond"));
         std::thread::scope(|scope| {
             scope.spawn(|| rotate(&ours.cluster));
             rotate(&partner.cluster);

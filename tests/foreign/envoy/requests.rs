@@ -1,4 +1,4 @@
-//! HTTP, gRPC and WebSockets between two Envoys, with a decision for each request.
+//! HTTP, gRPC and WebSockets between two Envoys, with an authorization decision for each request.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -25,7 +25,7 @@ fn requests_succeed_during_a_rotation_and_intentions_apply_to_each_request() {
 
     let load = SteadyLoad::start(move || get(outbound).map(drop));
     load.wait_for(50);
-    let updates = web.count("update_success").expect("Envoy responds");
+    let updates = web.count("update_success").expect("Envoy did not respond");
     rotate(&mesh.cluster);
     web.wait_for_count("update_success", updates + 2);
     load.wait_for(50);
@@ -40,13 +40,15 @@ fn requests_succeed_during_a_rotation_and_intentions_apply_to_each_request() {
     assert!(!mesh.agent.log().contains("panicked"), "{}", mesh.agent.log());
 }
 
-/// The status of a request whose target and `Host` header are sent exactly as given.
+/// Returns the HTTP status of a request whose target and `Host` header are sent exactly as given.
 fn status_of(address: SocketAddr, host: &str, target: &str) -> String {
-    let mut stream = TcpStream::connect(address).expect("Envoy listens");
-    stream.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("the timeout is valid");
-    stream.write_all(format!("GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes()).expect("Envoy reads");
+    let mut stream = TcpStream::connect(address).expect("failed to connect to Envoy");
+    stream.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("failed to set the read timeout");
+    stream
+        .write_all(format!("GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes())
+        .expect("failed to send the request to Envoy");
     let mut line = String::new();
-    BufReader::new(stream).read_line(&mut line).expect("Envoy responds");
+    BufReader::new(stream).read_line(&mut line).expect("Envoy did not respond");
     line.split(' ').nth(1).unwrap_or_default().to_owned()
 }
 
@@ -81,8 +83,8 @@ fn envoy_returns_503_while_the_agent_restarts() {
     let (web, inbound) = mesh.web(&http_program(free_address(), "hello").to_string(), &[]);
     let (_api, [outbound]) = mesh.api([("web", &inbound)]);
     wait_for_status(outbound, 200);
-    let status = || Http::new(outbound).send("GET", "/", None).expect("Envoy responds").status;
-    let updates = web.count("update_success").expect("Envoy responds");
+    let status = || Http::new(outbound).send("GET", "/", None).expect("Envoy did not respond").status;
+    let updates = web.count("update_success").expect("Envoy did not respond");
 
     assert!(mesh.agent.stop());
     assert_eq!(status(), 503);
@@ -92,7 +94,8 @@ fn envoy_returns_503_while_the_agent_restarts() {
         assert!(matches!(status, 200 | 503), "{status}");
         wait::holds(status == 200, || mesh.agent.log())
     });
-    // Envoy opens new streams for its certificate and its roots, with the nonces of the old ones.
+    // After the agent restarts, Envoy opens new SDS streams for its certificate and its roots, and sends the nonces
+    // from the old streams.
     web.wait_for_count("update_success", updates + 2);
     mesh.run(&["intention", "create", "--deny", "api", "web"]);
     wait_for_status(outbound, 403);
@@ -129,11 +132,11 @@ fn websocket(address: SocketAddr) -> std::io::Result<(String, String)> {
 #[test]
 fn grpc_and_websockets_pass_two_envoys_where_an_intention_allows_it() {
     const SCRIPT: &str = include_str!("../grpc_echo.py");
-    let python = Python::with_clients().expect("the clients can be installed");
+    let python = Python::with_clients().expect("failed to install the third-party clients");
     let mesh = Mesh::form();
     let grpc = free_address();
     let serving = python.command().args(["-c", SCRIPT, "serve", &grpc.to_string()]).spawn();
-    let _serving = Killed(serving.expect("Python can be started"));
+    let _serving = Killed(serving.expect("failed to start Python"));
     let webs = [grpc, websocket_program()].map(|program| mesh.web(&program.to_string(), &[]));
     // One service may have several upstreams.
     let (_api, [for_grpc, for_websockets]) = mesh.api([("web", &webs[0].1), ("web", &webs[1].1)]);

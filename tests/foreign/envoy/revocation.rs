@@ -1,5 +1,5 @@
-//! Follows each compromise procedure of the manual after two rotations. OpenSSL, Envoy in both modes and `carrack
-//! proxy` must then reject the stolen certificate and accept a good one.
+//! Runs each of the manual's procedures for responding to a compromise, after two root rotations. OpenSSL, Envoy in
+//! HTTP and TCP mode, and `carrack proxy` must then reject the stolen certificate and accept a good one.
 
 use std::{net::SocketAddr, process::Command};
 
@@ -39,14 +39,15 @@ impl Verifiers {
         self.mesh.cluster.carrack(&["ca", "status", "--format", "json"]).expect_json()
     }
 
-    /// Rotates twice. In between, `server` issues a certificate whose chain ends with a cross-signed certificate.
+    /// Rotates the root twice. In between, `server` issues a certificate whose chain ends with a cross-signed
+    /// certificate.
     fn steal_from(&self, server: &Server) -> Stolen {
         let (cluster, token) = (&self.mesh.cluster, &self.mesh.cluster.token);
         // This certificate is never renewed, so the first root cannot be drained.
         LeafFiles::generate(cluster, "forgotten", self.mesh.directory.path());
         rotate(cluster);
-        let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("the roots");
-        let root = roots["ActiveRootID"].as_str().expect("a root is active").to_owned();
+        let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots");
+        let root = roots["ActiveRootID"].as_str().expect("no root is active").to_owned();
         let out = self.mesh.directory.path().join("stolen").display().to_string();
         let (identity, issuer) = wait::until("a certificate under the second root", || {
             server.carrack(token, &["leaf", "get", "stolen", "--out", &out]).output_or_reason()?;
@@ -64,7 +65,8 @@ impl Verifiers {
         Stolen { files, issuer, root }
     }
 
-    /// Waits for the verdicts of OpenSSL, Envoy in HTTP mode, Envoy in TCP mode and `carrack proxy`.
+    /// Waits until each verifier accepts (`true`) or rejects the client certificate as in `expected`. The order is
+    /// OpenSSL, Envoy in HTTP mode, Envoy in TCP mode and `carrack proxy`.
     #[track_caller]
     fn wait_for(&self, client: &LeafFiles, expected: [bool; 4]) {
         wait::until(&format!("the verdicts {expected:?} on {}", client.identity), || {
@@ -85,7 +87,7 @@ impl Verifiers {
                     "--key",
                     &client.key,
                 ]);
-                curl.arg(format!("https://{address}/")).output().expect("curl runs").stdout == b"web"
+                curl.arg(format!("https://{address}/")).output().expect("failed to run curl").stdout == b"web"
             });
             wait::holds([verifies, http, tcp, proxy] == expected, || format!("{:?}", [verifies, http, tcp, proxy]))
         });
@@ -96,7 +98,8 @@ impl Verifiers {
         self.wait_for(&LeafFiles::generate(&self.mesh.cluster, "api", self.mesh.directory.path()), [true; 4]);
     }
 
-    /// Removes each tainted root without waiting for its drain, until the status is healthy. Then checks the verifiers.
+    /// Force-revokes each tainted root until `carrack status` is healthy. Then checks that every verifier accepts a new
+    /// certificate and rejects the stolen one.
     fn finish(&self, stolen: &Stolen) {
         wait::until("a healthy status", || {
             let status = self.ca_status();
@@ -157,7 +160,8 @@ fn a_revoked_datacenter_is_rejected() {
     let verifiers = Verifiers::start();
     let secondary = Cluster::form_secondary(1, "dc2", &verifiers.mesh.cluster);
     let stolen = verifiers.steal_from(secondary.any());
-    // The secondary stops issuing if it replicates its own revocation before the primary closes the connection.
+    // Get this leaf before revoking dc2: the secondary stops issuing if it replicates its own revocation before the
+    // primary closes the connection.
     let under_active_root = LeafFiles::generate(&secondary, "db", verifiers.mesh.directory.path());
     verifiers.wait_for(&under_active_root, [true; 4]);
     verifiers.mesh.run(&["ca", "revoke", "--datacenter", "dc2"]);

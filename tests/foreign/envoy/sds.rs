@@ -1,4 +1,4 @@
-//! The xDS protocol of the agent's SDS, with a client that can send what Envoy rarely does.
+//! The xDS protocol of the agent's SDS, with a test client that sends requests that Envoy rarely sends.
 
 use std::path::Path;
 
@@ -25,21 +25,22 @@ impl Stream {
     fn open(path: &Path, first: DiscoveryRequest) -> Self {
         let (requests, receiver) = mpsc::channel(4);
         let responses = runtime().block_on(async {
-            let channel = socket::connect(path).await.expect("the agent listens");
+            let channel = socket::connect(path).await.expect("failed to connect to the agent's socket");
             SecretDiscoveryServiceClient::new(channel).stream_secrets(ReceiverStream::new(receiver)).await
         });
-        let stream = Self { requests, responses: responses.expect("the caller has an identity").into_inner() };
+        let stream =
+            Self { requests, responses: responses.expect("the agent refused to open an SDS stream").into_inner() };
         stream.send(first);
         stream
     }
 
     fn send(&self, request: DiscoveryRequest) {
-        self.requests.blocking_send(request).expect("the stream is open");
+        self.requests.blocking_send(request).expect("the SDS stream is closed");
     }
 
     fn next(&mut self) -> Result<DiscoveryResponse, Status> {
         let next = runtime().block_on(async { timeout(wait::DEFAULT_TIMEOUT, self.responses.message()).await });
-        next.expect("the agent responds").map(|response| response.expect("the stream is open"))
+        next.expect("timed out waiting for an SDS response").map(|response| response.expect("the SDS stream is closed"))
     }
 }
 
@@ -52,14 +53,15 @@ fn secrets(response: &DiscoveryResponse) -> Vec<String> {
     response.resources.iter().map(|secret| String::from_utf8_lossy(&secret.value).into_owned()).collect()
 }
 
-/// Federates with `partner.test`, waits until the agent knows, and returns a line of the PEM of the partner's root.
+/// Federates with `partner.test`, waits until the agent serves the partner's bundle, and returns a line of the PEM of
+/// the partner's root.
 fn federate(mesh: &Mesh) -> String {
     let root = Cluster::form(1).carrack(&["ca", "roots", "--pem"]).expect_output();
     mesh.run(&["bundle", "set", "partner.test", &mesh.write("partner.pem", &root)]);
-    // The last full line is part of the signature.
-    let line = root.lines().rfind(|line| line.len() == 64).expect("the PEM has full lines").to_owned();
+    // The last full PEM line is part of the root's signature, so it identifies this root.
+    let line = root.lines().rfind(|line| line.len() == 64).expect("the root's PEM has no 64-character line").to_owned();
     let mut stream = Stream::open(&mesh.socket, request(&[PARTNER]));
-    while !secrets(&stream.next().expect("a response"))[0].contains(&line) {}
+    while !secrets(&stream.next().expect("the SDS stream returned an error"))[0].contains(&line) {}
     line
 }
 
@@ -69,7 +71,7 @@ fn a_new_stream_gets_a_response_despite_an_old_nonce() {
     for old in ["1", "7", "from-another-server"] {
         let first = DiscoveryRequest { version_info: old.into(), response_nonce: old.into(), ..request(&["default"]) };
         let mut stream = Stream::open(&mesh.socket, first);
-        let response = stream.next().expect("a response");
+        let response = stream.next().expect("the SDS stream returned an error");
         assert!(secrets(&response)[0].contains("PRIVATE KEY") && response.version_info != old);
 
         // An acknowledgement and a request with a stale nonce get no response, so the next response is for the third
@@ -77,7 +79,7 @@ fn a_new_stream_gets_a_response_despite_an_old_nonce() {
         stream.send(DiscoveryRequest { response_nonce: response.nonce.clone(), ..request(&["default"]) });
         stream.send(DiscoveryRequest { response_nonce: "stale".into(), ..request(&["web"]) });
         stream.send(DiscoveryRequest { response_nonce: response.nonce, ..request(&["ROOTCA"]) });
-        assert!(secrets(&stream.next().expect("a response"))[0].contains("ROOTCA"));
+        assert!(secrets(&stream.next().expect("the SDS stream returned an error"))[0].contains("ROOTCA"));
     }
 }
 
@@ -91,7 +93,7 @@ fn bundles_are_served_under_spires_names_and_an_unknown_name_blocks_no_other() {
         let fields = [("disable_spiffe_cert_validation".into(), Value { kind: disable })].into();
         let node = Some(Node { metadata: Some(Struct { fields }), ..Node::default() });
         let names = request(&["ROOTCA", "db", PARTNER, "spiffe://unknown.test", "ALL"]);
-        let secrets = first(DiscoveryRequest { node, ..names }).expect("a response");
+        let secrets = first(DiscoveryRequest { node, ..names }).expect("the SDS stream returned an error");
         secrets.iter().map(|secret| (secret.contains(&partner_root), secret.contains(VALIDATOR))).collect::<Vec<_>>()
     };
     assert_eq!(shapes(None), [(false, false), (true, true), (false, true), (true, true)]);
@@ -101,9 +103,12 @@ fn bundles_are_served_under_spires_names_and_an_unknown_name_blocks_no_other() {
         [(false, false), (true, false), (false, true), (true, true)]
     );
 
-    assert_eq!(first(request(&["db"])).expect_err("no name is known").code(), Code::InvalidArgument);
-    let everything = first(request(&[])).expect("a response");
-    let [_own, partner, api, web] = &everything[..] else { panic!("{} secrets", everything.len()) };
+    assert_eq!(
+        first(request(&["db"])).expect_err("the agent accepted a request for only an unknown secret").code(),
+        Code::InvalidArgument
+    );
+    let everything = first(request(&[])).expect("the SDS stream returned an error");
+    let [_own, partner, api, web] = &everything[..] else { panic!("expected 4 secrets, got {}", everything.len()) };
     assert!(partner.contains(PARTNER) && api.contains("/svc/api") && web.contains("/svc/web"));
 }
 
@@ -117,17 +122,18 @@ fn a_rejected_response_is_sent_again_without_federated_bundles() {
         error_detail: Some(ErrorDetail { code: 3, message: "this message names no trust domain".into() }),
         ..request(&["ALL"])
     };
-    let full = stream.next().expect("a response");
+    let full = stream.next().expect("the SDS stream returned an error");
     assert!(secrets(&full)[0].contains(&partner_root));
     stream.send(rejection(&full));
-    let reduced = stream.next().expect("a response");
+    let reduced = stream.next().expect("the SDS stream returned an error");
     assert!(secrets(&reduced)[0].contains("CERTIFICATE") && !secrets(&reduced)[0].contains(&partner_root));
 
-    // A second rejection gets no response. The next change restores the partner.
+    // The agent does not respond to a second rejection. After the next bundle change, it sends the partner's bundle
+    // again.
     stream.send(rejection(&reduced));
     let file = mesh.directory.path().join("partner.pem").display().to_string();
     mesh.run(&["bundle", "set", "third.test", &file]);
-    let restored = secrets(&stream.next().expect("a response"));
+    let restored = secrets(&stream.next().expect("the SDS stream returned an error"));
     assert!(restored[0].contains("partner.test") && restored[0].contains("third.test"));
 }
 
@@ -137,7 +143,9 @@ fn the_agent_warns_about_a_configuration_from_an_earlier_release() {
     federate(&mesh);
     let subscribe = |metadata| {
         let node = Some(Node { id: "web".into(), cluster: "web".into(), metadata });
-        Stream::open(&mesh.socket, DiscoveryRequest { node, ..request(&["ALL"]) }).next().expect("a response");
+        Stream::open(&mesh.socket, DiscoveryRequest { node, ..request(&["ALL"]) })
+            .next()
+            .expect("the SDS stream returned an error");
     };
     let has_warned = || mesh.agent.log().contains("an earlier `carrack envoy bootstrap`");
     subscribe(Some(Struct::default()));

@@ -1,4 +1,4 @@
-//! `--protocol tcp`: Envoy connects to the program only after the decision.
+//! `--protocol tcp`: Envoy connects to the program only after the agent has authorized the client.
 
 use std::{
     io::{self, BufRead, BufReader, ErrorKind, Read, Write},
@@ -22,8 +22,8 @@ fn greeting_program() -> String {
 }
 
 fn connect(address: SocketAddr) -> TcpStream {
-    let stream = TcpStream::connect(address).expect("Envoy listens");
-    stream.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("the timeout is valid");
+    let stream = TcpStream::connect(address).expect("failed to connect to Envoy");
+    stream.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("failed to set the read timeout");
     stream
 }
 
@@ -56,10 +56,14 @@ fn a_denied_client_reads_nothing_and_causes_no_connection_to_the_program() {
         let output = exchange(&connect(outbound), b"hello\n");
         wait::holds(output == format!("{GREETING}hello\n").as_bytes(), || format!("{output:?}"))
     });
-    // Far more than Envoy buffers before it has connected to the program.
+    // 8 MiB is far more than Envoy buffers before it has connected to the program.
     let upload: Vec<u8> = (0..=250).cycle().take(8 << 20).collect();
     let output = exchange(&connect(outbound), &upload);
-    assert!(output == [GREETING.as_bytes(), &upload].concat(), "{} bytes came back", output.len());
+    assert!(
+        output == [GREETING.as_bytes(), &upload].concat(),
+        "the echo differs from the upload ({} bytes)",
+        output.len()
+    );
 }
 
 #[test]
@@ -69,7 +73,7 @@ fn the_insecure_flag_lets_the_program_speak_first() {
     let (_web, inbound) = mesh.web(&greeting_program(), &["--protocol", "tcp", "--insecure-server-first"]);
     let (_api, [outbound]) = mesh.api([("web", &inbound)]);
     let mut line = String::new();
-    BufReader::new(connect(outbound)).read_line(&mut line).expect("the greeting arrives");
+    BufReader::new(connect(outbound)).read_line(&mut line).expect("failed to read the program's greeting");
     assert_eq!(line, GREETING);
 }
 

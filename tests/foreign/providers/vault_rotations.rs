@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::{PATIENCE, openbao, vault};
 
-/// Each ordered pair of key types appears once as neighbors.
+/// Key types of successive roots. The sequence covers each rotation from one key type to another exactly once.
 const KEY_TYPES: [&str; 10] = ["rsa", "rsa", "ec", "ec", "ed25519", "ed25519", "rsa", "ed25519", "ec", "rsa"];
 
 #[test]
@@ -25,7 +25,7 @@ fn rotations_in_openbao() {
 }
 
 fn run_scenarios(program: &Path) {
-    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let setup = Setup { vault: VaultServer::start(program), cluster: Cluster::form(1), directory };
     setup.roots_cross_sign_and_never_return();
     setup.intermediates_cross_sign_and_need_confirmation();
@@ -42,7 +42,8 @@ struct Setup {
 impl Setup {
     fn roots_cross_sign_and_never_return(&self) {
         self.vault.mount("roots");
-        // With this little backdating, a root that Vault generates with its defaults would appear older.
+        // Backdate the first root by only 1 second. A later root with Vault's default backdating would then have an
+        // earlier `NotBefore`.
         let first = json!({ "common_name": "First", "key_type": "rsa", "ttl": "87600h", "not_before_duration": "1s" });
         self.post("roots/root/generate/internal", &first);
         let mut seen = vec![self.move_to("roots")];
@@ -54,7 +55,7 @@ impl Setup {
             };
             let active =
                 self.check_cross_signing(|| drop(self.run(&["ca", "rotate", "--yes", "--key-type", key_type])));
-            assert!(!seen.contains(&active), "{active} was active before");
+            assert!(!seen.contains(&active), "the rotation reactivated the old root {active}");
             seen.push(active);
         }
         self.run(&["ca", "config", "Provider=consul"]);
@@ -73,10 +74,11 @@ impl Setup {
         for number in 1..KEY_TYPES.len() {
             self.check_cross_signing(|| {
                 self.add_intermediate(number);
-                // This is refused if the provider watcher has started the same rotation first.
+                // Ignore the result: `ca rotate` fails if the leader has already noticed the new intermediate and
+                // started the rotation.
                 self.cluster.carrack(&["ca", "rotate"]);
             });
-            let chain = fs::read_to_string(self.path("leaf/chain.pem")).expect("the chain was written");
+            let chain = fs::read_to_string(self.path("leaf/chain.pem")).expect("failed to read the leaf's chain.pem");
             assert!(chain.matches("BEGIN CERTIFICATE").count() > 2, "the intermediate is not served: {chain}");
         }
         for arguments in
@@ -109,11 +111,13 @@ impl Setup {
     }
 
     fn a_token_near_its_max_ttl_is_reported(&self) {
-        // The auth method's max TTL is visible only in a renewal, which is due after half of the token's TTL.
+        // carrack learns the max TTL of Vault's auth method only when it renews its token, after half of the token's
+        // TTL.
         self.post("sys/auth/token/tune", &json!({ "default_lease_ttl": "50s", "max_lease_ttl": "60s" }));
         self.vault.allow("named", "path \"named/*\" { capabilities = [\"list\", \"read\", \"update\"] }");
         let created = self.post("auth/token/create", &json!({ "policies": ["named"], "ttl": "50s" }));
-        let token = self.write("token", created["auth"]["client_token"].as_str().expect("a token"));
+        let token =
+            self.write("token", created["auth"]["client_token"].as_str().expect("Vault returned no client token"));
         self.run(&["ca", "config", &format!("Token=@{token}")]);
         self.wait_for_problem("reaches its max TTL");
     }
@@ -121,8 +125,8 @@ impl Setup {
     /// Rotates, verifies a new leaf against the old root alone, and revokes the old root. Returns the new root's ID.
     fn check_cross_signing(&self, rotate: impl FnOnce()) -> String {
         let old = self.active_root();
-        let old_id = old["ID"].as_str().expect("an ID");
-        let anchor = self.write("old.pem", old["RootCert"].as_str().expect("a certificate"));
+        let old_id = old["ID"].as_str().expect("the root has no ID");
+        let anchor = self.write("old.pem", old["RootCert"].as_str().expect("the root has no RootCert"));
         rotate();
         let active = self.wait_for_rotation();
         assert_ne!(active, old_id);
@@ -138,7 +142,7 @@ impl Setup {
             &self.path("leaf/web.pem"),
         ]);
         wait::until("the old root to leave the bundle", || {
-            // This is refused if the root was pruned first.
+            // `ca revoke` fails harmlessly if the servers have already pruned the root.
             let errors =
                 self.cluster.carrack(&["ca", "revoke", "--root", old_id, "--force", "--reason", "test"]).errors;
             wait::holds(self.roots().iter().all(|root| root["ID"] != old_id), || errors)
@@ -146,7 +150,8 @@ impl Setup {
         active
     }
 
-    /// Each intermediate is backdated less than the one before, so that it is newer even within the same second.
+    /// Adds an intermediate CA to Vault's `mesh` mount as its default issuer. Each is backdated less than the previous
+    /// one, so its `NotBefore` is later even if both are signed in the same second.
     fn add_intermediate(&self, number: usize) {
         let name = format!("Mesh {number}");
         let key = json!({ "common_name": name, "key_type": KEY_TYPES[number] });
@@ -178,7 +183,7 @@ impl Setup {
             let status = self.read("/v1/carrack/ca");
             wait::holds(status["Rotation"].is_null(), || status["Rotation"].to_string())
         });
-        self.active_root()["ID"].as_str().expect("an ID").to_owned()
+        self.active_root()["ID"].as_str().expect("the root has no ID").to_owned()
     }
 
     fn wait_for_problem(&self, text: &str) {
@@ -189,11 +194,11 @@ impl Setup {
     }
 
     fn active_root(&self) -> Value {
-        self.roots().into_iter().find(|root| root["Active"] == true).expect("a root is active")
+        self.roots().into_iter().find(|root| root["Active"] == true).expect("no root is active")
     }
 
     fn roots(&self) -> Vec<Value> {
-        self.read("/v1/connect/ca/roots")["Roots"].as_array().cloned().expect("a list of roots")
+        self.read("/v1/connect/ca/roots")["Roots"].as_array().cloned().expect("the response has no list of roots")
     }
 
     fn read(&self, path: &str) -> Value {
@@ -205,7 +210,7 @@ impl Setup {
     }
 
     fn post(&self, path: &str, body: &Value) -> Value {
-        self.vault.send_request("POST", path, Some(body)).expect("Vault accepts the request")
+        self.vault.send_request("POST", path, Some(body)).expect("a POST request to Vault failed")
     }
 
     fn path(&self, name: &str) -> String {
@@ -213,7 +218,7 @@ impl Setup {
     }
 
     fn write(&self, name: &str, text: &str) -> String {
-        fs::write(self.path(name), text).expect("a file can be written");
+        fs::write(self.path(name), text).expect("failed to write a test file");
         self.path(name)
     }
 }
