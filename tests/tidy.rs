@@ -17,7 +17,7 @@ mod tidy {
     pub(crate) mod tiers;
 }
 
-// Shared as a file, because linking the simulator would replace this process's clock.
+// The mutant catalog is included as a file, because linking the simulator would replace this process's clock.
 #[path = "../simulation/src/cli/mutants/catalog.rs"]
 mod mutants;
 
@@ -50,8 +50,8 @@ fn the_release_binary_has_no_test_feature() {
     assert_no_violations(&features::with_test_features(&features::of_release_binary()));
 }
 
-/// Test builds get these features from other crates too, so no unit test would notice that the release binary lacks
-/// them.
+/// In test builds, other crates also enable the Unicode features of `regex-syntax`, so no unit test would notice that
+/// the release binary lacks them.
 #[test]
 fn the_release_binary_supports_unicode_in_regular_expressions() {
     let dependencies = features::of_release_binary();
@@ -59,7 +59,10 @@ fn the_release_binary_supports_unicode_in_regular_expressions() {
         .iter()
         .find(|line| line.starts_with("regex-syntax "))
         .expect("the release binary does not depend on regex-syntax");
-    assert!(parser.split([',', '|']).any(|feature| feature == "unicode"), "{parser}");
+    assert!(
+        parser.split([',', '|']).any(|feature| feature == "unicode"),
+        "the release binary lacks the `unicode` feature: {parser}"
+    );
 }
 
 #[test]

@@ -28,13 +28,13 @@ use crate::{
     process::{memory, usage},
 };
 
-/// The timeout for opening the streams, and for a change to reach all of them.
+/// The timeout for opening the agent streams, and for a change to reach all of them.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the idle CPU use is measured.
 const IDLE_PERIOD: Duration = Duration::from_secs(10);
-/// The number of samples for each kind of change.
+/// The number of times that each kind of change (an intention, a revocation) is made and timed.
 const CHANGES: usize = 10;
-/// The destination whose intentions every stream watches.
+/// The destination service whose intentions every agent stream watches.
 const SHARED_DESTINATION: &str = "db";
 /// The server that all streams connect to.
 const SERVER: &str = "b";
@@ -56,7 +56,7 @@ pub(crate) struct AgentsArguments {
     json: bool,
 }
 
-/// The server resources that the streams use.
+/// The server memory and CPU time that the agent streams use.
 struct Cost {
     sync_seconds: f64,
     connection_kib: f64,
@@ -68,7 +68,7 @@ struct Cost {
     idle_cpu: f64,
 }
 
-/// The propagation latencies of one kind of change.
+/// The times that one kind of change, such as a revocation, took to reach the agent streams.
 struct Change {
     what: &'static str,
     latencies: Latencies,
@@ -149,7 +149,7 @@ fn tokens(cluster: &Cluster) -> anyhow::Result<Vec<Uuid>> {
     (0..100).map(make).collect()
 }
 
-/// Makes changes, and measures when they reach the open streams.
+/// Makes changes through the HTTP API, and measures when they reach the open agent streams.
 struct Bench {
     client: Http,
     tracker: Arc<StreamTracker>,
@@ -167,7 +167,8 @@ impl Bench {
     async fn denies(&self) -> anyhow::Result<Change> {
         let mut all = Vec::new();
         for number in 0..CHANGES {
-            // Agents do not receive descriptions, so a unique path in a permission identifies each change.
+            // Agents do not receive an intention's description, so a unique HTTP path in the intention's permissions
+            // identifies each change.
             let mark = format!("/the/change/{number}/");
             let action = if number % 2 == 0 { "deny" } else { "allow" };
             let body = json!({ "Permissions": [{ "Action": action, "HTTP": { "PathExact": mark } }] });
@@ -199,7 +200,8 @@ impl Bench {
         Ok(Change { what: "a revoked leaf", latencies: Latencies::new(all) })
     }
 
-    /// Removes a server, which changes the bundle once, after the server has stopped being a voter.
+    /// Removes a server, and times the resulting trust bundle update. The bundle changes once, after the server has
+    /// stopped being a voter.
     async fn bundle(&self, cluster: &Cluster) -> anyhow::Result<Change> {
         let removed: &Server = cluster.servers.last().context("the cluster has no servers")?;
         let gone = removed.grpc.to_string();
@@ -212,7 +214,7 @@ impl Bench {
         Ok(Change { what: "a new bundle", latencies: Latencies::new(all) })
     }
 
-    /// Requests a change, and returns the time that it took to reach each stream.
+    /// Sends an HTTP request that changes the state, and returns the time that the update took to reach each stream.
     async fn change(
         &self,
         method: &str,

@@ -27,7 +27,7 @@ use crate::{
     process::usage,
 };
 
-/// Decisions are timed in batches, because reading the clock costs about a tenth of a decision.
+/// Authorization decisions are timed in batches, because reading the clock costs about a tenth of a decision.
 const BATCH_SIZE: u32 = 20;
 /// The number of timed batches.
 const SAMPLES: usize = 20_000;
@@ -62,7 +62,7 @@ struct RoundResult {
     cpu_seconds: f64,
 }
 
-/// The latencies of in-process decisions for a destination with `sources` sources.
+/// The latencies of in-process authorization decisions for a service with `sources` intentions.
 struct DecisionLatencies {
     sources: usize,
     nanoseconds: Latencies,
@@ -160,7 +160,7 @@ impl Setup {
     }
 }
 
-/// Times the decision in process, on the data structure that an agent caches.
+/// Times authorization decisions in this process, on the intention data structure that an agent caches.
 fn decide(sources: usize) -> anyhow::Result<DecisionLatencies> {
     let target = Name::parse("target", "db")?;
     let names = (0..sources).map(|number| Party::parse("source", &format!("web-{number}")));

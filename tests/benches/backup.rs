@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use crate::{client, latencies::Latencies, leaves::csrs, tokens::create_service_tokens};
 
 pub(crate) const TRUST_DOMAIN: &str = "bench.example";
-/// The number of clients that fill the datacenter.
+/// The number of concurrent clients that create the certificates before the backup.
 const FILLING_CLIENTS: usize = 64;
 const FILLING_ROUND: Duration = Duration::from_secs(5);
 /// The number of intentions that the restore must recreate.

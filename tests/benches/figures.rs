@@ -48,7 +48,7 @@ impl Figures {
         samples.0.sort_by(f64::total_cmp);
     }
 
-    /// Returns each column with its samples in `row`, if it has any.
+    /// Returns the name of each column, with the samples of its cell in `row` unless that cell is empty.
     pub(crate) fn row(&self, row: &str) -> impl Iterator<Item = (&str, Option<&Samples>)> {
         self.columns.iter().map(move |column| (column.as_str(), self.cells[column].get(row)))
     }

@@ -26,10 +26,10 @@ use uuid::Uuid;
 const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The capacity of each stream's request queue.
 const REQUEST_QUEUE_CAPACITY: usize = 8;
-/// The subscription number of the trust bundle. The other subscriptions have the following numbers.
+/// The ID of the trust bundle subscription on an agent stream. The other subscriptions are numbered after it.
 const BUNDLE: u32 = 1;
 
-/// Tracks the progress of all streams.
+/// Tracks how many agent streams are open and subscribed, and when an update reaches each of them.
 #[derive(Default)]
 pub(crate) struct StreamTracker {
     awaited: Mutex<ExpectedUpdate>,
@@ -37,7 +37,7 @@ pub(crate) struct StreamTracker {
     open: AtomicUsize,
     /// The number of streams that have received the initial state of all their subscriptions.
     complete: AtomicUsize,
-    /// Whether the streams may subscribe yet.
+    /// Holds back the streams' subscriptions until the benchmark sets it to `true`.
     may_subscribe: watch::Sender<bool>,
     /// The reason for each closed stream. Any closed stream fails the benchmark.
     ended: Mutex<Vec<String>>,
@@ -114,8 +114,8 @@ impl StreamTracker {
         self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records the arrival of the expected update, once per stream. `last` is the number of the last expected update
-    /// that this stream received.
+    /// Records the arrival of the expected update, once per stream. Expected updates are numbered, and `last` is the
+    /// number of the latest one that this stream received.
     fn record(&self, update: &Told, last: &mut u64) {
         let mut awaited = self.awaited();
         let is_expected = *last != awaited.number && awaited.matcher.as_ref().is_some_and(|matcher| matcher(update));
@@ -128,8 +128,8 @@ impl StreamTracker {
     }
 }
 
-/// Subscribes to the bundle, a token, destinations and revoked leaves. Acknowledges each bundle until the stream
-/// closes.
+/// Runs one agent stream until it closes. The stream subscribes to the trust bundle, an ACL token, the intentions of
+/// `destinations` and the revoked certificates, and acknowledges each trust bundle.
 pub(crate) async fn follow(channel: Channel, token: Uuid, destinations: Vec<String>, tracker: Arc<StreamTracker>) {
     let ended = match run(channel, token, destinations, &tracker).await {
         Ok(()) => "the server closed the stream".to_owned(),

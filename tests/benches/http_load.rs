@@ -34,9 +34,9 @@ pub(crate) struct Round {
     pub(crate) seconds: f64,
     /// The latency of each response with status 200.
     pub(crate) latencies: Latencies,
-    /// The start time and latency of each of those responses.
+    /// The start time and latency of each request that got status 200.
     pub(crate) samples: Vec<(Instant, Duration)>,
-    /// The number of responses with another status, and the first of them.
+    /// The number of responses with a status other than 200, and the first such response.
     pub(crate) refused: (usize, Option<String>),
 }
 

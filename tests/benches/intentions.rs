@@ -25,9 +25,10 @@ use crate::{
 
 /// The number of intentions that each client updates in turn, which keeps the state size constant.
 const ROWS_PER_CLIENT: usize = 50;
-/// The number of clients in the rounds that compare few and many sources, and in the round with blocking queries.
+/// The number of writing clients in the rounds that compare destinations with few and many intentions, and in the round
+/// with blocking queries.
 const CLIENTS: usize = 16;
-/// The wait time of the blocking queries. It must be longer than a round.
+/// The `wait` parameter of the blocking queries. It must be longer than a round of load.
 const WAIT_SECONDS: u64 = 300;
 
 /// Options of the `intentions` benchmark.
@@ -58,7 +59,8 @@ struct RoundResult {
     cpu_seconds: f64,
 }
 
-/// The number of blocking queries, and how many were woken by writes to other destinations and to their own.
+/// The number of blocking queries, and how many of them returned after writes to other destination services and after a
+/// write to the service that they watch.
 struct WakeCounts {
     waiting: usize,
     by_others: usize,
@@ -172,7 +174,7 @@ impl Target {
                 result
             });
         }
-        // Give the servers a second to register the queries.
+        // Give the servers a second to register the blocking queries.
         sleep(Duration::from_secs(1)).await;
         ensure!(woken.load(Ordering::Relaxed) == 0, "blocking queries returned before any write");
         Ok(PendingQueries { woken, _tasks: tasks, waiting: watchers })
@@ -209,8 +211,8 @@ struct PendingQueries {
 }
 
 impl PendingQueries {
-    /// Counts the queries that unrelated writes have woken. Then checks that a write to a watched destination wakes its
-    /// query.
+    /// Counts the blocking queries that returned because of unrelated writes. Then checks that a write to a watched
+    /// destination makes its query return.
     async fn finish(self, target: &Target) -> anyhow::Result<WakeCounts> {
         let by_others = self.woken.load(Ordering::Relaxed);
         let mut connection = Connection::open(target.addresses[0]).await?;

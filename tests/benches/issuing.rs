@@ -18,9 +18,10 @@ use crate::http_load::{self, Round};
 
 /// The number of concurrent clients that saturates a small machine.
 pub(crate) const CLIENTS: usize = 64;
-/// The number of tokens that share the load. With the quota per token, they can fill a datacenter to its limit.
+/// The number of ACL tokens that share the load. Each has a certificate quota, and together the quotas reach the
+/// datacenter's limit.
 const TOKENS: usize = 20;
-/// Filling stops at the first multiple of this time at which there are enough certificates.
+/// The length of one round of load in [`Workload::fill`], which checks the certificate count after each round.
 const FILL_STEP: Duration = Duration::from_millis(500);
 
 /// Encodes the request with the given sequence number.

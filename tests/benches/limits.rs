@@ -21,7 +21,7 @@ use carrack_authority::{
 use carrack_base::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
 use tokio::time::Instant;
 
-/// How long each limit is measured.
+/// How long each hardware limit (signing rate, disk sync rate) is measured.
 const MEASURED_FOR: Duration = Duration::from_secs(2);
 /// The size of an appended record, which is about the size of an issuance log record.
 const RECORD_BYTES: usize = 450;
@@ -35,7 +35,7 @@ pub(crate) struct Limits {
     pub(crate) syncs: f64,
 }
 
-/// Measures both limits. The disk test writes to `directory`.
+/// Measures the signing rate of one core and the sync rate of the disk. The disk test writes to `directory`.
 pub(crate) fn measure(directory: &Path) -> anyhow::Result<Limits> {
     Ok(Limits { leaves_per_core: leaves()?, syncs: syncs(directory)? })
 }

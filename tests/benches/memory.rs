@@ -42,8 +42,8 @@ const SETTLE: Duration = Duration::from_secs(3);
 /// The number of connections in the HTTP/1.1 measurement, each with one query. The open file limit of this process must
 /// be higher.
 const CONNECTIONS: usize = 2_000;
-/// The blocking queries over HTTP/2. The first watches one item. The second watches three, including the caller's
-/// token.
+/// The label and path of each blocking query that is measured over HTTP/2. The roots query watches one item of the
+/// server's state. The intentions query watches three, including the caller's ACL token.
 const WATCHED: [(&str, &str); 2] = [
     ("a blocked query of the roots, HTTP/2", "/v1/connect/ca/roots"),
     ("a blocked query of a destination, HTTP/2", "/v1/connect/intentions/match?by=destination&name=db"),
@@ -63,7 +63,7 @@ pub(crate) struct MemoryArguments {
     json: bool,
 }
 
-/// The memory per item, and the time taken to create `count` items.
+/// The memory per cached service or blocking query, and the time taken to create `count` of them.
 struct Cost {
     what: &'static str,
     count: usize,
@@ -125,7 +125,8 @@ impl CacheFiller {
         count: usize,
     ) -> anyhow::Result<Vec<Cost>> {
         send_all(server, count, |number| self.intention(number)).await?;
-        // The first requests also cache the caller's token and the revoked leaves, so they are not measured.
+        // The first request also makes the agent cache the caller's ACL token and the revoked certificates, so it is
+        // not measured.
         send_all(agent, 1, |number| self.leaf(number)).await?;
         send_all(agent, 1, |number| self.authorize(number)).await?;
         let leaf = |number| self.leaf(number);
@@ -225,7 +226,7 @@ async fn blocked_on_http_1(path: &str, token: &str, address: SocketAddr, process
         ensure!(connection.send(&request("GET", path, token, "")).await?.0 == 200, "GET {path} failed");
         connections.push(connection);
     }
-    // This index is far above the current one, so the query stays blocked.
+    // The query waits for an index far above the current `X-Consul-Index`, so it stays blocked.
     let blocking = request("GET", &format!("{path}{separator}index={}&wait=600s", u64::from(u32::MAX)), token, "");
     let wait = async {
         for connection in &mut connections {
@@ -239,7 +240,7 @@ async fn blocked_on_http_1(path: &str, token: &str, address: SocketAddr, process
 async fn http_2(address: SocketAddr) -> anyhow::Result<SendRequest<Empty<Bytes>>> {
     let stream = TcpStream::connect(address).await?;
     let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-    // The task exits when the sender is dropped.
+    // The HTTP/2 connection task exits when its request sender is dropped.
     drop(tokio::spawn(connection));
     Ok(sender)
 }

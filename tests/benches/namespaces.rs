@@ -1,5 +1,5 @@
-//! Measures whether other namespaces slow down the authorization decisions and lists of one namespace. The same
-//! requests run before and after the datacenter is filled.
+//! Measures whether other namespaces slow down the authorization and list requests of one namespace. The same requests
+//! run before and after the other namespaces are created.
 
 use std::sync::{
     Arc,
@@ -22,10 +22,10 @@ use crate::latencies::Latencies;
 const WRITERS: usize = 64;
 /// The number of samples per request.
 const SAMPLES: usize = 300;
-/// The index of the namespace whose lists are timed. It is created first.
+/// The index of the namespace whose list requests are timed. It is created before the others.
 const MEASURED: usize = 0;
 
-/// The size of the filled datacenter.
+/// The numbers of namespaces, tokens and roles to create.
 #[derive(Args)]
 pub(crate) struct NamespacesArguments {
     /// Number of namespaces; 0 skips this measurement

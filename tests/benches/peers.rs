@@ -70,7 +70,7 @@ struct Contender {
     title: String,
 }
 
-/// A running cluster of one product. The first address of each workload is the leader's.
+/// A running cluster of one product, such as carrack or Vault. Each workload lists the leader's address first.
 struct Deployment {
     processes: Vec<u32>,
     new_key: Workload,

@@ -79,7 +79,7 @@ pub(crate) fn disk_mib(path: &Path) -> anyhow::Result<f64> {
         return fs::read_dir(path)?.map(|entry| disk_mib(&entry?.path())).sum();
     }
     match path.metadata() {
-        // A running server renames its temporary files.
+        // A running server may rename a temporary file after it was listed, so a missing file counts as empty.
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0.0),
         metadata => Ok(metadata?.len() as f64 / f64::from(1 << 20)),
     }

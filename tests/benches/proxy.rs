@@ -200,7 +200,7 @@ impl Sink {
         Ok(Self { address, bytes })
     }
 
-    /// Sends at full speed for one round, and returns the megabytes that the sink received.
+    /// Sends data to the proxy at `address` at full speed for one round. Returns the megabytes that arrived.
     fn fill(&self, address: SocketAddr, arguments: &ProxyArguments) -> anyhow::Result<f64> {
         let end = wait::now() + Duration::from_secs(arguments.seconds);
         let before = self.bytes.load(Ordering::Relaxed);

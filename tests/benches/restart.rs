@@ -79,7 +79,7 @@ pub(crate) fn fill(cluster: &Cluster, certificates: usize, add: &mut dyn FnMut(&
         let snapshots = watch_snapshots(&cluster.servers, || filling.is_finished())?;
         anyhow::Ok((filling.join().ok().context("the load generator panicked")??, snapshots))
     })?;
-    // Only the second half counts, because the state is still small in the first.
+    // Report only the second half of the load rounds, because the servers hold few certificates in the first half.
     let measured = &rounds[rounds.len() / 2..];
     let (mut normal, mut during_snapshots) = (Vec::new(), Vec::new());
     for (began, latency) in measured.iter().flat_map(|round| &round.samples) {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 /// The timeout for one rotation.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// The pause between rotations. It covers the minimum interval between renewals of an agent's own certificate.
+/// The pause between root rotations. It covers the minimum interval between renewals of an agent's own certificate.
 const PAUSE: Duration = Duration::from_secs(6);
 /// The interval between status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -36,7 +36,7 @@ pub(crate) struct RotationArguments {
     json: bool,
 }
 
-/// The seconds from the rotation request to each milestone.
+/// The seconds from the root rotation request to each stage of the rotation, such as the new root becoming active.
 struct Timings {
     activated: f64,
     finished: f64,

@@ -1,5 +1,5 @@
-//! Measures the same operations at several sizes, to show which costs grow faster than their results. The primary has
-//! five servers, and each of the two secondaries has one.
+//! Measures the same operations at several datacenter sizes, to show which operations scale poorly. The primary
+//! datacenter has five servers, and each of the two secondaries has one.
 
 mod fleet;
 
@@ -69,7 +69,7 @@ pub(crate) fn run(arguments: &ScaleArguments) -> anyhow::Result<()> {
         let (column, idle) = (format!("{factor} x"), Duration::from_secs(arguments.idle_seconds));
         measure(usize::from(*factor), idle, &mut |row, value| figures.add(&column, row, value))
     });
-    // The figures up to a failure took minutes to measure.
+    // Print the partial results even if the benchmark failed, because they took minutes to measure.
     figures.print(arguments.json)?;
     result
 }

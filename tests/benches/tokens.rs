@@ -54,7 +54,7 @@ struct Resync {
     secondary: &'static str,
     tokens: usize,
     seconds: f64,
-    /// This field and the following ones describe the secondary's leader.
+    /// The memory of the secondary's leader before the resync. The fields below describe the same process.
     before: Memory,
     after: Memory,
     cpu_seconds: f64,
@@ -141,7 +141,7 @@ fn resync_count(server: &Server) -> usize {
     log.lines().filter(|line| line.contains("starting a full resync") && line.contains("tokens")).count()
 }
 
-/// Measures from the start of a full resync on one of the servers until that server has all tokens.
+/// Measures the time from the start of a full token resync on one of `servers` until that server has all tokens.
 fn measure_resync(name: &'static str, servers: &[&Server], token: &str, revision: u64) -> anyhow::Result<Resync> {
     let counts: Vec<usize> = servers.iter().map(|server| resync_count(server)).collect();
     let mut before: Vec<(Memory, Usage)> = vec![Default::default(); servers.len()];

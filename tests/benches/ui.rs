@@ -13,7 +13,8 @@ use crate::{
 
 const SOURCES_PER_DESTINATION: usize = 100;
 const REQUESTS: usize = 20;
-/// The searches match nothing, so they scan every certificate. The style sheet is the baseline for HTTP.
+/// The web UI paths to time. The searches match nothing, so they scan every certificate. The style sheet is the
+/// baseline for HTTP overhead.
 const PAGES: [&str; 12] = [
     "assets/ui.css",
     "",

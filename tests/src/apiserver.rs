@@ -138,7 +138,7 @@ impl RealApiServer {
 impl Drop for RealApiServer {
     fn drop(&mut self) {
         for process in self.processes.iter_mut().rev() {
-            // A process that has already exited has logged the reason.
+            // Killing fails if the process has already exited, in which case its log has the reason.
             drop(process.kill());
             drop(process.wait());
         }

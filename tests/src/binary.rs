@@ -6,9 +6,9 @@ use std::{
     sync::OnceLock,
 };
 
-/// Names the binary for the black-box tests. `.ci/full` sets it to the release build.
+/// The environment variable that selects the binary for the black-box tests. `.ci/full` sets it to the release build.
 const TEST_BINARY: &str = "CARRACK_TEST_BINARY";
-/// Names the binary for the benchmarks, to compare two builds on one machine.
+/// The environment variable that selects the binary for the benchmarks, to compare two builds on one machine.
 const BENCH_BINARY: &str = "CARRACK_BENCH_BINARY";
 
 /// The path of the `carrack` binary. It is built from the current sources, unless an environment variable names another
@@ -29,7 +29,8 @@ pub fn target_directory() -> PathBuf {
 
 fn build() -> PathBuf {
     if let Some(other) = std::env::var_os(if is_test() { TEST_BINARY } else { BENCH_BINARY }) {
-        // Cargo runs tests in the package's directory, but the user gives a path relative to the workspace.
+        // Cargo runs tests in the package's directory, but the environment variable's path is relative to the
+        // workspace.
         return workspace().join(other);
     }
     let mut cargo = Command::new(env!("CARGO"));

@@ -99,7 +99,7 @@ impl Cluster {
         Self::bootstrap(size, &[&["--datacenter", datacenter], flags].concat(), primary.wan.clone(), joins, None, None)
     }
 
-    /// For a secondary, `joins` holds the federation token and the primary's management token.
+    /// Bootstraps a datacenter. For a secondary, `joins` holds the federation token and the primary's management token.
     #[track_caller]
     fn bootstrap(
         size: usize,
@@ -155,7 +155,7 @@ impl Cluster {
         let output =
             wait::until("a federation token", || self.any().carrack(&self.token, &arguments).output_or_reason());
         let output: Value = serde_json::from_str(&output).expect("the federation token output is not JSON");
-        output["Token"].as_str().expect("the output has no `Token`").to_owned()
+        output["Token"].as_str().expect("the federation token output has no `Token` field").to_owned()
     }
 
     /// Adds a server, and waits until it is a voter.
@@ -166,7 +166,7 @@ impl Cluster {
     pub fn add(&mut self, name: &str) -> &mut Server {
         self.start_joining(name);
         self.wait_until_voting(name);
-        self.servers.last_mut().expect("the new server is missing")
+        self.servers.last_mut().expect("the new server is missing from the cluster")
     }
 
     /// Starts a new server with a new join token, without waiting for it to join.
@@ -203,7 +203,7 @@ impl Cluster {
             self.any().carrack(&self.token, &["token", "join", "--node", name, "--format", "json"]).output_or_reason()
         });
         let output: Value = serde_json::from_str(&output).expect("the join token output is not JSON");
-        output["Token"].as_str().expect("the output has no `Token`").to_owned()
+        output["Token"].as_str().expect("the join token output has no `Token` field").to_owned()
     }
 
     /// Creates a join token for the agent `node`.
@@ -213,7 +213,7 @@ impl Cluster {
     #[track_caller]
     pub fn agent_token(&self, node: &str) -> String {
         let output = self.carrack(&["token", "agent", "--node", node, "--format", "json"]).expect_json();
-        output["Token"].as_str().expect("the output has no `Token`").to_owned()
+        output["Token"].as_str().expect("the agent token output has no `Token` field").to_owned()
     }
 
     /// Runs a command with the management token, and retries if it fails because of an election. A stalled machine can
@@ -227,7 +227,7 @@ impl Cluster {
         wait::until("the leader to respond", || {
             let result = self.any().carrack(&self.token, arguments);
             let hit_election = result.error_code().is_some_and(|code| ELECTION_CODES.contains(&code.as_str()));
-            // A single server never loses an election, so these errors indicate a bug and are not retried.
+            // A single server never loses leadership, so there an election error indicates a bug and is not retried.
             if hit_election && self.servers.len() > 1 { Err(format!("{result:?}")) } else { Ok(result) }
         })
     }
@@ -245,7 +245,7 @@ impl Cluster {
     /// # Panics
     /// Panics if there is no such server.
     pub fn server(&mut self, name: &str) -> &mut Server {
-        self.servers.iter_mut().find(|server| server.name == name).expect("no server has this name")
+        self.servers.iter_mut().find(|server| server.name == name).expect("the cluster has no server with this name")
     }
 
     /// Waits until all running servers agree on the leader, and returns its name.
@@ -316,14 +316,15 @@ impl Cluster {
             wait::holds(is_voting, || format!("{members:?}"))?;
             Ok(status["LastLogIndex"].as_u64().expect("the log index is not a number"))
         });
-        // Until the joint configuration is committed, the previous voters must still form a majority.
+        // Until Raft commits the joint configuration, it needs a majority of the previous voters. Wait for the commit
+        // before the test can stop a server.
         wait::until("the membership change to be committed", || {
             let committed = self.servers[0].status(&self.token)?["CommittedIndex"].as_u64().unwrap_or_default();
             wait::holds(committed >= change, || format!("commit index {committed}, expected {change}"))
         });
     }
 
-    /// Waits until each running server reports its own issuer in its status.
+    /// Waits until each running server reports in its status that it has an issuer (its intermediate CA).
     ///
     /// # Panics
     /// Panics on timeout.
@@ -394,7 +395,10 @@ impl Cluster {
             let head = |status: &Value| (status["IssuanceHead"].clone(), status["IssuanceCount"].clone());
             Ok(statuses.iter().map(head).collect::<Vec<_>>())
         });
-        assert!(heads.iter().all(|head| *head == heads[0]), "issuance log heads differ at one index: {heads:?}");
+        assert!(
+            heads.iter().all(|head| *head == heads[0]),
+            "the servers' issuance log hashes differ at the same applied index: {heads:?}"
+        );
     }
 
     /// Measures how long it takes until the cluster issues a certificate for `service`.

@@ -107,7 +107,8 @@ impl Carrack {
 }
 
 impl CommandResult {
-    /// Returns the error code from standard error. In the text format, only a response with status 503 shows its code.
+    /// Returns the error code, such as `no_leader`, from standard error. The CLI's text output includes the code only
+    /// for HTTP status 503.
     pub fn error_code(&self) -> Option<String> {
         self.errors.lines().rev().find_map(|line| match line.strip_prefix("  code: ") {
             Some(code) => Some(code.to_owned()),

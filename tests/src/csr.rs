@@ -71,7 +71,7 @@ impl CsrKey {
         let attribute = sequence(&[object(EXTENSION_REQUEST), element(SET, &extensions)]);
         let (version, subject) = (element(INTEGER, &[0]), element(SEQUENCE, &[]));
         let info = sequence(&[version, subject, spki.to_vec(), element(ATTRIBUTES, &attribute)]);
-        let signature = self.0.sign(&info).expect("failed to sign");
+        let signature = self.0.sign(&info).expect("failed to sign the CSR");
         sequence(&[info, sequence(&[object(ECDSA_WITH_SHA256)]), bits(&signature)])
     }
 }
@@ -144,7 +144,7 @@ fn element(tag: u8, content: &[u8]) -> Vec<u8> {
     match u8::try_from(length) {
         Ok(short) if short < 0x80 => whole.push(short),
         _ => {
-            whole.push(0x80 | u8::try_from(significant.len()).expect("the length has too many octets"));
+            whole.push(0x80 | u8::try_from(significant.len()).expect("the DER length has too many octets"));
             whole.extend_from_slice(significant);
         }
     }

@@ -14,5 +14,5 @@ pub fn assert_trusted(chain: &str, roots: &str) {
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let is_trusted =
         output.status.success() && text.contains("Chain verification output: Verified. The certificate is trusted.");
-    assert!(is_trusted, "certtool {}\n{text}", arguments.join(" "));
+    assert!(is_trusted, "verification failed: certtool {}\n{text}", arguments.join(" "));
 }

@@ -115,7 +115,7 @@ impl Signer {
     pub fn sign(&self, secret: &str, csr: &[u8]) -> Result<SignResponse, Status> {
         let mut request = Request::new(SignRequest { csr: csr.to_vec().into(), slot: String::new() });
         if !secret.is_empty() {
-            let value = secret.parse().expect("the secret is not a valid metadata value");
+            let value = secret.parse().expect("the ACL token is not a valid gRPC metadata value");
             request.metadata_mut().insert("x-consul-token", value);
         }
         let mut client = self.0.clone();

@@ -32,8 +32,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::{http::Http, ports::free_address};
 
-/// Timeout for a condition on a busy machine. It is twice the 60 s for which a rotation waits for agents that a
-/// restarted server does not know.
+/// Timeout for a condition on a busy machine. After a server restart, a root rotation can wait 60 s for agents to
+/// reconnect, so this is twice that.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between two checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -117,13 +117,13 @@ impl InProcessNode {
     /// Starts the server.
     pub async fn start(&mut self, start: StartMode) -> anyhow::Result<()> {
         // A child process of another test inherits this process's file descriptors until it calls `exec`. It can
-        // therefore still hold the lock of a stopped server.
+        // therefore still hold the lock on a stopped server's data directory.
         let lock = self.config.data_dir.join("lock");
-        // Unlock explicitly. Closing is not enough, because such a child may have inherited this descriptor too.
+        // Unlock explicitly. Closing the file is not enough, because another test's child may have inherited it.
         let is_unused = |file: File| file.try_lock().is_ok() && file.unlock().is_ok();
         until("the data directory is unlocked", || File::open(&lock).map_or(true, is_unused)).await?;
-        // A test's runtime drops the server's tasks one by one when it shuts down. The resulting fatal error must not
-        // exit the process, which other tests share.
+        // When a test's tokio runtime shuts down, it drops the server's tasks one by one, and the server reports a
+        // fatal error. That error must not exit the process, which other tests share.
         let name = self.name.clone();
         let fatal: FatalHook = Arc::new(move |reason| tracing::error!("server {name} hit a fatal error: {reason}"));
         let wall_clock = Arc::new(self.clock.clone());

@@ -45,7 +45,7 @@ pub enum Fault {
     Status(u16),
     /// Every request hangs without a response.
     Hang,
-    /// The review of every valid token reports this user name.
+    /// The `TokenReview` response for every valid token reports this user name.
     User(String),
     /// Token reviews omit the audiences, as on API servers that predate audience support.
     NoAudiences,
@@ -174,8 +174,8 @@ impl Kubernetes {
         self.sign(namespace, name, audiences, None)
     }
 
-    /// Signs a token for this API server whose `exp` is this many seconds from now. The server accepts it even after
-    /// that.
+    /// Signs a service account token whose `exp` claim is `seconds` from now. The mock API server still accepts the
+    /// token after it expires.
     ///
     /// # Panics
     /// Panics if there is no such account.
@@ -199,7 +199,7 @@ impl Kubernetes {
             (claims["iat"], claims["exp"]) = (json!(now), json!(now + seconds));
         }
         let parts = [r#"{"alg":"RS256","kid":"of-the-cluster"}"#.to_owned(), claims.to_string()];
-        // The signature is fake. Only this server verifies tokens, and it does so by looking them up.
+        // The JWT signature is fake. Only this mock verifies tokens, and it does so by looking them up.
         let signature = format!("{:0256x}", objects.last_id);
         let token = parts.into_iter().chain([signature]).map(|part| URL_SAFE_NO_PAD.encode(part));
         let token = token.collect::<Vec<_>>().join(".");
@@ -262,7 +262,7 @@ fn generate_tls_config() -> (String, ServerConfig) {
     let root = ca.self_signed(&key).expect("failed to self-sign the CA").pem();
     let server_key = KeyPair::generate().expect("failed to generate a key");
     let names = ["127.0.0.1", "localhost", "kubernetes.default.svc"].map(Into::into);
-    let leaf = CertificateParams::new(names).expect("invalid names").signed_by(&server_key, &Issuer::new(ca, key));
+    let leaf = CertificateParams::new(names).expect("invalid SAN").signed_by(&server_key, &Issuer::new(ca, key));
     let leaf = leaf.expect("failed to sign the server certificate").der().clone();
     let server_key = PrivateKeyDer::from_pem_slice(server_key.serialize_pem().as_bytes()).expect("invalid private key");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

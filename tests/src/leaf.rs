@@ -43,7 +43,7 @@ impl LeafFiles {
         let output: Value = cluster.carrack(&arguments).expect_json();
         let file = |name: &str| format!("{out}/{name}");
         Self {
-            identity: output["SpiffeID"].as_str().expect("the output has no `SpiffeID`").to_owned(),
+            identity: output["SpiffeID"].as_str().expect("the `leaf get` output has no `SpiffeID`").to_owned(),
             roots: file("roots.pem"),
             chain: file("chain.pem"),
             leaf: file(&format!("{service}.pem")),

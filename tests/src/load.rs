@@ -46,7 +46,7 @@ pub struct Received {
 #[derive(Debug, Default)]
 struct LoadResults {
     received: Vec<Received>,
-    /// Responses that are never acceptable, even while servers fail.
+    /// Responses with a status other than 200, 429 or 503. They are errors even while servers are failing.
     unexpected: Vec<String>,
 }
 
@@ -141,7 +141,7 @@ pub fn csr_with_key(cluster: &Cluster, service: &str, kind: KeyKind) -> String {
     let status = wait::until("the server status", || cluster.any().status(&cluster.token));
     let (domain, datacenter) = (&status["TrustDomain"], &status["Datacenter"]);
     let (domain, datacenter) =
-        (domain.as_str().expect("missing `TrustDomain`"), datacenter.as_str().expect("missing `Datacenter`"));
+        (domain.as_str().expect("no `TrustDomain` found"), datacenter.as_str().expect("no `Datacenter` found"));
     let id: SpiffeId =
         format!("spiffe://{domain}/ns/default/dc/{datacenter}/svc/{service}").parse().expect("invalid SPIFFE ID");
     let key = AwsLcKeyFactory.generate(kind).expect("failed to generate a key");
@@ -156,9 +156,9 @@ pub fn csr_with_key(cluster: &Cluster, service: &str, kind: KeyKind) -> String {
 /// Panics if the response has no certificate.
 pub fn received(response: &HttpResponse, requested_at: Instant) -> Received {
     let response = response.json();
-    let certificate = response["CertPEM"].as_str().expect("missing `CertPEM`");
+    let certificate = response["CertPEM"].as_str().expect("the signing response has no `CertPEM`");
     let der = pem::decode_one(certificate, pem::CERTIFICATE, CERTIFICATE_BYTES_MAX).expect("invalid PEM certificate");
-    let serial = response["SerialNumber"].as_str().expect("missing `SerialNumber`").to_owned();
+    let serial = response["SerialNumber"].as_str().expect("the signing response has no `SerialNumber`").to_owned();
     Received { serial, digest: der.digest().to_string(), requested_at, received_at: wait::now() }
 }
 
@@ -175,10 +175,10 @@ fn run(number: usize, servers: &[Http], body: &Value, is_stopping: &AtomicBool, 
                 results.received.push(received(&response, requested_at));
                 continue;
             }
-            // There is no leader yet, the outcome is unknown, or the server is overloaded.
+            // These statuses are expected during a failover: no leader, an unknown outcome, or an overloaded server.
             Ok(response) if matches!(response.status, 429 | 503) => {}
             Ok(response) => results.unexpected.push(format!("{} {}", response.status, response.body)),
-            // The server was killed.
+            // A connection error is expected when the test has killed the server.
             Err(_) => {}
         }
         drop(results);

@@ -39,7 +39,7 @@ use crate::{
 const CLIENT_TASKS: usize = 6;
 /// Delay between two connections of one client task.
 const PAUSE: Duration = Duration::from_millis(4);
-/// A handshake that takes longer has failed.
+/// A TLS handshake that takes longer than this counts as failed.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay before retrying a failed blocking query.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -226,8 +226,10 @@ fn read_leaf(body: &Value) -> Arc<Leaf> {
 }
 
 fn read_bundle(body: &Value) -> Arc<Vec<CertificateDer<'static>>> {
-    let roots = body["Roots"].as_array().expect("missing `Roots`").iter();
-    Arc::new(roots.flat_map(|root| certificates(root["RootCert"].as_str().expect("missing `RootCert`"))).collect())
+    let roots = body["Roots"].as_array().expect("the CA roots response has no `Roots`").iter();
+    Arc::new(
+        roots.flat_map(|root| certificates(root["RootCert"].as_str().expect("a root has no `RootCert`"))).collect(),
+    )
 }
 
 /// Watches `path` with blocking queries. Returns after the first response.
@@ -321,7 +323,7 @@ async fn accept(
             let config = config.expect("TLS 1.3 is unsupported").with_client_cert_verifier(verifier);
             let mut config = config.with_cert_resolver(by_name);
             config.send_tls13_tickets = 0;
-            // The client side records the failure.
+            // Ignore a failed handshake here, because the connecting workload records it.
             let Ok(mut stream) = TlsAcceptor::from(Arc::new(config)).accept(stream).await else { return };
             let mut request = [0];
             if stream.read_exact(&mut request).await.is_ok() {

@@ -160,8 +160,8 @@ impl MeshCa {
     }
 
     /// Writes the leaf of `new` and its served chain to `directory`. If `old` is given, the chain includes a
-    /// certificate cross-signed by the old root. It also includes the old root's parents while that root is in the
-    /// trust bundle.
+    /// certificate cross-signed by the old root. While the old root is in the trust bundle, the chain also includes
+    /// that root's parent CA certificates.
     ///
     /// # Panics
     /// Panics if the files cannot be written.

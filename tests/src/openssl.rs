@@ -22,7 +22,7 @@ pub fn openssl(arguments: &[&str]) -> (Option<i32>, String) {
 #[track_caller]
 pub fn expect_openssl(arguments: &[&str]) -> String {
     let (code, text) = openssl(arguments);
-    assert_eq!(code, Some(0), "openssl {}\n{text}", arguments.join(" "));
+    assert_eq!(code, Some(0), "command failed: openssl {}\n{text}", arguments.join(" "));
     text
 }
 
@@ -38,5 +38,5 @@ pub fn assert_verified(leaf: &LeafFiles, roots: &str) {
         assert_eq!(verified, format!("{}: OK\n", leaf.leaf));
     }
     let without_roots = openssl(&["verify", "-no-CAfile", "-no-CApath", "-untrusted", &leaf.chain, &leaf.leaf]);
-    assert_ne!(without_roots.0, Some(0), "{}", without_roots.1);
+    assert_ne!(without_roots.0, Some(0), "openssl verified the leaf without any trusted root: {}", without_roots.1);
 }

@@ -46,7 +46,7 @@ impl Platform {
         (claims["nbf"], claims["exp"]) = (json!(1), json!(EXPIRES_AT));
         let parts = [json!({ "alg": "ES256", "typ": "JWT" }), claims];
         let text = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
-        let signature = self.key.sign(&SystemRandom::new(), text.as_bytes()).expect("failed to sign");
+        let signature = self.key.sign(&SystemRandom::new(), text.as_bytes()).expect("failed to sign the JWT");
         format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature))
     }
 }

@@ -24,7 +24,7 @@ const COUNT: u16 = 20_000;
 /// Panics if every port of the range is taken.
 pub fn free_address() -> SocketAddr {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Concurrent test processes start at different offsets.
+    // Concurrent test processes start their search at different ports, to avoid collisions.
     let start = std::process::id().wrapping_mul(331) % u32::from(COUNT);
     for _ in 0..COUNT {
         let step = u32::from(NEXT.fetch_add(1, Ordering::Relaxed));
@@ -45,7 +45,7 @@ pub fn free_offset(ports: &[u16]) -> u16 {
     static ALLOCATED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let mut allocated = ALLOCATED.lock().unwrap_or_else(PoisonError::into_inner);
     let room = FIRST - ports.iter().max().expect("`ports` is empty");
-    // Concurrent test processes start at different offsets.
+    // Concurrent test processes start their search at different port offsets, to avoid collisions.
     let start = std::process::id().wrapping_mul(331) % u32::from(room);
     let offsets = (0..room).map(|step| u16::try_from((start + u32::from(step)) % u32::from(room)));
     let is_available = |port: u16| !allocated.contains(&port) && is_free(port);
@@ -56,8 +56,8 @@ pub fn free_offset(ports: &[u16]) -> u16 {
     found
 }
 
-/// Binds without listening. A child process of another test inherits this socket until it calls `exec`, and a listening
-/// socket would block the port for that long.
+/// Tests a port by binding it without listening. A child process of another test inherits this socket until it calls
+/// `exec`, and a listening socket would block the port for that long.
 fn is_free(port: u16) -> bool {
     let socket = TcpSocket::new_v4().expect("failed to create a socket");
     socket.set_reuseaddr(true).expect("failed to set SO_REUSEADDR");
@@ -82,14 +82,14 @@ mod tests {
             let starting = [(); 4].map(|()| threads.spawn(start));
             // Use each port only once, because the child processes also inherit this test's listeners.
             for _ in (0..1000).take_while(|_| starting.iter().any(|thread| !thread.is_finished())) {
-                TcpListener::bind(free_address()).expect("the port is in use");
+                TcpListener::bind(free_address()).expect("failed to bind a port that was reported as free");
             }
         });
     }
 
     #[test]
     fn a_port_with_a_listener_is_not_free() {
-        let listener = TcpListener::bind(free_address()).expect("the port is in use");
+        let listener = TcpListener::bind(free_address()).expect("failed to bind a port that was reported as free");
         assert!(!is_free(listener.local_addr().expect("the listener has no address").port()));
     }
 

@@ -47,7 +47,7 @@ impl ServerProcesses {
         let log_file = self.directory.path().join(format!("{}.log", self.children.len()));
         let log = File::create(&log_file)?;
         let mut command = Command::new(program);
-        // The user's environment may point these programs at a real cluster.
+        // Clear the environment, because the user's variables may point these programs at a real cluster.
         command.env_clear().envs(env::vars_os().filter(|(name, _)| name == "PATH" || name == "HOME"));
         command.env("CHECKPOINT_DISABLE", "1").args(arguments).stdout(log.try_clone()?).stderr(log);
         self.children.push((command.spawn().with_context(|| format!("cannot start {}", program.display()))?, log_file));

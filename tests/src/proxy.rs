@@ -15,7 +15,7 @@ use rustls::{client::danger::ServerCertVerifier, crypto::aws_lc_rs::default_prov
 
 use crate::{command::Carrack, tls, wait};
 
-/// Read timeout. A rejected connection is closed immediately and does not wait for it.
+/// Read timeout of the echo client. A connection that the proxy rejects is closed without waiting this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A `carrack proxy` process, which is killed on drop.
@@ -44,7 +44,7 @@ impl Proxy {
         self.child.id()
     }
 
-    /// Waits until its log contains `text`.
+    /// Waits until the proxy's log contains `text`.
     #[track_caller]
     pub fn wait_for_log(&self, text: &str) {
         wait::until(text, || wait::holds(self.log().contains(text), || self.log()));

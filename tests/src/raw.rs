@@ -26,7 +26,7 @@ impl Raw {
 
     /// Writes `bytes`. Errors are ignored, because the peer may close the connection early.
     pub fn write(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
-        // The caller reads the peer's response afterwards.
+        // Ignore a write error, because the caller checks the peer's response afterwards.
         let _ = self.0.write_all(bytes.as_ref());
         self
     }
@@ -55,7 +55,7 @@ impl Raw {
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
                 panic!("the peer did not close the connection; it sent {:?}", String::from_utf8_lossy(&read))
             }
-            // A reset also counts as a close.
+            // A TCP reset also counts as the peer closing the connection.
             Ok(_) | Err(_) => read,
         }
     }

@@ -11,7 +11,7 @@ use toml::Table;
 
 use crate::binary;
 
-/// The release with feature level 2. A stored data directory covers level 1.
+/// The release with feature level 2. Upgrades from level 1 are tested with a saved data directory instead.
 pub const LEVEL_2: Release = Release { level: 2, commit: "1419eaff52aac59af04587128376cd037aa784ee" };
 /// The newest release, 0.3.0.
 pub const LEVEL_3: Release = Release { level: 3, commit: "d40470c9cd64dcc0d327c3ca31d242bde26d41b0" };
@@ -30,7 +30,8 @@ impl Release {
     /// # Panics
     /// Panics if the build fails.
     pub fn carrack(self) -> PathBuf {
-        build(self.commit).unwrap_or_else(|error| panic!("building carrack of {}: {error:#}", self.commit))
+        build(self.commit)
+            .unwrap_or_else(|error| panic!("failed to build carrack at commit {}: {error:#}", self.commit))
     }
 }
 
@@ -50,8 +51,8 @@ fn build(commit: &str) -> anyhow::Result<PathBuf> {
         cargo.args(["build", "--locked", "--quiet", "--bin", "carrack"]);
         // The release is built only once, so incremental compilation would only waste disk space.
         cargo.env("CARGO_INCREMENTAL", "0");
-        // Run from the current workspace. In the release's directory, cargo would merge the compiler flags of both
-        // configurations and rebuild every dependency.
+        // Run cargo from the current workspace. In the release's directory, cargo would merge the compiler flags from
+        // the configurations of both source trees, and rebuild every dependency.
         cargo.arg("--manifest-path").arg(sources.join("Cargo.toml")).current_dir(binary::workspace());
         let status = cargo.arg("--target-dir").arg(&target).status()?;
         ensure!(status.success(), "cargo build exited with {status}");
@@ -76,8 +77,8 @@ fn check_out(commit: &str, directory: &Path, sources: &Path) -> anyhow::Result<(
     fs::rename(&partial, sources).context("renaming the source directory")
 }
 
-/// Replaces the profiles of the released sources with the current ones, so that cargo can reuse the dependencies of the
-/// test build.
+/// Replaces the Cargo profiles of the released sources with the current ones, so that cargo can reuse the dependencies
+/// of the test build.
 fn use_current_profiles(sources: &Path) -> anyhow::Result<()> {
     let read = |workspace: &Path| anyhow::Ok(fs::read_to_string(workspace.join("Cargo.toml"))?.parse::<Table>()?);
     let (current, mut manifest) = (read(binary::workspace())?, read(sources)?);

@@ -13,7 +13,7 @@ use std::{path::Path, process::Command};
 pub fn write(path: &Path, lines: &str) {
     const WRITE: &str = r#"printf '#!/bin/sh\n%s\n' "$1" >"$0" && chmod 755 "$0""#;
     let written = Command::new("sh").args(["-c", WRITE]).arg(path).arg(lines).output().expect("failed to start `sh`");
-    assert!(written.status.success(), "{}", String::from_utf8_lossy(&written.stderr));
+    assert!(written.status.success(), "failed to write the script: {}", String::from_utf8_lossy(&written.stderr));
 }
 
 #[cfg(test)]

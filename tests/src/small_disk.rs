@@ -44,14 +44,14 @@ impl SmallDisk {
         let holder = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let mut holder = holder.expect("failed to start `unshare`; install util-linux");
         let mut first_line = String::new();
-        let output = holder.stdout.as_mut().expect("the pipe is missing");
+        let output = holder.stdout.as_mut().expect("`unshare` has no stdout pipe");
         BufReader::new(output).read_line(&mut first_line).expect("failed to read the output of `unshare`");
         if first_line != "mounted\n" {
             let mut errors = String::new();
             holder
                 .stderr
                 .take()
-                .expect("the pipe is missing")
+                .expect("`unshare` has no stderr pipe")
                 .read_to_string(&mut errors)
                 .expect("failed to read stderr");
             panic!("failed to mount a tmpfs; run the test as root, or allow user namespaces: {errors}");
@@ -74,7 +74,7 @@ impl SmallDisk {
     /// Panics if the copy fails.
     pub fn take(&self, directory: &Path) {
         let copied = Command::new("cp").arg("-a").arg(directory).arg(self.outside_path()).status();
-        assert!(copied.expect("failed to start `cp`").success(), "{} was not copied", directory.display());
+        assert!(copied.expect("failed to start `cp`").success(), "failed to copy {} to the tmpfs", directory.display());
     }
 
     /// Grows a filler file until at most `bytes` bytes are free.
@@ -121,7 +121,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // The holder may have exited already, because it exits when its standard input is closed.
+        // The process that holds the mount namespace may have exited already: it exits when its stdin is closed.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }

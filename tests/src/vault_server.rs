@@ -32,7 +32,7 @@ impl VaultServer {
         let mut command = Command::new(program);
         command.args(["server", "-dev", "-dev-no-store-token", "-dev-root-token-id", ROOT_TOKEN, &listen]);
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let child = child.unwrap_or_else(|error| panic!("{} cannot be started: {error}", program.display()));
+        let child = child.unwrap_or_else(|error| panic!("failed to start {}: {error}", program.display()));
         let client = Http::new(address).with_header("X-Vault-Token", ROOT_TOKEN);
         let server = Self { address: format!("http://{address}"), client, child };
         wait::until("Vault to respond", || server.send_request("GET", "sys/health", None).map(drop));
@@ -74,7 +74,7 @@ impl VaultServer {
             self.send_request("POST", "auth/token/create", Some(&json!({ "policies": [policy], "ttl": "1h" })));
         created.expect("failed to create a token")["auth"]["client_token"]
             .as_str()
-            .expect("missing `client_token`")
+            .expect("Vault's response has no `client_token`")
             .to_owned()
     }
 

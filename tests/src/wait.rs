@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-/// The default timeout. A healthy cluster meets most conditions in about a second, but the machine may be busy. The
-/// value is twice the 60 s for which a rotation waits for agents that a restarted server does not know.
+/// The default timeout. A healthy cluster meets most conditions in about a second, but the machine may be busy. After a
+/// server restart, a root rotation can wait 60 s for agents to reconnect, so this is twice that.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
-/// The limits of the pause between two attempts.
+/// The minimum and maximum pause between two checks of a condition.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 

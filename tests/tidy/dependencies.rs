@@ -32,13 +32,13 @@ const KEY_STORE_CLIENTS: [&str; 2] = ["carrack-aws-pca", "carrack-pkcs11"];
 /// The crate that replaces the C library's clock. Only the simulator may link it.
 const STILL_CLOCK: &str = "carrack-still-clock";
 
-/// Unifies the features of dependencies in test builds. It is a dev-dependency, except behind the binary's
-/// `quick-start` feature.
+/// The crate that unifies the features of dependencies in test builds. It is a dev-dependency, except behind the
+/// binary's `quick-start` feature.
 const WORKSPACE_HACK: &str = "carrack-workspace-hack";
 
-/// The allowed dependencies of `authority`. None may provide a clock, randomness, I/O or an async runtime. The only
-/// parser is the one for regular expressions in intentions, which `apply` never runs. The crate's tests also parse the
-/// certificates that it builds, and sign with `aws-lc-rs`.
+/// The allowed dependencies of the `authority` crate. None may provide a clock, randomness, I/O or an async runtime.
+/// The only parser is the one for regular expressions in intentions, which the state machine's `apply` never runs. The
+/// crate's tests also parse the certificates that it builds, and sign with `aws-lc-rs`.
 const PURE: [&str; 20] = [
     "aws-lc-rs (dev)",
     "base64",

@@ -1,5 +1,5 @@
-//! Checks the features of dependencies. The README's quick start and all test builds must use one set, or cargo builds
-//! a crate and its dependents twice. The release binary must have no feature that is meant for tests.
+//! Checks the Cargo features of dependencies. The README's quick start and all test builds must enable the same
+//! features, or cargo builds a crate and its dependents twice. The release binary must have no test-only feature.
 
 use std::{collections::BTreeSet, process::Command};
 
@@ -57,9 +57,9 @@ fn features(selection: &[&str]) -> BTreeSet<String> {
         .current_dir(root())
         .output()
         .expect("failed to start cargo");
-    assert!(tree.status.success(), "cargo tree: {}", String::from_utf8_lossy(&tree.stderr));
+    assert!(tree.status.success(), "`cargo tree` failed: {}", String::from_utf8_lossy(&tree.stderr));
     let text = String::from_utf8_lossy(&tree.stdout).replace(" (proc-macro)", "").replace(" (*)", "");
-    // The features of workspace crates select optional providers and tests.
+    // Skip carrack's own crates, whose features select optional providers and tests and so may differ between builds.
     text.lines().filter(|line| line.contains('|') && !line.starts_with("carrack")).map(str::to_owned).collect()
 }
 

@@ -37,7 +37,7 @@ const ENTRIES: [&str; 21] = [
     "tests",
 ];
 
-/// Prefixes of machine-specific paths. Each is split in two, so that this file passes the check.
+/// Prefixes of machine-specific paths. Each is split in two, so that the check for such paths does not flag this file.
 const MACHINE_PREFIXES: [(&str, &str); 5] =
     [("/ho", "me/"), ("/ro", "ot/"), ("/Us", "ers/"), ("/wo", "rk/"), ("/t", "mp/")];
 

@@ -11,7 +11,8 @@ clients check further properties, such as linearizability. The [table of mutants
 This page is generated. To update it, run `UPDATE_EXPECT=1 cargo test --workspace --test tidy`.
 ";
 
-/// Returns the page for `sources`, which are pairs of path and text, or the first invariant without a statement.
+/// Returns the manual's invariants page for `sources` (pairs of path and text). Fails if the header comment of an
+/// invariant's file does not state the invariant.
 pub(crate) fn page(sources: &[(String, String)]) -> Result<String, String> {
     let mut subjects = BTreeMap::<&str, BTreeMap<&str, String>>::new();
     for (path, source) in sources {
@@ -26,7 +27,7 @@ pub(crate) fn page(sources: &[(String, String)]) -> Result<String, String> {
     let mut page = INTRODUCTION.to_owned();
     for (subject, rows) in subjects {
         let rows: String = rows.into_values().collect();
-        write!(page, "\n| {subject} | property |\n|---|---|\n{rows}").expect("writing to a string cannot fail");
+        write!(page, "\n| {subject} | property |\n|---|---|\n{rows}").expect("failed to write to a string");
     }
     Ok(page)
 }

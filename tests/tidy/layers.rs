@@ -31,7 +31,7 @@ static RULES: LazyLock<[Rule; 8]> = LazyLock::new(|| {
             FRONT_ENDS,
             r#"[\w)\]]\["[A-Z]\w*"\][^=]|[\w)\]]\["[A-Z]\w*"\]==|(Response|Preserved|send_as::)<(Vec<)?(serde_json::)?Value"#,
             "read the response through its type in `carrack_client`",
-            // These files read Consul's responses, and the records of other programs' logs.
+            // These files are exempt, because they parse Consul's responses and the records of other programs' logs.
             &["import/consul_api.rs", "audit/file_lines.rs"],
         ),
         rule(FRONT_ENDS, r"derive\([^)]*Deserialize\b", "declare the response's type in `carrack_client`", &[]),

@@ -2,7 +2,7 @@
 
 use super::scan::{Token, tokens};
 
-/// Names that are banned as a whole.
+/// File and item names that are banned only when they are the entire name.
 const BANNED: [&str; 6] = ["util", "utils", "common", "misc", "helper", "helpers"];
 /// Words that are banned in any part of a name. `common` is allowed, because X.509 has common names.
 const BANNED_PARTS: [&str; 5] = ["utils", "misc", "helper", "helpers", "manager"];
@@ -57,7 +57,7 @@ fn snake_case(name: &str) -> String {
 #[derive(Default)]
 struct Implementations {
     depth: usize,
-    /// Set between `impl` and its `{`: whether `for` was seen.
+    /// Between `impl` and its `{`, whether the keyword `for` has appeared. Elsewhere, `None`.
     header: Option<bool>,
     /// The brace depths of the open trait implementations.
     open: Vec<usize>,

@@ -15,7 +15,7 @@ const READS: [&[&str]; 9] = [
     &["fs", ":", ":", "{", "read"],
 ];
 
-/// Files that may read directly, each with its number of reads and the reason.
+/// Source files that may read files directly, each with its number of such calls and the reason.
 const ALLOWED: [(&str, usize, &str); 10] = [
     ("node/src/cli/dev/layout.rs", 2, "a directory lock and a directory sync"),
     ("node/base/src/input_file.rs", 2, "the reader itself"),
@@ -35,7 +35,7 @@ fn is_production(path: &str) -> bool {
     !is_test && ["authority/", "federation/", "node/", "proto/src/"].iter().any(|folder| path.starts_with(folder))
 }
 
-/// Direct reads in a source file, unless they match its entry in the allow-list.
+/// Reports direct file reads in a source file, unless they match its entry in `ALLOWED`.
 pub(crate) fn violations(path: &str, source: &str) -> Vec<String> {
     if !is_production(path) {
         return Vec::new();

@@ -1,6 +1,6 @@
-//! A stored or transmitted type never changes after its release. Its fields stay the same, and an enum only gains
-//! variants at its end, each with a feature level. `stored.txt` lists the released types by their serde names, because
-//! level gating uses those. Field names and the location of a type do not matter.
+//! Checks that a stored or transmitted type never changes after its release. Its fields stay the same, and an enum only
+//! gains variants at its end, each with a feature level. `stored.txt` lists the released types by their serde names,
+//! which the feature level checks use. Field names and the location of a type do not matter.
 
 use std::collections::BTreeMap;
 

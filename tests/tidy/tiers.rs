@@ -1,5 +1,5 @@
-//! Every test runs in a CI tier. `.ci/run` runs the tests that are compiled and not ignored, so a test can escape it in
-//! three ways: an `ignore` attribute, a cargo feature, or a file that no module declares.
+//! Checks that CI runs every test. `.ci/run` runs the tests that are compiled and not ignored, so a test can be skipped
+//! in three ways: an `ignore` attribute, a cargo feature, or a file that no module declares.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ fn cargo_commands(script: &str) -> impl Iterator<Item = &str> {
     code.filter_map(|line| Some(line.split_once("cargo ")?.1))
 }
 
-/// Reports the commands that the scripts lack. Together, the expected commands run every compiled test.
+/// Reports the required `cargo` commands that `.ci/run` or `.ci/full` lacks. Together, they run every compiled test.
 pub(crate) fn missing_commands(run: &str, full: &str) -> Vec<String> {
     let skipped: String = MODULE_STAGES.iter().map(|module| format!(" --skip {module}::")).collect();
     let mut expected = vec![
@@ -35,7 +35,7 @@ pub(crate) fn missing_commands(run: &str, full: &str) -> Vec<String> {
     expected.iter().map(|(path, _, command)| format!("{path} does not run `cargo {command}`")).collect()
 }
 
-/// Reports the stage functions of `.ci/full` that its default list or the workflow omits.
+/// Reports the stages that `.ci/full` defines, but that its default stage list or the CI workflow omits.
 pub(crate) fn unlisted_stages(full: &str, workflow: &str) -> Vec<String> {
     let stages = full.lines().filter_map(|line| line.strip_prefix("stage_")?.strip_suffix("() {"));
     let lists = [(".ci/full", full, "readonly STAGES="), ("the full tier's workflow", workflow, "stage: [")];
@@ -51,7 +51,7 @@ pub(crate) fn unlisted_stages(full: &str, workflow: &str) -> Vec<String> {
     violations
 }
 
-/// Reports each `ignore` attribute whose reason does not name the stage that runs the test.
+/// Reports each `ignore` attribute whose reason does not name the CI stage that runs the test.
 pub(crate) fn wrongly_ignored(path: &str, source: &str) -> Vec<String> {
     let module = path.strip_prefix("tests/foreign/").and_then(|rest| rest.split(['/', '.']).next());
     let stage = module.filter(|module| MODULE_STAGES.contains(module)).unwrap_or("slow");
@@ -81,8 +81,8 @@ fn feature_name(feature: &str) -> String {
     feature.rsplit('/').next().unwrap_or(feature).to_owned()
 }
 
-/// Returns each feature of the workspace with the features that it enables. `cargo test` always enables the features
-/// that a dependency's declaration names, so those are listed under the empty name.
+/// Returns each Cargo feature of the workspace with the features that it enables. Features that a dependency
+/// declaration enables are always on, so they are listed under the empty string.
 pub(crate) fn declared_features(packages: &[Package]) -> BTreeMap<String, Vec<String>> {
     let mut declared = BTreeMap::<String, Vec<String>>::new();
     for package in packages {

@@ -20,7 +20,8 @@ pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
                 "node_name": format!("server-{number}"),
                 "data_dir": data,
                 "bind_addr": "127.0.0.1",
-                // Newer versions listen on a fixed gRPC port of this address, and older ones reject its setting.
+                // Each server gets its own loopback address. Newer Consul versions listen on a fixed gRPC port, and
+                // older ones reject the setting that would change that port.
                 "client_addr": format!("127.0.1.{}", number + 1),
                 "addresses": { "http": "127.0.0.1" },
                 "ports": {

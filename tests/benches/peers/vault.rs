@@ -53,7 +53,7 @@ pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
     let encode = move |path, body: Value| request_with_header("PUT", path, (TOKEN_HEADER, &token), &body.to_string());
     let csrs = (0..CSRS).map(|_| Ok(encode("/v1/pki/sign/bench", json!({ "csr": csr()? }))));
     let csrs = csrs.collect::<anyhow::Result<Vec<_>>>()?;
-    // Standbys forward every write, so the active server is the fastest target.
+    // Vault's standby servers forward every write, so the active server is the fastest target.
     let workload = |requests| Workload { addresses: vec![addresses[0]], requests };
     Ok(Deployment {
         processes: servers.ids(),

@@ -67,13 +67,13 @@ impl Fleet {
         })
     }
 
-    /// Closes the streams. Fails if a server has closed any of them before.
+    /// Closes the agents' streams. Fails if a server has already closed any of them.
     pub(super) fn disconnect(self) -> anyhow::Result<()> {
         runtime().block_on(self.tracker.open(self.streams.len()))
     }
 }
 
-/// Connects from its own loopback address, because a server limits the connections per client address.
+/// Connects one agent from its own loopback address, because a server limits the connections per client address.
 struct LoopbackHost(Ipv4Addr);
 
 impl Network for LoopbackHost {

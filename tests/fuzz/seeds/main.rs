@@ -89,7 +89,7 @@ fn write_hierarchy(root_key: &Arc<TestSigner>, issuer_key: &Arc<TestSigner>, lea
         let pkcs7 = der::write(0x30, &[&content_type(2), &der::write(0xa0, &[&signed_data])]);
         write("pem", &pkcs7)?;
         write("pem", pem::encode("PKCS7", &pkcs7.into()))?;
-        // The same with indefinite lengths.
+        // The same PKCS#7 structure, encoded with BER indefinite lengths.
         write("pem", [&[0x30, 0x80][..], &content_type(2), &[0xa0, 0x80], &signed_data, &[0; 4]].concat())?;
     }
     write("public_key", leaf_key.public_key().spki.as_bytes())?;

@@ -109,7 +109,7 @@ fn write_tokens() -> Result {
     Ok(())
 }
 
-/// The golden files hold an envelope for every stored type and variant, in hexadecimal.
+/// Writes seeds from the golden files, which hold the encoding of every stored type and variant in hexadecimal.
 fn write_envelopes() -> Result {
     for version in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto/tests/golden"))? {
         for file in fs::read_dir(version?.path())? {

@@ -31,7 +31,7 @@ impl TestSigner {
 
     /// The same Ed25519 key in every process, so that a saved input reproduces its failure.
     pub fn fixed() -> Self {
-        let pair = aws_lc_rs::signature::Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("invalid seed");
+        let pair = aws_lc_rs::signature::Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("invalid Ed25519 seed");
         let pkcs8 = pair.to_pkcs8v1().expect("failed to export the key");
         Self::new(KeyPair::try_from(pkcs8.as_ref()).expect("failed to import the key"))
     }
@@ -48,7 +48,8 @@ impl Signer for TestSigner {
     }
 }
 
-/// Converts `result` to an `Option`. Also formats the error, because error messages slice and escape the input.
+/// Converts `result` to an `Option`. Also formats the error, so that fuzzing covers the code that slices and escapes
+/// the input for error messages.
 pub fn accepted<T, E: ToString>(result: Result<T, E>) -> Option<T> {
     result.inspect_err(|error| assert!(!error.to_string().is_empty(), "an error has no message")).ok()
 }

@@ -21,7 +21,8 @@ fuzz_target!(|input: &[u8]| {
 
 fn check(bytes: &[u8]) {
     accepted(stored::length(bytes));
-    // Decoding verifies the checksum first, so only the types of the announced kind are tried.
+    // Every decode verifies the checksum first, so try only the types that match the kind byte in the envelope's
+    // header.
     let is = |kind: Kind| bytes.get(4) == Some(&(kind as u8));
     macro_rules! try_types {
         ($($kind:ident: $type:ty,)*) => {$(
@@ -50,7 +51,8 @@ fn check(bytes: &[u8]) {
     }
 }
 
-/// The first encoding may differ from the input, because maps and sets are sorted when they are decoded.
+/// Checks that a decoded value encodes to stable bytes. They may differ from the input, because decoding sorts maps and
+/// sets.
 fn round_trip<T: Serialize + DeserializeOwned>(kind: Kind, bytes: &[u8]) -> Option<T> {
     let value: T = accepted(stored::decode(kind, bytes))?;
     let encode = |value: &T| stored::encode(kind, Schema::FIRST, value).expect("failed to encode a decoded value");

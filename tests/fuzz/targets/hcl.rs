@@ -11,7 +11,7 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &str| {
     let items = accepted(hcl::parse(text));
-    accepted(parse_namespaced_rules(&Name::parse_namespace("team-a").expect("the name is valid"), text));
+    accepted(parse_namespaced_rules(&Name::parse_namespace("team-a").expect("invalid namespace name"), text));
     let Some(policy) = accepted(parse_rules(text)) else { return };
     assert!(policy.rules.is_sorted_by(|earlier, later| earlier < later));
     assert!(items.is_some() || policy.rules.is_empty(), "rules were read from invalid HCL");

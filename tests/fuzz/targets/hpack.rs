@@ -11,7 +11,7 @@ fuzz_target!(|frames: &[u8]| {
     let sent = [PREFACE, frames].concat();
     let whole = rewrite(&sent, sent.len());
     for chunk_bytes in [1, 7, 2 + frames.len() % 61] {
-        assert_eq!(rewrite(&sent, chunk_bytes), whole, "{chunk_bytes} bytes per read");
+        assert_eq!(rewrite(&sent, chunk_bytes), whole, "the output differs with {chunk_bytes} bytes per read");
     }
 
     // Only the payloads of HEADERS and CONTINUATION frames may change.

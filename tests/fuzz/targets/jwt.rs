@@ -1,4 +1,5 @@
-//! Login tokens. The input is tried as a raw token, and as a header line and claims that the target signs.
+//! Fuzzes login JWTs. The input is tried as a complete token, and as a header line and claims that the fuzz target
+//! signs with a trusted key.
 
 #![no_main]
 
@@ -23,7 +24,7 @@ static CONFIG: LazyLock<Value> = LazyLock::new(|| {
         "ListClaimMappings": { "groups": "groups" },
     });
     let token = sign(br#"{"alg":"EdDSA"}"#, carrack_fuzz::LOGIN_CLAIMS.as_bytes());
-    verify_token(config.clone(), &token, NOW).expect("the seed token must be accepted for fuzzing to reach the claims");
+    verify_token(config.clone(), &token, NOW).expect("the seed token was rejected, so fuzzing cannot reach the claims");
     config
 });
 
@@ -31,7 +32,7 @@ fuzz_target!(|input: &[u8]| {
     let Some(newline) = input.iter().position(|byte| *byte == b'\n') else {
         let token = String::from_utf8_lossy(input);
         accepted(svid::trust_domain(&token));
-        // The raw seed tokens are signed with other keys.
+        // The seed tokens are signed with keys that this auth method does not trust, so no raw input may verify.
         assert!(verify_token(CONFIG.clone(), &token, NOW).is_err(), "a token without a valid signature was accepted");
         return;
     };
@@ -43,7 +44,7 @@ fuzz_target!(|input: &[u8]| {
         assert_eq!(claims["iss"], CONFIG["BoundIssuer"]);
         let audiences = claims["aud"].as_array().map_or(std::slice::from_ref(&claims["aud"]), Vec::as_slice);
         assert!(audiences.contains(&json!("carrack")));
-        // One hour is more than all default leeways together.
+        // One hour exceeds the sum of the default leeways for a JWT's expiry and clock skew.
         let an_hour_ago = (NOW.seconds() - 3600) as f64;
         assert!(claims["exp"].as_f64().is_none_or(|expiry| expiry > an_hour_ago));
     }

@@ -10,12 +10,12 @@ fuzz_target!(|path: &str| {
     let Some(canonical) = accepted(canonical_path(path)) else { return };
     assert!(canonical.starts_with('/') && canonical.bytes().all(|byte| byte.is_ascii_graphic()));
     for forbidden in ["//", "\\", "#", "?", "%2F", "%5C", "%2E", "%00"] {
-        assert!(!canonical.contains(forbidden), "{canonical} contains {forbidden}");
+        assert!(!canonical.contains(forbidden), "the canonical path {canonical} still contains {forbidden}");
     }
     assert!(canonical.split('/').all(|segment| !matches!(segment.split(';').next(), Some("." | ".."))));
     match canonical_path(&canonical) {
         Ok(again) => assert_eq!(again, canonical),
-        // Escaping can make a path longer than the limit on input.
+        // Percent-encoding can make the canonical path exceed the length limit for input paths.
         Err(error) => assert!(canonical.len() > path.len() && error.reason == "is too long", "{error}"),
     }
 });
