@@ -236,7 +236,9 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
 }
 
 async fn within<T>(what: &str, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    timeout(TIMEOUT, work).await.with_context(|| format!("waited {} s for {what}", TIMEOUT.as_secs()))?
+    timeout(TIMEOUT, work)
+        .await
+        .with_context(|| format!("timed out after {} s waiting for {what}", TIMEOUT.as_secs()))?
 }
 
 #[expect(clippy::cast_precision_loss, reason = "an approximate count is enough")]

@@ -215,7 +215,10 @@ impl Sink {
         });
         let writers: Vec<_> = writers.collect();
         for writer in writers {
-            writer.join().map_err(|_| anyhow::anyhow!("a writer has panicked"))?.context("writing through a proxy")?;
+            writer
+                .join()
+                .map_err(|_| anyhow::anyhow!("a writer has panicked"))?
+                .context("failed to write through a proxy")?;
         }
         let received = self.bytes.load(Ordering::Relaxed) - before;
         ensure!(received > 0, "the sink received no data through {address}");

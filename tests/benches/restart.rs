@@ -72,7 +72,8 @@ pub(crate) fn restart(cluster: &mut Cluster, name: &str) -> f64 {
 /// Issues certificates at full load, and reports the latency, the failures and the elections in that time.
 pub(crate) fn fill(cluster: &Cluster, certificates: usize, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
     progress(&format!("issuing {certificates} certificates"));
-    let term = || cluster.any().status(&cluster.token).map_err(Error::msg)?["Term"].as_f64().context("no Raft term");
+    let term =
+        || cluster.any().status(&cluster.token).map_err(Error::msg)?["Term"].as_f64().context("the status has no Term");
     let (workload, first_term) = (Workload::for_cluster(cluster)?, term()?);
     let (rounds, snapshots) = thread::scope(|scope| {
         let filling = scope.spawn(|| workload.fill(certificates));

@@ -63,7 +63,7 @@ impl RealApiServer {
             .stdout(Stdio::null())
             .stderr(fs::File::create(at("etcd.log"))?)
             .spawn()
-            .context("starting etcd")?;
+            .context("failed to start etcd")?;
         let mut started = Self { address, directory, kubectl, processes: vec![etcd] };
         let server = started.server(&clients, flags)?;
         started.processes.push(server);
@@ -86,7 +86,7 @@ impl RealApiServer {
             .stdout(Stdio::null())
             .stderr(fs::File::create(at("server.log"))?)
             .spawn()
-            .context("starting kube-apiserver")
+            .context("failed to start kube-apiserver")
     }
 
     /// Returns the path of the file with the server's certificate and its CA.
@@ -116,7 +116,8 @@ impl RealApiServer {
         command.args(["--server", &server, "--token", ADMINISTRATOR, "--certificate-authority"]).arg(self.ca());
         command.args(arguments).env("HOME", self.directory.path()).env_remove("KUBECONFIG");
         command.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
-        let mut running = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("starting kubectl")?;
+        let mut running =
+            command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("failed to start kubectl")?;
         if let (Some(input), Some(mut pipe)) = (input, running.stdin.take()) {
             pipe.write_all(input.as_bytes())?;
         }

@@ -31,9 +31,9 @@ impl Python {
     /// Like [`Self::with_clients`], for other packages in another subdirectory of the target directory.
     pub fn with(directory: &str, requirements: &str) -> anyhow::Result<Self> {
         let directory = binary::target_directory().join(directory);
-        fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
+        fs::create_dir_all(&directory).with_context(|| format!("failed to create {}", directory.display()))?;
         let lock = fs::File::create(directory.join("lock"))?;
-        lock.lock().context("waiting for another run that installs the clients")?;
+        lock.lock().context("failed to wait for another run that installs the clients")?;
         let python = Self { executable: directory.join("venv/bin/python") };
         let stamp = directory.join("installed.txt");
         if fs::read_to_string(&stamp).is_ok_and(|installed| installed == requirements) && python.executable.exists() {
@@ -69,7 +69,7 @@ impl Python {
     /// Runs `script` and returns its standard output. A nonzero exit code is an error that includes the traceback.
     pub fn run(&self, script: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let output = self.command().arg("-c").arg(script).args(arguments).output();
-        check_output("a Python script", output.context("starting Python")?)
+        check_output("a Python script", output.context("failed to start Python")?)
     }
 }
 
@@ -82,9 +82,9 @@ impl Node {
     /// Installs the clients, unless an earlier run has done so with the same lock file.
     pub fn with_clients() -> anyhow::Result<Self> {
         let directory = binary::target_directory().join("foreign/node");
-        fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
+        fs::create_dir_all(&directory).with_context(|| format!("failed to create {}", directory.display()))?;
         let lock = fs::File::create(directory.join("lock"))?;
-        lock.lock().context("waiting for another run that installs the clients")?;
+        lock.lock().context("failed to wait for another run that installs the clients")?;
         let stamp = directory.join("installed.json");
         if fs::read_to_string(&stamp).is_ok_and(|installed| installed == PACKAGE_LOCK) {
             return Ok(Self { directory });
@@ -94,7 +94,7 @@ impl Node {
         }
         let install = ["ci", "--ignore-scripts", "--no-audit", "--no-fund"];
         let installed = Command::new("npm").args(install).current_dir(&directory).output();
-        check_output("npm ci", installed.context("starting npm (Debian: apt install npm)")?)?;
+        check_output("npm ci", installed.context("failed to start npm (Debian: apt install npm)")?)?;
         fs::write(&stamp, PACKAGE_LOCK)?;
         Ok(Self { directory })
     }
@@ -104,7 +104,7 @@ impl Node {
     pub fn run(&self, script: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let output =
             Command::new("node").args(["-e", script, "--"]).args(arguments).current_dir(&self.directory).output();
-        check_output("a Node.js script", output.context("starting Node.js")?)
+        check_output("a Node.js script", output.context("failed to start Node.js")?)
     }
 }
 

@@ -27,9 +27,9 @@ pub fn find(name: &str, package: &str) -> anyhow::Result<PathBuf> {
 /// Installs a conda-forge package unless it is already installed, and returns its directory.
 pub fn install(package: &str) -> anyhow::Result<PathBuf> {
     let directory = binary::target_directory().join("foreign");
-    fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
+    fs::create_dir_all(&directory).with_context(|| format!("failed to create {}", directory.display()))?;
     let lock = fs::File::create(directory.join("programs.lock"))?;
-    lock.lock().context("waiting for another run that installs a program")?;
+    lock.lock().context("failed to wait for another run that installs a program")?;
     let environment = directory.join(package);
     let stamp = environment.join("installed");
     if !stamp.exists() {

@@ -37,9 +37,9 @@ impl Release {
 
 fn build(commit: &str) -> anyhow::Result<PathBuf> {
     let directory = binary::target_directory().join("foreign").join(commit);
-    fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
+    fs::create_dir_all(&directory).with_context(|| format!("failed to create {}", directory.display()))?;
     let lock = File::create(directory.join("lock"))?;
-    lock.lock().context("waiting for another run that builds the release")?;
+    lock.lock().context("failed to wait for another run that builds the release")?;
     let (sources, target) = (directory.join("sources"), directory.join("target"));
     let built = target.join("debug/carrack");
     if !sources.exists() {
@@ -66,15 +66,15 @@ fn check_out(commit: &str, directory: &Path, sources: &Path) -> anyhow::Result<(
     fs::create_dir_all(&partial)?;
     let mut git = Command::new("git");
     git.args(["archive", commit]).current_dir(binary::workspace()).stdout(Stdio::piped());
-    let mut git = git.spawn().context("starting git")?;
+    let mut git = git.spawn().context("failed to start git")?;
     let archive = git.stdout.take().context("git has no output")?;
     let unpacked =
-        Command::new("tar").arg("-x").current_dir(&partial).stdin(archive).status().context("starting tar")?;
+        Command::new("tar").arg("-x").current_dir(&partial).stdin(archive).status().context("failed to start tar")?;
     let found = git.wait()?;
     ensure!(found.success(), "the commit is missing; in a shallow clone, run `git fetch --unshallow`: {found}");
     ensure!(unpacked.success(), "tar exited with {unpacked}");
     use_current_profiles(&partial)?;
-    fs::rename(&partial, sources).context("renaming the source directory")
+    fs::rename(&partial, sources).context("failed to rename the source directory")
 }
 
 /// Replaces the Cargo profiles of the released sources with the current ones, so that cargo can reuse the dependencies
@@ -90,7 +90,7 @@ fn use_current_profiles(sources: &Path) -> anyhow::Result<()> {
 /// preserved, because cargo compares them.
 fn reuse_dependencies(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from).with_context(|| format!("reading {}", from.display()))? {
+    for entry in fs::read_dir(from).with_context(|| format!("failed to read {}", from.display()))? {
         let entry = entry?;
         let (path, copy) = (entry.path(), to.join(entry.file_name()));
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -102,7 +102,7 @@ fn reuse_dependencies(from: &Path, to: &Path) -> anyhow::Result<()> {
         if entry.file_type()?.is_dir() {
             reuse_dependencies(&path, &copy)?;
         } else {
-            fs::copy(&path, &copy).with_context(|| format!("copying {}", path.display()))?;
+            fs::copy(&path, &copy).with_context(|| format!("failed to copy {}", path.display()))?;
             File::options().write(true).open(&copy)?.set_modified(entry.metadata()?.modified()?)?;
         }
     }
