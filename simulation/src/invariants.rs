@@ -39,7 +39,7 @@ use crate::{
     world::{PRIMARY, shared::RunContext},
 };
 
-/// The interval, in simulation steps, at which a view of every server is captured even if its disk was idle.
+/// The interval, in simulation steps, at which each server's `ServerView` is captured even if its disk was idle.
 const CAPTURE_INTERVAL_STEPS: u64 = 32;
 
 /// The simulation state that is passed to every invariant hook.
@@ -48,10 +48,10 @@ pub struct InvariantContext<'a> {
     pub shared: &'a RunContext,
     /// The number of the datacenter in which the event occurred.
     pub datacenter: usize,
-    /// The models of that datacenter's Raft logs.
+    /// The models of the Raft logs in the event's datacenter.
     pub stores: &'a LogModels,
-    /// The latest view of each running server in that datacenter. Federation-wide invariants get the servers of all
-    /// datacenters.
+    /// The latest Raft status and state of each running server in the event's datacenter. Federation-wide invariants
+    /// get the servers of all datacenters.
     pub views: &'a BTreeMap<String, ServerView>,
 }
 
@@ -70,7 +70,7 @@ pub trait Invariant {
     fn on_peer_traffic(&mut self, _context: &InvariantContext<'_>, _traffic: &PeerTraffic) {}
     /// Called when a client performs an action or receives a result.
     fn on_client_event(&mut self, _context: &InvariantContext<'_>, _event: &ClientEvent) {}
-    /// Called with a new view of a running server, after activity on its disk and periodically.
+    /// Called with a running server's current Raft status and state, after activity on its disk and periodically.
     fn on_server_view(&mut self, _context: &InvariantContext<'_>, _host: &str, _view: &ServerView) {}
     /// Called at the end of each simulation step.
     fn on_step_end(&mut self, _context: &InvariantContext<'_>) {}
@@ -81,7 +81,7 @@ pub trait Invariant {
 /// All invariants of a simulation run.
 pub struct Invariants {
     shared: Arc<RunContext>,
-    /// Indexed by datacenter number.
+    /// The invariants of each datacenter, indexed by datacenter number.
     datacenters: Vec<DatacenterInvariants>,
     /// The federation-wide invariants, which observe all datacenters.
     federation: Vec<Box<dyn Invariant>>,
@@ -244,7 +244,7 @@ impl Invariants {
         }
     }
 
-    /// Captures a view of each server with disk activity, and periodically of every server.
+    /// Captures the Raft status and state of each server with disk activity, and periodically of every server.
     fn capture_views(&mut self, active_hosts: &[String]) {
         let shared = self.shared.clone();
         let is_periodic = self.steps.is_multiple_of(CAPTURE_INTERVAL_STEPS);

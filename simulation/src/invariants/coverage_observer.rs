@@ -35,7 +35,7 @@ pub(super) struct CoverageObserver {
     membership: Option<MembershipId>,
     /// The servers that have ever had an issuer.
     had_issuer: BTreeSet<NodeId>,
-    /// The first leader that was observed during the current rotation.
+    /// The node ID of the first leader that was observed during the current root rotation.
     rotation_leader: Option<u64>,
 }
 
@@ -76,7 +76,7 @@ impl Invariant for CoverageObserver {
 
     fn on_server_view(&mut self, context: &InvariantContext<'_>, _host: &str, view: &ServerView) {
         if view.membership > self.membership {
-            // The run context still has the voters from before this change.
+            // The `RunContext` still lists the voters from before this Raft membership change.
             let voters = context.shared.voters(context.datacenter);
             let running = voters.iter().filter(|host| context.shared.servers[*host].context().is_some()).count();
             if running < voters.len() && running == voters.len() / 2 + 1 {

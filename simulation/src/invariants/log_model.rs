@@ -14,8 +14,8 @@ use carrack_raft::engine::Slot;
 
 use crate::disk::{Disk, DiskEvent, DiskFault, DiskView};
 
-/// A term and its leader. openraft orders leaders by both values, so a term may have two leaders, and the later one
-/// wins.
+/// A Raft term and its leader. openraft orders leaders by term and then by node ID, so a term may have two leaders, and
+/// the one with the higher ID wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaderTerm {
     /// The Raft term.
@@ -66,7 +66,7 @@ fn voters_of(membership: Membership) -> Voters {
 pub struct AcknowledgedState {
     /// The term and leader of each synced entry, by log index.
     pub entries: BTreeMap<u64, LeaderTerm>,
-    /// The highest index that a snapshot or a purge covers.
+    /// The highest log index that is in a snapshot or was purged from the log.
     pub through: Option<u64>,
     /// The server's last durable vote.
     pub vote: Option<Vote>,
@@ -98,10 +98,10 @@ pub struct LogModel {
     pub purged: Option<(u64, LeaderTerm)>,
     /// The last entry of the newest snapshot, with the voters at that point.
     pub snapshot: Option<(u64, Voters)>,
-    /// Whether a fault has corrupted the disk. Most checks skip a damaged log.
+    /// Whether an injected fault has corrupted the disk. Most invariants skip a damaged log.
     pub is_damaged: bool,
     pending: Vec<UnsyncedChange>,
-    /// Whether the model was reloaded from the disk, so that the next sync acknowledges all entries.
+    /// Whether the model was reloaded from the disk. If so, the next fsync marks all its entries as acknowledged.
     syncs_all: bool,
 }
 
@@ -185,7 +185,7 @@ impl LogModels {
             }
             DiskEvent::Put { slot: Slot::Purged, bytes } => store.purged = read_purged(bytes),
             DiskEvent::Synced => self.sync(host),
-            // A write that returned an error to the process acknowledges nothing.
+            // A disk write that returned an error to the server does not count as acknowledged.
             DiskEvent::FileReplaced { area, name, bytes, is_told: true } if area == "snapshots" => {
                 self.replace(host, name, bytes);
             }

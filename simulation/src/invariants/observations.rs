@@ -68,7 +68,7 @@ pub struct InstalledSnapshot {
 pub struct ConnectionQuery {
     /// The service that connects.
     pub source: String,
-    /// The service that it connects to.
+    /// The service that receives the connection.
     pub destination: String,
     /// The serial number of the source's certificate, if the query includes it.
     pub serial: Option<Serial>,
@@ -77,7 +77,7 @@ pub struct ConnectionQuery {
 /// A successful login through the Kubernetes auth method.
 #[derive(Clone, Debug)]
 pub struct Login {
-    /// The service account. Its binding rule grants the service of the same name.
+    /// The name of the Kubernetes service account. Its binding rule grants access to the service of the same name.
     pub service: String,
     /// The services that the resulting ACL token grants.
     pub granted: Vec<String>,
@@ -122,7 +122,7 @@ pub enum ClientEvent {
         /// When the request was sent, in simulated microseconds.
         asked_at: u64,
     },
-    /// A client received a leaf from an agent, and no client had received that leaf before.
+    /// A client received a leaf from an agent. Only the first delivery of each leaf is reported.
     AgentLeafReceived {
         /// The number of the agent's datacenter.
         datacenter: usize,
@@ -139,7 +139,7 @@ pub enum ClientEvent {
         agent: String,
         /// A description of the requested resource.
         what: String,
-        /// The token that the client presented, if it is one that the workload deletes.
+        /// The ACL token that the client presented, if it is one of the tokens that the workload deletes.
         token: Option<AccessorId>,
         /// When the request was sent, in simulated microseconds.
         asked_at: u64,
@@ -167,7 +167,7 @@ pub enum ClientEvent {
         host: String,
         /// The serial number of the upstream's certificate.
         serial: Serial,
-        /// When the data was sent, minus the time that a proxy may take to react to its agent.
+        /// When the proxy sent the data, minus the time that a proxy may take to apply an update from its agent.
         sent_at: u64,
     },
     /// A blocking query on a destination's intentions returned.
@@ -178,9 +178,9 @@ pub enum ClientEvent {
         host: String,
         /// The destination service.
         destination: String,
-        /// The index in the request.
+        /// The index in the blocking query's request. The query waits for a change after this index.
         after: u64,
-        /// The index in the response.
+        /// The index that the server returned in the blocking query's response.
         index: u64,
     },
     /// A client received a secret, such as a token's.
@@ -192,11 +192,11 @@ pub enum ClientEvent {
         /// The secret in text form.
         text: String,
     },
-    /// The client has chosen a token secret that it presents only to the primary.
+    /// A client has generated an ACL token secret that it sends only to the primary datacenter.
     PrimarySecretChosen(uuid::Uuid),
-    /// A pod has logged in.
+    /// A pod has logged in through the Kubernetes auth method.
     LoggedIn {
-        /// The number of its datacenter.
+        /// The number of the pod's datacenter.
         datacenter: usize,
         /// The details of the login.
         login: Box<Login>,
@@ -218,20 +218,20 @@ pub enum ClientEvent {
         /// The number of the datacenter.
         datacenter: usize,
     },
-    /// A verifier decided on a credential that the attacker presented.
+    /// A server, agent or TLS verifier accepted or rejected a stolen credential that the simulated attacker presented.
     StolenCredentialChecked {
         /// The name of the verifier.
         verifier: String,
-        /// The credential.
+        /// The stolen credential that the attacker presented.
         credential: Credential,
-        /// The decision.
+        /// Whether the verifier accepted the credential or rejected it as revoked.
         verdict: Verdict,
     },
-    /// The attacker read the status of the primary's leader.
+    /// The simulated attacker fetched the status report from the leader of the primary datacenter.
     StatusRead {
         /// The index that the leader had applied before the request.
         index: u64,
-        /// The response.
+        /// The leader's status report.
         status: Box<StatusResponse>,
     },
 }
@@ -261,7 +261,7 @@ impl ClientEvent {
     /// Creates the event for a received token secret, which is normally a UUID.
     pub fn secret(what: &str, text: &str) -> Self {
         let bytes = uuid::Uuid::parse_str(text).map(|secret| secret.as_bytes().to_vec());
-        // A secret that is not a UUID is searched for only in its text form.
+        // If a secret is not a UUID, the leak checks search only for its text form.
         let bytes = bytes.unwrap_or_else(|_| text.as_bytes().to_vec());
         Self::SecretReceived { what: what.into(), bytes, text: text.into() }
     }
@@ -274,7 +274,7 @@ pub struct PeerTraffic {
     pub host: Arc<str>,
     /// The listening port of the connection, regardless of which side opened it.
     pub port: Port,
-    /// The plaintext, prefixed with the tail of the previous write.
+    /// The plaintext, prefixed with the tail of the previous write so that a key split across two writes is found.
     pub bytes: Bytes,
 }
 
@@ -294,8 +294,8 @@ pub enum Observation {
 /// Returns the digest of an entry's commands and their outcomes.
 pub fn digest_of(commands: &Entry, outcomes: &[Outcome]) -> [u8; DIGEST_BYTES] {
     let bytes = stored::encode(Kind::Commands, Schema::FIRST, &(commands, outcomes));
-    let hash = Sha256::digest(bytes.expect("an entry from the log can be encoded"));
-    *hash.first_chunk().expect("a SHA-256 digest is longer than DIGEST_BYTES")
+    let hash = Sha256::digest(bytes.expect("failed to encode an applied log entry"));
+    *hash.first_chunk().expect("the SHA-256 digest is shorter than DIGEST_BYTES")
 }
 
 /// An observer that reports the entries and snapshots that one server process applies.

@@ -16,8 +16,8 @@ pub(super) fn validate(chain: &[&[u8]], anchors: &[&[u8]], now: i64) -> Result<(
     let anchors = anchors.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
     let Some(top) = chain.last() else { return Err("the chain is empty".into()) };
     let mut last_error = format!("no trust anchor has the subject {}", top.issuer());
-    // The path may end before the chain does. Later certificates, such as a cross-signed one, are for verifiers that
-    // lack this anchor.
+    // A valid path may reach a trust anchor before the end of the chain. The remaining certificates, such as a
+    // cross-signed one, are for verifiers that lack this anchor.
     for (position, last) in chain.iter().enumerate() {
         for anchor in anchors.iter().filter(|anchor| anchor.subject().as_raw() == last.issuer().as_raw()) {
             let path: Vec<&X509Certificate<'_>> = chain[..=position].iter().chain(std::iter::once(anchor)).collect();
@@ -38,7 +38,7 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>, PathError> {
     }
 }
 
-/// `path` begins with the leaf and ends with the anchor.
+/// Validates one certificate path, which begins with the leaf and ends with the trust anchor.
 fn validate_path(path: &[&X509Certificate<'_>], now: i64) -> Result<(), PathError> {
     for (depth, certificate) in path.iter().enumerate() {
         let name = certificate.subject();
@@ -79,7 +79,8 @@ fn check_leaf(leaf: &X509Certificate<'_>) -> Result<(), PathError> {
     Err("the leaf lacks the clientAuth or serverAuth extended key usage".into())
 }
 
-/// `below` are the CAs between this one and the leaf; self-issued ones do not count (section 6.1.4, l).
+/// Checks a CA certificate in a path. `below` holds the CAs between it and the leaf. Self-issued CAs do not count
+/// towards the path length (RFC 5280 section 6.1.4, step l).
 fn check_ca(certificate: &X509Certificate<'_>, below: &[&X509Certificate<'_>]) -> Result<(), PathError> {
     let name = certificate.subject();
     let constraints = certificate.basic_constraints().ok().flatten().map(|it| it.value);

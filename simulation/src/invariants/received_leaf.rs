@@ -30,8 +30,7 @@ pub fn validate_received_leaf(
     response: &ApiResponse,
     requested_at: Timestamp,
 ) {
-    let facts =
-        CertificateFacts::read(leaf.certificate.as_bytes()).expect("the client has already parsed the certificate");
+    let facts = CertificateFacts::read(leaf.certificate.as_bytes()).expect("failed to parse the received certificate");
     if let Some(text) = find_mismatch(&facts, identity, key) {
         shared.violate("exactly_one_identity", text);
     }
@@ -50,11 +49,11 @@ pub fn validate_received_leaf(
     // If the simulation was suspended while the response was in flight, the leaf may have expired since.
     let now = shared.clock.now();
     let now = if now.since(requested_at) > RESPONSE_TIMEOUT * 2 { requested_at } else { now };
-    // With only two clocks to compare, a leader uses the earlier one. It may then issue a leaf that has already
-    // expired, so validate the leaf at its expiry.
+    // A leader that can compare only two servers' clocks uses the earlier one. It may then issue a leaf that has
+    // already expired, so validate the leaf at its expiry time.
     let now = if was_any_clock_behind(shared) { now.min(leaf.not_after) } else { now };
-    // Clocks that share the same error agree on a wrong time. A root that was created then is valid only from that
-    // time, which `status` reports.
+    // If the servers' clocks share the same error, a new root is valid only from that wrong time, which `carrack
+    // status` reports. In that case, validate the leaf at a time within its own validity period.
     let begins = |der: &&[u8]| CertificateFacts::read(der).map_or(now, |facts| facts.not_before);
     let latest_root = anchors.iter().map(begins).max().unwrap_or(now);
     let is_skewed = shared.were_clocks_wrong() || latest_root > now;
@@ -66,7 +65,7 @@ pub fn validate_received_leaf(
     check_chain_nesting(shared, &facts, leaf);
 }
 
-/// Includes recently corrected clocks, because a response in flight may predate the correction.
+/// Returns whether any server's clock is far behind, or was recently. A response in flight may predate the correction.
 fn was_any_clock_behind(shared: &RunContext) -> bool {
     shared.servers.values().any(|server| server.belongs() && server.clock.was_far_behind(RESPONSE_TIMEOUT * 2))
 }
@@ -89,7 +88,7 @@ pub fn find_mismatch(facts: &CertificateFacts, identity: &Identity, key: &Public
     Some(format!("expected a standard leaf for only {identity}, but the leaf has {what}"))
 }
 
-/// Checks that each certificate in a chain is issued by the next one, and is valid only within that one's validity.
+/// Checks that each certificate in a chain is issued by the next one, and is valid only within its issuer's validity.
 pub fn check_chain_nesting(shared: &RunContext, facts: &CertificateFacts, leaf: &Leaf) {
     let mut inner = facts.clone();
     for outer in leaf.chain.iter().filter_map(|der| CertificateFacts::read(der.as_bytes()).ok()) {

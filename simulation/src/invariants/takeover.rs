@@ -60,21 +60,24 @@ pub(crate) struct TakeoverRecord {
     pub(crate) is_finished: bool,
     /// The newest state that a member of each datacenter has applied.
     pub(crate) states: BTreeMap<usize, State>,
-    /// Each withdrawal that the operator has requested, with the datacenters that have committed it and survived.
+    /// Each credential or root that the operator has withdrawn, with the surviving datacenters that have committed the
+    /// withdrawal.
     pub(crate) withdrawals: BTreeMap<Subject, BTreeSet<usize>>,
     /// The certificate chain that the workload on each agent's host uses.
     pub(crate) certificates: BTreeMap<String, Vec<Der>>,
     /// The datacenters that are lost, or act as a second primary.
     pub(crate) detached: BTreeSet<usize>,
-    /// The roots that no surviving datacenter had activated and that are not in the recovered backup.
+    /// The roots that a recovery may lose: they are not in the restored backup, and no surviving datacenter had
+    /// activated them.
     forgotten_roots: BTreeSet<KeyId>,
-    /// The roots that are not in the recovered backup. They are forgotten too if the hold expires.
+    /// The roots that are not in the restored backup. They are added to `forgotten_roots` if the recovered datacenter
+    /// times out waiting for the secondaries to hand back their records.
     roots_after_backup: BTreeSet<KeyId>,
     seen_roots: BTreeSet<KeyId>,
 }
 
 impl TakeoverRecord {
-    /// Records the loss of a datacenter, which either continues from `backup` or stays detached.
+    /// Records the loss of a datacenter. It is restored from `backup`, or added to `detached` if there is no backup.
     pub(crate) fn lose(&mut self, datacenter: usize, backup: Option<&State>) {
         self.states.remove(&datacenter);
         self.withdrawals.retain(|_, committed| {
@@ -94,7 +97,7 @@ impl TakeoverRecord {
         self.forgotten_roots.extend(self.roots_after_backup.iter().filter(|id| !was_activated(id)));
     }
 
-    /// Returns the withdrawals that every datacenter must enforce.
+    /// Returns the withdrawn credentials and roots that every datacenter must reject.
     pub(crate) fn owed(&self) -> Vec<Subject> {
         let committed = self.withdrawals.iter().filter(|(_, datacenters)| !datacenters.is_empty());
         committed.map(|(subject, _)| subject.clone()).collect()
@@ -173,14 +176,15 @@ impl TakeoverInvariants {
     }
 }
 
-/// Checks that a part of a handback changes only the records that the survival table allows.
+/// Checks that one `MergeHandback` command, which merges a secondary's records into a recovered datacenter, changes
+/// only the records whose `survival()` rule allows it.
 fn check_handback(shared: &RunContext, before: &State, after: &State) {
     for (old, new) in before.differences(after) {
         let Some(record) = new.as_ref().or(old.as_ref()) else { continue };
         let is_allowed = match record.survival().handback {
             Handback::Merged | Handback::Derived => true,
             Handback::Deletions => match (&old, &new) {
-                // The key of a removed server expires early.
+                // A handback may shorten the lifetime of a removed server's JWT signing key.
                 (Some(StateRecord::JwtKey(old)), Some(StateRecord::JwtKey(new))) => new.not_after <= old.not_after,
                 _ => new.is_none(),
             },
@@ -189,7 +193,7 @@ fn check_handback(shared: &RunContext, before: &State, after: &State) {
         if !is_allowed {
             shared.violate(
                 "survival_is_as_declared",
-                format!("a handback changed {old:?} to {new:?}, which the survival table forbids"),
+                format!("a handback changed {old:?} to {new:?}, which the record's survival rule forbids"),
             );
         }
     }

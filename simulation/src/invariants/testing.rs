@@ -108,7 +108,7 @@ pub(super) fn identity(node: u64) -> DiskEvent {
     DiskEvent::Put { slot: Slot::Identity, bytes: bytes.into() }
 }
 
-/// Returns the disk event that appends an entry with `content` as its payload.
+/// Returns the disk event that appends a Raft log entry with `content` as its payload.
 pub(super) fn append(index: u64, leader_term: LeaderTerm, content: u64) -> DiskEvent {
     log(index, leader_term, Payload::Commands(content.to_be_bytes().to_vec().into()))
 }
@@ -175,7 +175,7 @@ pub(super) fn stamped(index: u64, stamp: u64) -> State {
     state
 }
 
-/// The identity of the synthetic leaves.
+/// The SPIFFE ID of the leaf certificates in these test fixtures.
 const WEB: &str = "spiffe://x.example/ns/default/dc/dc1/svc/web";
 
 /// Returns an issuance for the service `web`, authorized by the token from [`token_for`].

@@ -38,8 +38,8 @@ pub struct ServerView {
     pub log_bytes_in_memory: usize,
     /// The number of watchers that are waiting for a state change.
     pub watchers: usize,
-    /// The replicated state. It is in an `Arc` because each view is stored in three places, and cloning a state clones
-    /// many tables.
+    /// The replicated state. It is in an `Arc` because each `ServerView` is stored in three places, and cloning a state
+    /// clones many tables.
     pub state: Arc<State>,
 }
 

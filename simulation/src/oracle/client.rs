@@ -178,8 +178,8 @@ fn check_no_effect(register: &mut Register, operation: &Operation, value: Value)
     }
 }
 
-/// Checks that no write newer than `found` was confirmed before `operation` started. `None` means that the register was
-/// empty.
+/// Checks that a read is not stale: no write newer than the value `found` was confirmed before `operation` started.
+/// `found` is `None` if the register was empty.
 fn check_not_stale(register: &Register, operation: &Operation, found: Option<Value>) -> Result<(), Violation> {
     let Some(newer_write) = register.newer_write(found, operation.begun.begin) else { return Ok(()) };
     let anomaly = match &newer_write.evidence {

@@ -160,7 +160,7 @@ impl HistoryGenerator {
                 if is_match { done } else { RegisterResponse::Conflict }
             }
         };
-        // Every effect has its own revision.
+        // Every change to the register gets a new revision.
         self.planned += 1;
         self.responses.insert(begun.id, response);
     }
@@ -178,7 +178,8 @@ impl HistoryGenerator {
             }
             _ => {}
         }
-        let operation = self.history.finish(begun.id, outcome, now).expect("the operation is pending");
+        let operation =
+            self.history.finish(begun.id, outcome, now).expect("failed to finish an operation that is not pending");
         self.events.push(Event::End(operation));
         let pause = self.random.random_range(0..50);
         self.plan(now + pause, ScheduledStep::Begin(client));

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-/// The maximum number of operations in a run. The longest workload uses a tenth of this.
+/// The maximum number of register operations in a simulation run. The longest workload uses a tenth of this.
 const OPERATIONS_MAX: usize = 2_000_000;
 
 /// A point in time in a simulation run. Events in the same nanosecond are ordered as they occurred on the simulator's

@@ -13,12 +13,13 @@ use search::{Search, SearchOutcome};
 
 use super::history::{History, Moment, Operation, Outcome, Value};
 
-/// The maximum number of operations between two quiescent points. In a whole run, the workloads perform a fifth of this
-/// on one key.
+/// The maximum number of operations on one key between two quiescent points (times with no pending operation). In a
+/// whole run, the workloads perform a fifth of this on one key.
 pub const STRETCH_OPERATIONS_MAX: usize = 10_000;
-/// The maximum number of configurations to search for one key. A valid history needs about one per operation.
+/// The maximum number of search configurations (applied operations plus register state) to visit for one key. A valid
+/// history needs about one per operation.
 pub const CONFIGURATIONS_MAX: usize = 400_000;
-/// The number of operations from the end of the prefix that a counterexample prints.
+/// The number of operations that a counterexample prints from the end of its longest linearizable prefix.
 const PREFIX_SHOWN: usize = 12;
 
 /// The reason why a key's history failed the check. Each is a bug, either in carrack or in a workload that produces
@@ -28,12 +29,12 @@ pub enum LinearizabilityFailure {
     /// No sequential order of the operations is consistent with the responses.
     #[error("{0}")]
     NotLinearizable(Box<Counterexample>),
-    /// The history has too many consecutive operations without a quiescent point.
+    /// The history has too many consecutive operations without a quiescent point (a time with no pending operation).
     #[error("{key}: {operations} operations without a quiescent point; the limit is {STRETCH_OPERATIONS_MAX}")]
     TooLong {
         /// The register's key.
         key: Arc<str>,
-        /// The longest run of operations without a quiescent point.
+        /// The largest number of consecutive operations during which some operation was always pending.
         operations: usize,
     },
     /// The search reached its limit before it found a linearization.

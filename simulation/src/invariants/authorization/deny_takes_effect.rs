@@ -26,18 +26,19 @@ const PROMPT_MICROS: u64 = 3_000_000;
 /// The maximum time for an agent to detect a dead connection: a 10 s idle timeout after a message that may have been
 /// delayed.
 const SILENT_MICROS: u64 = 20_000_000;
-/// The tolerance for events in the same simulation step, whose order is unknown.
+/// The tolerance, in microseconds, for events in the same simulation step, whose order is unknown.
 const STEP_MICROS: u64 = 30_000;
 /// How long a server's past states are kept. It exceeds the longest request plus the longest allowed lag.
 const HISTORY_MICROS: u64 = 60_000_000;
-/// A host whose clock is ahead may already have dropped a revocation that expires within this margin.
+/// The margin before a revocation's expiry in which a host whose clock is ahead may already have dropped it.
 const EXPIRY_MARGIN: std::time::Duration = std::time::Duration::from_secs(7200);
 
 /// The part of a server's applied state that determines which connections and tokens are allowed.
 struct AuthorizationState {
     decisions: IntentionModel,
     revoked: BTreeMap<Serial, Timestamp>,
-    /// If set, a query without the client's certificate may be denied. The workloads never send that certificate.
+    /// Whether any issuer is revoked. If so, carrack may deny any authorization query that omits the client's
+    /// certificate, as the workloads' queries do.
     has_revoked_issuers: bool,
     tokens: BTreeSet<AccessorId>,
 }
@@ -120,7 +121,8 @@ impl DenyTakesEffect {
     }
 
     fn check_upstream(&self, context: &InvariantContext<'_>, host: &str, serial: &Serial, sent_at: u64) {
-        // Unlike its agent, a proxy keeps working with its last revocations until the agent has reached a server again.
+        // While its agent reconnects to a server, a proxy keeps relaying with the last revocation list that it
+        // received.
         if context.shared.agents[host].connection().is_none_or(|connection| sent_at < connection.since) {
             return;
         }
@@ -154,7 +156,8 @@ impl DenyTakesEffect {
         }
     }
 
-    /// Returns whether `holds` was true of any state of `server` since `from`, or the state at `from` is unknown.
+    /// Returns whether the predicate `holds` was true of any state of `server` since the time `from`. Also returns true
+    /// if the server's state at `from` is unknown.
     fn held_since(&self, server: &str, from: u64, holds: impl Fn(&AuthorizationState) -> bool) -> bool {
         let Some(known) = self.servers.get(server) else { return true };
         let before = known.iter().rev().find(|(at, _)| *at <= from);
@@ -179,7 +182,8 @@ fn reference_window(context: &InvariantContext<'_>, host: &str, asked_at: u64) -
     if connection.since <= from {
         return Some((connection.server, from));
     }
-    // The agent's data came over this connection, because it had no usable cache before.
+    // On its first connection after a restart or suspend, the agent has no usable cache, so all of its data came from
+    // this server.
     let is_first = agent.is_first_connection_since_wake() && asked_at >= agent.woke_at();
     is_first.then(|| (connection.server, from.max(connection.since.saturating_sub(PROMPT_MICROS))))
 }
@@ -215,7 +219,7 @@ impl AuthorizationState {
         }
     }
 
-    /// Returns the decisions that are correct in this state.
+    /// Returns the correct responses to a connection query in this state: allow (`true`), deny (`false`) or either.
     fn allowed_decisions(&self, question: &ConnectionQuery, by_default: bool, now: Timestamp) -> BTreeSet<bool> {
         let by_intentions = self.decisions.allows(&question.source, &question.destination, by_default);
         match question.serial.and_then(|serial| self.revoked.get(&serial)) {
@@ -232,7 +236,7 @@ mod tests {
     use super::*;
     use crate::invariants::testing::InvariantFixture;
 
-    /// Returns the invariant with one server, which allows the connection from 1 s and denies it from 2 s.
+    /// Returns the invariant with one server, which allows `web` to connect to `db` from 1 s and denies it from 2 s.
     fn invariant() -> DenyTakesEffect {
         let known = |is_allowed| AuthorizationState {
             decisions: IntentionModel::one("web", "db", is_allowed),

@@ -30,7 +30,8 @@ fn check(login: &Login) -> Result<(), String> {
     if truth.audience != AUDIENCE {
         return Err(format!("its token has the audience {}, expected {AUDIENCE}", truth.audience));
     }
-    // Equal times count, because a client may delete an account and then log in within the same step.
+    // A deletion at the same time as the login request counts as earlier, because a client may delete a service account
+    // and then log in within one simulation step.
     if truth.deleted_at.is_some_and(|at| at <= login.asked_at) {
         return Err("the account was deleted before the login request".into());
     }
@@ -38,7 +39,7 @@ fn check(login: &Login) -> Result<(), String> {
         return Err("the server did not send a TokenReview to Kubernetes for this login".into());
     }
     if login.granted != [login.service.clone()] {
-        return Err(format!("was granted the services {:?}, expected only {}", login.granted, login.service));
+        return Err(format!("it was granted the services {:?}, expected only {}", login.granted, login.service));
     }
     Ok(())
 }

@@ -7,8 +7,8 @@ use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry}
 
 const NAME: &str = "namespace_is_contained";
 
-/// A command does not record its author. So an administrator starts each token's description with this, followed by its
-/// own namespace.
+/// The prefix of the description of each token that a namespace administrator writes, followed by the administrator's
+/// namespace. It identifies the author, which Raft commands do not record.
 pub(crate) const WRITTEN_BY: &str = "written by the administrator of ";
 
 pub(crate) struct NamespaceIsContained;

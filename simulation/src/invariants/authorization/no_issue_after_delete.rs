@@ -1,9 +1,9 @@
 //! Invariant: a token authorizes no issuance after it expires, or after it or its namespace is deleted. It authorizes
 //! only its own services and namespace (in Consul's ACLs, a service identity is `service:write` on that name). The
 //! check recomputes permissions from the token commands. A secondary is checked against the tokens that it has
-//! replicated, which `secondary_mirrors_primary` verifies. These authorize nothing once they are staler than
-//! `acl.token_staleness_max` plus the issuance timeout. If that is unset, a deletion applies when it is replicated, as
-//! with Consul's `extend-cache`.
+//! replicated, which `secondary_mirrors_primary` verifies. Those tokens authorize nothing once they are staler than
+//! `acl.token_staleness_max` plus the issuance timeout. If the setting is unset, a deletion applies when it is
+//! replicated, as with Consul's `extend-cache`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ use crate::{
 };
 
 const NAME: &str = "no_issue_after_delete";
-/// A deletion that takes longer than this to replicate indicates that the secondary was partitioned.
+/// A token deletion that takes longer than this to replicate indicates that the secondary datacenter was partitioned.
 const LATE_MICROS: u64 = 5_000_000;
 
 #[derive(Default)]
@@ -143,7 +143,8 @@ impl Invariant for NoIssueAfterDelete {
     }
 }
 
-/// Applies a replicated update of tokens. A page replaces all tokens in its key range.
+/// Applies a token update that a secondary replicated from the primary. A page of a full sync replaces all tokens in
+/// its key range.
 fn replicate_tokens(
     tokens: &mut BTreeMap<AccessorId, Token>,
     page: Option<&Page>,
@@ -163,7 +164,7 @@ fn replicate_roles(roles: &mut BTreeMap<RoleId, Role>, page: Option<&Page>, put:
     roles.extend(put.iter().map(|role| (role.id, role.clone())));
 }
 
-/// Checks that the agent is admitted and that the certificate is for its own identity.
+/// Checks that the agent that got a certificate is admitted to the cluster, and that the certificate names that agent.
 fn check_agent(tokens: &DatacenterTokens, issuance: &Issuance, node: &Name) -> Result<(), String> {
     let is_own = matches!(
         &*issuance.identity,
@@ -198,8 +199,8 @@ fn check<'a>(tokens: &'a DatacenterTokens, issuance: &Issuance, now: Timestamp) 
     {
         return Err(format!("token {accessor} got a leaf for {}, outside its namespace {own}", issuance.identity));
     }
-    // Policies are evaluated by `acl` and not checked here. A token without policies authorizes only its own identities
-    // and those of its roles.
+    // This check skips policies, which carrack's `acl` module evaluates. A token without policies authorizes only its
+    // own service identities and those of its roles.
     let mut services = token.service_identities.iter().chain(roles.iter().flat_map(|role| &role.service_identities));
     let mut nodes = token.node_identities.iter().chain(roles.iter().flat_map(|role| &role.node_identities));
     let is_entitled = match &id.path {

@@ -104,7 +104,8 @@ impl SecondaryMirrorsPrimary {
                 {
                     return Err(format!("the primary's local token {} was replicated to a secondary", local.accessor));
                 }
-                // Only the state after the whole entry is visible, so compare only the table's last update in it.
+                // The invariant sees the state only after a whole log entry, so it checks only the entry's last update
+                // of each table.
                 match has_later_update(applied, position, update.table) {
                     true => Ok(()),
                     false => self.check_matches_primary(update, &applied.after, context.shared.scenario.is_upgraded()),
@@ -114,7 +115,8 @@ impl SecondaryMirrorsPrimary {
                 let name = datacenter_name(context.datacenter);
                 self.check_issuer_recorded(&name, signed.node.0, &signed.certificate)?;
                 let facts = CertificateFacts::read(signed.certificate.as_bytes()).map_err(|error| error.to_string())?;
-                // The state identifies an issuer by its public key, not by the key identifier in its certificate.
+                // The replicated state identifies an issuer by its public key, not by the key identifier in its
+                // certificate.
                 self.issuer_expiries.insert((context.datacenter, facts.public_key.id), facts.not_after);
                 Ok(())
             }
@@ -213,7 +215,7 @@ mod tests {
     use super::*;
     use crate::invariants::testing::{InvariantFixture, applied, issuance};
 
-    /// The secondary `dc2`.
+    /// The datacenter number of the secondary `dc2`.
     const SECONDARY: usize = 1;
     const NODE: NodeId = NodeId(3);
 

@@ -22,12 +22,12 @@ use carrack_authority::{
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
 const NAME: &str = "certificates_match_profile";
-/// The name under which a validity period that exceeds the signer's is reported.
+/// The violation name for a certificate whose validity period extends beyond that of its signing CA.
 const VALIDITY_NESTS: &str = "validity_nests";
 
 #[derive(Default)]
 pub(crate) struct CertificatesMatchProfile {
-    /// The CA certificate that uses each subject, and below, each key identifier.
+    /// The digest of the CA certificate that uses each subject. `key_ids` is the same map for key identifiers.
     subjects: BTreeMap<Der, Digest>,
     key_ids: BTreeMap<KeyId, Digest>,
     checked: BTreeSet<Digest>,
@@ -123,8 +123,8 @@ impl CertificatesMatchProfile {
         self.ca(certificate, &facts)
     }
 
-    /// Forgets an expired issuer of another datacenter. If all hosts were suspended while its signing request was in
-    /// flight, the request may be signed a second time, and the first certificate was never delivered.
+    /// Forgets an expired issuer of a secondary datacenter, so that its key may appear in a new certificate. If all
+    /// hosts were suspended while the signing request was in flight, the primary may sign the request a second time.
     fn forget_expired(&mut self, id: &KeyId, now: Timestamp) {
         if let Some((subject, _)) = self.remote.get(id).filter(|(_, end)| *end < now) {
             self.subjects.remove(subject);
@@ -330,9 +330,21 @@ mod tests {
     fn an_issuer_may_predate_a_cross_cert_only_if_that_starts_with_the_old_root() {
         let under = |bridge: Der| violations_of(2027..2028, vec![dated(ISSUER, NEW, 2021..2030), bridge]);
         assert_eq!(under(dated(NEW, FORMER, 2025..2040)), Vec::<String>::new());
-        assert_eq!(under(dated(NEW, FORMER, 2026..2040)), [VALIDITY_NESTS], "the cross-cert could start earlier");
-        assert_eq!(under(dated(NEW, FORMER, 2025..2029)), [VALIDITY_NESTS], "the cross-cert expires before the issuer");
-        assert_eq!(under(dated(NEW, UNKNOWN, 2025..2040)), [VALIDITY_NESTS], "no known root signed the cross-cert");
+        assert_eq!(
+            under(dated(NEW, FORMER, 2026..2040)),
+            [VALIDITY_NESTS],
+            "expected a violation: the cross-cert starts after the old root"
+        );
+        assert_eq!(
+            under(dated(NEW, FORMER, 2025..2029)),
+            [VALIDITY_NESTS],
+            "expected a violation: the cross-cert expires before the issuer"
+        );
+        assert_eq!(
+            under(dated(NEW, UNKNOWN, 2025..2040)),
+            [VALIDITY_NESTS],
+            "expected a violation: no known root signed the cross-cert"
+        );
     }
 
     #[test]

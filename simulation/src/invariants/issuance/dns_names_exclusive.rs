@@ -34,9 +34,9 @@ impl Invariant for DnsNamesExclusive {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let now = context.shared.clock.now().max(applied.after.now());
         let mut is_changed = false;
-        // After a forced transfer of a name, a repeated request for it in the same entry is allowed.
+        // After an operator forces a DNS name over to a service, the same log entry may repeat that assignment.
         let mut taken_over = BTreeSet::new();
-        // Within one entry, a service may gain a name, get a leaf with it, and lose the name again.
+        // Within one log entry, a service may gain a DNS name, get a leaf with it, and lose the name again.
         let mut assigned: BTreeSet<(&Name, &DnsName)> = BTreeSet::new();
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             if let (Command::PutServiceNames { service, names, .. }, Outcome::Done) = (&proposal.command, outcome) {
@@ -44,7 +44,8 @@ impl Invariant for DnsNamesExclusive {
             }
             let result = match (&proposal.command, outcome) {
                 (Command::RecordNamedIssuance { issuance, names }, Outcome::Recorded { .. }) => {
-                    // A retried proposal was already checked, and its name may since have moved to another service.
+                    // A retried issuance was checked when it was first recorded. Its DNS names may since have moved to
+                    // another service.
                     if self.recorded.insert(issuance.certificate, names.clone()).is_some() {
                         continue;
                     }
@@ -123,7 +124,7 @@ fn check_names_owned(
     }
 }
 
-/// Checks that no name that is new to `service` is in an unexpired, unrevoked leaf of another service.
+/// Checks that no DNS name that is newly assigned to `service` is in an unexpired, unrevoked leaf of another service.
 fn check_names_unused(before: &State, service: &Name, names: &BTreeSet<DnsName>, now: Timestamp) -> Result<(), String> {
     let had = before.named_services().for_service(service).map(|record| record.names.clone()).unwrap_or_default();
     let names: BTreeSet<DnsName> = names.difference(&had).cloned().collect();

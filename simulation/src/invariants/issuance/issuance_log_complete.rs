@@ -31,12 +31,12 @@ struct Record {
 pub(crate) struct IssuanceLogComplete {
     records: BTreeMap<Serial, Record>,
     received: BTreeMap<Serial, Digest>,
-    /// The expected head and length of the hash chain after each entry, by log index.
+    /// The expected head and length of the issuance log's hash chain after each Raft entry, by Raft log index.
     heads: BTreeMap<u64, (Digest, u64)>,
     head: Digest,
     length: u64,
-    /// The highest cluster time so far. Records that had expired by then stay deleted, even if an operator has since
-    /// set the time back.
+    /// The highest cluster time so far. Issuance records that had expired by then stay deleted, even if an operator has
+    /// since set cluster time back.
     latest: Timestamp,
 }
 
@@ -150,7 +150,8 @@ impl IssuanceLogComplete {
         }
     }
 
-    /// Checks that a received leaf is recorded. A server returns a leaf only after its record is committed.
+    /// Checks that a leaf that a client received is in the issuance log. A server returns a leaf only after its record
+    /// is committed.
     fn check_recorded(&self, context: &InvariantContext<'_>, serial: &Serial, certificate: Digest) {
         match self.records.get(serial) {
             Some(record) if record.certificate == certificate => {}

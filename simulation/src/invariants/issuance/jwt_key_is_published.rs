@@ -18,9 +18,9 @@ const NAME: &str = "jwt_key_is_published";
 
 #[derive(Default)]
 pub(crate) struct JwtKeyIsPublished {
-    /// The datacenters that existed when each key was created.
+    /// The datacenters that existed when each JWT signing key was created, and that must therefore publish it.
     required: BTreeMap<KeyId, BTreeSet<Name>>,
-    /// The datacenters that have committed each key.
+    /// The datacenters that have committed each JWT signing key to their Raft log.
     published: BTreeMap<KeyId, BTreeSet<Name>>,
 }
 
@@ -90,7 +90,7 @@ mod tests {
             invariant.on_client_event(&fixture.context(), &ClientEvent::JwtSigned { key: KEY });
             if is_good { fixture.assert_holds() } else { fixture.assert_violated(NAME) }
         }
-        // Entries of a datacenter that is not bootstrapped are ignored.
+        // The invariant ignores the log entries of a datacenter that is not bootstrapped.
         let public_key = PublicKey { kind: KeyKind::EcP256, spki: Der::from(&b"key"[..]), id: KEY };
         let command = Command::PublishJwtKey(Box::new(JwtKey::new(name("dc1"), NodeId(1), public_key)));
         let mut invariant = JwtKeyIsPublished::default();

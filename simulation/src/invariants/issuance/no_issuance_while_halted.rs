@@ -25,16 +25,16 @@ use crate::{
 };
 
 const NAME: &str = "no_issuance_while_halted";
-/// The maximum age of a primary's state that a secondary treats as current. An update may be delayed in the network,
-/// and then waits for earlier updates to be committed.
+/// The maximum age of the primary's halt state when a secondary applies it as current. A replication update may be
+/// delayed in the network, and then waits for earlier updates to be committed.
 const LATE_MICROS: u64 = 30_000_000;
-/// A halt that takes longer than this to replicate indicates that the secondary was partitioned.
+/// An issuance halt that takes longer than this to replicate indicates that the secondary datacenter was partitioned.
 const PARTITIONED_MICROS: u64 = 5_000_000;
 
 #[derive(Default)]
 pub(crate) struct NoIssuanceWhileHalted {
     datacenters: BTreeMap<usize, DatacenterHaltState>,
-    /// The time of each of the primary's halts, by revision.
+    /// The time at which the primary committed each issuance halt, by revision.
     halts: BTreeMap<Revision, HaltTime>,
     recorded: BTreeSet<Serial>,
 }
@@ -49,7 +49,7 @@ struct DatacenterHaltState {
     replicated_revision: Revision,
     /// In a secondary: the cluster time of the last contact with the primary.
     last_contact_at: Timestamp,
-    /// When the current halt was acknowledged. Later requests must not get a certificate.
+    /// When the operator received the acknowledgement of the current halt. Later requests must not get a certificate.
     acknowledged_at: Option<u64>,
 }
 
@@ -154,9 +154,9 @@ impl NoIssuanceWhileHalted {
         }
     }
 
-    /// Applies an update from the primary, and checks that it includes all old halts. A halt must be old by both
-    /// clocks, because an entry may be committed long after its timestamp, and timestamps may be ahead of the true
-    /// time.
+    /// Applies a replication update from the primary, and checks that it includes every halt older than
+    /// [`LATE_MICROS`]. A halt must be that old in both elapsed simulation time and wall-clock time, because an entry
+    /// may be committed long after its timestamp, and timestamps may be ahead of the true time.
     fn check_replication(
         &mut self,
         context: &InvariantContext<'_>,

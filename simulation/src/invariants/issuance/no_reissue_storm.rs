@@ -23,8 +23,8 @@ use crate::invariants::{
 };
 
 const NAME: &str = "no_reissue_storm";
-/// The maximum number of a server's certificates in the first third of their lifetime. It allows for renewals and for a
-/// new certificate after a restart.
+/// The maximum number of a server's issuers per root, or of its TLS certificates, that may be in the first third of
+/// their lifetime. It allows for renewals and for a new certificate after a restart.
 const FRESH_MAX: usize = 4;
 /// The maximum number of leaves that an agent may get for one identity within one leaf lifetime.
 const AGENT_LEAVES_MAX: usize = 3;
@@ -121,7 +121,8 @@ impl NoReissueStorm {
         recorded.retain(|at| at.plus(lifetime) > now);
         recorded.push(now);
         let bundle = agent.knows().and_then(|knows| knows.followed.bundle());
-        // Issuers under a retired root are already counted as rotations.
+        // Do not count an issuer under a retired root as phased out: the allowance for root rotations already covers
+        // it.
         let is_under_active = |id: &KeyId| {
             let root = after.issuer(id).and_then(|issuer| after.roots(Ca::Mesh).find(&issuer.root));
             root.is_some_and(|root| root.phase == RootPhase::Active)

@@ -13,14 +13,14 @@ use crate::{
 };
 
 const NAME: &str = "renewals_jittered";
-/// Fractions of a lifetime are measured in thousandths.
+/// Fractions of a certificate's lifetime are measured in thousandths.
 const PER_MILLE: u128 = 1000;
 /// The allowed renewal window, in thousandths of the lifetime, widened for rounding to whole seconds.
 const WINDOW: std::ops::RangeInclusive<u128> = 449..=551;
-/// The maximum time between a leaf's recording and its arrival at the agent.
+/// The maximum time between a leaf's entry in the issuance log and the leaf's arrival at the agent.
 const DELIVERY_MAX: Duration = Duration::from_secs(30);
-/// The number of renewals that cannot plausibly all have the same fraction by chance. Each fraction has a probability
-/// of 1 %.
+/// The minimum number of renewals at the same fraction of the lifetime that proves a lack of jitter. Each fraction has
+/// a probability of 1 %, so this many cannot plausibly match by chance.
 const LOCKSTEP_MIN: usize = 5;
 
 #[derive(Default)]
@@ -47,7 +47,8 @@ impl Invariant for RenewalsJittered {
             return;
         }
         let cached = context.shared.agents.values().filter_map(|agent| agent.knows()).flat_map(|it| it.leaves.list());
-        // A leaf that arrived in this step is already cached, but its renewal is based on its remaining lifetime.
+        // A leaf that reached the agent in this simulation step is already cached, but the agent schedules its renewal
+        // from its remaining lifetime.
         let came_before = |it: &CachedLeafInfo| {
             WINDOW.contains(&fraction(it.leaf.not_before..it.leaf.not_after, it.renew_at, None, Duration::ZERO))
         };
@@ -85,9 +86,9 @@ fn planned(context: &InvariantContext<'_>, agent: &AgentHost) -> Vec<u128> {
     planned.map(fraction).collect()
 }
 
-/// Returns the fraction of its lifetime at which a leaf is renewed. A leaf that skewed clocks backdated by hours may
-/// arrive with half of its lifetime gone. The fraction then refers to the remaining lifetime by the agent's clock,
-/// whose error is at most `wrong`.
+/// Returns the fraction of its lifetime at which a leaf is renewed. A leaf that was backdated by hours because of clock
+/// skew may reach the agent with half of its lifetime gone. The fraction then refers to the remaining lifetime by the
+/// agent's clock. `wrong` is the maximum error of that clock.
 fn fraction(lifetime: Range<Timestamp>, renew_at: Timestamp, recorded_at: Option<Timestamp>, wrong: Duration) -> u128 {
     let since = |begin: Timestamp| fraction_of(lifetime.end.since(begin), renew_at.since(begin));
     let whole = since(lifetime.start);
@@ -99,8 +100,8 @@ fn fraction(lifetime: Range<Timestamp>, renew_at: Timestamp, recorded_at: Option
     if possible.contains(&nearest) { nearest } else { whole }
 }
 
-/// Converts `after` to thousandths of `lifetime`. It allows for the delivery time, because an agent counts from the
-/// leaf's arrival, which matters for short lifetimes.
+/// Converts the renewal delay `after` to thousandths of `lifetime`. It allows for the delivery time, because an agent
+/// counts from the leaf's arrival, which matters for short lifetimes.
 fn fraction_of(lifetime: Duration, after: Duration) -> u128 {
     let fraction = |after: Duration| after.as_millis() * PER_MILLE / lifetime.as_millis().max(1);
     let (last, least) = (*WINDOW.end(), fraction(after.saturating_sub(DELIVERY_MAX)));

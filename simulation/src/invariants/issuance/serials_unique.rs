@@ -15,8 +15,8 @@ use carrack_authority::{
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
 const NAME: &str = "serials_unique";
-/// Among the tens of thousands of random serials in a run, two share a prefix of this length in about one of 100,000
-/// runs.
+/// The length of a shared prefix or suffix at which two serial numbers count as not random. With tens of thousands of
+/// random serials per run, a shared prefix occurs by chance in about one of 100,000 runs.
 const SIMILAR_BITS: u32 = 48;
 
 #[derive(Default)]

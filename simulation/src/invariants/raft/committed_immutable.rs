@@ -19,7 +19,7 @@ const NAME: &str = "committed_immutable";
 pub(crate) struct CommittedImmutable {
     /// The term and leader of each committed entry, and the first host that was seen to commit it, by log index.
     committed: BTreeMap<u64, (LeaderTerm, String)>,
-    /// The next index to compare, by host and incarnation.
+    /// The next committed log index to compare with the other servers, by host and process incarnation.
     compared: BTreeMap<(String, u32), u64>,
     /// The highest committed index that is known to be in each host's log.
     held: BTreeMap<String, u64>,

@@ -13,9 +13,9 @@ use crate::{
 const NAME: &str = "connected_majority_elects";
 /// The interval between checks, in simulation steps.
 const CHECK_INTERVAL_STEPS: u64 = 32;
-/// The time limit for an election, in maximum election timeouts. A leader detects the loss of its majority after one
-/// timeout. It then alternates between four timeouts without heartbeats and four with them, so its second pause ends
-/// after 13.
+/// The time limit for electing a leader, as a multiple of the maximum election timeout. An old leader detects the loss
+/// of its majority after one timeout. It then alternates between four timeouts without heartbeats and four with them,
+/// so its second pause in heartbeats ends after 13 timeouts.
 const ELECTION_TIMEOUTS_MAX: u32 = 16;
 
 #[derive(Default)]
@@ -128,7 +128,8 @@ impl<'a> VoterConnectivity<'a> {
         groups.filter(|group| group.count_ones() >= self.majority).filter(is_connected).collect()
     }
 
-    /// Returns whether a member of the group receives messages from a leader, which here has lost its majority.
+    /// Returns whether a voter in `group` still receives messages from a leader. The caller has established that no
+    /// leader has a majority.
     fn receives_from_a_leader(&self, group: Group) -> bool {
         self.leaders().any(|leader| self.receivers[leader] & group != 0)
     }

@@ -41,7 +41,7 @@ impl Invariant for ElectionSafety {
 }
 
 fn check_votes(context: &InvariantContext<'_>, host: &str, view: &ServerView, leader_term: LeaderTerm) {
-    // The leader may have been elected under the previous membership, and appended the newest one since.
+    // The leader may have been elected under the previous Raft membership, and appended the newest membership since.
     let memberships = view.memberships(host, context.stores);
     if !memberships.iter().any(|voters| is_elected(context.stores, voters, leader_term)) {
         let text =

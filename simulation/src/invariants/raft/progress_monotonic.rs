@@ -20,7 +20,8 @@ impl Invariant for ProgressMonotonic {
     fn on_disk_event(&mut self, _context: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         match event {
             DiskEvent::Wiped { .. } | DiskEvent::Restored => drop(self.last.remove(host)),
-            // The fault removed the newest snapshot. The server may use an older one if its log has all later entries.
+            // An injected disk fault removed the newest snapshot. The server may fall back to an older snapshot if its
+            // log has all later entries.
             DiskEvent::FaultInjected { what: DiskFault::RestoreOldSnapshotFile } => {
                 if let Some(last) = self.last.get_mut(host) {
                     last.snapshot = None;

@@ -23,7 +23,8 @@ impl Invariant for StaleCopyIsFenced {
     }
 }
 
-/// Describes how a server takes part in Raft although it runs from a stale copy that ends at entry `end`.
+/// Describes how a server takes part in Raft although it runs from an old copy of its disk, whose log ends at index
+/// `end`. Returns `None` if it does not take part.
 fn find_participation(view: &ServerView, end: u64) -> Option<String> {
     if view.is_leader() {
         return Some(format!("is leader in term {}", view.term));

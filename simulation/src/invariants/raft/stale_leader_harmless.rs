@@ -40,7 +40,8 @@ impl Invariant for StaleLeaderHarmless {
                     context.shared.violate(NAME, text);
                 }
             }
-            // States within an entry are not visible, so stop comparing after a command that may change a revision.
+            // The invariant cannot see the state between the commands of one log entry, so it stops comparing revisions
+            // after a command that may change one.
             is_untouched &= command.leaf().is_some();
         }
     }

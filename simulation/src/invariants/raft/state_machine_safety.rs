@@ -18,7 +18,8 @@ pub(crate) struct AppliedDigests {
 }
 
 impl AppliedDigests {
-    /// Compares an entry with the first one that was applied at its index. Returns whether this is the first.
+    /// Compares an applied entry with the one that the first server applied at that index. Returns whether this server
+    /// is the first to apply the index.
     pub(crate) fn check(&mut self, shared: &RunContext, applied: &AppliedEntry) -> bool {
         match self.entries.get(&applied.index) {
             Some(digest) => {

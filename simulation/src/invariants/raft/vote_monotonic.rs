@@ -38,7 +38,8 @@ impl Invariant for VoteMonotonic {
     }
 
     fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
-        // A server that runs from a stale copy has lost its votes, but is fenced and casts no new ones.
+        // A server that runs from an old copy of its disk has lost its recent votes, but is fenced and casts no new
+        // ones.
         if context.shared.servers.get(host).is_some_and(|server| server.copy_ends_at().is_some()) {
             return;
         }

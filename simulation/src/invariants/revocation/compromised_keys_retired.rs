@@ -22,8 +22,8 @@ const NAME: &str = "compromised_keys_retired";
 
 #[derive(Default)]
 pub(crate) struct CompromisedKeysRetired {
-    /// The root keys that were in use at each server's removal. Removals at the first feature level are skipped,
-    /// because carrack records less about them, as the manual documents.
+    /// The root keys that were in use when each compromised server was removed. Removals at feature level 1 are
+    /// skipped, because carrack records less about them, as the manual documents.
     exposed_keys: BTreeMap<NodeId, BTreeSet<KeyId>>,
 }
 
@@ -62,7 +62,7 @@ fn keys_in_use(state: &State) -> BTreeSet<KeyId> {
     mesh.retain(|root| {
         root.phase != RootPhase::Retired || !state.tainted(&root.made.id).is_some_and(|it| it.is_compromised)
     });
-    // The servers of a secondary have no mesh root keys.
+    // The servers of a secondary datacenter hold no private keys of mesh roots.
     mesh.retain(|_| state.primary().is_none());
     let roots = mesh.iter().map(|root| root.made.id).chain(state.roots(Ca::Server).active().map(|root| root.made.id));
     roots.chain(state.requested_root().filter(|it| it.sealed_key.is_some()).map(|it| it.key)).collect()
@@ -78,7 +78,8 @@ mod tests {
         roots::{NODE, root, state},
     };
 
-    /// Removes the server while roots 1 and 2 exist. Then closes the compromise with root 2 tainted and root 3 active.
+    /// Removes a compromised server while roots 1 and 2 exist. Then applies `CloseCompromise` with root 2 tainted and
+    /// root 3 active.
     fn closed(is_compromised: bool) -> InvariantFixture {
         let roots = |retired: u8, active: u8| {
             [root(KeyId([retired; 20]), RootPhase::Retired, 1, 1), root(KeyId([active; 20]), RootPhase::Active, 2, 3)]

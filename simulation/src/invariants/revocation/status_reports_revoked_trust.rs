@@ -13,8 +13,8 @@ use crate::{
 };
 
 const NAME: &str = "status_reports_revoked_trust";
-/// The problem codes that report that a revoked key is still trusted. The last two replace all other problems of a
-/// server.
+/// The status problem codes that can mean that a revoked key is still trusted. The last two are included because they
+/// hide all other problems of a server.
 const PROBLEMS: [&str; 6] = [
     "root_compromised",
     "revoked_issuer_trusted",

@@ -63,7 +63,7 @@ impl Invariant for EveryLiveLeafVerifies {
 fn check(context: &InvariantContext<'_>, leaf: &Leaf) {
     let now = context.shared.clock.now();
     let facts = CertificateFacts::read(leaf.certificate.as_bytes());
-    // A revoked leaf does not keep its root in the trust bundle.
+    // Skip revoked leaves, because carrack may prune their root from the trust bundle before they expire.
     let is_revoked =
         |serial| context.views.values().any(|view| view.state.revocations().find_by_serial(serial).is_some());
     if facts.as_ref().is_ok_and(|facts| is_revoked(&facts.serial)) {
@@ -74,8 +74,8 @@ fn check(context: &InvariantContext<'_>, leaf: &Leaf) {
     if leaf.not_after < now || not_before.is_ok_and(|not_before| not_before > now) {
         return;
     }
-    // A partitioned or rejected server may lack a root that was not cross-signed, or that is two rotations newer.
-    // Agents disconnect from such a server, so it is skipped.
+    // Skip a server that is partitioned or rejected by its peers, because agents disconnect from it. Its trust bundle
+    // may lack a root that was not cross-signed, or that is two rotations newer.
     let is_current = |host: &str, view: &ServerView| {
         let (at, revision) = (context.shared.servers[host].datacenter, Revision(view.applied));
         !context.shared.book().generations.is_too_old_for(at, revision, &leaf.chain)

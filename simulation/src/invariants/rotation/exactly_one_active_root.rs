@@ -61,7 +61,8 @@ fn activations(applied: &AppliedEntry, ca: Ca) -> Vec<(KeyId, ExpectedActiveRoot
         }
         Command::ReplicateFromPrimary(followed) if ca == Ca::Mesh => match &followed.change {
             Change::Ca(table) | Change::CaAndSwitches(table, _) => {
-                // A secondary may replicate an activation now and apply it later, with `FollowActivation`.
+                // A secondary datacenter may replicate a root activation now and apply it later, with
+                // `FollowActivation`.
                 active(table.roots.iter())
                     .first()
                     .filter(|root| after == Some(**root))

@@ -19,7 +19,8 @@ use crate::{
 };
 
 const NAME: &str = "partner_wait_observed";
-/// The leader estimates cluster time between entries, so its estimate can be slightly ahead of the next timestamp.
+/// The tolerance for the wait before a root's activation. The leader estimates cluster time between log entries, so its
+/// estimate can be slightly ahead of the next entry's timestamp.
 const ESTIMATE_ERROR_MAX: Duration = Duration::from_secs(1);
 
 /// The invariant's state: the primary datacenter's prepared root, if any, and its publication time.
@@ -29,7 +30,8 @@ pub(crate) struct PartnerWaitObserved(Option<Publication>);
 struct Publication {
     root: KeyId,
     at: Timestamp,
-    /// Stays set, because the leader may have planned the activation while an exemption applied.
+    /// Whether this root may be activated without waiting for federated trust domains. The flag is never cleared,
+    /// because the leader may have planned the activation while an exemption applied.
     is_exempt: bool,
 }
 
@@ -61,7 +63,8 @@ impl Invariant for PartnerWaitObserved {
         let root = prepared.made.id;
         let mut publication =
             self.0.take().filter(|it| it.root == root).unwrap_or(Publication { root, at: now, is_exempt: false });
-        // The primary learns that a secondary's bundle is polled only when the secondary announces it.
+        // The primary knows that a federated trust domain polls a secondary's trust bundle only after that secondary
+        // has announced its refresh interval.
         let is_polled = scenario.datacenters() == 1 || state.longest_refresh_hint().is_some();
         let was_time_set_back = now < applied.before.now();
         publication.is_exempt |= !is_polled || was_time_set_back || is_exempt(state, wait);

@@ -18,9 +18,9 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct ProxyState {
     pub(crate) mesh: MeshKind,
     pub(crate) anchors: Vec<Der>,
-    /// Empty until the proxy has its first certificate.
+    /// The proxy's certificate chain. It is empty until the proxy has its first certificate.
     pub(crate) chain: Vec<Der>,
-    /// Whether the proxy's latest request has no response yet.
+    /// Whether the proxy is waiting for the response to a certificate request.
     pub(crate) is_renewing: bool,
 }
 
@@ -33,12 +33,13 @@ pub(crate) struct ProxyRecord {
 }
 
 impl ProxyRecord {
-    /// Returns the proxies whose trust anchors carrack can know.
+    /// Returns the proxies that must accept their peers' certificates. An Istio proxy is excluded during a renewal,
+    /// because carrack cannot know which trust bundle it has.
     pub(crate) fn verifiers(&self) -> impl Iterator<Item = (&String, &ProxyState)> {
         self.pods.iter().filter(|(_, proxy)| proxy.mesh == MeshKind::Linkerd || !proxy.is_renewing)
     }
 
-    /// Describes a certificate that a proxy of the same mesh rejects.
+    /// Returns a violation message if any proxy rejects the certificate of a proxy in the same mesh.
     pub(crate) fn find_rejection(&self, now: Timestamp) -> Option<String> {
         self.verifiers().find_map(|(verifier, state)| {
             let anchors = Vec::from_iter(state.anchors.iter().map(Der::as_bytes));

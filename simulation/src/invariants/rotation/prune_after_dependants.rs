@@ -30,7 +30,8 @@ pub(crate) struct PruneAfterDependants {
 impl Invariant for PruneAfterDependants {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         self.newest.insert(context.datacenter, applied.after.clone());
-        // Pruning ignores removed datacenters, and a run removes one only at its end.
+        // carrack ignores removed datacenters when it prunes a root. A simulation run removes a datacenter only at its
+        // end.
         if self.newest.get(&PRIMARY).is_some_and(|primary| !primary.removed_datacenters().is_empty()) {
             return;
         }

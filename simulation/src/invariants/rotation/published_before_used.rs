@@ -15,12 +15,14 @@ impl Invariant for PublishedBeforeUsed {
         let active = |state: &carrack_authority::State| state.roots(Ca::Mesh).active().map(|root| root.made.id);
         let (Some(former), Some(new)) = (active(&applied.before), active(&applied.after)) else { return };
         let Some(root) = applied.before.roots(Ca::Mesh).find(&new).filter(|_| former != new) else { return };
-        // A secondary that was disconnected until everything under the previous root had expired switches immediately.
+        // A secondary activates the new root without waiting if it was disconnected until all certificates under the
+        // previous root had expired.
         if applied.after.roots(Ca::Mesh).find(&former).is_none() {
             return;
         }
         for member in applied.before.members() {
-            // A server that has not applied the root yet is unreachable. It fetches the bundle before it serves again.
+            // A server that has not applied the new root yet counts as unreachable and is exempt. It fetches the trust
+            // bundle before it serves requests again.
             let mut views = context.views.values();
             let has_root = views.any(|view| view.node == member.node.0 && view.applied >= root.created.0);
             let is_acknowledged = applied.before.has_acknowledged(member.node, root);

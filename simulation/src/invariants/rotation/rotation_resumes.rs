@@ -22,7 +22,7 @@ pub(crate) struct RotationResumes;
 impl Invariant for RotationResumes {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let (before, after) = (&applied.before, &applied.after);
-        // The states between several rotation commands in one entry are not visible.
+        // The invariant cannot see the intermediate states if one log entry has several rotation commands.
         if accepted(applied) > 1 {
             return;
         }
@@ -175,11 +175,13 @@ fn check_end(rotation: &Rotation, before: &RotationSnapshot, after: &RotationSna
         {
             Ok(())
         }
-        // An abandoned rotation may have no record, because the previous one is kept while it can be rolled back.
+        // An abandoned rotation may leave no record in the state, because carrack keeps the previous rotation's record
+        // while that rotation can be rolled back.
         Some(RotationEnd::Abandoned) | None
             if rotation.activated_at.is_none()
                 && active == before.active
-                // The target of an abandoned rollback stays in the bundle, because leaves under it may be in use.
+                // If a rollback is abandoned, the root that it was returning to stays in the trust bundle, because
+                // leaves under that root may be in use.
                 && rotation.root.is_none_or(|root| {
                     after.bundle.contains(&root) == (rotation.cause == RotationCause::RollBack)
                 }) =>

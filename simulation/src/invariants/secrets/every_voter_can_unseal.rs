@@ -23,8 +23,8 @@ pub(crate) struct EveryVoterCanUnseal {
 
 impl Invariant for EveryVoterCanUnseal {
     fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
-        // A membership takes effect when it is appended, before the state has caught up. Wait until a new leader has
-        // applied it.
+        // A Raft membership takes effect when it is appended, before the state machine applies it. Skip the check until
+        // the leader has applied the membership entry.
         let is_behind = view.membership.and_then(|id| id.index()).is_some_and(|set| view.applied < set);
         if !view.is_leader() || is_behind {
             return;

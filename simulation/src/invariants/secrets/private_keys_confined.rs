@@ -20,7 +20,8 @@ const NAME: &str = "private_keys_confined";
 
 pub(crate) struct PrivateKeysConfined {
     keys: KeyRegistry,
-    /// The checksum and length of all data searched so far. Servers write identical entries, which are searched once.
+    /// The checksum and length of all data already searched for private keys. Servers write identical log entries, and
+    /// each is searched only once.
     searched: BTreeSet<(u32, usize)>,
 }
 
@@ -66,7 +67,8 @@ impl Invariant for PrivateKeysConfined {
     }
 
     fn on_run_end(&mut self, context: &InvariantContext<'_>) {
-        // Search all disks again, because a key may have been registered after the write that contains it.
+        // Search all disks for private keys again, because a key may have been registered after the write that contains
+        // it.
         self.searched.clear();
         let servers = context.shared.servers.values().map(|server| (&server.host, &server.disk));
         let agents = context.shared.agents.values().map(|agent| (&agent.host, &agent.disk));

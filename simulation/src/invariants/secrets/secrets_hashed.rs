@@ -17,7 +17,8 @@ use crate::{
 };
 
 const NAME: &str = "secrets_hashed";
-/// The delay before a write is searched. It exceeds the time that any client waits for a response with a secret.
+/// The delay before a disk write is searched for token secrets. The invariant learns a secret when a client receives
+/// it, so the delay exceeds the longest time that a client waits for a response.
 const SEARCHED_AFTER_MICROS: u64 = 30 * 1_000_000;
 
 #[derive(Default)]

@@ -27,7 +27,7 @@ impl Invariant for SecretsStayInPrimary {
 
     fn on_peer_traffic(&mut self, context: &InvariantContext<'_>, traffic: &PeerTraffic) {
         let PeerTraffic { host, port, bytes } = traffic;
-        // A server that is replaying its log may still see the secondaries at an older level.
+        // A server that is replaying its Raft log may still see the secondaries at an older feature level.
         let has_older_secondary = context.views.get(&**host).is_none_or(|view| {
             let mut readers = view.state.datacenters().map(|it| Reader::Datacenter(it.name.clone(), it.cluster));
             readers.any(|reader| view.state.level_of(&reader) < TOKEN_DIGESTS)

@@ -17,17 +17,17 @@ use crate::{
 };
 
 const NAME: &str = "audit_log_complete";
-/// A change that was applied this recently may still be waiting for the periodic flush.
+/// A change that was applied this recently may still be waiting for the periodic flush of the audit log.
 const FLUSHED_WITHIN_MICROS: u64 = 5_000_000;
 
-/// The Raft index and the position of a command.
+/// Identifies a command by the Raft index of its log entry and its position within that entry.
 type ChangeId = (u64, usize);
 
 #[derive(Default)]
 pub(crate) struct AuditLogComplete {
-    /// The changes that each host has applied, with the last time at which it did.
+    /// The audited changes that each host has applied, each with the time at which the host last applied it.
     applied: BTreeMap<String, BTreeMap<ChangeId, u64>>,
-    /// The hosts whose disks have failed or lost data, which excuses a gap.
+    /// The hosts whose disks have failed or lost data. Their audit logs may have gaps.
     faulty: BTreeSet<String>,
 }
 

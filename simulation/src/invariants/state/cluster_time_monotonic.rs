@@ -19,17 +19,20 @@ const CLOCK_TOLERANCE_MS: i64 = 500;
 /// How far timestamps may be ahead of the true time while a majority of clocks is correct. It covers the tolerance of
 /// correct clocks and the network latency of clock readings.
 const AHEAD_MS_MAX: u64 = 1500;
-/// How much older than the previous entry a command's timestamp may be. Entries can be reordered after stamping.
+/// How much older than the previous log entry a command's timestamp may be. Entries can be reordered after the leader
+/// assigns their timestamps.
 const BACK_MS_MAX: u64 = 50;
 /// How far before the true time an operator may set cluster time. A majority's clocks agree to within five seconds.
 const SET_BACK_TOLERANCE: Duration = Duration::from_secs(10);
-/// How long after clocks were wrong a new leader may still start from their readings.
+/// How long after a clock error is corrected a new leader may still derive cluster time from the wrong readings.
 const SKEW_EFFECT_MICROS: u64 = 60 * 1_000_000;
 
-/// How long link faults can delay a leader's first entry. That entry then shows a smaller offset than the next one.
+/// How long network faults can delay the commit of a leader's first entry. The delay makes cluster time appear less far
+/// ahead of the true time at that entry than at the next one.
 const COMMIT_DELAY_MS: u64 = 30_000;
 
-/// Returns the offset that later entries may have, given an entry whose cluster time is `ahead` milliseconds ahead.
+/// Returns how many milliseconds cluster time may be ahead of the true time in later entries, given an entry in which
+/// it is `ahead` milliseconds ahead.
 const fn allowed_offset(ahead: u64) -> u64 {
     if ahead > AHEAD_MS_MAX { ahead + COMMIT_DELAY_MS } else { 0 }
 }
@@ -37,7 +40,7 @@ const fn allowed_offset(ahead: u64) -> u64 {
 #[derive(Default)]
 pub(crate) struct ClusterTimeMonotonic {
     last_wrong_at: Option<u64>,
-    /// The offset, in milliseconds, that cluster time may still have because a majority of clocks was wrong.
+    /// How many milliseconds cluster time may still be ahead of the true time because a majority of clocks was wrong.
     allowed_offset_ms: u64,
 }
 

@@ -9,7 +9,8 @@ use carrack_authority::{Command, State, levels::CLOCKS};
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
 const NAME: &str = "no_premature_expiry";
-/// The largest clock error that causes only a warning (one day), plus a margin for the skew between agreeing clocks.
+/// The minimum lead of cluster time over the true time at which records must not expire. It is one day, up to which
+/// carrack only warns, plus a margin for the skew between the servers' clocks.
 const AHEAD_MIN: Duration = Duration::from_secs(86_400 + 60);
 
 pub(crate) struct NoPrematureExpiry;

@@ -16,7 +16,8 @@ const ANY: &str = "*";
 
 #[derive(Default)]
 pub(crate) struct NoSpuriousWakeup {
-    /// By log index: the destinations that the entry changed, and whether one of them lost its last intention.
+    /// By log index: the destination services whose intentions the entry changed, and whether one of those services
+    /// lost its last intention.
     written: BTreeMap<u64, (BTreeSet<String>, bool)>,
 }
 

@@ -11,7 +11,7 @@ const NAME: &str = "queues_bounded";
 /// The maximum number of watchers on an idle server: 64 for the clients' last blocking queries, and 64 for the tables
 /// that background tasks watch.
 const WATCHERS_MAX: usize = 128;
-/// The allowance above the snapshot threshold, for entries that are appended while a snapshot is written.
+/// The number of Raft log entries allowed above the snapshot threshold, for appends while a snapshot is written.
 const SLACK_ENTRIES: u64 = 2000;
 
 pub(crate) struct QueuesBounded;

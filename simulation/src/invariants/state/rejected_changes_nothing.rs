@@ -6,7 +6,8 @@ use carrack_authority::{Entry, Outcome, State};
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
 const NAME: &str = "rejected_changes_nothing";
-/// Only one in this many fully rejected entries is checked, so that a burst of them does not slow down the run.
+/// The sampling interval for log entries whose commands were all rejected. Only one in this many is checked, so that a
+/// burst of them does not slow down the run.
 const SAMPLE_INTERVAL: u64 = 3;
 
 #[derive(Default)]

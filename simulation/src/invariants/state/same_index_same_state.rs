@@ -22,7 +22,7 @@ const NAME: &str = "same_index_same_state";
 const STATES_KEPT: usize = 4096;
 
 pub(crate) struct SameIndexSameState {
-    /// The number of entries between comparisons.
+    /// The number of log entries between comparisons of the servers' states.
     interval: u64,
     states: BTreeMap<u64, State>,
     /// The indexes in `states` that were used in a comparison. Their digests are kept when the states are evicted.
@@ -78,8 +78,8 @@ impl Invariant for SameIndexSameState {
     }
 
     fn on_snapshot_install(&mut self, context: &InvariantContext<'_>, installed: &InstalledSnapshot) {
-        // A snapshot may end at an entry without commands. Its state then has the index of the last entry with
-        // commands.
+        // A snapshot may end at a log entry without commands. The snapshot's state then has the index of the last entry
+        // that had commands.
         let index = installed.state.index();
         if index > 0 {
             self.compare(context, &installed.host, index, &installed.state);

@@ -27,7 +27,7 @@ pub(super) struct Verifiers {
     replacement_roots: BTreeSet<KeyId>,
 }
 
-/// One agent's host, across restarts of the agent.
+/// The trust state of one agent's host, tracked across restarts of the agent.
 #[derive(Default)]
 struct Verifier {
     bundle: Option<Arc<CachedBundle>>,
@@ -82,7 +82,8 @@ impl Verifiers {
                 else {
                     continue;
                 };
-                // Other rotations do not wait for an agent that is disconnected.
+                // An agent must trust a root that it trusted before, or that replaces a root whose key is lost. It may
+                // lack any other new root, because normal rotations do not wait for disconnected agents.
                 let must_trust = verifier.former_roots.contains(&root) || self.replacement_roots.contains(&root);
                 if must_trust && let Err(error) = verify(shared, chain, bundle) {
                     shared.violate(NAME, format!("{host} rejects the certificate of {holder} under {root}: {error}"));
@@ -94,9 +95,7 @@ impl Verifiers {
 
 fn root_of(chain: &[Der]) -> KeyId {
     let issuer = chain.get(1).and_then(|issuer| CertificateFacts::read(issuer.as_bytes()).ok());
-    issuer
-        .and_then(|issuer| issuer.authority_key_id)
-        .expect("the chain includes an issuer with an authority key identifier")
+    issuer.and_then(|issuer| issuer.authority_key_id).expect("the chain has no issuer with an authority key identifier")
 }
 
 fn verify(shared: &RunContext, chain: &[Der], bundle: &CachedBundle) -> Result<(), String> {

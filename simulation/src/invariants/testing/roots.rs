@@ -74,7 +74,7 @@ pub(in crate::invariants) fn issuer(root: KeyId, not_after: Timestamp) -> StateR
 /// Returns a single-server state with the given roots and other records.
 pub(in crate::invariants) fn state(roots: [StateRecord; 2], others: Vec<StateRecord>) -> State {
     let Some(StateRecord::Head(mut head)) = stamped(5, 1).to_records().next() else {
-        panic!("the first record is not the head")
+        panic!("expected the first state record to be the head record")
     };
     (head.mesh_activation, head.next_node) = (2, NodeId(2));
     let cluster = Cluster {

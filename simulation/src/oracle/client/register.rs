@@ -49,8 +49,8 @@ pub(super) struct Register {
     deletes_open: BTreeMap<OperationId, Moment>,
     /// The latest end time of a successful delete.
     deleted_at: Option<Moment>,
-    /// The confirmed writes by confirmation time. A write is kept only if it started later than all that were confirmed
-    /// before it.
+    /// The confirmed writes, keyed by confirmation time. A write is kept only if it started later than every write that
+    /// was confirmed before it.
     confirmed: BTreeMap<Moment, ConfirmedWrite>,
     winners: BTreeMap<CasPrecondition, String>,
     values: BTreeMap<Revision, Value>,
@@ -99,8 +99,8 @@ impl Register {
         self.confirm_write(value, operation, WriteEvidence::FoundBy(operation.begun.client.clone()));
     }
 
-    /// Returns a write that was confirmed before `moment` and is definitely newer than `found`. `None` stands for the
-    /// empty register, either initially or after any delete.
+    /// Returns a write that was confirmed before `moment` and is definitely newer than the value `found`. A `found` of
+    /// `None` stands for the empty register, either initially or after any delete.
     pub(super) fn newer_write(&self, found: Option<Value>, moment: Moment) -> Option<&ConfirmedWrite> {
         let (_, newest) = self.confirmed.range(..moment).next_back()?;
         let older_until = match found {

@@ -46,8 +46,8 @@ pub(super) struct SearchProblem {
     pub(super) known: Vec<Step>,
     /// The steps with an unknown outcome, sorted by start time. Each of them is optional.
     pub(super) unknown: Vec<Step>,
-    /// Whether any step has a precondition that several states can satisfy. If so, even a write of an unreferenced
-    /// value can affect the result.
+    /// Whether any step has a precondition that several register states can satisfy. If so, even writing a value that
+    /// no other operation refers to can affect the result.
     pub(super) has_inexact_preconditions: bool,
     /// Whether any step expects a revision that appears in no response.
     pub(super) has_unseen_revisions: bool,

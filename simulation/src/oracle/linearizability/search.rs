@@ -17,11 +17,11 @@ pub(super) enum SearchOutcome {
         /// The candidates for the next operation, none of which is valid.
         stuck: Vec<usize>,
     },
-    /// The search reached the configuration limit.
+    /// The search reached its limit on visited configurations without a result.
     GaveUp,
 }
 
-/// A reference to a known or unknown step, by its index in the search problem.
+/// A reference to a step with a known or unknown outcome, by its index in the `SearchProblem`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum StepId {
     Known(usize),
@@ -30,11 +30,11 @@ enum StepId {
 
 #[derive(Clone, Debug)]
 struct Configuration {
-    /// The index of the first known step that has not been applied.
+    /// The index of the first step with a known outcome that has not been applied.
     first_open: usize,
-    /// The applied known steps after `first_open`, in ascending order.
+    /// The applied steps with a known outcome that come after `first_open`, in ascending order.
     beyond: Vec<usize>,
-    /// The applied unknown steps, in ascending order.
+    /// The applied steps with an unknown outcome, in ascending order.
     used: Vec<usize>,
     state: State,
 }
@@ -73,8 +73,8 @@ struct UsedUnknownSteps {
 }
 
 impl UsedUnknownSteps {
-    /// Returns whether this is a subset of `more`. Unknown steps are optional, so every continuation of `more` is then
-    /// also possible from here.
+    /// Returns whether these steps are a subset of `more`. Steps with unknown outcomes are optional, so any order that
+    /// completes the search after `more` also completes it after this subset.
     fn is_subset_of(&self, more: &Self) -> bool {
         self.deletes <= more.deletes
             && self.unreferenced_writes <= more.unreferenced_writes
@@ -87,8 +87,8 @@ impl UsedUnknownSteps {
 struct VisitedConfigurations(BTreeMap<(usize, Vec<usize>, State), Vec<UsedUnknownSteps>>);
 
 impl VisitedConfigurations {
-    /// Adds a configuration and returns true, unless an equivalent one that used a subset of its unknown steps was
-    /// already visited.
+    /// Adds a search configuration and returns true. Returns false if the search has already reached the same
+    /// configuration with a subset of its unknown-outcome steps.
     fn insert(&mut self, next: &Configuration, spent: UsedUnknownSteps) -> bool {
         let tried = self.0.entry((next.first_open, next.beyond.clone(), next.state)).or_default();
         let is_new = !tried.iter().any(|less| less.is_subset_of(&spent));
@@ -105,7 +105,8 @@ struct Node {
     /// The index of the parent node. `steps` leads from the parent to this node.
     parent: usize,
     steps: Vec<StepId>,
-    /// A state that a remaining step requires but that can no longer be reached. If set, this node is a dead end.
+    /// A register state that a remaining step requires but that can no longer be reached. If set, this search node is a
+    /// dead end.
     lost: Option<State>,
 }
 
@@ -113,9 +114,9 @@ struct Node {
 pub(super) struct Search<'a> {
     problem: &'a SearchProblem,
     writers: BTreeMap<State, Vec<StepId>>,
-    /// For each state, the known steps that require it.
+    /// For each register state, the steps with a known outcome that require it.
     dependents: BTreeMap<State, Vec<usize>>,
-    /// For each state, the steps whose precondition refers to it.
+    /// For each register state, the steps whose precondition refers to it.
     observers: BTreeMap<State, Vec<StepId>>,
     nodes: Vec<Node>,
     tried: VisitedConfigurations,
@@ -141,7 +142,7 @@ impl<'a> Search<'a> {
         Self { problem, writers, dependents, observers, nodes: Vec::new(), tried: VisitedConfigurations::default() }
     }
 
-    /// Searches depth first.
+    /// Searches depth first for a linearization, and gives up after `configurations_max` configurations.
     pub(super) fn run(mut self, configurations_max: usize) -> SearchOutcome {
         let start = Configuration { first_open: 0, beyond: vec![], used: vec![], state: ABSENT };
         self.nodes.push(Node { configuration: start, parent: 0, steps: vec![], lost: None });
@@ -151,7 +152,7 @@ impl<'a> Search<'a> {
             if configuration.first_open == self.problem.known.len() {
                 return SearchOutcome::Found;
             }
-            // The likeliest successor comes last, so that it is tried first.
+            // The search pops from a stack, so push the likeliest successor last.
             for steps in self.successors(&configuration).into_iter().rev() {
                 let (next, lost) = self.after(&configuration, &steps);
                 if lost.is_none() && !self.tried.insert(&next, self.spent(&next)) {
@@ -171,7 +172,7 @@ impl<'a> Search<'a> {
 
     fn explain(&self) -> SearchOutcome {
         let happened = |node: &usize| (self.nodes[*node].configuration.happened(), std::cmp::Reverse(*node));
-        let best = (0..self.nodes.len()).max_by_key(happened).expect("the search has a first node");
+        let best = (0..self.nodes.len()).max_by_key(happened).expect("the linearizability search has no nodes");
         let (mut prefix, mut node) = (Vec::new(), best);
         while node != 0 {
             prefix.extend(self.nodes[node].steps.iter().rev().map(|step| self.step(*step).operation));
@@ -196,8 +197,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Returns the known steps that can be linearized next, sorted by end time. These are the remaining steps that
-    /// started before any remaining step ended.
+    /// Returns the steps with a known outcome that can be linearized next, sorted by end time. These are the remaining
+    /// steps that started before any remaining step ended.
     fn candidates(&self, configuration: &Configuration) -> Vec<usize> {
         let (mut found, mut horizon) = (Vec::new(), None);
         for (step, known) in self.problem.known.iter().enumerate().skip(configuration.first_open) {
@@ -214,7 +215,7 @@ impl<'a> Search<'a> {
         found
     }
 
-    /// Returns the step sequences that can follow `configuration`. Each ends with a known step.
+    /// Returns the step sequences that can follow `configuration`. Each ends with a step whose outcome is known.
     fn successors(&self, configuration: &Configuration) -> Vec<Vec<StepId>> {
         let candidates = self.candidates(configuration);
         let state = configuration.state;
@@ -289,9 +290,9 @@ impl<'a> Search<'a> {
         spent
     }
 
-    /// Splits the ready steps into hidden writes and the steps to try individually. A hidden write stores an
-    /// unreferenced value that no conflict can reveal, so it can be linearized right before the next overwrite. The
-    /// step that ends first is always tried, because later steps wait for it.
+    /// Splits the steps that can be linearized next into hidden writes and the steps to try individually. A hidden
+    /// write stores a value that no read or failed compare-and-set can reveal, so it can be linearized right before the
+    /// next overwrite. The step that ends first is always tried, because later steps wait for it.
     fn split_hidden(&self, ready: &[usize], first: Option<usize>) -> (Vec<usize>, Vec<usize>) {
         let is_hidden = |step: usize| {
             let known = &self.problem.known[step];
@@ -303,7 +304,8 @@ impl<'a> Search<'a> {
         (hidden, ready.iter().copied().filter(|step| !is_hidden(*step) || Some(*step) == first).collect())
     }
 
-    /// Returns `steps`, preceded by the hidden writes if the first step is unconditional.
+    /// Returns `steps`, preceded by the `hidden` writes (whose values are never observed) if the first step overwrites
+    /// the register unconditionally.
     fn with_hidden(&self, steps: &[StepId], hidden: &[usize]) -> Vec<StepId> {
         let is_overwriting =
             steps.first().is_some_and(|first| self.step(*first).precondition == StepPrecondition::Anything);
@@ -312,14 +314,14 @@ impl<'a> Search<'a> {
         before.chain(steps.iter().copied()).collect()
     }
 
-    /// Returns the shortest sequences of unknown steps that lead from a configuration to a state that satisfies
-    /// `precondition`.
+    /// Returns the shortest sequences of steps with unknown outcomes that lead from a search configuration to a
+    /// register state that satisfies `precondition`.
     fn chains(&self, precondition: StepPrecondition, from: &Configuration, available: &[usize]) -> Vec<Vec<usize>> {
         let mut chains = Vec::new();
         let mut interchangeable = BTreeSet::new();
         for &last in available {
             let step = &self.problem.unknown[last];
-            let new_state = step.new_state.expect("every unknown step is a write or a delete");
+            let new_state = step.new_state.expect("a step with an unknown outcome is neither a write nor a delete");
             if !self.problem.is_met(precondition, new_state) {
                 continue;
             }
@@ -334,7 +336,8 @@ impl<'a> Search<'a> {
             if self.problem.is_met(step.precondition, from.state) {
                 chains.push(vec![last]);
             } else if !matches!(precondition, StepPrecondition::OtherThan(_)) {
-                // Leaving a state takes one step. Reaching a specific state can take a chain of steps.
+                // One step is enough to leave a register state, but reaching a specific state can take a chain of
+                // steps.
                 let others: Vec<usize> = available.iter().copied().filter(|other| *other != last).collect();
                 let before = self.chains(step.precondition, from, &others).into_iter();
                 chains.extend(before.map(|chain| [chain, vec![last]].concat()));

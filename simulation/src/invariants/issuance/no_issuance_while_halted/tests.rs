@@ -19,7 +19,7 @@ use crate::invariants::testing::{
     stamped,
 };
 
-/// The secondary `dc2`.
+/// The datacenter number of the secondary `dc2`.
 const SECONDARY: usize = 1;
 /// The value of `ca.halt_staleness_max` in these tests.
 const STALENESS_MAX: Duration = Duration::from_secs(60);
@@ -80,7 +80,7 @@ fn record_remote_issuer() -> (Command, Outcome) {
     (Command::RecordRemoteIssuer(Box::new(issuer)), Outcome::Done)
 }
 
-/// Returns an update that replicates up to the primary's `revision`, with the halt flag if `halted` is set.
+/// Returns a replication update up to the primary's `revision`. It includes the halt flag if `halted` is `Some`.
 fn replicate(revision: u64, halted: Option<bool>) -> (Command, Outcome) {
     let change = halted.map_or(Change::Nothing, |is_halted| {
         let trust_domain = "x.example".parse().unwrap();
@@ -151,7 +151,7 @@ fn a_secondary_records_only_within_the_staleness_bound() {
     partitioned(Some(STALENESS_MAX), 1 + bound).fixture.assert_holds();
     partitioned(Some(STALENESS_MAX), 2 + bound).fixture.assert_violated(NAME);
     partitioned(None, 2 + bound).fixture.assert_holds();
-    // The staleness bound does not apply to the primary.
+    // `ca.halt_staleness_max` does not apply to the primary datacenter.
     Federation::new(Some(STALENESS_MAX)).apply(PRIMARY, 2 + bound, record(1)).fixture.assert_holds();
     let mut reconnected = partitioned(Some(STALENESS_MAX), 1 + bound);
     reconnected.apply(PRIMARY, 80, halt(false)).apply(SECONDARY, 90, replicate(80, Some(false)));
