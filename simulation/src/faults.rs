@@ -33,7 +33,7 @@ pub struct PlannedFault {
     pub at: Duration,
     /// The fault's duration.
     pub lasts: Duration,
-    /// The index of the affected datacenter. A fault that affects all datacenters ignores it.
+    /// The index of the datacenter that the fault affects. It is ignored for a fault that affects all datacenters.
     #[serde(default)]
     pub datacenter: usize,
     /// The fault to inject.
@@ -89,7 +89,7 @@ pub enum Fault {
     Kill(FaultTarget),
     /// Kills a server every time it comes up, until the fault ends.
     CrashLoop(FaultTarget),
-    /// Kills the leader as soon as it has applied an entry of this kind.
+    /// Kills the leader as soon as it has applied the log entry for this `LeaderStep`.
     Trap(LeaderStep),
     /// Kills every server of the datacenter.
     KillAll,
@@ -110,7 +110,7 @@ pub enum Fault {
     /// Restarts a server with its clock off by this many milliseconds. Corrects the clock when the fault ends.
     WrongStart(FaultTarget, i64),
     /// Restarts every server of the datacenter with its clock off by this many milliseconds. After the clocks are
-    /// corrected, the operator resets cluster time if `status` advises it.
+    /// corrected, the operator resets cluster time if `carrack status` advises it.
     AllStartWrong(i64),
     /// Makes a server's clock drift by this many parts per million.
     ClockDrift(FaultTarget, i64),
@@ -145,7 +145,7 @@ pub enum LeaderStep {
     LeafRecorded,
     /// The primary has recorded an issuer of another datacenter.
     RemoteIssuerRecorded,
-    /// A secondary replicated data from the primary.
+    /// A secondary datacenter replicated data from the primary datacenter.
     Followed,
     /// A root rotation started.
     RotationBegun,
@@ -246,9 +246,9 @@ pub enum DiskDamageKind {
     LostWrite,
     /// This many entries are lost from the end of the log.
     CutTail(u64),
-    /// The high-water file is deleted.
+    /// The high-water file, which records how far the server's Raft log had advanced, is deleted.
     HighWater,
-    /// One bit of the high-water file is flipped.
+    /// One bit is flipped in the high-water file, which records how far the server's Raft log had advanced.
     HighWaterBit,
     /// One bit of the newest snapshot is flipped.
     SnapshotBit,
@@ -271,7 +271,7 @@ pub enum OperatorAction {
     Snapshot,
     /// Halts issuing until the end of the fault.
     Halt,
-    /// Limits the CSR rate until the fault ends.
+    /// Limits the rate of certificate signing requests until the fault ends.
     LimitRate(u32),
     /// Sets the leaf TTL, in hours, until the fault ends.
     LeafHours(u32),
@@ -281,11 +281,11 @@ pub enum OperatorAction {
     Rotate(RotationKeyType),
     /// Rotates to a new root without cross-signing it.
     RotateWithoutBridge(RotationKeyType),
-    /// Rotates to a new root that the other CA provider holds.
+    /// Rotates to a new root whose key is held by the CA provider that is not currently in use.
     RotateToOtherProvider(RotationKeyType),
     /// Rolls back the current or most recent rotation.
     RollBack,
-    /// Forces the rotation in progress, unless that would cut off a verifier.
+    /// Forces the root rotation in progress to continue, unless a verifier would then reject valid certificates.
     ForceRotation,
     /// Resets cluster time to the servers' clocks if it is ahead of them.
     SetTimeBack,
@@ -293,11 +293,11 @@ pub enum OperatorAction {
     RotateServerCa,
     /// Revokes a server that was removed from the primary.
     RevokeServer,
-    /// Follows the manual's procedure for a compromise.
+    /// Runs the manual's recovery procedure for a compromised root, issuer or server.
     RespondTo(Compromised),
 }
 
-/// The subject of a compromise procedure.
+/// The root, issuer or server that the simulated operator treats as compromised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compromised {
     /// A retired root that another retired root has cross-signed.
@@ -325,7 +325,7 @@ pub enum RotationKeyType {
 }
 
 impl RotationKeyType {
-    /// Every type, with the fast ones twice.
+    /// The key types from which a rotation picks at random. The fast types appear twice, to double their probability.
     pub const WEIGHTED: [Self; 6] = [Self::P256, Self::P256, Self::P384, Self::MlDsa65, Self::Ed25519, Self::Ed25519];
 
     /// Returns the name that API clients use for this key type.
@@ -350,7 +350,7 @@ impl RotationKeyType {
 }
 
 impl Fault {
-    /// Returns the name under which the report counts this fault.
+    /// Returns the name under which the simulator's report counts this fault.
     pub fn class(&self) -> &'static str {
         match self {
             Self::Partition(_) => "partition",

@@ -125,8 +125,7 @@ pub(crate) struct Worker {
 impl Worker {
     fn new(shared: &Arc<RunContext>, datacenter: usize, host: &str, what: &str) -> Self {
         let random = shared.seed.stream(&format!("{what} of {host}"));
-        let server_ca =
-            shared.server_ca(datacenter).expect("the operator records the server CA when a datacenter forms");
+        let server_ca = shared.server_ca(datacenter).expect("the operator has not recorded the datacenter's server CA");
         let client = Client::new(shared, &server_ca, shared.operator_token());
         Self { shared: shared.clone(), datacenter, host: host.to_owned(), random, client }
     }
@@ -148,5 +147,5 @@ pub(crate) fn any_server(shared: &RunContext, datacenter: usize, random: &mut St
     let members = shared.members(datacenter);
     let up: Vec<Arc<Server>> = members.iter().filter(|server| server.phase() == Phase::Running).cloned().collect();
     let from = if up.is_empty() || random.random_ratio(1, 20) { members } else { up };
-    from.choose(random).expect("a datacenter never loses its last member").host.clone()
+    from.choose(random).expect("the datacenter has no member servers").host.clone()
 }

@@ -25,8 +25,8 @@ pub enum AgentFault {
     Cut,
     /// Holds all traffic to and from the agent until the fault ends.
     Stall,
-    /// Suspends the agent's host until the fault ends. By the host's clock, the suspension lasts this many milliseconds
-    /// longer.
+    /// Suspends the agent's host until the fault ends. On resume, the host's clock jumps forward by this many
+    /// additional milliseconds.
     Sleep(u64),
     /// Steps the agent's clock by this many milliseconds, and steps it back when the fault ends.
     ClockStep(i64),
@@ -49,7 +49,7 @@ const CLASSES: &[(f64, Draw)] = &[
 ];
 
 impl AgentFault {
-    /// Returns the name under which the report counts this fault.
+    /// Returns the name under which the simulator's report counts this fault.
     pub(super) const fn class(self) -> &'static str {
         match self {
             Self::Kill => "agent kill",

@@ -16,7 +16,7 @@ const RATE_PER_MINUTE: f64 = 1.0;
 const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 86_400_000;
 
-/// Plans restarts of single servers with a wrong clock, in one run of four.
+/// Plans restarts of single servers with a wrong clock. Applies to 25% of simulation runs.
 pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if !random.random_ratio(1, 4) {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{random::Stream, scenario::Scenario};
 
-/// The rate of stale-copy faults per minute, in runs that have them.
+/// How often per minute a server's disk is replaced by a stale copy, in runs that have this fault.
 const RATE_PER_MINUTE: f64 = 1.0;
 
 pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {

@@ -36,7 +36,7 @@ const CLASSES: &[(f64, Draw)] = &[
     (0.4, |random, _| (Fault::CrashLoop(target(random)), seconds(random, 2.0, 10.0))),
     (2.0, |random, _| {
         (
-            Fault::Trap(*LeaderStep::ALL.choose(random).expect("the list of steps is not empty")),
+            Fault::Trap(*LeaderStep::ALL.choose(random).expect("the list of leader steps is empty")),
             seconds(random, 0.0, 4.0),
         )
     }),
@@ -91,7 +91,8 @@ pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
 
 /// Returns the network, process and agent faults for a scripted run, which injects no clock or disk faults.
 pub fn plan_for_script(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
-    // A partition needs a minority to choose. Its targets wrap around in a smaller datacenter.
+    // Plan as if there were three servers, because a partition needs a minority. In a smaller datacenter, the server
+    // indexes wrap around.
     let mut plan = plan_server_faults(&Scenario { servers: 3, ..scenario.clone() }, &mut seed.stream("faults"));
     plan.extend(agents::plan(scenario, &mut seed.stream("faults of agents")));
     plan.retain(|planned| match planned.fault {
@@ -200,8 +201,8 @@ fn sleep(random: &mut Stream, scenario: &Scenario) -> (Fault, Duration) {
     (Fault::Sleep(Duration::from_secs(by)), seconds(random, 0.1, 1.0))
 }
 
-/// After half of the outages, makes the first leader's signing operations fail for a while, so only the old issuers
-/// exist.
+/// After half of the datacenter outages, makes signing fail for a while on the first leader after the restart, so that
+/// it cannot renew the issuers.
 fn fail_signing_after_outages(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     let wakes = plan.iter().filter(|planned| matches!(planned.fault, Fault::Sleep(_)));
     let wakes: Vec<Duration> = wakes.map(|planned| planned.at + planned.lasts).collect();
@@ -261,7 +262,7 @@ fn kill_leader_after_remote_issuer(plan: &mut Vec<PlannedFault>, scenario: &Scen
     }
 }
 
-/// Kills the leader while a server's clock is behind. With two of three servers left, the earlier clock determines
+/// Kills the leader while another server's clock is behind. With two of three servers left, the slow clock determines
 /// cluster time.
 fn kill_leader_while_a_clock_is_behind(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     let behind = plan.iter().filter(|planned| matches!(planned.fault, Fault::ClockStep(_, step) if step < 0));

@@ -11,7 +11,7 @@ use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
 /// The maximum number of halts of the primary per run.
 const HALTS_MAX: u32 = 2;
 
-/// Plans halts in half of the runs with several datacenters. Each halt ends before the run takes the primary down.
+/// Plans issuance halts in half of the multi-datacenter runs. Each halt ends before the run takes the primary down.
 pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if scenario.datacenters() == 1 || random.random_ratio(1, 2) {
@@ -56,6 +56,9 @@ mod tests {
                 }
             }
         }
-        assert!(halts > cuts && cuts > 10, "{halts} halts, {cuts} of them with a WAN cut");
+        assert!(
+            halts > cuts && cuts > 10,
+            "expected more than 10 WAN cuts and more halts than cuts, found {halts} halts and {cuts} cuts"
+        );
     }
 }

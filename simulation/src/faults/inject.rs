@@ -44,11 +44,11 @@ pub struct FaultInjector {
     pub(super) random: Stream,
     /// The number of active faults that keep each host down.
     held_down: BTreeMap<String, usize>,
-    /// Since when each host has been down without a fault that keeps it down.
+    /// The time at which each host went down, for hosts that no active fault keeps down.
     down_since: BTreeMap<String, Duration>,
-    /// The datacenters in which only a majority of servers is healed, and the others stay down.
+    /// The datacenters in which only a majority of the servers is restarted after the faults. The rest stay down.
     core_only: BTreeSet<usize>,
-    /// Whether every server of the primary stays off.
+    /// Whether all servers of the primary datacenter are kept down.
     is_primary_lost: bool,
     flaps: Vec<FlappingHost>,
     /// Servers in a crash loop: each is killed as soon as it runs.
@@ -79,7 +79,7 @@ pub(super) enum FaultRecovery {
     UndoOperator(usize, OperatorAction),
     EndCrashLoop(String),
     RestoreSigning(String),
-    /// Resumes an agent. Holds its host, how many milliseconds its clock is behind, and its cut links.
+    /// Resumes a suspended agent. The fields are its host, its clock's lag in milliseconds, and its cut links.
     WakeAgent(String, i64, Vec<Direction>),
 }
 
@@ -404,8 +404,8 @@ impl FaultInjector {
         Some((format!("{class}: {}", text.join(" ")), Some(FaultRecovery::RestoreLinks(directions))))
     }
 
-    /// Whether all other clocks of the datacenter are correct. The leader uses the median clock of a majority, so two
-    /// wrong clocks out of three would determine cluster time.
+    /// Whether the clocks of all servers in the datacenter other than `host` are correct. The leader uses the median
+    /// clock of a majority, so two wrong clocks out of three would determine cluster time.
     fn are_other_clocks_correct(&self, host: &str) -> bool {
         let members = self.members(self.shared.servers[host].datacenter);
         let is_right =
@@ -466,7 +466,7 @@ impl FaultInjector {
         (0..self.shared.scenario.datacenters()).flat_map(|datacenter| self.members(datacenter)).collect()
     }
 
-    /// The servers of all other datacenters.
+    /// Returns the servers outside `datacenter`.
     fn outside(&self, datacenter: usize) -> Vec<String> {
         let others = (0..self.shared.scenario.datacenters()).filter(|other| *other != datacenter);
         others.flat_map(|other| self.members(other)).collect()

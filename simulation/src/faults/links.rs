@@ -24,7 +24,8 @@ impl LinkFaults {
         Self { shared, cut: BTreeMap::new(), stalled: BTreeSet::new() }
     }
 
-    /// Records a disturbance for the agents on this link, which lose their connection and in-flight messages.
+    /// Records that an agent on this link was affected by a fault, because it loses its connection and in-flight
+    /// messages.
     fn disturb(&self, direction: &Direction) {
         let ends = [&direction.0, &direction.1];
         ends.into_iter()

@@ -13,9 +13,9 @@ use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
 
 /// The base rate of partial partitions per minute. Each run scales it by a random factor.
 const RATE_PER_MINUTE: f64 = 1.5;
-/// The datacenter size for the withheld-vote partition: the leader and one follower must be a minority.
+/// The number of servers that `withheld_vote_partition` needs: the leader and one follower must be a minority.
 const SERVERS_OF_HELD_VOTE: usize = 5;
-/// The duration of the withheld-vote partition, in maximum election timeouts. It ranges from barely enough for the
+/// The duration of `withheld_vote_partition`, in maximum election timeouts. It ranges from barely enough for the
 /// majority to elect a leader to more than enough.
 const HELD_ELECTIONS: std::ops::Range<f64> = 6.0..20.0;
 
@@ -105,7 +105,7 @@ mod tests {
         let (mut one_way, mut both_ways) = (0, 0);
         for seed in 0..100 {
             let Fault::Links(cut) = random_link_cuts(&mut Seed(seed).stream("links"), 3) else {
-                panic!("expected Fault::Links")
+                panic!("the generated fault is not Fault::Links")
             };
             assert!(cut.iter().all(|(from, to)| from != to));
             for (from, to) in &cut {

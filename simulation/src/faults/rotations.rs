@@ -14,8 +14,8 @@ use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
 /// The base rate of rotations per minute. Each run scales it by a random factor.
 const RATE_PER_MINUTE: f64 = 3.0;
 
-/// The time that [`add_rollback_race`] reserves at the start of a run. A secondary records an unchanged table every 30
-/// s, and only then is its copy compared with the primary's.
+/// The time that [`add_rollback_race`] reserves at the start of a run. A secondary records an unchanged replicated
+/// table every 30 seconds, and the simulator compares that table with the primary's only then.
 const ROLLBACK_RACE: Duration = Duration::from_secs(40);
 
 /// Plans root rotations in half of the runs.
@@ -45,7 +45,7 @@ pub(super) fn plan_server_ca_rotations(scenario: &Scenario, random: &mut Stream)
     (0..times).map(rotation).collect()
 }
 
-/// Plans the revocation of a server in one run of eight.
+/// Plans the operator's revocation of a removed server. Applies to one in eight simulation runs.
 pub(super) fn plan_server_revocation(scenario: &Scenario, random: &mut Stream) -> Option<PlannedFault> {
     let (at, fault) =
         (scenario.chaos.mul_f64(random.random_range(0.1..0.8)), Fault::Operator(OperatorAction::RevokeServer));
@@ -58,7 +58,7 @@ pub(super) fn plan_server_revocation(scenario: &Scenario, random: &mut Stream) -
     })
 }
 
-/// Plans a compromise procedure in one run of four.
+/// Plans the operator's response to a compromised root, issuer or server. Applies to 25% of simulation runs.
 pub(super) fn plan_compromise(scenario: &Scenario, random: &mut Stream) -> Option<PlannedFault> {
     let all = [Compromised::Root, Compromised::RolledBackRoot, Compromised::Issuer, Compromised::SecondaryServer];
     let possible = if scenario.datacenters() > 1 { &all[..] } else { &all[..3] };
@@ -96,7 +96,7 @@ pub(super) fn add_rollback_race(plan: &mut Vec<PlannedFault>, scenario: &Scenari
         return;
     }
     let secondary = random.random_range(1..scenario.datacenters());
-    let key = *RotationKeyType::WEIGHTED.choose(random).expect("the list of key types is not empty");
+    let key = *RotationKeyType::WEIGHTED.choose(random).expect("the list of key types is empty");
     let steps = [
         (0, 9, secondary, Fault::SignerFails(FaultTarget::Follower(0))),
         (1, 0, PRIMARY, Fault::Operator(OperatorAction::Rotate(key))),
@@ -117,12 +117,12 @@ pub(super) fn add_rollback_race(plan: &mut Vec<PlannedFault>, scenario: &Scenari
 
 /// Adds a rotation to the plan, sometimes with a leader kill or a rollback.
 pub(super) fn add(plan: &mut Vec<PlannedFault>, at: Duration, scenario: &Scenario, random: &mut Stream) {
-    let key = *RotationKeyType::WEIGHTED.choose(random).expect("the list of key types is not empty");
+    let key = *RotationKeyType::WEIGHTED.choose(random).expect("the list of key types is empty");
     let mut put = |at: Duration, lasts: Duration, datacenter: usize, fault: Fault| {
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
     };
     if random.random_ratio(1, 2) {
-        let step = *LeaderStep::OF_ROTATIONS.choose(random).expect("the list of steps is not empty");
+        let step = *LeaderStep::OF_ROTATIONS.choose(random).expect("the list of leader steps is empty");
         let (datacenter, lasts) = (random.random_range(0..scenario.datacenters()), seconds(random, 0.0, 4.0));
         let datacenter = if step == LeaderStep::ActivationFollowed { datacenter } else { PRIMARY };
         put(at, lasts, datacenter, Fault::Trap(step));

@@ -16,7 +16,7 @@ use crate::{
     scenario::{Scenario, year::YEAR},
 };
 
-/// The length of the normal run whose faults are spread over the year.
+/// The duration of the ordinary simulation run whose fault plan is stretched over the simulated year.
 const DRAWN_FROM: Duration = Duration::from_secs(240);
 /// The number of root rotations per year.
 const ROTATIONS: u32 = 16;

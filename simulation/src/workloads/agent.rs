@@ -29,11 +29,11 @@ use crate::{
     },
 };
 
-/// How long a workload waits for its agent's response. It is longer than the agent's own timeout for a server.
+/// How long a workload waits for its agent's response. It exceeds the agent's own timeout for requests to a server.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
-/// How long workloads skip their think time after the agent's first connection following a start or a suspend.
+/// How long workloads send requests without pausing once their agent has connected after a restart or a resume.
 const EAGER_MICROS: u64 = 300_000;
-/// How long after a start or a suspend workloads poll rapidly while they wait for the agent to connect.
+/// How long workloads poll rapidly for their agent to connect after its host has started or resumed.
 const RECONNECT_MICROS: u64 = 6_000_000;
 
 /// Starts the workloads of an agent's host.

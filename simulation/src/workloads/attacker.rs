@@ -33,7 +33,8 @@ use crate::{
     },
 };
 
-/// The approximate number of attacks per run. It keeps runs fast, and every batch of seeds still covers each kind.
+/// The approximate number of attacks per run. It is low to keep runs fast, but a batch of seeds still covers every kind
+/// of attack.
 const ATTACKS: u32 = 12;
 /// The timeout of each of the attacker's gRPC attempts.
 const GRPC_TIMEOUT: Duration = Duration::from_secs(8);
@@ -53,7 +54,7 @@ pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
     loop {
         sleep(pause.mul_f64(attacker.worker.random.random_range(0.5..1.5))).await;
         if shared.stage() != Stage::Living {
-            // The tasks that replay stolen credentials would stop with this host.
+            // Never return, because that would stop the attacker's host and its tasks that replay stolen credentials.
             return std::future::pending().await;
         }
         attacker.attack().await;
@@ -80,8 +81,8 @@ impl Attacker {
     }
 
     fn new_key(&self) -> Arc<dyn Signer> {
-        let key = self.keys.generate(KeyKind::EcP256).expect("the seeded key factory supports P-256");
-        self.keys.signer(&key).expect("a newly generated key can sign")
+        let key = self.keys.generate(KeyKind::EcP256).expect("failed to generate a P-256 key");
+        self.keys.signer(&key).expect("failed to create a signer for the new key")
     }
 
     /// Presents a random token secret that was never created.
@@ -124,7 +125,7 @@ impl Attacker {
         self.worker.client.set_token(Some(secret.to_owned()));
         let identity = identity(&self.worker, service);
         let csr = build_csr(&*self.new_key(), &RequestedName::Leaf(&identity));
-        let csr = csr.expect("a CSR can be built for a valid identity");
+        let csr = csr.expect("failed to build the leaf's CSR");
         let body = Some(json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr)}));
         let host = self.worker.any_server();
         let call = ApiRequest { method: "PUT", path: "/v1/carrack/sign", body, within: RESPONSE_TIMEOUT };

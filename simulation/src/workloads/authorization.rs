@@ -22,7 +22,7 @@ const NAME: &str = "default_deny";
 const PATH: &str = "/v1/agent/connect/authorize";
 /// The percentage of authorization requests that are invalid and must never be allowed.
 const INVALID_PERCENT: u32 = 15;
-/// A leaf that expired this long ago is expired on every clock with moderate skew.
+/// How long ago a leaf must have expired for every moderately skewed clock to consider it expired.
 const EXPIRED_FOR: std::time::Duration = std::time::Duration::from_secs(7200);
 
 /// Sends authorization requests from a client to random servers.
@@ -71,7 +71,7 @@ pub(super) struct AuthorizationProbe {
     what: String,
     secret: String,
     body: Value,
-    /// The connection that the intentions decide on. `None` means that the request must never be allowed.
+    /// The connection to evaluate against the intentions. `None` marks an invalid request, which must be denied.
     question: Option<ConnectionQuery>,
 }
 
@@ -80,7 +80,7 @@ impl AuthorizationProbe {
         let services: Vec<(String, String)> = shared.book().service_tokens.clone().into_iter().collect();
         let (mut source, (mut destination, mut secret)) = (
             services.choose(random),
-            services.choose(random).expect("the operator has created service tokens").clone(),
+            services.choose(random).expect("the operator has created no service tokens").clone(),
         );
         // Prefer the service pairs whose intentions were written recently.
         let written: Vec<(String, String)> = shared.book().written_pairs.iter().cloned().collect();
@@ -89,7 +89,7 @@ impl AuthorizationProbe {
             (source, (destination, secret)) =
                 (find(from).or(source), find(to).cloned().unwrap_or((destination, secret)));
         }
-        let source = source.expect("the operator has created service tokens").0.clone();
+        let source = source.expect("the operator has created no service tokens").0.clone();
         if random.random_ratio(INVALID_PERCENT, 100) {
             return Self::bad(shared, datacenter, random, &source, &destination, secret);
         }
@@ -126,7 +126,7 @@ impl AuthorizationProbe {
     ) -> Self {
         let good = identity_of(shared, datacenter, source).to_string();
         let (trust_domain, home) = (shared.book().trust_domain.clone(), datacenter_name(datacenter));
-        let trust_domain = trust_domain.expect("the operator has recorded the trust domain");
+        let trust_domain = trust_domain.expect("the trust domain is not recorded yet");
         let mut body = json!({"Target": destination, "ClientCertURI": good});
         let mut secret = secret;
         let what = match random.random_range(0..6) {
@@ -140,7 +140,8 @@ impl AuthorizationProbe {
             }
             2 => {
                 let wrong = [format!("spiffe://{trust_domain}"), format!("{good}/"), source.to_owned(), String::new()];
-                body["ClientCertURI"] = wrong.choose(random).expect("the array is not empty").clone().into();
+                body["ClientCertURI"] =
+                    wrong.choose(random).expect("the list of malformed identities is empty").clone().into();
                 "a malformed identity"
             }
             3 => {

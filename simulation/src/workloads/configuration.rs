@@ -15,7 +15,7 @@ use crate::{
     world::{PRIMARY, datacenter_name},
 };
 
-/// The key that this workload changes. Its values are higher than the concurrency that the simulated clients reach.
+/// The CA configuration key that this workload changes. The values written are too high to throttle any client.
 const KEY: &str = "CSRMaxConcurrent";
 const NAME: &str = "no_lost_write";
 
@@ -29,7 +29,8 @@ struct ConfigWrites {
 }
 
 pub(super) async fn run(mut worker: Worker) {
-    // Each write sends the roots to the secondaries again, which would hide the race that a forced rotation sets up.
+    // Skip runs with a forced rotation. Each configuration write resends the roots to the secondaries, which would hide
+    // the replication race that those runs test.
     let is_forced = |planned: &PlannedFault| matches!(planned.fault, Fault::Operator(OperatorAction::ForceRotation));
     if worker.host != client_host(0) || worker.shared.scenario.plan.iter().any(is_forced) {
         return;
@@ -70,7 +71,8 @@ pub(super) async fn run(mut worker: Worker) {
             Ok(response) if response.is_success() => {
                 written = ConfigWrites { last: Some(new_value), pending: Vec::new() }
             }
-            // If a write's rotation was rolled back, its other changes remain in effect, so that 409 counts as pending.
+            // Status 409 means that the write had no effect, unless it reports a rolled-back rotation. In that case the
+            // write's other changes remain in effect, so the write counts as pending.
             Ok(response) if response.status == 409 && !body_contains(&response, "was rolled back") => {
                 worker.shared.mark(CoveragePoint::ConfigurationContended);
             }

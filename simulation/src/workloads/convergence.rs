@@ -57,7 +57,7 @@ fn without_local_fields(datacenter: &Datacenter) -> Datacenter {
     Datacenter { joined_at: Timestamp::EPOCH, created, modified, ..datacenter.clone() }
 }
 
-/// Returns the number of the last root activation that a datacenter has replicated.
+/// Returns the sequence number of the last root activation that a datacenter has replicated.
 fn replicated_activation(state: &State) -> u64 {
     state.pending_activation().map_or_else(|| state.roots(Ca::Mesh).activation(), |pending| pending.activation)
 }
@@ -79,7 +79,7 @@ pub(crate) fn first_difference(
         }
         Table::Ca if primary.is_halted() != secondary.is_primary_halted() => Some("the halt flag".into()),
         Table::Ca => {
-            // A secondary that still issues under the previous root has the previous phases.
+            // Until a secondary activates the new root, its roots keep their old phases, so phases are not compared.
             let has_activated = secondary.pending_activation().is_none();
             let normalize = |root: &Root| {
                 let mut root = Root { created, modified, phase_since: Timestamp::EPOCH, ..root.clone() };
@@ -87,7 +87,8 @@ pub(crate) fn first_difference(
                 if !has_activated {
                     (root.phase, root.activation) = (RootPhase::Prepared, 0);
                 }
-                // A secondary may have skipped activations: a root that it never activated has no number there.
+                // A secondary has no activation number for a root whose activation it skipped, so compare only the
+                // active root's number.
                 if root.phase != RootPhase::Active {
                     root.activation = 0;
                 }
@@ -142,7 +143,7 @@ pub(crate) fn first_difference(
         Table::Tokens => {
             let now = primary.now().max(secondary.now());
             let tokens = |state: &State| -> BTreeMap<_, _> {
-                // A local token with the same id hides one of the primary.
+                // Include the primary's tokens that are shadowed by a local token with the same ID.
                 let tokens = state.acl().tokens().chain(state.shadowed_tokens());
                 let tokens = tokens.filter(|token| is_token_readable(token, level));
                 let tokens = tokens.filter(|token| !token.is_local && token.expires_at.is_none_or(|end| end > now));

@@ -87,11 +87,11 @@ pub(crate) fn perform_handshake(
 fn deliver(from: &mut Connection, to: &mut Connection) -> Result<(), Error> {
     let mut records = Vec::new();
     while from.wants_write() {
-        from.write_tls(&mut records).expect("writing to a Vec cannot fail");
+        from.write_tls(&mut records).expect("failed to write the TLS records to a buffer");
     }
     let mut unread = records.as_slice();
     while !unread.is_empty() {
-        to.read_tls(&mut unread).expect("a handshake fits the buffer, and reading a slice cannot fail");
+        to.read_tls(&mut unread).expect("failed to read the TLS records from the buffer");
         to.process_new_packets()?;
     }
     Ok(())
@@ -105,7 +105,7 @@ fn open(peer: &HandshakePeer<'_>, trust_domain: &TrustDomain, now: Timestamp) ->
         .with_client_cert_resolver(cert_resolver(peer));
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
-    let name = ServerName::try_from("workload.invalid").expect("the literal is a valid DNS name");
+    let name = ServerName::try_from("workload.invalid").expect("the TLS server name is invalid");
     ClientConnection::new(Arc::new(config), name)
 }
 
@@ -148,7 +148,7 @@ impl rustls::sign::SigningKey for LeafKey {
             KeyKind::EcP256 | KeyKind::EcP384 => SignatureAlgorithm::ECDSA,
             KeyKind::Ed25519 => SignatureAlgorithm::ED25519,
             KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => SignatureAlgorithm::RSA,
-            // Only TLS 1.2 uses this value, and it has no ML-DSA.
+            // Only TLS 1.2 uses the signature algorithm, and TLS 1.2 does not support ML-DSA.
             KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => SignatureAlgorithm::Unknown(0),
         }
     }

@@ -19,7 +19,7 @@ use crate::{
 /// A source service and a destination service.
 type Pair = (String, String);
 
-/// How many recently written pairs are kept. The authorization workload queries these pairs most often.
+/// How many service pairs with recently written intentions are remembered. The authorization workload prefers them.
 const WRITTEN_PAIRS_MAX: usize = 8;
 /// The maximum number of leaves that one client revokes, so that most leaves stay usable.
 const REVOKED_MAX: usize = 3;
@@ -38,7 +38,8 @@ pub(super) async fn write(mut worker: Worker) {
     }
 }
 
-/// Returns the pairs that only this client writes. Few pairs have a wildcard, because those affect every service.
+/// Returns the service pairs whose intentions only this client writes. Few pairs have a wildcard, because a wildcard
+/// affects every service.
 fn own_pairs(worker: &Worker) -> Vec<Pair> {
     let clients = worker.shared.scenario.clients;
     let own = (0..clients).find(|number| super::client_host(*number) == worker.host).unwrap_or(0);

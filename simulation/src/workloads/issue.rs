@@ -60,8 +60,8 @@ struct ClientKeys {
 impl ClientKeys {
     fn signer(&mut self, service: &str, kind: KeyKind) -> Arc<dyn Signer> {
         let generate = || {
-            let key = self.keys.generate(kind).expect("the seeded key factory supports every key type");
-            self.keys.signer(&key).expect("a newly generated key can sign")
+            let key = self.keys.generate(kind).expect("failed to generate a leaf key");
+            self.keys.signer(&key).expect("failed to create a signer for the new key")
         };
         self.signers.entry(service.to_owned()).or_insert_with(generate).clone()
     }
@@ -72,7 +72,7 @@ impl ClientKeys {
         }
         let kind = *[KeyKind::EcP256, KeyKind::EcP256, KeyKind::Ed25519]
             .choose(&mut worker.random)
-            .expect("the array is not empty");
+            .expect("the list of key types is empty");
         let signer = self.signer(service, kind);
         let pending = PendingLeafRequest::new(&worker.shared, worker.datacenter, service, signer);
         let response = sign(worker, service, &pending.csr()).await;
@@ -146,13 +146,13 @@ impl PendingLeafRequest {
     pub(super) fn with_numbered_key(shared: &RunContext, datacenter: usize, service: &str, number: u32) -> Self {
         let keys =
             SeededKeyFactory::new(shared.seed, &ProcessIncarnation::new("herd", number.into()), KeyRegistry::default());
-        let key = keys.generate(KeyKind::Ed25519).expect("the seeded key factory supports every key type");
-        Self::new(shared, datacenter, service, keys.signer(&key).expect("a newly generated key can sign"))
+        let key = keys.generate(KeyKind::Ed25519).expect("failed to generate a leaf key");
+        Self::new(shared, datacenter, service, keys.signer(&key).expect("failed to create a signer for the new key"))
     }
 
     /// Builds the CSR for this request.
     pub(super) fn csr(&self) -> Der {
-        build_csr(&*self.signer, &RequestedName::Leaf(&self.identity)).expect("a CSR can be built for a valid identity")
+        build_csr(&*self.signer, &RequestedName::Leaf(&self.identity)).expect("failed to build the leaf's CSR")
     }
 
     /// Returns whether the simulation has skipped time since this request started.
@@ -179,7 +179,7 @@ impl PendingLeafRequest {
         let (identity, certificate) = (self.identity.to_string(), leaf.certificate.clone());
         let (datacenter, asked_at) = (self.datacenter, self.at);
         shared.saw(Observation::Client(ClientEvent::LeafReceived { datacenter, identity, certificate, asked_at }));
-        Some((serial.expect("parse_leaf has already parsed the certificate"), leaf))
+        Some((serial.expect("failed to read the leaf's serial number"), leaf))
     }
 }
 
@@ -192,9 +192,10 @@ pub(super) fn identity(worker: &Worker, service: &str) -> Identity {
 }
 
 pub(super) fn identity_of(shared: &RunContext, datacenter: usize, service: &str) -> Identity {
-    let trust_domain = shared.book().trust_domain.clone().expect("the operator has recorded the trust domain");
-    let datacenter = Name::parse("datacenter", &datacenter_name(datacenter)).expect("datacenter names are valid");
-    let service = Name::parse_service("service", service).expect("simulated service names are valid");
+    let trust_domain = shared.book().trust_domain.clone().expect("the trust domain is not recorded yet");
+    let datacenter =
+        Name::parse("datacenter", &datacenter_name(datacenter)).expect("a simulated datacenter name is invalid");
+    let service = Name::parse_service("service", service).expect("a simulated service name is invalid");
     Identity::Spiffe(SpiffeId::service(trust_domain, datacenter, service))
 }
 

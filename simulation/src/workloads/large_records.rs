@@ -11,8 +11,8 @@ use crate::{
     trace::Kind,
 };
 
-/// The envelope size in runs with large records: slightly more than the largest command. Filling a production-size
-/// envelope would take minutes per seed.
+/// The size limit of a storage envelope (one stored chunk of a snapshot) in runs with large records. It is slightly
+/// above the largest command, because filling a production-size envelope would take minutes per seed.
 pub(crate) const ENVELOPE_BYTES: usize = 576 << 10;
 /// The number of maximum-size policies that overflows one envelope.
 const POLICIES: usize = ENVELOPE_BYTES / RULES_BYTES_MAX + 1;

@@ -29,14 +29,14 @@ pub(super) async fn run(mut worker: Worker) {
     while worker.should_continue().await {
         let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();
         let Some(service) = services.choose(&mut worker.random).cloned() else { continue };
-        let name = *NAMES.choose(&mut worker.random).expect("NAMES is not empty");
+        let name = *NAMES.choose(&mut worker.random).expect("the list of DNS names is empty");
         if worker.random.random_ratio(1, 3) {
             change(&mut worker, &service, name).await;
             continue;
         }
         let generate = || {
-            let key = keys.generate(KeyKind::EcP256).expect("the seeded key factory supports every key type");
-            keys.signer(&key).expect("a newly generated key can sign")
+            let key = keys.generate(KeyKind::EcP256).expect("failed to generate a leaf key");
+            keys.signer(&key).expect("failed to create a signer for the new key")
         };
         let signer = signers.entry(service.clone()).or_insert_with(generate).clone();
         request_leaf(&mut worker, &service, name, signer).await;

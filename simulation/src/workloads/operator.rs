@@ -278,7 +278,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Removes a server only if at least three healthy ones remain. Otherwise the operator would cause the outage.
+    /// Removes a server, but only if at least three healthy servers remain, so that the operator causes no outage.
     async fn remove_server(&mut self, datacenter: usize, target: FaultTarget, deadline: Instant) -> Result<(), String> {
         let members = self.shared.members(datacenter);
         if members.len() < 4 || members.iter().any(|server| server.is_damaged() || server.is_rejoining()) {
@@ -380,21 +380,22 @@ impl Operator {
         Ok(())
     }
 
-    /// Sets cluster time back if it is ahead of the clocks. This is required if issuance has stopped. If certificates
-    /// are still issued, dated by the clocks, the operator does it half of the time.
+    /// Sets cluster time back if it is ahead of the servers' clocks. The operator always does so if issuance has
+    /// stopped, and with 50% probability if certificates are still being issued.
     async fn set_time_back(&mut self, datacenter: usize, deadline: Instant) -> Result<(), String> {
         sleep(CLOCK_CHECK_DELAY).await;
         let path = "/v1/carrack/clock";
-        // The offset cannot be measured without a majority, and takes effect only once the leader has recorded it. Wait
-        // until the measured and the recorded offset agree on whether cluster time is ahead.
+        // The offset between cluster time and the servers' clocks can only be measured with a majority, and takes
+        // effect once the leader records it. Wait until the measured and recorded offsets agree on whether cluster time
+        // is ahead.
         let is_offset_recorded = |response: &ApiResponse| {
             let clock = if response.is_success() { response.json() } else { return false };
             let measured = clock["MeasuredAheadSeconds"].as_u64();
             measured.is_some_and(|measured| (measured == 0) == (clock["AheadSeconds"] == 0))
         };
         let clock = self.retry_until(datacenter, deadline, "GET", path, None, is_offset_recorded).await?.json();
-        // A secondary also needs the reset if, by its cluster time, new issuers from the primary arrive expired or
-        // nearly expired.
+        // A secondary also needs its cluster time reset if that time makes new issuers from the primary appear expired
+        // or nearly expired.
         let ahead = Duration::from_secs(clock["AheadSeconds"].as_u64().unwrap_or_default());
         let has_no_issuers = datacenter != PRIMARY && ahead > self.shared.scenario.ca.intermediate_ttl.mul_f64(0.9);
         if ahead.is_zero() || (clock["IsIssuingStopped"] == false && !has_no_issuers && self.random.random_ratio(1, 2))

@@ -34,7 +34,7 @@ fn require(holds: bool, unmet: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(unmet()) }
 }
 
-/// Checks that every secondary has issued without the primary, or has given the reason why it cannot.
+/// Checks that every secondary has issued a leaf while the primary is down, or has refused for a valid reason.
 pub fn check_stands_alone(shared: &RunContext) -> Result<(), String> {
     let lacking =
         datacenters(shared).skip(1).find(|secondary| !shared.book().checked_without_primary.contains(secondary));
@@ -86,7 +86,7 @@ fn check_datacenter_is_idle(shared: &RunContext, datacenter: usize) -> Result<()
     let expected: Vec<&Arc<Server>> =
         shared.servers_of(datacenter).filter(|server| server.belongs() && server.is_core()).collect();
     let running: Vec<_> = expected.iter().filter_map(|server| server.context()).collect();
-    // Rotations take longest.
+    // Check root rotations first, because they take the longest to finish.
     let are_rotated = running.iter().all(|context| are_rotations_done(&context.replica.state().state));
     require(running.len() == expected.len(), "a server is not running")?;
     require(are_rotated, "a rotation or the response to a compromise is unfinished")?;
@@ -115,9 +115,10 @@ fn check_datacenter_is_idle(shared: &RunContext, datacenter: usize) -> Result<()
     )
 }
 
-/// Returns whether every rotation has finished, which is the liveness part of `rotation_resumes`. A halted datacenter
-/// is exempt, because rotations wait during a halt. The response to each compromised server must also be complete,
-/// unless it is waiting for an operator or for the hour during which the clocks are distrusted.
+/// Returns whether every root rotation has finished, which is the liveness part of `rotation_resumes`. A halted
+/// datacenter is exempt, because rotations wait during a halt. The response to each compromised server must also be
+/// complete, unless it is waiting for an operator or for the one-hour period in which the servers' clocks are
+/// distrusted.
 fn are_rotations_done(state: &State) -> bool {
     let mut next = state.compromised_servers().map(|server| respond(state, server));
     let has_responded =

@@ -1,5 +1,5 @@
-//! Linkerd and Istio proxies. They request certificates from the servers' real listeners, and keep their trust as
-//! linkerd2-proxy and ztunnel do. They renew within a minute, so that a short run has many renewals.
+//! Simulated Linkerd and Istio proxies. They request certificates from the servers' real listeners, and manage their
+//! trust anchors as linkerd2-proxy and ztunnel do. They renew within a minute, so that a short run has many renewals.
 
 use std::{sync::Arc, time::Duration};
 
@@ -105,7 +105,9 @@ impl Proxy {
     async fn run(self, uid: String) {
         let mut random = self.shared.seed.stream(&uid);
         let keys = SeededKeyFactory::new(self.shared.seed, &ProcessIncarnation::new(&*uid, 1), KeyRegistry::default());
-        let generate = || keys.generate(KeyKind::EcP256).and_then(|key| keys.signer(&key)).expect("P-256 is supported");
+        let generate = || {
+            keys.generate(KeyKind::EcP256).and_then(|key| keys.signer(&key)).expect("failed to generate a P-256 key")
+        };
         let linkerd_key = generate();
         loop {
             self.update(|state| state.is_renewing = true);
@@ -124,7 +126,9 @@ impl Proxy {
     }
 
     fn update(&self, change: impl FnOnce(&mut ProxyState)) {
-        change(self.shared.book().proxies.pods.get_mut(&self.name).expect("the pod has started"));
+        change(
+            self.shared.book().proxies.pods.get_mut(&self.name).expect("the pod is missing from the workload record"),
+        );
     }
 
     fn clock(&self) -> TlsClock {
@@ -133,10 +137,10 @@ impl Proxy {
     }
 
     fn trust_domain(&self) -> String {
-        self.shared.book().trust_domain.as_ref().expect("the datacenters have formed").to_string()
+        self.shared.book().trust_domain.as_ref().expect("the trust domain is not recorded yet").to_string()
     }
 
-    /// Renews as Linkerd's proxy does: it verifies the identity service with its anchors, which never change.
+    /// Renews the certificate as Linkerd's proxy does, verifying the identity service with fixed trust anchors.
     async fn certify(&self, server: String, key: &dyn Signer) -> Result<(), Failure> {
         let suffix = format!("serviceaccount.identity.linkerd.{}", self.trust_domain());
         let mut anchors = RootCertStore::empty();
@@ -161,7 +165,8 @@ impl Proxy {
         Ok(())
     }
 
-    /// Renews as ztunnel does: the last element of the response replaces its trust bundle.
+    /// Renews the certificate as Istio's ztunnel does. The last element of the returned chain replaces its trust
+    /// bundle.
     async fn create_certificate(&self, server: String, key: &dyn Signer) -> Result<(), Failure> {
         let roots = ServerRoots::from_pem(&self.shared.server_ca(self.datacenter).ok_or("there is no server CA")?)?;
         let dialer = Arc::new(ClientDialer::new(Arc::new(SimulatedNetwork), roots, &self.clock(), Alpn::Http2));

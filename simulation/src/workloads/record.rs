@@ -73,7 +73,7 @@ pub(crate) struct WorkloadRecord {
     pub(crate) checked_without_primary: BTreeSet<usize>,
     /// The datacenters in which the operator has written and read a policy since the faults were healed.
     pub(crate) live_datacenters: BTreeSet<usize>,
-    /// Whether every register has been read since the faults were healed.
+    /// Whether the clients have read every register of the linearizability workload since the faults were healed.
     pub(crate) has_read_registers: bool,
     /// Every leaf that a client has received.
     pub(crate) leaves: BTreeMap<Serial, Leaf>,
@@ -97,7 +97,8 @@ pub(crate) struct WorkloadRecord {
     pub(crate) proxies: ProxyRecord,
     /// Why the operator's last attempt to write and read failed, by datacenter.
     pub(crate) liveness_errors: BTreeMap<usize, String>,
-    /// Revoked or tainted roots that have left the bundle, and that the outside provider has not offered again yet.
+    /// Revoked or tainted roots that have left the trust bundle, and that the external CA provider has not offered
+    /// again.
     pub(crate) revoked_roots: Vec<KeyId>,
     /// The trust domain, once a client has seen it.
     pub(crate) trust_domain: Option<TrustDomain>,

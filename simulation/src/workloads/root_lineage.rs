@@ -89,8 +89,8 @@ impl RootLineage {
         self.previous.entry(active).or_insert(previous);
     }
 
-    /// Applies [`Self::is_too_old`] to the leaf that is served with `chain`. Also returns true, for every bundle, if
-    /// the leaf's root was removed as compromised.
+    /// Returns whether a datacenter's trust bundle at `revision` is too old to verify the leaf that is served with
+    /// `chain`. Always returns true if the leaf's root was removed as compromised.
     pub(crate) fn is_too_old_for(&self, datacenter: usize, revision: Revision, chain: &[Der]) -> bool {
         let signer = |position: usize| CertificateFacts::read(chain.get(position)?.as_bytes()).ok()?.authority_key_id;
         // The chain starts with the issuer, followed by the cross-signed certificate if there is one.
@@ -124,9 +124,15 @@ mod tests {
         generations.note_activated(id(2), id(3));
         for (revision, root, is_too_old) in [(2, 1, false), (2, 2, false), (2, 3, true), (5, 3, false), (9, 3, false)] {
             let found = generations.is_too_old(0, Revision(revision), &id(root), None);
-            assert_eq!(found, is_too_old, "bundle at revision {revision}, root {root}");
+            assert_eq!(
+                found, is_too_old,
+                "wrong is_too_old result for the bundle at revision {revision} and root {root}"
+            );
         }
-        assert!(!generations.is_too_old(1, Revision(0), &id(3), None), "the datacenter has no recorded roots");
+        assert!(
+            !generations.is_too_old(1, Revision(0), &id(3), None),
+            "expected a datacenter without recorded roots not to have an outdated trust bundle"
+        );
         // After a rollback, root 2 keeps its cross-signature from root 1.
         generations.note_activated(id(3), id(2));
         assert!(!generations.is_too_old(0, Revision(2), &id(2), Some(&id(1))));
@@ -140,7 +146,10 @@ mod tests {
         generations.note_published(0, id(1), Revision(2));
         generations.note_published(0, id(2), Revision(5));
         generations.note_activated(id(1), id(2));
-        assert!(!generations.is_too_old(0, Revision(2), &id(2), None), "root 2 is cross-signed");
+        assert!(
+            !generations.is_too_old(0, Revision(2), &id(2), None),
+            "expected the older trust bundle to verify the cross-signed root 2"
+        );
         generations.not_cross_signed.insert(id(2));
         for (datacenter, revision, is_unknown) in [(0, 4, true), (0, 5, false), (1, 9, true)] {
             assert_eq!(generations.is_unknown(datacenter, Revision(revision), &id(2)), is_unknown);

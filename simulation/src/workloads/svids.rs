@@ -11,7 +11,7 @@ use crate::{
     trace::Kind,
 };
 
-/// A request may have to wait until the server's key is published in every datacenter.
+/// The timeout of a JWT-SVID request, which may wait until the server's signing key is published in every datacenter.
 const SIGNING_TIMEOUT: std::time::Duration = RESPONSE_TIMEOUT.saturating_mul(3);
 
 pub(super) async fn run(mut worker: Worker) {

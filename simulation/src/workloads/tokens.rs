@@ -25,7 +25,7 @@ use crate::{
 pub(super) async fn run(mut worker: Worker) {
     let mut number = 0;
     let server_ca =
-        worker.shared.server_ca(worker.datacenter).expect("the operator records the server CA when a datacenter forms");
+        worker.shared.server_ca(worker.datacenter).expect("the operator has not recorded the datacenter's server CA");
     let mut holder = Client::new(&worker.shared, &server_ca, None);
     let mut remote_clients = local::remote_clients(&worker);
     while worker.should_continue().await {
@@ -84,7 +84,7 @@ async fn use_and_delete(worker: &mut Worker, holder: &mut Client, service: &str,
     let read_self =
         |within: Duration| ApiRequest { method: "GET", path: "/v1/acl/token/self?consistent", body: None, within };
     let before = holder.call(&host, read_self(RESPONSE_TIMEOUT)).await;
-    // A secondary may not have the token yet, because its response to the write waits only briefly for replication.
+    // A secondary may not have the new token yet, because it waits only briefly for replication before it responds.
     let is_primary = worker.datacenter == PRIMARY;
     if let Ok(response) = &before
         && response.status == 403

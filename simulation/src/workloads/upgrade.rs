@@ -17,7 +17,8 @@ pub(super) async fn run(mut worker: Worker) {
     let shared = worker.shared.clone();
     sleep(shared.scenario.chaos.mul_f64(OLD_RELEASE_FRACTION)).await;
     for server in shared.servers_of(worker.datacenter) {
-        // The new release takes effect at the next start, whether this workload, a fault or the operator causes it.
+        // The server runs the new release after its next restart, whether this workload, a fault or the operator causes
+        // it.
         server.install(FeatureLevel::SUPPORTED);
         if server.phase() != Phase::Running || !worker.should_continue().await {
             continue;

@@ -38,7 +38,7 @@ impl FaultInjector {
         self.release_and_restart(sim, host);
     }
 
-    /// Corrects the clocks, and asks the operator to reset cluster time if `status` advises it.
+    /// Corrects the servers' clocks, and asks the operator to reset cluster time if `carrack status` advises it.
     pub(super) fn correct_clocks(&self, datacenter: usize, hosts: &[String], milliseconds: i64) {
         hosts.iter().for_each(|host| self.shared.step_clock(host, -milliseconds));
         self.shared.set_clocks_wrong(false);

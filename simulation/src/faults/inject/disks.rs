@@ -102,7 +102,7 @@ impl FaultInjector {
     }
 }
 
-/// Returns the incarnations that a server has stored on its disk.
+/// Returns the incarnations (numbered process starts) that a server has stored on its disk.
 fn starts(server: &Server) -> Option<StoredIncarnations> {
     server.disk.copy().starts()
 }
@@ -124,8 +124,8 @@ fn apply_damage(server: &Server, damage: DiskDamageKind) -> bool {
         DiskDamageKind::MisdirectedWrite => disk.once(DiskFault::MisdirectedWrite),
         DiskDamageKind::LostWrite => disk.once(DiskFault::LostWrite),
         DiskDamageKind::CutTail(entries) => {
-            // The high-water file can be up to a second old. The server is not required to detect the loss of newer
-            // entries, so wipe the disk in that case.
+            // The high-water file, which records the end of the log, can be a second old. A server cannot be required
+            // to detect the loss of newer entries, so wipe the whole disk if only those were cut.
             let is_cut = disk.once(DiskFault::CutTail(entries));
             if !server.log_is_behind_high_water() {
                 disk.wipe();

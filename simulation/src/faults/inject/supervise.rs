@@ -46,8 +46,8 @@ impl FaultInjector {
         self.supervise_agents(sim, now);
     }
 
-    /// Restarts servers that have exited, and asks the operator to rejoin those that reject their damaged data.
-    /// Rejecting undamaged data is a violation.
+    /// Restarts servers that have exited. If a server refuses to start from a damaged disk, asks the operator to rejoin
+    /// it. Refusing to start from an undamaged disk is an invariant violation.
     fn supervise_servers(&mut self, sim: &mut Sim, now: Duration) {
         for server in self.shared.servers.values().cloned().collect::<Vec<_>>() {
             let host = server.host.clone();
@@ -81,8 +81,8 @@ impl FaultInjector {
         !server.has_identity() && reason.contains(TOKEN_EXPIRED) && has_expired
     }
 
-    /// Whether a server runs from a stale copy with an outdated certificate. The server receives no messages, so only
-    /// its peers report the problem.
+    /// Whether a server runs from a stale copy of its disk, with an outdated server certificate. Such a server receives
+    /// no messages, so only its peers report the problem.
     fn is_outdated_copy(&self, server: &Server) -> bool {
         let Some(node) = server.node().filter(|_| server.copy_ends_at().is_some() && server.is_up()) else {
             return false;
@@ -132,7 +132,8 @@ impl FaultInjector {
         self.shared.ask_operator(OperatorJob::Rejoin(server.host.clone()));
     }
 
-    /// Ends every fault and shuts all servers down for `asleep`. Afterwards, restarts only the secondaries.
+    /// Ends every fault and shuts all servers down for the duration `asleep`. Afterwards, restarts only the servers of
+    /// the secondary datacenters.
     pub fn lose_primary(&mut self, sim: &mut Sim, asleep: Duration) {
         self.end_all(sim);
         self.is_primary_lost = true;
@@ -210,7 +211,8 @@ impl FaultInjector {
         }
     }
 
-    /// Restarts exited processes without injecting faults, for use while the driver waits for a condition.
+    /// Restarts exited processes without injecting faults. The simulation loop calls this while it waits for a
+    /// condition.
     pub fn supervise_only(&mut self, sim: &mut Sim) {
         let now = sim.elapsed();
         self.supervise(sim, now);

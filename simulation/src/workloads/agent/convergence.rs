@@ -85,8 +85,8 @@ async fn check_converged(worker: &mut AgentWorker) -> Result<(), String> {
         let response = worker.fetch(&leaves::path(service)).await;
         let facts = pending.take(service, require_success(&response)?).ok_or("the agent's leaf is invalid")?;
         let now: Timestamp = shared.clock.now();
-        // A leaf that was signed while the clocks were behind is backdated by the skew, which does not count as part of
-        // its lifetime.
+        // A leaf that was signed while the servers' clocks were behind is backdated by the skew. Measure its lifetime
+        // from the true time of signing instead.
         let valid_from = shared.book().recorded_at.get(&facts.serial).copied().unwrap_or(facts.not_before);
         if facts.not_after.since(now) <= facts.not_after.since(valid_from) / 3 {
             return Err(format!("the leaf of {service} is not renewed at {now}; it expires {}", facts.not_after));

@@ -48,7 +48,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
         }
         let services: Vec<(String, String)> = worker.shared.book().service_tokens.clone().into_iter().collect();
         let (service, secret) =
-            services.choose(&mut worker.random).expect("the operator has created service tokens").clone();
+            services.choose(&mut worker.random).expect("the operator has created no service tokens").clone();
         worker.client.set_token(Some(secret));
         let path = match indices.0.get(&service).filter(|_| worker.random.random_ratio(1, 3)) {
             Some(index) => format!("{}?index={index}&wait=2s", path(&service)),
@@ -135,7 +135,7 @@ impl AgentLeafRequest {
         self.accept_leaf(service, read(response))
     }
 
-    /// Like `take`, for a leaf that the caller has parsed, such as an SVID from the Workload API.
+    /// Validates and records a leaf that the caller has already parsed, such as an SVID from the Workload API.
     pub(super) fn accept_leaf(&self, service: &str, found: Result<ServedLeaf, String>) -> Option<CertificateFacts> {
         let shared = &self.shared;
         let found = match found {
@@ -283,7 +283,7 @@ impl ServedLeaf {
         let certificate = certificates.remove(0);
         let facts = CertificateFacts::read(certificate.as_bytes()).map_err(|error| error.to_string())?;
         let key = AwsLcKeyFactory.import(key).map_err(|error| error.to_string())?;
-        // The factory only makes the signatures deterministic. It generates no key, so the seed is arbitrary.
+        // The key factory is needed only for deterministic signatures. It generates no key, so its seed is arbitrary.
         let signers = SeededKeyFactory::new(
             crate::random::Seed(0),
             &ProcessIncarnation::new("workload", 0),

@@ -29,7 +29,7 @@ use crate::{
 
 /// The name of the invariant that this module checks.
 const NAME: &str = "socket_key_matches_caller";
-/// The number of services that have a program.
+/// The maximum number of services that get a simulated program, which fetches its SVID from the agent's socket.
 pub(crate) const PROGRAMS_MAX: usize = 2;
 /// The UID of the first service's program. It is high enough to have no user name on any machine that runs the
 /// simulator.
@@ -37,7 +37,7 @@ const FIRST_USER: u32 = 2_000_000_000;
 /// How long a program waits for its SVID. This includes the time that the agent needs to log in.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Returns each service that has a program, with the UID of that program.
+/// Returns the name and Unix UID of each service that has a simulated Workload API client.
 pub(super) fn programs(shared: &RunContext) -> Vec<(String, u32)> {
     let services: Vec<String> = shared.book().service_tokens.keys().take(PROGRAMS_MAX).cloned().collect();
     services.into_iter().zip(FIRST_USER..).collect()

@@ -36,8 +36,8 @@ const PROGRAM_PORT: u16 = 8080;
 const UPSTREAM_PORT: u16 = 5400;
 /// The timeout of a round trip through two proxies.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
-/// A proxy reauthorizes its connections within this time after a change. It includes time for the agent to log in
-/// again.
+/// The time within which a proxy must reauthorize its open connections after an intention change or a revocation. It
+/// includes time for the agent to log in again.
 pub(super) const REAUTHORIZE_MICROS: u64 = 2_000_000;
 
 /// The source and destination services of a proxied connection.
@@ -66,7 +66,7 @@ impl ProxyRoute {
 
     fn options(&self, agent: &AgentHost) -> ProxyOptions {
         let remote = if self.other.host == agent.host { "127.0.0.1" } else { &self.other.host };
-        let name = |text: &str| Name::parse("service", text).expect("simulated service names are valid");
+        let name = |text: &str| Name::parse("service", text).expect("a simulated service name is invalid");
         let upstream = Upstream {
             target: UpstreamTarget::Service(name(&self.destination)),
             listen: ([127, 0, 0, 1], UPSTREAM_PORT).into(),
@@ -97,7 +97,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
     };
     let options = route.options(&agent);
     tokio::task::spawn_local(async move {
-        proxy::run(options, ports, Box::new(|_| ())).await.expect("the port is not in use");
+        proxy::run(options, ports, Box::new(|_| ())).await.expect("failed to run the proxy");
     });
     tokio::task::spawn_local(run_echo_server());
     tokio::task::spawn_local(revoked_upstream::run(
@@ -159,7 +159,7 @@ async fn exchange(connection: &mut BoxedStream, message: u64) -> io::Result<()> 
 /// Runs the echo server behind a proxy.
 async fn run_echo_server() {
     let listening = SimulatedNetwork.listen(([127, 0, 0, 1], PROGRAM_PORT).into()).await;
-    let mut listener = listening.expect("the port is not in use");
+    let mut listener = listening.expect("failed to listen on the echo server's port");
     while let Ok((mut connection, _)) = listener.accept().await {
         tokio::task::spawn_local(async move {
             while let Ok(message) = connection.read_u64().await {

@@ -38,12 +38,12 @@ pub(super) const LISTEN_PORT: u16 = 5401;
 pub(super) const REMOTE_PORT: u16 = 8444;
 /// The number of connection attempts per certificate. Attempts after the revocation test the handshake.
 const CONNECTIONS_PER_LEAF: usize = 3;
-/// How long a connection stays open. A revocation reaches a proxy sooner on a network without faults.
+/// How long the workload keeps a connection open. Without network faults, a revocation reaches the proxy sooner.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(10);
 /// The timeout for connecting and sending. It is short because both ends are on the same host.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs as `user`, and revokes at most one certificate per start of the host.
+/// Runs the revoked-upstream workload as the Unix user `user`. It revokes at most one leaf each time the host starts.
 pub(super) async fn run(mut worker: AgentWorker, user: u32) {
     let mut has_revoked = false;
     while worker.should_continue().await {
@@ -68,7 +68,7 @@ pub(super) async fn run(mut worker: AgentWorker, user: u32) {
 }
 
 fn upstream(worker: &AgentWorker, svid: &X509svid) -> (MeshTls, CertificateFacts) {
-    const VALID: &str = "the `programs` workload checks that SVIDs are valid";
+    const VALID: &str = "the agent returned an invalid X.509-SVID";
     let agent = worker.agent.clone();
     let mesh = MeshTls::new(TlsClock::new(move || agent_time(&agent)));
     let chain = der::split(&svid.x509_svid).expect(VALID);
@@ -81,7 +81,7 @@ fn upstream(worker: &AgentWorker, svid: &X509svid) -> (MeshTls, CertificateFacts
     (mesh, CertificateFacts::read(chain[0].as_bytes()).expect(VALID))
 }
 
-/// Returns the program's end and the upstream's end.
+/// Opens a connection through the proxy, and returns the client's stream and the upstream's stream.
 async fn connect(upstream: &MeshTls) -> io::Result<(BoxedRelayStream, BoxedRelayStream)> {
     // A new listener has no stale connections in its backlog.
     let mut listener = SimulatedRelayNetwork.listen(([127, 0, 0, 1], REMOTE_PORT).into()).await?;
@@ -90,7 +90,7 @@ async fn connect(upstream: &MeshTls) -> io::Result<(BoxedRelayStream, BoxedRelay
     Ok((program, upstream.accept(accepted).await?.0))
 }
 
-/// Returns whether one byte reached the upstream.
+/// Sends one byte through the proxy, and returns whether it reached the upstream.
 async fn send(
     worker: &AgentWorker,
     leaf: &CertificateFacts,

@@ -1,5 +1,5 @@
-//! The workload on an agent's host in a run with takeovers. Like a proxy, it keeps its last certificate while the agent
-//! has none to give.
+//! The workload on an agent's host in runs where a lost datacenter is recovered or replaced. Like a proxy, it keeps
+//! using its last certificate while the agent cannot provide a new one.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub(super) async fn keep_certificate(mut worker: AgentWorker) {
         let response = worker.fetch("/v1/agent/connect/ca/leaf/service-0").await;
         if let Some(leaf) = response.ok().filter(|response| response.is_success()).map(|response| response.json()) {
             let chain = pem::decode_certificates(leaf["CertPEM"].as_str().unwrap_or_default());
-            let chain = chain.expect("the agent returns certificates in PEM format");
+            let chain = chain.expect("the agent returned a chain that is not valid PEM");
             worker.shared.book().takeover.certificates.insert(worker.agent.host.clone(), chain);
         }
         sleep(POLL_INTERVAL).await;

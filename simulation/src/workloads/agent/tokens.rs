@@ -24,7 +24,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
     let server_ca = worker
         .shared
         .server_ca(worker.agent.datacenter)
-        .expect("the operator records the server CA when a datacenter forms");
+        .expect("the operator has not recorded the datacenter's server CA");
     let mut servers = Client::new(&worker.shared, &server_ca, worker.shared.operator_token());
     let mut number = 0;
     while worker.should_continue().await {

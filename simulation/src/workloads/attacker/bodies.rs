@@ -7,17 +7,17 @@ use rand::{RngExt, seq::IndexedRandom};
 use super::Attacker;
 use crate::{client::ApiRequest, workloads::RESPONSE_TIMEOUT};
 
-/// Routes that take a body.
+/// The API routes to which the attacker sends malformed request bodies.
 const PATHS: [&str; 5] =
     ["/v1/acl/policy", "/v1/acl/token", "/v1/carrack/sign", "/v1/carrack/join-token", "/v1/carrack/halt"];
-/// Larger than the body size limit of any of these routes.
+/// The size of an oversized request body. It exceeds the limit of every route in `PATHS`.
 const HUGE_BYTES: usize = 200 * 1024;
 /// A JSON nesting depth that exceeds any valid request, in a body that stays well below the size limit.
 const DEPTH: usize = 10_000;
 
 impl Attacker {
     pub(super) async fn send_body(&mut self) -> (&'static str, String) {
-        let path = *PATHS.choose(&mut self.worker.random).expect("PATHS is not empty");
+        let path = *PATHS.choose(&mut self.worker.random).expect("the list of API paths is empty");
         let name = format!("attack-{}", self.worker.random.random_range(0..u32::MAX));
         let (what, body) = match self.worker.random.random_range(0..5) {
             0 => ("a truncated body", format!("{{\"Name\":\"{name}\",\"Rules\":\"").into_bytes()),

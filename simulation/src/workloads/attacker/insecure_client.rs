@@ -17,7 +17,7 @@ use crate::crypto::verifiers::provider;
 pub(super) fn client(certificate: Option<SingleCertAndKey>, clock: TlsClock) -> Arc<ClientConfig> {
     let config = ClientConfig::builder_with_details(provider(), Arc::new(clock))
         .with_protocol_versions(&[&TLS13])
-        .expect("the provider has TLS 1.3")
+        .expect("the crypto provider does not support TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAnyServer));
     let mut config = match certificate {

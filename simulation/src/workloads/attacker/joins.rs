@@ -125,13 +125,12 @@ impl Attacker {
     }
 
     fn join_request(&mut self, secret: &[u8], name: &str) -> JoinRequest {
-        let csr = build_csr(&*self.new_key(), &RequestedName::Server)
-            .expect("a server CSR has no name that could be invalid");
+        let csr = build_csr(&*self.new_key(), &RequestedName::Server).expect("failed to build the server CSR");
         let mut store_id = [0; 16];
         self.worker.random.fill_bytes(&mut store_id);
         let incarnation = ProcessIncarnation::new(ATTACKER, self.worker.random.next_u64());
         let sealer = SeededSealer::new(self.worker.shared.seed, &incarnation, KeyRegistry::default());
-        let sealing = sealer.generate().expect("any random bytes form an age identity");
+        let sealing = sealer.generate().expect("failed to generate an age identity");
         JoinRequest {
             secret: secret.to_vec().into(),
             node_name: name.to_owned(),

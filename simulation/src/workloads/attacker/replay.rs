@@ -20,7 +20,7 @@ use crate::{
     world::{PRIMARY, shared::RunContext},
 };
 
-/// The interval between two requests of one loop.
+/// The delay between two requests of each of the attacker's replay and status loops.
 const INTERVAL: Duration = Duration::from_millis(700);
 
 /// Presents stolen credentials to the servers of one datacenter.
@@ -62,12 +62,13 @@ pub(super) async fn watch_status(shared: Arc<RunContext>) {
         let Some(response) = worker.client.call(&host, request).await.ok().filter(ApiResponse::is_success) else {
             continue;
         };
-        let status = serde_json::from_slice(&response.body).expect("the status has the documented format");
+        let status =
+            serde_json::from_slice(&response.body).expect("failed to parse the response of /v1/carrack/status");
         shared.saw(Observation::Client(ClientEvent::StatusRead { index, status: Box::new(status) }));
     }
 }
 
-/// A server or an agent that decides on connections.
+/// A server or an agent whose `authorize` endpoint the attacker calls with stolen credentials.
 struct Verifier<'a> {
     host: &'a str,
     name: String,
@@ -84,8 +85,8 @@ impl Verifier<'_> {
         let candidates = Vec::from_iter(leaves.choose(random).into_iter().chain(&keys).copied());
         let Some(credential) = candidates.choose(random).copied() else { return };
         let Some(presentation) = shared.book().presentation(credential, shared.clock.now()) else { return };
-        let chain = presentation.chains.choose(random).expect("every presentation has a chain");
-        let leaf = CertificateFacts::read(presentation.leaf.as_bytes()).expect("the leaf has been verified");
+        let chain = presentation.chains.choose(random).expect("the stolen credential has no certificate chain");
+        let leaf = CertificateFacts::read(presentation.leaf.as_bytes()).expect("failed to parse the attacker's leaf");
         let certificates = pem::encode_certificates(std::iter::once(&presentation.leaf).chain(chain));
         let body = json!({"Target": "service-0", "ClientCertURI": leaf.uris[0], "ClientCert": certificates});
         client.set_token(shared.book().service_tokens.get("service-0").cloned());
@@ -95,10 +96,10 @@ impl Verifier<'_> {
         let Some(response) = response.ok().filter(ApiResponse::is_success) else { return };
         let reason = response.json()["Reason"].as_str().unwrap_or_default().to_owned();
         let has_had_root = shared.book().generations.was_published(self.datacenter, self.revision, &presentation.root);
-        // With several chains, another one might still lead to a trusted root.
+        // If the credential has several chains, a chain other than the rejected one might still reach a trusted root.
         let is_untrusted =
             reason.ends_with("signed by an unknown CA") && has_had_root && presentation.chains.len() == 1;
-        // An intention decides only after the certificate has been accepted.
+        // A reason that cites an intention or the default policy means that the certificate itself was accepted.
         let verdict = if reason.starts_with("Matched ") || reason.starts_with("Default ") {
             Verdict::Accepted
         } else if reason.contains("is revoked") || is_untrusted {

@@ -204,7 +204,7 @@ impl Attacker {
             async move {
                 let stream = SimulatedNetwork.connect(&address).await?;
                 let name =
-                    rustls::pki_types::ServerName::try_from("server.invalid").expect("the literal is a valid DNS name");
+                    rustls::pki_types::ServerName::try_from("server.invalid").expect("the TLS server name is invalid");
                 connector.connect(name, stream).await
             }
             .boxed()

@@ -56,7 +56,7 @@ impl fmt::Display for Credential {
 #[derive(Clone, Debug)]
 pub(crate) struct Presentation {
     pub(crate) leaf: Der,
-    /// The root that the credential was issued under.
+    /// The root under which the stolen credential was issued.
     pub(crate) root: KeyId,
     pub(crate) chains: Vec<Vec<Der>>,
 }
@@ -188,15 +188,15 @@ impl StolenMaterial {
         if let Some((leaf, _)) = self.forged.get(&credential).filter(|(_, not_after)| now < *not_after) {
             return Some(leaf.clone());
         }
-        let facts = CertificateFacts::read(certificate.as_bytes()).expect("carrack publishes valid certificates");
-        let signer = self.keys.signer(&facts.public_key.id).expect("the key has signed its own certificate or CSR");
-        let datacenter = id.datacenter().expect("a service has a datacenter").clone();
+        let facts = CertificateFacts::read(certificate.as_bytes()).expect("failed to parse a CA certificate");
+        let signer = self.keys.signer(&facts.public_key.id).expect("failed to find the stolen CA key");
+        let datacenter = id.datacenter().expect("the service's SPIFFE ID has no datacenter").clone();
         let issuer =
             LeafIssuer::new(certificate.clone(), &facts, Arc::clone(&signer), id.trust_domain.clone(), datacenter);
         let csr = VerifiedCsr::for_local_key(&*signer, Identity::Spiffe(id.clone()));
         let serial = Serial::from_random(facts.public_key.id.0);
         let profile = LeafProfile { csr: &csr, serial, now, clocks: now, ttl: FORGED_TTL };
-        let leaf = issuer.expect("the key matches its certificate").sign(&profile).ok()?;
+        let leaf = issuer.expect("failed to load the stolen CA key with its certificate").sign(&profile).ok()?;
         self.forged.insert(credential, (leaf.der.clone(), leaf.facts.not_after));
         Some(leaf.der)
     }
@@ -213,10 +213,10 @@ impl StolenMaterial {
 }
 
 impl WorkloadRecord {
-    /// Returns what the attacker can present with a stolen credential. Returns `None` while a certificate that it needs
-    /// is outside its validity period, because a rejection would then say nothing about the revocation.
+    /// Returns the leaf and chains that the attacker can present for a stolen credential. Returns `None` while a
+    /// required certificate is outside its validity period, because a rejection would then not test the revocation.
     pub(crate) fn presentation(&mut self, credential: Credential, now: Timestamp) -> Option<Presentation> {
-        let name = |text| Name::parse("name", text).expect("the name is valid");
+        let name = |text| Name::parse("name", text).expect("a name in the forged SPIFFE ID is invalid");
         let id = SpiffeId::service(self.trust_domain.clone()?, name("dc1"), name("service-0"));
         let stolen = &mut self.stolen;
         let (root, certificate) = match credential {

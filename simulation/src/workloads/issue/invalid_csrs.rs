@@ -28,8 +28,10 @@ pub(super) fn request(kind: usize, signer: &dyn Signer, services: usize, own: &I
         }
         4 => ("a CSR with CA:TRUE", with_names(signer, &[uri], &[], true)),
         5 => {
-            let mut der =
-                build_csr(signer, &RequestedName::Leaf(own)).expect("the identity is valid").as_bytes().to_vec();
+            let mut der = build_csr(signer, &RequestedName::Leaf(own))
+                .expect("failed to build the leaf's CSR")
+                .as_bytes()
+                .to_vec();
             if let Some(byte) = der.get_mut(60) {
                 *byte ^= 1;
             }
@@ -37,7 +39,7 @@ pub(super) fn request(kind: usize, signer: &dyn Signer, services: usize, own: &I
         }
         6 => ("another datacenter", with_names(signer, &[uri.replace("/dc/dc", "/dc/dc9")], &[], false)),
         _ => {
-            let der = build_csr(signer, &RequestedName::Leaf(own)).expect("the identity is valid");
+            let der = build_csr(signer, &RequestedName::Leaf(own)).expect("failed to build the leaf's CSR");
             ("a truncated CSR", Der::from(&der.as_bytes()[..der.as_bytes().len() - 9]))
         }
     }
@@ -47,13 +49,13 @@ pub(super) fn request(kind: usize, signer: &dyn Signer, services: usize, own: &I
 pub(in crate::workloads) fn with_names(signer: &dyn Signer, uris: &[String], dns: &[&str], is_ca: bool) -> Der {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    let text = |name: &str| name.to_owned().try_into().expect("all SANs here are ASCII");
+    let text = |name: &str| name.to_owned().try_into().expect("a SAN is not ASCII");
     let uris = uris.iter().map(|uri| SanType::URI(text(uri)));
     params.subject_alt_names = uris.chain(dns.iter().map(|name| SanType::DnsName(text(name)))).collect();
     if is_ca {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     }
-    let request = params.serialize_request(&AsSigningKey(signer)).expect("a seeded key can sign");
+    let request = params.serialize_request(&AsSigningKey(signer)).expect("failed to sign the CSR");
     Der::from(request.der().as_ref())
 }
 

@@ -22,7 +22,7 @@ use crate::{
 
 /// Runs each of a datacenter's liveness checks when the simulation run reaches the stage for it.
 pub(super) async fn check(shared: Arc<RunContext>, datacenter: usize) {
-    let server_ca = shared.server_ca(datacenter).expect("the operator records the server CA when a datacenter forms");
+    let server_ca = shared.server_ca(datacenter).expect("the operator has not recorded the datacenter's server CA");
     let (random, client) =
         (shared.seed.stream(&format!("life of {datacenter}")), Client::new(&shared, &server_ca, None));
     let mut checker = LivenessChecker { shared, datacenter, client, random };
@@ -54,7 +54,7 @@ impl LivenessChecker {
             .service_tokens
             .first_key_value()
             .map(|(name, secret)| (name.clone(), secret.clone()))
-            .expect("the operator has created service tokens");
+            .expect("the operator has created no service tokens");
         self.client.set_token(Some(secret));
         let mut number = 0;
         loop {

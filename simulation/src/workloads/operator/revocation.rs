@@ -57,7 +57,8 @@ impl Operator {
         self.revoke_root(root).await
     }
 
-    /// Revokes a removed server of a secondary through the API. The leaders must perform all further steps.
+    /// Revokes a removed server of a secondary through the API. The datacenters' leaders must complete the rest of the
+    /// response without the operator.
     async fn revoke_server_of_secondary(&mut self) -> Result<(), String> {
         let (count, deadline) = (self.shared.scenario.datacenters(), self.job_deadline());
         let secondary = if count > 1 { self.random.random_range(1..count) } else { Err("there is no secondary")? };
@@ -69,8 +70,8 @@ impl Operator {
         self.revoke("ca/server-revocation", json!({"Datacenter": datacenter_name(secondary), "NodeID": node.0})).await
     }
 
-    /// Revokes a secondary, in half of the runs after its removal. The operator then removes the retired roots without
-    /// waiting for the drain, because the workloads have stopped renewing.
+    /// Revokes a secondary datacenter. In half of the runs, the operator removes that datacenter first. The operator
+    /// then removes the retired roots without waiting for them to drain, because the workloads have stopped renewing.
     pub(super) async fn revoke_datacenter(&mut self, secondary: usize) -> Result<(), String> {
         let name = datacenter_name(secondary);
         if self.random.random_ratio(1, 2) {
@@ -78,11 +79,11 @@ impl Operator {
             self.retry_until_success(PRIMARY, deadline, "DELETE", &path, None).await?;
         }
         self.revoke("ca/datacenter-revocation", json!({"Datacenter": name})).await?;
-        // Each round removes the tainted roots, after which the leader taints their signers.
+        // Each round revokes the tainted roots. The leader then taints the roots that cross-signed them.
         for _ in 0..3 {
             let status = self.settled_ca_status(self.optional_step_deadline()).await?;
             for root in status["Roots"].as_array().into_iter().flatten().filter(|root| !root["Tainted"].is_null()) {
-                // The revocation of one root may already have removed the next.
+                // Ignore a failure, because revoking an earlier root may already have removed this one.
                 drop(self.revoke_root(&root["ID"]).await);
             }
         }

@@ -44,7 +44,7 @@ impl Operator {
         deadline: Instant,
     ) -> Result<(), String> {
         let status = self.retry_until_success(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
-        let roots = status["Roots"].as_array().ok_or("there are no roots")?;
+        let roots = status["Roots"].as_array().ok_or("the CA status lists no roots")?;
         let active = roots.iter().find(|root| root["Phase"] == "active").ok_or("no root is active")?;
         let provider = if active["Provider"] == OUTSIDE { BUILTIN } else { OUTSIDE };
         self.begin_rotation(datacenter, json!({"KeyType": key.as_str(), "Provider": provider}), deadline).await
@@ -83,7 +83,7 @@ impl Operator {
     pub(super) async fn roll_back(&mut self, datacenter: usize, deadline: Instant) -> Result<(), String> {
         let status = self.retry_until_success(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
         let known = [&status["Rotation"]["ID"], &status["LastRotation"]["ID"]];
-        let id = known.into_iter().find(|id| !id.is_null()).ok_or("there was no rotation")?.clone();
+        let id = known.into_iter().find(|id| !id.is_null()).ok_or("there is no root rotation to roll back")?.clone();
         let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
         let (path, body) = ("/v1/carrack/ca/rollback", Some(json!({ "ID": id, "GiveUp": true })));
         let response = self.retry_until(datacenter, deadline, "PUT", path, body.clone(), is_decided).await?;

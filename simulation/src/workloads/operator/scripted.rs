@@ -1,6 +1,6 @@
-//! The operator in a scripted run. It follows the manual, and checks the result through the API. In a run with
-//! takeovers, it takes backups, rotates, revokes and loses a datacenter; docs/internals/takeover.md lists the claims.
-//! `meshes` has the script for a run with proxies.
+//! The operator in a scripted run, who follows the manual and checks the result through the API. In a takeover run, the
+//! script takes backups, rotates and revokes roots, and recovers from the loss of a datacenter. The checked guarantees
+//! are in docs/internals/takeover.md. `meshes` has the script for runs with Linkerd and Istio proxies.
 
 mod changes;
 mod checks;
@@ -32,14 +32,14 @@ use crate::{
     },
 };
 
-/// The timeout of each step. It is longer than any fault, and shorter than the timeouts after which a rotation stops
-/// waiting.
+/// The timeout of each step of the operator's script. It is longer than any fault, and shorter than the timeouts after
+/// which a root rotation continues without waiting.
 const STEP_TIMEOUT: Duration = Duration::from_secs(400);
 const COMPLETES: &str = "takeover_completes";
 
 type Outcome<T = ()> = Result<T, Violation>;
 
-/// Every step of the manual must succeed.
+/// Converts the error of a failed script step to a violation, because every procedure in the manual must succeed.
 impl From<String> for Violation {
     fn from(text: String) -> Self {
         Self { invariant: COMPLETES.into(), text }
@@ -52,7 +52,7 @@ pub(super) async fn form_by_join_secret(operator: &mut Operator) {
     let servers = Vec::from_iter(shared.servers_of(PRIMARY).take(shared.scenario.servers));
     servers.iter().for_each(|server| server.will_form());
     for is_kill in [false, false, true] {
-        let host = servers.choose(&mut operator.random).expect("the primary has servers").host.clone();
+        let host = servers.choose(&mut operator.random).expect("the primary has no servers").host.clone();
         shared.order(if is_kill { DriverRequest::Kill(host) } else { DriverRequest::Start(host) });
         sleep(Duration::from_millis(operator.random.random_range(100..1500))).await;
     }
@@ -81,9 +81,9 @@ struct ScriptedOperator {
     /// The time at which the cluster formed. Times in the fault plan are relative to it.
     formed_at: Instant,
     primary: usize,
-    /// The datacenters that are not lost.
+    /// The indexes of the datacenters that the script has not destroyed.
     members: BTreeSet<usize>,
-    /// The backups of each datacenter in its current role.
+    /// The backups of each datacenter that were taken in its current role, as primary or as secondary.
     backups: BTreeMap<usize, Vec<Arc<UnlockedBackup>>>,
     /// The global tokens that the operator has created and never deleted.
     tokens: Vec<Subject>,

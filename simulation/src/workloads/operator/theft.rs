@@ -14,8 +14,9 @@ use crate::{client::ApiResponse, crypto::external_provider::OUTSIDE, faults::Fau
 const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Operator {
-    /// Revokes a server. In half of the runs, the root is moved to the outside provider first. Afterwards the tainted
-    /// roots are revoked, and the next rotation gives the provider the chance to offer one of them again.
+    /// Revokes a removed server. In half of the runs, the operator first rotates to a root of the external CA provider.
+    /// In those runs it then revokes the tainted roots and rotates again, so that the provider can offer a revoked
+    /// root.
     pub(super) async fn revoke_server(&mut self) -> Result<(), String> {
         let is_outside = self.random.random_ratio(1, 2) && self.rotate_to_outside().await.is_ok();
         self.revoke_removed_server(self.job_deadline()).await?;
@@ -33,7 +34,8 @@ impl Operator {
         self.rotate_to_outside().await
     }
 
-    /// The operator does one job at a time, so a step may be waiting for a later job, such as the end of a halt.
+    /// Returns the deadline of a step that may time out. The operator does one job at a time, so the step may be
+    /// blocked by a later job, such as ending an issuance halt.
     pub(super) fn optional_step_deadline(&self) -> Instant {
         Instant::now() + OPTIONAL_STEP_TIMEOUT * self.shared.scenario.slowness()
     }
@@ -56,7 +58,7 @@ impl Operator {
         Ok(self.retry_until(PRIMARY, deadline, "GET", "/v1/carrack/ca", None, is_settled).await?.json())
     }
 
-    /// Revokes the server that was removed last, after removing one if necessary.
+    /// Revokes the most recently removed server of the primary. If there is none, removes a server first.
     async fn revoke_removed_server(&mut self, deadline: Instant) -> Result<(), String> {
         if self.removed_last(PRIMARY)?.is_none() {
             if self.shared.members(PRIMARY).len() < 4 {

@@ -24,13 +24,14 @@ const PROVIDER_KEY_SEED: [u8; 32] = [7; 32];
 /// Creates an auth method and a binding rule, logs in, deletes the method, and then uses the login's token again.
 pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u32) {
     let service = format!("login-{}-{number}", worker.host);
-    let provider_key = Ed25519KeyPair::from_seed_unchecked(&PROVIDER_KEY_SEED).expect("any 32 bytes are a seed");
+    let provider_key =
+        Ed25519KeyPair::from_seed_unchecked(&PROVIDER_KEY_SEED).expect("failed to derive the identity provider's key");
     let public = URL_SAFE_NO_PAD.encode(provider_key.public_key());
     let keys = json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": public }] }).to_string();
     worker.client.set_token(worker.shared.operator_token());
     let config = json!({ "JWTValidationPubKeys": [keys], "ClaimMappings": { "sub": "service" } });
     let method = json!({ "Name": service, "Type": "jwt", "MaxTokenTTL": "1h", "Config": config });
-    // This write fails until the cluster reaches the feature level that introduces it.
+    // Creating the auth method fails until the cluster reaches the feature level that supports it.
     if write(worker, "PUT", "/v1/acl/auth-method", Some(method)).await.is_none() {
         return;
     }

@@ -27,7 +27,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
     worker.client.set_token(worker.shared.operator_token());
     let rules = format!("namespace \"{own}\" {{ service_prefix \"\" {{ policy = \"write\" }} }}");
     let policy = json!({ "Name": own, "Rules": rules });
-    // This write fails until the cluster reaches the feature level that introduces it.
+    // Creating a policy with namespace rules fails until the cluster's feature level supports namespaces.
     if write(worker, "PUT", "/v1/acl/policy", Some(policy)).await.is_none() {
         return;
     }
@@ -58,8 +58,8 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
     sleep(worker.shared.scenario.think * worker.random.random_range(0..4)).await;
 }
 
-/// Creates an administrator of `own`, who then tries to write tokens in that namespace, in `other` and in `default`,
-/// including the anonymous token. `namespace_is_contained` checks which of these writes commit.
+/// Creates an administrator token for the namespace `own`, and uses it to write tokens in the namespaces `own`, `other`
+/// and `default`, including the anonymous token. `namespace_is_contained` checks which of these writes commit.
 async fn write_as_administrator(worker: &mut Worker, own: &str, other: &str) {
     let policy = json!({ "Namespace": own, "Name": "administrators", "Rules": "acl = \"write\"" });
     write(worker, "PUT", "/v1/acl/policy", Some(policy)).await;

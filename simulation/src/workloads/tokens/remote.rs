@@ -1,4 +1,5 @@
-//! Uses a token in a secondary through the primary. `secrets_stay_in_primary` checks that its secret is not forwarded.
+//! Sends requests to the primary that it forwards to a secondary. `secrets_stay_in_primary` checks that the secret of
+//! the request's token is not forwarded.
 
 use carrack_authority::levels::TOKEN_DIGESTS;
 use serde_json::json;
@@ -23,7 +24,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client) {
         return;
     }
     let (accessor, secret) = (uuid(worker), uuid(worker));
-    let chosen = ClientEvent::PrimarySecretChosen(secret.parse().expect("the secret is a UUID"));
+    let chosen = ClientEvent::PrimarySecretChosen(secret.parse().expect("the token secret is not a UUID"));
     worker.shared.saw(Observation::Client(chosen));
     let body = json!({ "AccessorID": accessor, "SecretID": secret, "Policies": [{ "Name": "global-management" }] });
     let [create, status, own] =

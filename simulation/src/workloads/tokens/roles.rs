@@ -17,7 +17,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
     let service = format!("role-{}-{number}", worker.host);
     worker.client.set_token(worker.shared.operator_token());
     let role = json!({ "Name": service, "ServiceIdentities": [{ "ServiceName": service }] });
-    // This write fails until the cluster reaches the feature level that introduces it.
+    // Creating the role fails until the cluster's feature level supports roles.
     let Some(role) = write(worker, "PUT", "/v1/acl/role", Some(role)).await else { return };
     let token = json!({ "Description": service, "Roles": [{ "Name": service }] });
     if let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(token)).await

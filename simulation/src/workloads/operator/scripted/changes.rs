@@ -1,4 +1,5 @@
-//! The backups, rotations and withdrawals of trust that the operator makes before and after a takeover.
+//! The operator's backups, root rotations and revocations before and after a takeover (a recovery from a backup, or the
+//! promotion of a secondary).
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::{client::ApiResponse, invariants::takeover::Subject, world::datacente
 const PARTNER: &str = "partner.example";
 
 impl ScriptedOperator {
-    /// Applies one random change to the primary.
+    /// Makes one random change in the primary datacenter, such as a root rotation or a revocation.
     pub(super) async fn change(&mut self) -> Outcome {
         let (primary, state) = (self.primary, state_of(&self.shared, self.primary)?);
         let is_cross_signed = self.chance(2);
@@ -44,7 +45,13 @@ impl ScriptedOperator {
                 let Some(key) = state.jwt_keys().choose(&mut self.operator.random) else { return Ok(()) };
                 self.withdraw(primary, Subject::JwtKey(key.public_key.id)).await?;
             }
-            5 => self.withdraw(primary, Subject::Partner(PARTNER.parse().expect("the name is valid"))).await?,
+            5 => {
+                self.withdraw(
+                    primary,
+                    Subject::Partner(PARTNER.parse().expect("the federated trust domain is invalid")),
+                )
+                .await?
+            }
             6 => self.rotate(is_cross_signed).await.map(drop)?,
             7 => {
                 let Some(issuer) = state.issuers().choose(&mut self.operator.random) else { return Ok(()) };
@@ -75,7 +82,7 @@ impl ScriptedOperator {
         self.request(self.primary, "PUT", &path, Some(json!({"Bundle": bundle}))).await.map(drop)
     }
 
-    /// Withdraws trust in `subject`. A refusal is acceptable, because the subject may already be gone.
+    /// Revokes or deletes `subject`. The server may refuse, because the subject may already have been removed.
     pub(super) async fn withdraw(&mut self, datacenter: usize, subject: Subject) -> Outcome {
         let revoke = |route: &str, body| ("PUT", format!("/v1/carrack/{route}"), Some(body));
         let (method, path, body) = match &subject {
@@ -107,7 +114,7 @@ impl ScriptedOperator {
         Ok(former)
     }
 
-    /// Follows the manual's last step: replaces the active root, and revokes every other one.
+    /// Replaces the active root and revokes all other roots, which is the last step of the manual's procedure.
     pub(super) async fn replace_all_roots(&mut self) -> Outcome {
         self.rotate(false).await?;
         let roots = state_of(&self.shared, self.primary)?.roots(Ca::Mesh).bundle();

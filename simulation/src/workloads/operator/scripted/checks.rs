@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// The problems for which the manual has the operator replace and revoke roots.
+/// The `carrack status` problem codes for which the manual tells the operator to replace and revoke roots.
 const TRUST_PROBLEMS: [&str; 5] =
     ["root_compromised", "revoked_issuer_trusted", "cross_signatures_unknown", "revocation_lost", "root_key_lost"];
 
@@ -40,7 +40,7 @@ impl ScriptedOperator {
     /// Checks that the recovered server reuses no ID or index, and has no record that a recovery must drop.
     pub(super) async fn check_recovered_state(&mut self, datacenter: usize, lost: &State, backup: &State) -> Outcome {
         let members = self.shared.members(datacenter);
-        let running = |_: &_| members[0].context().ok_or("the recovered server does not run".into());
+        let running = |_: &_| members[0].context().ok_or("the recovered server is not running".into());
         let state = self.wait(COMPLETES, running).await?.replica.state().state.clone();
         let revision = state.takeover().map_or(state.index(), |takeover| takeover.revision.0);
         if revision <= lost.index() || state.members().any(|member| member.node < lost.own_servers().next) {
@@ -54,12 +54,14 @@ impl ScriptedOperator {
         let dropped = |state: &State| Vec::from_iter(state.to_records().filter(is_dropped).map(|it| format!("{it:?}")));
         let saved = dropped(backup);
         match dropped(&state).into_iter().find(|record| saved.contains(record)) {
-            Some(record) => Err(violation("survival_is_as_declared", format!("the recovery kept {record}"))),
+            Some(record) => {
+                Err(violation("survival_is_as_declared", format!("the recovery from a backup failed to drop {record}")))
+            }
             None => Ok(()),
         }
     }
 
-    /// Runs the lost servers until they are fenced, and checks that they then issue nothing.
+    /// Runs the servers that a takeover has replaced until they are fenced, and checks that they then issue nothing.
     pub(super) async fn check_fenced(&mut self, lost: &[Arc<Server>]) -> Outcome {
         let are_fenced = |shared: &RunContext| {
             lost.iter().for_each(|server| shared.order(DriverRequest::Start(server.host.clone())));
@@ -72,14 +74,14 @@ impl ScriptedOperator {
             lost.iter().find(|server| !is_fenced(server)).map_or(Ok(()), |it| Err(format!("{} is not fenced", it.host)))
         };
         self.wait("lost_servers_are_fenced", are_fenced).await?;
-        // The first request to each server may use a connection from before its restart.
+        // Query each server twice, because the first request may use a dead connection from before its restart.
         for server in lost.iter().chain(lost) {
             let csr = PendingLeafRequest::with_numbered_key(&self.shared, server.datacenter, "service-0", 0).csr();
             let request = put("/v1/carrack/sign", Some(json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr)})));
             let Ok(response) = self.operator.clients[server.datacenter].call(&server.host, request).await else {
                 continue;
             };
-            // Any other refusal would mean that the request itself is wrong.
+            // A fenced server must respond with a 5xx status. A 4xx status would mean that this request is malformed.
             if response.status < 500 {
                 let text = format!("{} responded with {} {}", server.host, response.status, response.text());
                 return Err(violation("fenced_primary_issues_nothing", text));
@@ -122,14 +124,15 @@ impl ScriptedOperator {
         status.map(|status| problems(&status)).map_err(|text| violation(invariant, text))
     }
 
-    /// Waits for every handback, checks that no withdrawal was undone, and repairs the mesh as the status advises.
-    /// `taken_over` is the state from which the primary has continued, if it has just taken over.
+    /// Waits until every secondary has sent its records back to the primary, checks that no revocation or deletion was
+    /// undone, and repairs trust as `carrack status` advises. `taken_over` is the state from which the primary has
+    /// continued, if it has just taken over.
     pub(super) async fn converge(&mut self, taken_over: Option<&State>) -> Outcome {
         let is_merged = |problems: &[Value]| !has_problem(problems, &["handback_pending", "recovery_hold"]);
         let problems = self.wait_for_status(self.primary, COMPLETES, is_merged).await?;
         let owed = self.shared.book().takeover.owed();
         let state = state_of(&self.shared, self.primary)?;
-        // A revoked root that is active here stays in the trust bundle until it is replaced.
+        // A revoked root that is active in the primary stays in the trust bundle until the operator replaces it.
         let is_reported =
             |it: &Subject| matches!(it, Subject::Root(_)) && has_problem(&problems, &["root_compromised"]);
         if let Some(subject) = owed.iter().find(|it| it.is_trusted_by(&state) && !is_reported(it)) {
@@ -138,7 +141,10 @@ impl ScriptedOperator {
         self.check_withdrawals(false).await?;
         for token in self.tokens.clone().iter().filter(|it| taken_over.is_some_and(|state| it.is_trusted_by(state))) {
             if !token.is_trusted_by(&state_of(&self.shared, self.primary)?) {
-                return Err(violation("valid_token_survives", format!("the handback deleted {token:?}")));
+                return Err(violation(
+                    "valid_token_survives",
+                    format!("merging the secondaries' records deleted the valid token {token:?}"),
+                ));
             }
         }
         if self.chance(3) {
@@ -148,7 +154,10 @@ impl ScriptedOperator {
         let deadline = Instant::now() + STEP_TIMEOUT;
         while let Err(text) = self.repair_mesh().await? {
             if Instant::now() > deadline {
-                return Err(violation("every_live_leaf_verifies", format!("the mesh does not recover: {text}")));
+                return Err(violation(
+                    "every_live_leaf_verifies",
+                    format!("workloads still cannot verify each other after the takeover: {text}"),
+                ));
             }
             self.pause(4).await;
         }
@@ -157,8 +166,8 @@ impl ScriptedOperator {
         Ok(())
     }
 
-    /// Resolves a trust problem that the primary reports. The inner result is `Ok` if there is no such problem and the
-    /// mesh works.
+    /// Resolves a trust problem that the primary's status reports. The inner result is `Ok` if there is no such problem
+    /// and the workloads can verify each other's certificates.
     async fn repair_mesh(&mut self) -> Outcome<Result<(), String>> {
         self.settled_root().await?;
         let problems = self.wait_for_status(self.primary, COMPLETES, |_| true).await?;
@@ -168,7 +177,7 @@ impl ScriptedOperator {
                 self.shared.mark(CoveragePoint::LostRevocationReported);
             }
             self.replace_all_roots().await?;
-            return Ok(Err(format!("the status has {}", Value::from(problems))));
+            return Ok(Err(format!("the status still reports the problems {}", Value::from(problems))));
         }
         let roots = state_of(&self.shared, self.primary)?.roots(Ca::Mesh).bundle();
         let anchors = Vec::from_iter(roots.iter().map(|root| &root.made.certificate));
@@ -180,9 +189,9 @@ impl ScriptedOperator {
         Ok(check_mesh(&self.shared, &self.members, &state_of(&self.shared, self.primary)?))
     }
 
-    /// Checks that every datacenter enforces each withdrawal of trust that a surviving datacenter had recorded. Roots
-    /// and issuers are checked only after the mesh is repaired, because the operator must replace a root that is in
-    /// use.
+    /// Checks that every datacenter enforces each revocation or deletion that a surviving datacenter had recorded.
+    /// Roots and issuers are checked only after `repair_mesh`, because the operator must first replace a root that is
+    /// in use.
     async fn check_withdrawals(&mut self, includes_keys: bool) -> Outcome {
         let owed = self.shared.book().takeover.owed();
         for (subject, datacenter) in owed.iter().flat_map(|it| self.members.clone().into_iter().map(move |at| (it, at)))

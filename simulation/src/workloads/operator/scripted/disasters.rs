@@ -1,4 +1,4 @@
-//! Loses a datacenter, and follows the manual's procedure for a recovery or a promotion.
+//! Destroys a datacenter, and follows the manual's procedure to recover it from a backup or to promote a secondary.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,7 +33,8 @@ impl ScriptedOperator {
         }
     }
 
-    /// Stops a datacenter's servers, and returns them. `backup` is the state from which it will continue.
+    /// Stops a datacenter's servers and returns them. `backup` is the backup from which the datacenter will be
+    /// recovered.
     async fn destroy(&mut self, datacenter: usize, backup: Option<&UnlockedBackup>) -> Vec<Arc<Server>> {
         let lost = self.shared.members(datacenter);
         self.note(format!("loses {}", datacenter_name(datacenter)));
@@ -51,7 +52,7 @@ impl ScriptedOperator {
         }
         // The operator usually finds an old backup first, and a newer one for the next recovery.
         let (is_oldest, is_reused) = (self.chance(2), self.chance(4));
-        let backups = self.backups.get_mut(&datacenter).expect("every datacenter has a backup");
+        let backups = self.backups.get_mut(&datacenter).expect("the datacenter has no backup");
         let position = if is_oldest { 0 } else { self.operator.random.random_range(0..backups.len()) };
         let backup = if is_reused { backups[position].clone() } else { backups.remove(position) };
         let spare = self.shared.servers_of(datacenter).find(|server| !server.belongs()).cloned();
@@ -71,11 +72,13 @@ impl ScriptedOperator {
         self.wait(COMPLETES, is_written).await?;
         if moves {
             self.announce_address(&server);
-            // The lost servers return first, so that agents and secondaries connect to them.
+            // Restart the old servers before the recovered one, so that agents and secondaries connect to the old
+            // servers.
             lost.iter().for_each(|server| self.shared.order(DriverRequest::Start(server.host.clone())));
             self.pause(15).await;
         }
-        // The agents then reconnect before the secondaries, which may even miss the hold.
+        // Sometimes stop the secondaries, so that agents reconnect first and the recovered primary times out waiting
+        // for the secondaries' records.
         let late = Vec::from_iter(self.secondaries().into_iter().flat_map(|it| self.shared.members(it)));
         let late = if datacenter == self.primary && self.chance(2) { late } else { Vec::new() };
         self.stop(&late).await;
@@ -93,7 +96,7 @@ impl ScriptedOperator {
         self.converge((datacenter == self.primary).then_some(&backup.state)).await?;
         if self.chance(3) {
             let spare = self.shared.servers_of(datacenter).find(|server| !server.belongs()).cloned();
-            let spare = spare.expect("a datacenter has a spare host");
+            let spare = spare.expect("the datacenter has no spare host");
             // Faults can outlast the deadline of a join, which then continues in the background.
             let joined = self.operator.join(&spare, Instant::now() + STEP_TIMEOUT).await;
             let votes =
@@ -104,7 +107,7 @@ impl ScriptedOperator {
         Ok(())
     }
 
-    /// Restarts the agents of a recovered server's datacenter, and the secondaries, with its address.
+    /// Gives the recovered server's address to its datacenter's agents and to the secondaries, and restarts them.
     fn announce_address(&self, recovered: &Server) {
         for agent in self.shared.agents_of(recovered.datacenter) {
             agent.add_server_address(&recovered.host);
@@ -143,7 +146,7 @@ impl ScriptedOperator {
         if self.chance(3) {
             return Ok(());
         }
-        // The former primary returns. Either it is fenced first, or it steps down for the successor's token.
+        // The former primary comes back. It is either fenced first, or steps down when given the new primary's token.
         if self.chance(2) {
             self.check_fenced(&lost).await?;
             self.stop(&lost).await;
@@ -154,9 +157,10 @@ impl ScriptedOperator {
         self.converge(None).await
     }
 
-    /// Tries to promote another secondary, in half of the runs while the new primary is down.
+    /// Tries to promote a second secondary after a promotion. In half of the runs, the new primary is down meanwhile.
     async fn promote_second(&mut self, other: usize) -> Outcome {
-        // A secondary that has missed the return of its former primary fences that datacenter instead.
+        // Skip a secondary that has missed the return of its former primary, because its promotion would fence that
+        // datacenter instead.
         if state_of(&self.shared, other)?.datacenters().all(|it| it.name.as_str() != datacenter_name(self.primary)) {
             return Ok(());
         }
@@ -194,7 +198,7 @@ impl ScriptedOperator {
         let created = self.request(self.primary, "PUT", "/v1/carrack/federation/token", Some(body)).await?;
         let token = created["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
         let server = self.shared.members(datacenter).choose(&mut self.operator.random).cloned();
-        let server = server.expect("the datacenter has a member");
+        let server = server.expect("the datacenter has no member servers");
         self.note(format!("reattaches {name} through {}", server.host));
         server.will_reattach(token);
         self.restart(&server.host);

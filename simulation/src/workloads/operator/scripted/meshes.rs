@@ -30,7 +30,8 @@ use crate::{
 
 const ROTATION: &str = "/v1/carrack/ca/rotation";
 const PODS_PER_MESH: usize = 2;
-/// The operator restarts the Istio pods if a rotation has waited this long for them. Every running proxy renews sooner.
+/// How long a root rotation may wait for Istio proxies before the operator restarts their pods. Every running proxy
+/// renews its certificate sooner.
 const ISTIO_PATIENCE: Duration = Duration::from_secs(60);
 
 fn bundle(state: &State) -> Vec<Der> {
@@ -65,7 +66,7 @@ impl ScriptedOperator {
             let reviewer = self.shared.kubernetes.sign(datacenter, "reviewer", "https://kubernetes.default.svc");
             let config = json!({"Host": Kubernetes::url(datacenter), "ServiceAccountJWT": reviewer});
             let method = json!({"Name": "k8s", "Type": "kubernetes", "Config": config});
-            // The request is refused if an earlier attempt has succeeded.
+            // The server refuses to create the auth method if an earlier attempt has already created it.
             self.attempt(datacenter, "PUT", "/v1/acl/auth-method", Some(method)).await?;
         }
         let both = [MeshKind::Linkerd, MeshKind::Istio];
@@ -75,7 +76,8 @@ impl ScriptedOperator {
             pods.push(Pod::new(mesh, self.operator.random.random_range(0..self.members.len()), number));
         }
         self.restart_pods(&mut pods, |_| true).await?;
-        // A forced rotation does not wait for the secondaries' first reports.
+        // Wait until the primary knows about every proxy, because a forced rotation does not wait for the secondaries
+        // to report theirs.
         let are_known = |shared: &RunContext| {
             let known = state_of(shared, PRIMARY)?.meshes_without(&[], shared.clock.now());
             let is_complete =
@@ -160,13 +162,13 @@ impl ScriptedOperator {
                 }
             }
             if began.elapsed() > STEP_TIMEOUT {
-                return Err(format!("the rotation does not finish: {rotation}").into());
+                return Err(format!("the root rotation did not finish in time: {rotation}").into());
             }
             sleep(Duration::from_secs(1)).await;
         }
     }
 
-    /// Forces a rotation, and checks that the status reports a mesh that it has cut off.
+    /// Forces a root rotation, and checks that the status reports `mesh_cut_off` if proxies lack the new root.
     async fn force_rotation_under(&mut self, pods: &mut [Pod]) -> Outcome {
         self.shared.book().proxies.is_emergency = true;
         self.start_rotation().await?;
@@ -187,8 +189,8 @@ impl ScriptedOperator {
         self.end_emergency(pods).await
     }
 
-    /// Follows the procedure for a stolen issuer key. While the status reports no remaining trust, a leaf that is
-    /// forged with a revoked key must not verify at any proxy.
+    /// Follows the manual's procedure for a stolen issuer key. Unless the status reports that a mesh still trusts a
+    /// revoked root, no proxy may accept a leaf that is forged with a revoked key.
     async fn replace_stolen_issuer(&mut self, pods: &mut [Pod]) -> Outcome {
         let (state, root) = (state_of(&self.shared, PRIMARY)?, self.settled_root().await?);
         let Some(issuer) = state.issuers().find(|issuer| issuer.root == root) else { return Ok(()) };
@@ -231,7 +233,8 @@ impl ScriptedOperator {
         Ok(status.json()["ProblemDetails"].as_array().cloned().unwrap_or_default())
     }
 
-    /// Restarts and confirms both meshes. The status must then report neither.
+    /// Restarts the Linkerd and Istio pods, and confirms both restarts through the API. The status must then report
+    /// neither `mesh_cut_off` nor `mesh_trusts_revoked_root`.
     async fn end_emergency(&mut self, pods: &mut [Pod]) -> Outcome {
         self.restart_pods(pods, |_| true).await?;
         self.confirm("linkerd").await?;
