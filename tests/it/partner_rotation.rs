@@ -1,5 +1,5 @@
-//! Root rotations wait for partners (federated trust domains) that poll the trust bundle, and each server publishes its
-//! JWT key at startup.
+//! Tests that a root rotation gives federated trust domains time to fetch the new root before it is activated, and that
+//! each server's JWT key is in the trust bundle from startup.
 
 use std::time::Duration;
 

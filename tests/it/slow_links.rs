@@ -45,7 +45,7 @@ fn status_reports_latency_without_a_leader_and_its_advice_works() {
     let word_after = |text: &str| {
         let (_, rest) =
             problem.split_once(text).unwrap_or_else(|| panic!("`{text}` is missing from the problem: {problem}"));
-        rest.split(' ').next().expect("no word follows the text in the problem").to_owned()
+        rest.split(' ').next().expect("`split` returned no item").to_owned()
     };
     assert!(
         word_after("round-trip time is ").parse::<u32>().expect("the round-trip time is not a number of milliseconds")

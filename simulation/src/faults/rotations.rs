@@ -86,7 +86,7 @@ pub(super) fn repeat_rollbacks(plan: &mut Vec<PlannedFault>, random: &mut Stream
     plan.extend(again);
 }
 
-/// In one long federated run of sixteen, the primary rolls back a rotation that a secondary has replicated but not yet
+/// In 1/16 of the long federated runs, the primary rolls back a rotation that a secondary has replicated but not yet
 /// activated.
 ///
 /// One server of the secondary cannot create its issuer, which delays the activation there. A new server of the primary

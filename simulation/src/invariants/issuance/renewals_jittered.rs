@@ -100,8 +100,8 @@ fn fraction(lifetime: Range<Timestamp>, renew_at: Timestamp, recorded_at: Option
     if possible.contains(&nearest) { nearest } else { whole }
 }
 
-/// Converts the renewal delay `after` to thousandths of `lifetime`. It allows for the delivery time, because an agent
-/// counts from the leaf's arrival, which matters for short lifetimes.
+/// Converts the renewal delay `after` to thousandths of `lifetime`. An agent starts its renewal timer when the leaf
+/// arrives, so up to `DELIVERY_MAX` is subtracted from a delay that would otherwise be too long.
 fn fraction_of(lifetime: Duration, after: Duration) -> u128 {
     let fraction = |after: Duration| after.as_millis() * PER_MILLE / lifetime.as_millis().max(1);
     let (last, least) = (*WINDOW.end(), fraction(after.saturating_sub(DELIVERY_MAX)));
