@@ -41,7 +41,6 @@ impl Invariant for ProgressMonotonic {
             ("purged", former.purged, view.purged),
             ("committed", former.committed, view.committed),
             ("applied", Some(former.applied), Some(view.applied)),
-            ("start", Some(former.start.into()), Some(view.start.into())),
         ];
         let is_same_incarnation = former.start == view.start;
         for (what, before, now) in durable.iter().chain(volatile.iter().filter(|_| is_same_incarnation)) {
