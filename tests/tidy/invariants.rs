@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 const DIRECTORY: &str = "simulation/src/invariants/";
 const INTRODUCTION: &str = "# Invariants
 
-The [simulator](simulation.md) checks these properties in every run. Each file states the property in full, with its exceptions and its source. The simulated
+The [simulator](simulation.md) checks these properties. Each file states the property in full, with its exceptions and its source. The simulated
 clients check further properties, such as linearizability. The [table of mutants](../../simulation/mutants/README.md) shows which bugs each invariant catches.
 
 This page is generated. To update it, run `UPDATE_EXPECT=1 cargo test --workspace --test tidy`.
@@ -32,9 +32,11 @@ pub(crate) fn page(sources: &[(String, String)]) -> Result<String, String> {
     Ok(page)
 }
 
+/// Returns the first sentence of the opening comment, without the sources in parentheses.
 fn first_sentence(source: &str) -> Option<String> {
     let comment: String = source.lines().map_while(|line| line.strip_prefix("//!")).collect();
-    Some(comment.strip_prefix(" Invariant: ")?.split(". ").next()?.trim_end_matches('.').to_owned())
+    let sentence = comment.strip_prefix(" Invariant: ")?.split(". ").next()?.trim_end_matches('.');
+    Some(sentence.split(" (").map(|part| part.split_once(')').map_or(part, |(_, rest)| rest)).collect())
 }
 
 #[cfg(test)]
@@ -47,7 +49,7 @@ mod tests {
 
     #[test]
     fn an_invariant_is_listed_with_its_first_sentence() {
-        let page = page_of("//! Invariant: a term has\n//! one leader. Source: section 3.4.").unwrap();
+        let page = page_of("//! Invariant: a term has\n//! one leader (section 3.4). Checked at each step.").unwrap();
         assert!(page.ends_with("raft/safety.rs) | a term has one leader |\n"), "{page}");
     }
 
