@@ -37,7 +37,7 @@ fn any_file_contains(directory: &Path, bytes: &[u8]) -> bool {
     })
 }
 
-/// Regression test for a bug in Vault, whose Kubernetes auth method accepted tokens of deleted service accounts.
+/// Regression test: Vault's Kubernetes auth method once accepted tokens of deleted service accounts.
 #[test]
 fn a_pod_gets_its_service_identity_until_its_service_account_is_deleted() {
     let mut cluster = Cluster::form(1);
@@ -141,7 +141,7 @@ fn a_pod_gets_its_service_identity_until_its_service_account_is_deleted() {
     });
 }
 
-/// Regression test for a bug in Vault, whose Kubernetes auth method accepted tokens that were issued for other
+/// Regression test: Vault's Kubernetes auth method once accepted tokens that were issued for other
 /// audiences.
 #[test]
 fn each_error_names_the_token_or_the_kubernetes_failure() {
