@@ -15,7 +15,7 @@ pub const PHASE_ABANDONING: &str = "giving up, its root is not valid yet";
 /// The `Phase` of a rotation that has activated its root in the primary.
 pub const PHASE_ACTIVATED: &str = "activated, other datacenters follow";
 
-/// Describes a rotation's `Phase` for people. The values of that field cannot change, because scripts compare them.
+/// Returns human-readable text for a rotation's `Phase`. Its values cannot change, because scripts compare them.
 pub fn describe_phase(phase: &str) -> &str {
     match phase {
         PHASE_GENERATING => "generating the root",

@@ -24,7 +24,7 @@ pub enum ServiceError {
     Unsupported(String),
     #[error("{0}")]
     NotFound(String),
-    /// A login's credential is rejected, or does not entitle it to what it requests.
+    /// A login's credential is rejected, or does not grant the requested permissions.
     #[error("{PERMISSION_DENIED}{0}")]
     PermissionDenied(String),
     /// A login names an auth method that does not exist.
