@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Command, State,
     acl::AccessorId,
+    crl::CrlCommand,
     federation::Change,
     id::{RequestId, Revision},
     levels::{AUDIT, AUDIT_ACTORS},
@@ -134,6 +135,7 @@ impl Command {
             Self::RevokeDatacenter { .. } => "datacenter.revoke",
             Self::Dismiss(_) => "warning.dismiss",
             Self::ConfirmMesh(_) => "mesh.confirm",
+            Self::Crl(CrlCommand::Unsubscribe(_)) => "crl-subscriber.remove",
             Self::Promote { .. } => "primary.promote",
             Self::Reattach { .. } => "primary.reattach",
             Self::Supersede { .. } => "primary.supersede",
@@ -193,6 +195,7 @@ impl Command {
             | Self::RecordPodBundle(_)
             | Self::AnnounceStanding { .. }
             | Self::AnnounceProxies(_)
+            | Self::Crl(_)
             | Self::AnnounceReader { .. }
             | Self::AnnounceRefreshHint { .. }
             | Self::RecordClocks { .. }

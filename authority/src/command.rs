@@ -16,6 +16,7 @@ use crate::{
     acl::{AccessorId, Policy, PolicyId, Role, RoleId, Token, annotations::AnnotatedObject, secrets::TokenSecretKey},
     agent::{AgentToken, LaggingAgents},
     ca_config::CaConfig,
+    crl::CrlCommand,
     exposure::Dismissal,
     external_ca::{ExternalProvider, RequestedRoot},
     federation::{
@@ -52,7 +53,6 @@ pub enum Command {
     RaiseFeatureLevel {
         /// The current level, for compare-and-set.
         expected: FeatureLevel,
-        /// The new level.
         level: FeatureLevel,
     },
     CreateJoinToken(JoinToken),
@@ -275,7 +275,6 @@ pub enum Command {
         root: KeyId,
         /// The revision of the prepared root's record, for compare-and-set.
         expected: Revision,
-        /// The cross-signed certificate.
         bridge: Box<CrossCert>,
     },
     /// Pauses, resumes or forces a rotation at an operator's request.
@@ -597,4 +596,5 @@ pub enum Command {
     AnnounceProxies(Box<ProxyAnnouncement>),
     /// Records the roots that an operator has confirmed as trusted by a mesh.
     ConfirmMesh(MeshConfirmation),
+    Crl(CrlCommand),
 }

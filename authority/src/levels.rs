@@ -156,6 +156,8 @@ pub const TAKEOVER_REPAIRS: FeatureLevel = FOURTH;
 pub const MESH_TRUST: FeatureLevel = FOURTH;
 /// The feature level from which a retired root is pruned although revoked leaves under it have not expired.
 pub const PRUNING_AFTER_REVOCATION: FeatureLevel = FOURTH;
+/// The feature level from which roots and issuers have CRLs, and verifiers can subscribe to them.
+pub const CRLS: FeatureLevel = FOURTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -192,6 +194,9 @@ const LATER_VARIANTS: VariantLevels = &[
     ("RotationControl", "SkipPartnerWait", PARTNER_WAIT),
     ("Scope", "In", NAMESPACES),
     ("SpiffePath", "Account", PROXIES),
+    ("WatchKey", "CrlReports", CRLS),
+    ("WatchKey", "CrlSubscribers", CRLS),
+    ("WatchKey", "Crls", CRLS),
     ("WatchKey", "DueLogins", LOGIN_ATTRIBUTES),
     ("WatchKey", "FeatureLevel", UPGRADE_REVISIONS),
     ("WatchKey", "FederatedBundles", TRUST),
@@ -310,6 +315,7 @@ impl Command {
             Self::RecordLogin(_) | Self::ExtendLogins { .. } => LOGIN_ATTRIBUTES,
             Self::EndHandbackHold | Self::RestoreRootKey { .. } => TAKEOVER_REPAIRS,
             Self::AnnounceProxies(_) | Self::ConfirmMesh(_) => MESH_TRUST,
+            Self::Crl(_) => CRLS,
         }
     }
 }
@@ -395,6 +401,7 @@ impl StateRecord {
             Self::Tombstone(_) => TOMBSTONES,
             Self::FormerTakeover(_) | Self::HandbackHold => TAKEOVER_REPAIRS,
             Self::MeshTrust(_) | Self::ProxyReport(..) => MESH_TRUST,
+            Self::Crl(_) => CRLS,
         }
     }
 }

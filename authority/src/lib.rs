@@ -9,6 +9,7 @@ pub mod ca_config;
 pub mod clock;
 pub mod command;
 pub mod compromise;
+pub mod crl;
 pub mod duration;
 pub mod error_text;
 pub mod exposure;

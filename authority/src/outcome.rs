@@ -107,6 +107,9 @@ pub enum WatchKey {
     /// The login tokens whose extension waits for the leader to evaluate the binding rules.
     DueLogins,
     Tombstones,
+    Crls,
+    CrlReports,
+    CrlSubscribers,
 }
 
 impl WatchKey {

@@ -3,6 +3,7 @@
 
 pub mod acknowledge;
 pub mod compromise;
+pub mod crl;
 pub mod initialize;
 pub mod jwt_key;
 pub mod members;
@@ -16,4 +17,5 @@ pub mod rotate;
 pub mod seal;
 pub mod server_ca;
 pub mod sign;
+pub mod sign_crl;
 pub mod upgrade;

@@ -12,6 +12,7 @@ mod clock;
 mod cluster;
 mod compromised;
 mod configuration;
+mod crls;
 mod differences;
 mod dispatch;
 mod exposure;
@@ -81,6 +82,7 @@ use crate::{
     clock::ClusterClock,
     command::Entry,
     compromise::CompromisedServer,
+    crl::Crls,
     exposure::{CrossSignature, RemovedDatacenter, RevokedServer, RootWarning},
     external_ca::{ExternalProvider, RequestedRoot},
     federation::{ChangeHistory, Datacenter, FederationToken, KnownServers, RemoteIssuer, ReplicationProgress, Table},
@@ -204,6 +206,7 @@ pub struct State {
     /// In a secondary, the revocations of its own leaves that the primary does not have yet.
     unforwarded_revocations: Arc<BTreeSet<Serial>>,
     revoked_issuers: RevokedIssuers,
+    crls: Crls,
     /// In a secondary, the issuer certificates of all datacenters while an issuer is revoked.
     replicated_issuers: Arc<Vec<(KeyId, Der)>>,
     /// The most recently revoked servers of secondaries. Set only in the primary.
@@ -319,6 +322,7 @@ impl State {
         let outcomes = outcomes.collect();
         self.restore_shadowed_tokens(&mut change);
         self.publish_issuer_changes(&mut change);
+        self.maintain_crls(&mut change);
         self.release_hold_if_synced(&mut change);
         self.update_bundle_sequence(&change);
         for key in &change.touched {

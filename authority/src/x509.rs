@@ -7,6 +7,7 @@ pub mod authority;
 pub mod certificate;
 pub mod chain;
 pub mod chain_file;
+pub mod crl;
 pub mod csr;
 pub mod der;
 pub mod dns_constraints;

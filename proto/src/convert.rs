@@ -2,5 +2,6 @@
 //! The code that consumes a value validates its meaning.
 
 pub mod agent;
+pub mod crl;
 pub mod envoy;
 pub mod wan;

@@ -90,6 +90,7 @@ impl MeshCa {
             name: "carrack-test".into(),
             lives_below: (DAY * 3, DAY * 365),
             bundle: Vec::new(),
+            needs_crl: false,
             is_named_by_sha1: false,
             history: RootHistory::default(),
             dns_names: NamesInUse::default(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Command;
-use crate::{acl::Token, issuance::Issuance, x509::dns_name::DnsName};
+use crate::{acl::Token, crl::CrlCommand, issuance::Issuance, x509::dns_name::DnsName};
 
 impl Command {
     /// Returns the leaf that this command records, with its DNS names.
@@ -117,6 +117,7 @@ impl Command {
             | Self::AnnounceProxies(_)
             | Self::ConfirmMesh(_)
             | Self::NoteFlows(_) => true,
+            Self::Crl(command) => !matches!(command, CrlCommand::ReleaseIssuers(_)),
             Self::Bootstrap(_)
             | Self::RecordServerCertificate { .. }
             | Self::RemoveServer { .. }
@@ -173,6 +174,7 @@ impl Command {
                 | Self::DismissLostServers
                 | Self::ActivateJoinSecret { .. }
                 | Self::AdmitServerWithSecret(_)
+                | Self::Crl(CrlCommand::Publish(_) | CrlCommand::Report(_) | CrlCommand::Subscribe(_))
         )
     }
 }

@@ -106,10 +106,11 @@ fn own_issuer(
     if let Some(request) = request.filter(|request| has_key(&request.key)) {
         return OwnIssuerStatus::Wait { key: request.key };
     }
-    let live = state.issuers().find(|issuer| {
+    let live = state.issuers().filter(|issuer| {
         issuer.node == node && issuer.root == *root && issuer.phase == IssuerPhase::Live && has_key(&issuer.id)
     });
-    match live {
+    // A server has two live issuers while the newer one waits for the CRL subscribers.
+    match live.max_by_key(|issuer| issuer.created) {
         Some(issuer) => {
             let renew_at = issuer_renewal_time(issuer);
             if renew_at <= now || is_replaceable_future_issuer(state, issuer, now) {

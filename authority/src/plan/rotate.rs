@@ -4,7 +4,11 @@
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
-use super::{acknowledge::awaits_every_agent, partner_wait::wait_ends_at};
+use super::{
+    acknowledge::awaits_every_agent,
+    crl::{CrlWait, rotation_wait},
+    partner_wait::wait_ends_at,
+};
 use crate::{
     State,
     id::{KeyId, NodeId, Revision},
@@ -99,6 +103,8 @@ pub enum RotationBlocker {
     },
     /// The proxies of a mesh cannot verify certificates under the new root.
     Mesh(OutdatedMesh),
+    /// Verifiers that enforce CRLs cannot verify certificates under the new root.
+    Crls(CrlWait),
 }
 
 /// A prerequisite for activating a root that the local datacenter is missing.
@@ -248,6 +254,7 @@ fn before_activation(
     }
     if !state.is_emergency(rotation) {
         waits.extend(state.meshes_behind_rotation(rotation, now).into_iter().map(RotationBlocker::Mesh));
+        waits.extend(rotation_wait(state, now, rotation, root, absent).map(RotationBlocker::Crls));
     }
     if rotation.is_paused {
         waits.push(RotationBlocker::Paused);

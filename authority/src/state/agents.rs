@@ -133,6 +133,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let Some(found) = self.agents.get(node).cloned() else { return Ok(Outcome::Done) };
         check::unchanged(format!("the agent `{node}`"), expected, found.modified)?;
+        self.remove_crl_subscribers_of(change, node);
         self.agents.remove(node);
         self.agent_keys.remove(&found.public_key);
         self.readers.remove(&Reader::Agent(found.public_key));

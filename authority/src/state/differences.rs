@@ -3,7 +3,7 @@
 use imbl::{OrdMap, ordmap::DiffItem};
 
 use super::{State, StateRecord};
-use crate::{exposure::CrossSignature, root::Ca};
+use crate::{crl::CrlStateRecord, exposure::CrossSignature, root::Ca};
 
 /// A record before and after a command. A missing side means that the record was created or deleted.
 pub type RecordChange = (Option<StateRecord>, Option<StateRecord>);
@@ -76,6 +76,7 @@ impl State {
             }
         }
         found.table(both.map(|it| &it.agents), StateRecord::Agent);
+        found.table(both.map(|it| &it.crls.subscribers.by_id), |it| StateRecord::Crl(CrlStateRecord::Subscriber(it)));
         found.table(both.map(|it| &it.revoked_issuers.0), StateRecord::RevokedIssuer);
         found.table(both.map(|it| &it.issuers), StateRecord::Issuer);
         found.table(both.map(|it| &it.remote_issuers), StateRecord::RemoteIssuer);

@@ -83,6 +83,7 @@ impl State {
             | Command::AnnounceStanding { .. }
             | Command::AnnounceProxies(_)
             | Command::ConfirmMesh(_)
+            | Command::Crl(_)
             | Command::AnnounceReader { .. }
             | Command::AnnounceRefreshHint { .. }
             | Command::CommitRestore { .. }

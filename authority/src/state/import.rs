@@ -39,6 +39,10 @@ impl State {
         self.mesh.roots.values().find(|root| root_key_id(&root.made) == *key)
     }
 
+    pub fn check_may_import(&self) -> Result<(), Rejection> {
+        self.require_no_crl_subscribers("the import", "Consul's intermediate CAs have no CRLs")
+    }
+
     /// Returns the state that one change would produce, for planning.
     pub fn preview_import(&self, next: &ImportChange) -> Result<Self, Rejection> {
         let mut state = Self { index: self.index + 1, ..self.clone() };
@@ -47,7 +51,7 @@ impl State {
     }
 
     /// Returns a dependency if Consul may still have unexpired certificates under a root.
-    pub(super) fn consul_dependency(&self, root: &Root, now: Timestamp) -> Option<RootDependency> {
+    pub(crate) fn consul_dependency(&self, root: &Root, now: Timestamp) -> Option<RootDependency> {
         let migration =
             self.migration.as_ref().filter(|migration| migration.roots.contains(&root_key_id(&root.made)))?;
         let until = migration.finished_at.map(|stopped| stopped.plus(migration.leaf_ttl).plus(CLOCK_SKEW));
@@ -57,6 +61,7 @@ impl State {
     pub(super) fn import(&mut self, change: &mut ApplyContext, step: &ImportStep) -> Result<Outcome, Rejection> {
         match step {
             ImportStep::Begin(next) => {
+                self.check_may_import()?;
                 check::at_most("imported roots", next.roots.len(), ROOTS_MAX)?;
                 let mut next = Migration { finished_at: None, ..Migration::clone(next) };
                 if let Some(former) = &self.migration {

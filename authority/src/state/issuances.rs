@@ -99,6 +99,9 @@ impl State {
         if issuer.phase != IssuerPhase::Live {
             return Err(refused("the issuer is retired"));
         }
+        if self.crls.is_pending(&issuer.id) {
+            return Err(refused("the verifiers that enforce CRLs do not have the issuer's CRL yet"));
+        }
         let root =
             self.mesh.find(&issuer.root).ok_or_else(|| refused("the issuer's root is not in the trust bundle"))?;
         if root.phase != RootPhase::Active {

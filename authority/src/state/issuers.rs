@@ -70,7 +70,7 @@ impl State {
         let root = self.signing_root(&request.root)?;
         let (not_before, not_after) = (signed.not_before, signed.not_after);
         self.check_issuer_dates(change, &root, not_before, not_after)?;
-        self.retire_issuers_under(change, signed.node, &request.root);
+        self.replace_issuers(change, &request);
         let issuer = Issuer {
             id: request.key,
             node: signed.node,
@@ -116,9 +116,16 @@ impl State {
         }
     }
 
-    /// Retires a server's issuers under `root`, because a newer issuer replaces them.
-    fn retire_issuers_under(&mut self, change: &mut ApplyContext, node: NodeId, root: &KeyId) {
-        self.retire_issuers(change, |issuer| issuer.node == node && issuer.root == *root);
+    /// Retires the issuers that the requested one replaces. If verifiers enforce CRLs, the new issuer is pending, and
+    /// the current one keeps signing until they have the new CRL.
+    fn replace_issuers(&mut self, change: &mut ApplyContext, request: &IssuerRequest) {
+        let (must_wait, crls) = (self.has_crl_subscribers(), self.crls.clone());
+        self.retire_issuers(change, |old| {
+            (old.node, old.root) == (request.node, request.root) && (!must_wait || crls.is_pending(&old.id))
+        });
+        if must_wait {
+            Arc::make_mut(&mut self.crls.delivery).pending_issuers.insert(request.key, change.now);
+        }
     }
 
     pub(super) fn retire_issuers_of(&mut self, change: &mut ApplyContext, node: NodeId) {
@@ -133,7 +140,7 @@ impl State {
         self.retire_issuers(change, |issuer| issuer.id == *id);
     }
 
-    fn retire_issuers(&mut self, change: &mut ApplyContext, is_meant: impl Fn(&Issuer) -> bool) {
+    pub(super) fn retire_issuers(&mut self, change: &mut ApplyContext, is_meant: impl Fn(&Issuer) -> bool) {
         let live = self.issuers.values().filter(|issuer| issuer.phase == IssuerPhase::Live && is_meant(issuer));
         let live: Vec<_> = live.cloned().collect();
         for issuer in live {

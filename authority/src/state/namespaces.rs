@@ -50,7 +50,7 @@ impl State {
     }
 
     /// Rejects a namespace that does not exist or is deleted.
-    pub(super) fn check_namespace(&self, name: &str) -> Result<(), Rejection> {
+    pub fn check_namespace(&self, name: &str) -> Result<(), Rejection> {
         match self.namespace(name) {
             _ if self.has_namespace(name) => Ok(()),
             Some(_) => Err(check::invalid(format!("the namespace `{name}`"), "the namespace has been deleted")),

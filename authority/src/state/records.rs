@@ -23,6 +23,7 @@ use crate::{
     ca_config::{StoredCaConfig, WrittenCaConfig},
     clock::ClusterClock,
     compromise::CompromisedServer,
+    crl::CrlStateRecord,
     exposure::{CrossSignature, RemovedDatacenter, RevokedServer, RootWarning},
     external_ca::{ExternalProvider, RequestedRoot},
     federation::{Datacenter, FederationToken, KnownServers, RemoteIssuer, ReplicationProgress, Table},
@@ -235,6 +236,7 @@ pub enum StateRecord {
     MeshTrust(Arc<MeshTrust>),
     /// The proxy certificates that another datacenter last reported.
     ProxyReport(Name, Arc<ProxyReport>),
+    Crl(CrlStateRecord),
 }
 
 /// An error for snapshot records that do not form a valid state.
@@ -383,6 +385,7 @@ impl State {
             Box::new(self.has_handback_hold.then_some(StateRecord::HandbackHold).into_iter()),
             Box::new(mesh_trust.cloned().map(StateRecord::MeshTrust).into_iter()),
             Box::new(self.proxy_reports.iter().map(|(name, it)| StateRecord::ProxyReport(name.clone(), it.clone()))),
+            Box::new(self.crls.to_records().map(StateRecord::Crl)),
         ];
         tables.into_iter().flatten()
     }

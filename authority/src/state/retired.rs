@@ -180,6 +180,7 @@ impl State {
         self.roots_mut(ca).activation = activation;
         if ca == Ca::Mesh {
             self.fences.remove(&to.made.id);
+            self.release_issuers_under(change, &to.made.id);
         }
         let (phase, phase_since) = (RootPhase::Active, change.now);
         self.put_root(change, ca, Root { phase, phase_since, activation, ..to.clone() });
@@ -332,6 +333,7 @@ impl State {
         self.untaint(change, id);
         self.remove_issuers_under(change, id);
         self.remove_remote_issuers_under(change, id);
+        self.announce_crl_withdrawal(change);
         self.remove_needless_revoked_issuers(change, id, &was_trusted);
         self.remove_unused_providers(change);
     }

@@ -91,6 +91,7 @@ impl State {
             self.mark_root_revoked(change, &revoked.root);
         }
         self.revoked_issuers.put(Arc::new(revoked));
+        self.announce_crl_withdrawal(change);
         change.touch(WatchKey::RevokedIssuers);
     }
 

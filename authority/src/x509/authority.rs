@@ -6,6 +6,7 @@ use std::{fmt, sync::Arc};
 use rcgen::{CertificateParams, KeyIdMethod, SerialNumber};
 
 use super::{
+    crl::{CrlContents, CrlError},
     extension::KeyUsages,
     facts::{CertificateError, CertificateFacts},
     signing::{EncodedNames, SigningAdapter, SigningError, sign_certificate},
@@ -122,6 +123,10 @@ impl CertificateAuthority {
     pub fn bounded_by_root(mut self, root: &CertificateFacts) -> Self {
         self.bounds = self.bounds.within(Validity { not_before: root.not_before, not_after: root.not_after });
         self
+    }
+
+    pub fn sign_crl(&self, contents: &CrlContents) -> Result<Der, CrlError> {
+        contents.sign(&self.facts, &*self.signer)
     }
 
     pub const fn certificate(&self) -> &Der {

@@ -225,7 +225,7 @@ fn read_tbs_certificate(signed: Element<'_>, algorithm: &[u8]) -> Result<Certifi
     })
 }
 
-fn read_serial(element: Element<'_>) -> Result<Serial, CertificateError> {
+pub(super) fn read_serial(element: Element<'_>) -> Result<Serial, CertificateError> {
     let octets = element.unsigned("serial number")?;
     if element.content.len() > 20 {
         return Err(CertificateError::Serial);
@@ -277,7 +277,7 @@ fn read_validity(element: Element<'_>) -> Result<(Timestamp, Timestamp), Certifi
 
 /// Parses a validity date: UTCTime for 1950 to 2049 and GeneralizedTime from 2050, both in UTC with whole seconds (RFC
 /// 5280 section 4.1.2.5).
-fn read_time(element: Element<'_>) -> Option<Timestamp> {
+pub(super) fn read_time(element: Element<'_>) -> Option<Timestamp> {
     let digits = element.content.strip_suffix(b"Z")?;
     let (year, rest) = match element.tag {
         tag::UTC_TIME => {

@@ -16,6 +16,8 @@ const FRAME_BYTES: usize = 33;
 
 /// The PEM label of a certificate.
 pub const CERTIFICATE: &str = "CERTIFICATE";
+/// The PEM label of a certificate revocation list.
+pub const CRL: &str = "X509 CRL";
 /// The PEM label of a PKCS#10 CSR.
 pub const CERTIFICATE_REQUEST: &str = "CERTIFICATE REQUEST";
 

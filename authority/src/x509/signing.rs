@@ -7,7 +7,7 @@
 
 use std::cell::RefCell;
 
-use rcgen::{CertificateParams, PublicKeyData, SignatureAlgorithm, SigningKey};
+use rcgen::{CertificateParams, CertificateRevocationListParams, PublicKeyData, SignatureAlgorithm, SigningKey};
 
 use super::der::{self, DerError, Reader, tag};
 use crate::key::{Der, KeyKind, PublicKey, Signer, SignerError};
@@ -89,26 +89,43 @@ pub(crate) fn sign_certificate(
     let encoder = rcgen::Issuer::from_params(params, &unsigned);
     let encoded = template.signed_by(&SubjectKey(key), &encoder);
     let encoded = encoded.map_err(|error| SigningError::Encoder { reason: error.to_string() })?;
-    let mut parts = Reader::single(encoded.der(), tag::SEQUENCE, "certificate")?.inside();
-    let to_be_signed = with_names(parts.expect(tag::SEQUENCE, "TBSCertificate")?.inside(), names)?;
-    let algorithm = parts.expect(tag::SEQUENCE, "signature algorithm")?.whole;
-    let signature = signer.sign(&to_be_signed)?;
-    let signature = der::write(tag::BIT_STRING, &[&[0], &signature]);
-    Ok(der::write(tag::SEQUENCE, &[&to_be_signed, algorithm, &signature]))
+    sign_with_names(encoded.der(), ISSUER_INDEX, names, signer)
 }
 
-/// Re-encodes a TBSCertificate (RFC 5280 section 4.1) with its issuer and subject replaced by `names`.
-fn with_names(mut fields: Reader<'_>, names: EncodedNames<'_>) -> Result<Vec<u8>, DerError> {
+/// Signs a CRL built from `template`. `issuer` is the subject of the signing CA.
+pub(crate) fn sign_revocation_list(
+    template: &CertificateRevocationListParams,
+    issuer: &Der,
+    signer: &dyn Signer,
+) -> Result<Vec<u8>, SigningError> {
+    let encoder = rcgen::Issuer::new(CertificateParams::default(), DeferredSigningKey(signer.public_key()));
+    let encoded = template.signed_by(&encoder).map_err(|error| SigningError::Encoder { reason: error.to_string() })?;
+    sign_with_names(encoded.der(), CRL_ISSUER_INDEX, EncodedNames { issuer, subject: None }, signer)
+}
+
+/// Replaces the names in an unsigned certificate or CRL (RFC 5280 sections 4.1 and 5.1), and signs it.
+fn sign_with_names(
+    unsigned: &[u8],
+    issuer_index: usize,
+    names: EncodedNames<'_>,
+    signer: &dyn Signer,
+) -> Result<Vec<u8>, SigningError> {
+    let mut outer = Reader::single(unsigned, tag::SEQUENCE, "certificate or CRL")?.inside();
+    let mut fields = outer.expect(tag::SEQUENCE, "signed fields")?.inside();
     let mut parts = Vec::with_capacity(TBS_FIELDS);
     while !fields.is_empty() {
         let field = fields.any()?.whole;
         parts.push(match (parts.len(), names.subject) {
-            (ISSUER_INDEX, _) => names.issuer.as_bytes(),
+            (index, _) if index == issuer_index => names.issuer.as_bytes(),
             (SUBJECT_INDEX, Some(subject)) => subject.as_bytes(),
             _ => field,
         });
     }
-    Ok(der::write(tag::SEQUENCE, &parts))
+    let to_be_signed = der::write(tag::SEQUENCE, &parts);
+    let algorithm = outer.expect(tag::SEQUENCE, "signature algorithm")?.whole;
+    let signature = signer.sign(&to_be_signed)?;
+    let signature = der::write(tag::BIT_STRING, &[&[0], &signature]);
+    Ok(der::write(tag::SEQUENCE, &[&to_be_signed, algorithm, &signature]))
 }
 
 /// The number of TBSCertificate fields: version, serial number, algorithm, issuer, validity, subject, key and
@@ -116,6 +133,7 @@ fn with_names(mut fields: Reader<'_>, names: EncodedNames<'_>) -> Result<Vec<u8>
 const TBS_FIELDS: usize = 8;
 const ISSUER_INDEX: usize = 3;
 const SUBJECT_INDEX: usize = 5;
+const CRL_ISSUER_INDEX: usize = 2;
 
 /// A stand-in signing key that gives rcgen an empty signature. The certificate is signed afterwards.
 struct DeferredSigningKey<'a>(&'a PublicKey);

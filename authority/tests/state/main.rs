@@ -11,6 +11,7 @@ mod chooser;
 mod compromised;
 mod configuration;
 mod cost;
+mod crls;
 mod cross_signatures;
 mod exposed_roots;
 mod federation;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use carrack_authority::{
     Command, Rejection, State,
     federation::{Datacenter, DatacenterInfo, Table},
+    id::FeatureLevel,
     levels::TAKEOVER,
     root::Ca,
     time::Timestamp,
@@ -23,7 +24,7 @@ pub trait NewPrimaryPort: Send + Sync {
     fn welcome(&self) -> BoxFuture<'_, Result<Welcome, ReattachError>>;
 
     /// Requests that the primary admit this datacenter again.
-    fn rejoin(&self, own: DatacenterInfo) -> BoxFuture<'_, Result<(), ReattachError>>;
+    fn rejoin(&self, own: DatacenterInfo, level: FeatureLevel) -> BoxFuture<'_, Result<(), ReattachError>>;
 }
 
 /// A primary's response to an unused federation token.
@@ -124,7 +125,7 @@ impl Reattachment<'_> {
         let own = own.ok_or_else(|| ReattachError::Failed("the datacenter is not initialized yet".into()))?;
         // Replication shows that the primary admitted this datacenter, and that only the response was lost.
         if state.is_reattaching() {
-            self.port.rejoin(own.into()).await?;
+            self.port.rejoin(own.into(), state.feature_level()).await?;
         }
         tracing::info!(
             primary = state.primary().map(|it| it.as_str()),

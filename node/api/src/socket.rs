@@ -27,7 +27,7 @@ use carrack_proto::{
 use tokio::sync::watch;
 use tonic::{Request, Status, service::Routes};
 
-pub use self::sds::{DISABLE_SPIFFE_VALIDATION, ROOTS, ROOTS_BY_DOMAIN};
+pub use self::sds::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, ROOTS, ROOTS_BY_DOMAIN};
 use self::{
     callers::{CallerAuthentication, Callers, IdentityError},
     changes::Connections,

@@ -3,6 +3,7 @@
 //! The client certificate identifies the caller. A request either concerns only the caller's own datacenter, or is
 //! forwarded for a client and carries that client's ACL token.
 
+mod crls;
 mod forwarded_requests;
 pub(crate) mod quotas;
 mod reports;
@@ -43,9 +44,10 @@ use carrack_proto::{
         },
     },
     wan::{
-        AnnounceRequest, AnnounceResponse, FindLeavesRequest, FindLeavesResponse, FollowRequest, FollowResponse,
-        ForwardRevocationsRequest, ForwardRevocationsResponse, PublishJwtKeyRequest, PublishJwtKeyResponse,
-        SignIssuerRequest, SignIssuerResponse, StandRequest, StandResponse, wan_server,
+        AnnounceRequest, AnnounceResponse, FetchCrlsRequest, FetchCrlsResponse, FindLeavesRequest, FindLeavesResponse,
+        FollowRequest, FollowResponse, ForwardRevocationsRequest, ForwardRevocationsResponse, PublishJwtKeyRequest,
+        PublishJwtKeyResponse, SignIssuerRequest, SignIssuerResponse, StandRequest, StandResponse, UploadCrlRequest,
+        UploadCrlResponse, wan_server,
     },
 };
 use tokio::sync::watch;
@@ -140,6 +142,8 @@ impl wan_server::Wan for WanService {
         publish_jwt_key(PublishJwtKeyRequest) -> PublishJwtKeyResponse;
         forward_revocations(ForwardRevocationsRequest) -> ForwardRevocationsResponse;
         find_leaves(FindLeavesRequest) -> FindLeavesResponse;
+        fetch_crls(FetchCrlsRequest) -> FetchCrlsResponse;
+        upload_crl(UploadCrlRequest) -> UploadCrlResponse;
     }
 }
 

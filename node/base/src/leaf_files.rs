@@ -14,8 +14,9 @@ use std::path::PathBuf;
 
 use carrack_authority::spiffe::Name;
 
+pub(crate) use self::errors::LeafFileProblemKind;
 pub use self::{
-    contents::{CHAIN, LeafFileContents, ROOTS, clone_key, key_file, leaf_file},
+    contents::{CHAIN, CRLS, LeafFileContents, ROOTS, clone_key, key_file, leaf_file},
     directory::{FilesError, lock_if_unmanaged},
     errors::LeafFileProblems,
     permissions::{FileAccess, FileAccessError, Mode, Owner, group_name, user_name},
@@ -37,4 +38,13 @@ pub struct LeafFileSettings {
     pub telling: Option<ReloadHook>,
     /// The file that contains the PKCS#12 password. If `None`, no PKCS#12 file is written.
     pub pkcs12_password_file: Option<PathBuf>,
+    /// Whether the program enforces CRLs, so that `crl.pem` is written too.
+    pub writes_crls: bool,
+}
+
+impl LeafFileSettings {
+    /// Rejects CRLs for a service whose certificate file is itself named `crl.pem`.
+    pub fn check_file_names(&self) -> Result<(), FilesError> {
+        if self.writes_crls && leaf_file(&self.service) == CRLS { Err(FilesError::CrlFileTaken) } else { Ok(()) }
+    }
 }

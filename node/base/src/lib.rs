@@ -2,6 +2,7 @@
 //! and metrics.
 
 pub mod config;
+pub mod crl_subscriptions;
 pub mod data_directory;
 pub mod expression;
 pub mod http_date;

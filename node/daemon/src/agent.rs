@@ -2,6 +2,7 @@
 //! keeps serving while they are unreachable. A server uses the same leaf cache to act as the agent for its own host.
 
 pub mod certificate_renewal;
+pub mod crl_report;
 pub mod data_directory;
 pub mod file_feed;
 pub mod join;

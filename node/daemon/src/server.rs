@@ -4,6 +4,7 @@
 pub mod agent_feed;
 pub mod cluster;
 pub mod context;
+pub mod crl;
 pub mod enroll;
 pub mod federation;
 pub mod grpc_client;

@@ -5,6 +5,7 @@ pub mod acl;
 pub mod ca_config;
 pub mod ca_status;
 pub mod compromise;
+pub mod crl;
 mod error;
 pub mod import;
 pub mod intention;

@@ -28,7 +28,12 @@ use carrack_authority::{
     spiffe::{Name, TrustDomain},
     state::Cluster,
     time::Timestamp,
-    x509::{CertificateError, CertificateFacts, authority::SignedCertificate, csr::VerifiedIssuerCsr},
+    x509::{
+        CertificateError, CertificateFacts,
+        authority::SignedCertificate,
+        crl::{CrlContents, CrlError},
+        csr::VerifiedIssuerCsr,
+    },
 };
 use carrack_base::keys::{sealing::SealError, secret::KeyError, server_keys::ServerKeysError};
 use carrack_base::telemetry::expiry::WatchedCertificate;
@@ -68,6 +73,8 @@ pub struct RootRequest {
     pub history: RootHistory,
     /// The DNS names that the name constraints of the root must permit.
     pub dns_names: NamesInUse,
+    /// Whether the root must be able to sign a CRL, because verifiers enforce CRLs.
+    pub needs_crl: bool,
 }
 
 impl RootRequest {
@@ -89,6 +96,7 @@ impl RootRequest {
             is_named_by_sha1: false,
             history: RootHistory::new(state),
             dns_names: NamesInUse::from_state(state),
+            needs_crl: state.next_root_needs_crl(),
         }
     }
 
@@ -166,6 +174,12 @@ pub trait CaProvider: Send + Sync {
         root: &'a Root,
         issuer: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>>;
+
+    /// Signs the empty CRL of a root of this provider.
+    fn sign_crl<'a>(&'a self, _root: &'a Root, _contents: CrlContents) -> BoxFuture<'a, Result<Der, ProviderError>> {
+        let provider = self.name().to_owned();
+        async move { Err(ProviderError::Refused { provider, reason: "this provider cannot sign CRLs".into() }) }.boxed()
+    }
 
     /// Returns whether this provider can cross-sign. If it cannot, rotating away from it requires
     /// `ForceWithoutCrossSigning`.
@@ -284,6 +298,8 @@ pub enum ProviderError {
     Key(#[from] KeyError),
     #[error("cannot create a certificate")]
     Certificate(#[source] Box<dyn std::error::Error + Send + Sync>),
+    #[error(transparent)]
+    Crl(#[from] CrlError),
     /// The key or certificates that the operator supplied were rejected. Nothing was changed.
     #[error(transparent)]
     Supplied(#[from] SuppliedRootError),

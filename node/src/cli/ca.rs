@@ -6,6 +6,7 @@ pub(crate) mod config;
 pub(crate) mod config_file;
 mod confirm_mesh;
 pub(super) mod confirmation;
+mod crl;
 pub(crate) mod export;
 mod recovery_key;
 pub(super) mod restore_key;
@@ -116,6 +117,14 @@ pub enum CaCommand {
     },
     /// Confirm that all pods of Linkerd or Istio have restarted with the current trust bundle
     ConfirmMesh(ConfirmMeshArguments),
+    /// Print the certificate revocation lists (CRLs) of all roots and issuers in PEM format
+    Crl,
+    /// List the verifiers in this datacenter that enforce CRLs, or remove one
+    CrlSubscribers {
+        /// Remove this subscriber, so that new issuers and roots no longer wait for it
+        #[arg(long, value_name = "ID")]
+        remove: Option<String>,
+    },
     /// Roll back the current or most recent root rotation. Running the command again has no further effect
     Rollback {
         /// Number of the rotation to roll back, as shown by `carrack ca status`; it may itself be a rollback
@@ -226,6 +235,9 @@ impl CaCommand {
             Self::Pause => rotation::pause(client, output).await,
             Self::Resume { skip_partner_wait } => rotation::resume(*skip_partner_wait, client, output).await,
             Self::ConfirmMesh(arguments) => arguments.run(client, output).await,
+            Self::Crl => crl::print(client, output).await,
+            Self::CrlSubscribers { remove: None } => crl::list_subscribers(client, output).await,
+            Self::CrlSubscribers { remove: Some(id) } => crl::remove_subscriber(id, client, output).await,
             Self::Rollback { rotation } => rollback::run(*rotation, client, output).await,
             Self::Taint { root, reason } => revoke::taint(root, reason, client, output).await,
             Self::Schedule { period } => rotation::schedule(period, client, output).await,

@@ -29,6 +29,7 @@ use carrack_base::{
     },
 };
 use carrack_daemon::{
+    agent::crl_report::report_crl_subscribers,
     agent::{
         certificate_renewal::CertificateRenewalTask,
         data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts},
@@ -264,6 +265,7 @@ impl Agent {
                     link.run(),
                     leaves.run_renewals(),
                     own.run(),
+                    report_crl_subscribers(&link, &state_cache),
                     detect_suspension(&link, &state_cache),
                     watch_bundles(&state_cache, &leaves, &directory, &identity, contacts),
                     watch_revocations(&state_cache, &leaves),
@@ -310,7 +312,8 @@ impl Agent {
             let mut feed = FileFeed { service: files.service.clone(), token_file, state_cache, leaves, given: None };
             let troubles = self.api_state.state_cache.file_errors().clone();
             let (clock, entropy) = (ports.wall_clock.clone(), ports.entropy.clone());
-            let kept = LeafFileWriter { settings: files, troubles, clock, entropy };
+            let crls = self.api_state.state_cache.crls().clone();
+            let kept = LeafFileWriter { settings: files, troubles, crls, clock, entropy };
             tasks.spawn(run_until_stopped(self.stop.subscribe(), async move { kept.run_forever(&mut feed).await }));
         }
     }

@@ -99,6 +99,7 @@ impl ServerBuilder {
             BackupTask::new(context.clone(), self.config.backup.clone()).map(|task| Arc::new(task) as Arc<dyn Task>),
         );
         all.push(Arc::new(JwtKeyTask::new(context.clone())));
+        all.extend(carrack_daemon::server::crl::tasks(context, self.keys.clone()));
         all.push(Arc::new(FenceTask::new(context.clone())));
         all.push(Arc::new(SecondPrimaryTask(context.clone())));
         all.push(Arc::new(HandbackHoldTask { replica: context.replica.clone(), leading_since: Default::default() }));

@@ -103,6 +103,10 @@ kinds! {
     Handback = 68,
     /// The origin of each command that a server forwards to the leader.
     Origins = 69,
+    /// The CRLs and CRL reports that a datacenter has.
+    CrlInventory = 70,
+    /// A CRL or CRL report that one datacenter sends to another.
+    CrlItem = 71,
 }
 
 /// An error from decoding an envelope.

@@ -6,6 +6,7 @@
 mod agents;
 mod annotations;
 mod audit;
+mod crls;
 mod golden;
 mod import;
 mod intentions;

@@ -13,13 +13,15 @@ use carrack_authority::{
     x509::{
         CertificateAuthority, CsrLimits, RequestedName, VerifiedCsr, VerifiedIssuerCsr, build_csr,
         certificate::{IssuerProfile, RootProfile, create_root, sign_anchor, sign_issuer},
+        crl::CrlContents,
         der, pem,
     },
 };
-use carrack_fuzz::{NOW, TestSigner, trust_domain};
+use carrack_fuzz::{NOW, TestSigner, fixed_ca, trust_domain};
 // `cargo fuzz` instruments this binary too, and libFuzzer defines the instrumentation's callbacks.
 use libfuzzer_sys as _;
 use rcgen::KeyPair;
+use x509_parser::{prelude::FromDer, revocation_list::CertificateRevocationList};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
@@ -40,6 +42,10 @@ fn main() -> Result {
         let generate = || KeyPair::generate_for(algorithm).map(|pair| Arc::new(TestSigner::new(pair)));
         write_hierarchy(&generate()?, &generate()?, &*generate()?)?;
     }
+    let (ca, signer) = fixed_ca();
+    let crl =
+        CrlContents { number: 1, this_update: NOW, entries: [(Serial([9; 20]), NOW)].into() }.sign(&ca, &signer)?;
+    write("crl", CertificateRevocationList::from_der(crl.as_bytes())?.1.tbs_cert_list)?;
     POLICIES.iter().try_for_each(|policy| write("hcl", policy))?;
     PATHS.iter().try_for_each(|path| write("path", path))?;
     #[cfg(feature = "node")]

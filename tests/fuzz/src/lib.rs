@@ -1,9 +1,16 @@
 //! Fixtures shared by the fuzz targets and the seed generator.
 
+use std::time::Duration;
+
 use carrack_authority::{
+    id::Serial,
     key::{PublicKey, Signer, SignerError},
     spiffe::TrustDomain,
     time::Timestamp,
+    x509::{
+        CertificateFacts,
+        certificate::{RootProfile, create_root},
+    },
 };
 use rcgen::{KeyPair, PublicKeyData, SigningKey};
 
@@ -46,6 +53,13 @@ impl Signer for TestSigner {
         let PublicKey { kind, id, .. } = self.public_key;
         self.pair.sign(message).map_err(|error| SignerError { kind, id, reason: error.to_string() })
     }
+}
+
+/// Returns the same CA in every process.
+pub fn fixed_ca() -> (CertificateFacts, TestSigner) {
+    let (signer, trust_domain, ttl) = (TestSigner::fixed(), &trust_domain(), Duration::from_secs(86_400));
+    let root = create_root(&signer, &RootProfile { trust_domain, serial: Serial([9; 20]), now: NOW, ttl });
+    (root.expect("failed to create the root").facts, signer)
 }
 
 /// Converts `result` to an `Option`. Also formats the error, so that fuzzing covers the code that slices and escapes

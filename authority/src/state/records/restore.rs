@@ -231,6 +231,7 @@ impl State {
             StateRecord::ProxyReport(name, report) => {
                 ensure_unique("the proxy report of a datacenter", self.proxy_reports.insert(name, report))
             }
+            StateRecord::Crl(record) => ensure_unique("a CRL record", self.crls.restore(record).then_some(())),
             StateRecord::PrimaryHalted(is_halted) => {
                 self.is_primary_halted = is_halted;
                 Ok(())

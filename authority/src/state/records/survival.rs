@@ -82,6 +82,8 @@ impl StateRecord {
             | Self::AwaitedHandback(_)
             | Self::MeshTrust(_)
             | Self::HandbackHold => (false, true, false, Derived),
+            // CRLs travel in both directions through their own exchange (`crl::sync`), not in a table or a handback.
+            Self::Crl(_) => (false, true, false, Derived),
             // Records that belong to one datacenter.
             Self::RemovedMember(_)
             | Self::AdmittedBy(..)

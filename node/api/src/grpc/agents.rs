@@ -1,6 +1,7 @@
 //! The `AgentsService` gRPC service. An agent joins with a token, gets its own certificates, and subscribes to the
 //! state that its workloads need.
 
+mod crls;
 mod readable_intentions;
 mod stream;
 mod token_lookups;
@@ -33,8 +34,8 @@ use carrack_daemon::{
 };
 use carrack_proto::{
     agent::{
-        Caller, FollowRequest, FollowResponse, JoinRequest, LoggedIn, Nothing, OwnCertificate, RenewRequest, Traffic,
-        agents_server,
+        Caller, CrlAdmission, CrlSubscriber, FollowRequest, FollowResponse, JoinRequest, LoggedIn, Nothing,
+        OwnCertificate, RenewRequest, Traffic, agents_server,
     },
     convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY, traffic_from_wire},
 };
@@ -60,11 +61,17 @@ pub(super) struct AgentsService {
     context: Arc<ServerContext>,
     api_state: Arc<ApiState>,
     look_ups: Arc<Semaphore>,
+    crl_reports: Semaphore,
 }
 
 impl AgentsService {
     pub(super) fn new(context: Arc<ServerContext>, api_state: Arc<ApiState>) -> Self {
-        Self { context, api_state, look_ups: Arc::new(Semaphore::new(TOKEN_LOOKUPS_MAX)) }
+        Self {
+            context,
+            api_state,
+            look_ups: Arc::new(Semaphore::new(TOKEN_LOOKUPS_MAX)),
+            crl_reports: Semaphore::new(crls::REPORTS_MAX),
+        }
     }
 
     /// Rejects an unknown token before the server verifies or commits anything for the request.
@@ -203,6 +210,7 @@ impl agents_server::Agents for AgentsService {
         leave(Nothing) -> Nothing;
         log_in(Caller) -> LoggedIn;
         report(Traffic) -> Nothing;
+        subscribe_to_crls(CrlSubscriber) -> CrlAdmission;
         follow(Streaming<FollowRequest>) -> RpcStream<FollowResponse>;
     }
 }

@@ -8,6 +8,7 @@ use carrack_authority::{
     Command, Rejection, State,
     acl::token::federation_secret_digest,
     federation::{AdmitDatacenter, DatacenterInfo},
+    levels::CRLS,
     levels::TAKEOVER,
     redacted::Redacted,
     spiffe::Name,
@@ -80,6 +81,7 @@ impl FederationService {
         let request = request.into_inner();
         trail.set_target("datacenter/{name}", Some(request.datacenter.clone()));
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
+        check_supplies_crls(&state, request.feature_level)?;
         let token = state.federation_token(&federation_secret_digest(&request.secret));
         if token.is_some_and(|token| token.consumed.is_some()) {
             // A datacenter that has joined does not send this request. The caller is therefore a different cluster, and
@@ -121,6 +123,7 @@ impl FederationService {
         let request = request.into_inner();
         trail.set_target("datacenter/{name}", Some(request.datacenter.clone()));
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
+        check_supplies_crls(&state, request.feature_level)?;
         let admit = AdmitDatacenter {
             secret: federation_secret_digest(&request.secret),
             facts: parse_datacenter_facts(&request)?,
@@ -141,6 +144,14 @@ impl FederationService {
         log::info!(datacenter = %name, "a datacenter has joined");
         Ok(Response::new(JoinFederationResponse {}))
     }
+}
+
+fn check_supplies_crls(state: &State, feature_level: u32) -> Result<(), Status> {
+    if feature_level >= CRLS.0 {
+        return Ok(());
+    }
+    let cause = "it has no CRLs until it is upgraded to feature level 4";
+    state.require_no_crl_subscribers("the datacenter", cause).map_err(|rejection| rejection_status(&rejection))
 }
 
 fn parse_datacenter_facts(request: &JoinFederationRequest) -> Result<DatacenterInfo, Status> {

@@ -1,6 +1,7 @@
 //! Handlers for roots, rotation, signing, revocation and trust bundles.
 
 pub(crate) mod configuration;
+pub(crate) mod crls;
 pub(crate) mod dns_names;
 pub(crate) mod issuance_log;
 pub(crate) mod jwt_svids;

@@ -30,8 +30,8 @@ pub use super::request::context::{NamespaceUse, Route, ServerRead};
 use super::{
     acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, token_secrets, tokens},
     ca::{
-        configuration, dns_names, issuance_log, jwt_svids, leaf_revocations, leaves, recovery_key, revoked_issuers,
-        root_export, roots, rotation, sign, trust_bundles,
+        configuration, crls, dns_names, issuance_log, jwt_svids, leaf_revocations, leaves, recovery_key,
+        revoked_issuers, root_export, roots, rotation, sign, trust_bundles,
     },
     embedded_agent, import,
     intention::{authorize, config_entries, reads, traffic, writes},
@@ -420,6 +420,14 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&EXPLAIN_INTENTION, AnyToken, reads::explain).scoped().needs(&["intention:read"]),
         route(&SET_HALT, OperatorWrite, sign::halt).audited("issuance.halt"),
         route(&LIST_LEAVES, OperatorRead, leaves::list).scoped(),
+        route(&READ_CRLS, AnyToken, crls::read).any_namespace(),
+        route(&READ_CRL_CHANGES, AnyToken, crls::changes).any_namespace(),
+        route(&SUBSCRIBE_TO_CRLS, ServiceWrite, crls::subscribe).audited_if_denied("crl-subscriber.report"),
+        route(&LIST_CRL_SUBSCRIBERS, OperatorRead, crls::subscribers).any_namespace(),
+        route(&REMOVE_CRL_SUBSCRIBER, OperatorWrite, crls::remove).audited("crl-subscriber.remove"),
+        route(&READ_CRL_ENFORCEMENT, OperatorRead, crls::enforcement)
+            .any_namespace()
+            .read_by(ServerRead::ByAnyDatacenter),
         route(&LIST_REVOCATIONS, OperatorRead, leaves::revocations).any_namespace(),
         route(&READ_REVOCATION, AnyToken, leaves::revocation_status).any_namespace(),
         route(&REVOKE_LEAF, OperatorWrite, leaf_revocations::revoke)

@@ -3,11 +3,15 @@
 
 mod resources;
 
-use std::sync::Arc;
+use std::{future::pending, sync::Arc};
 
 use async_stream::try_stream;
 use carrack_authority::redacted::Redacted;
-use carrack_base::{local_sockets::Caller, log};
+use carrack_base::{
+    crl_subscriptions::{CrlSet, CrlSubscription, CrlSubscriptions},
+    local_sockets::Caller,
+    log,
+};
 use carrack_proto::{
     convert::envoy::pack_any,
     envoy_secrets::{DiscoveryRequest, DiscoveryResponse, Node, Secret, secret_discovery_service_server, value::Kind},
@@ -29,6 +33,11 @@ const NAMES_MAX: usize = 64;
 /// The key in Envoy's node metadata that selects plain roots (`true`) or Envoy's SPIFFE validator (`false`). SPIRE
 /// reads the same key.
 pub const DISABLE_SPIFFE_VALIDATION: &str = "disable_spiffe_cert_validation";
+/// The key in Envoy's node metadata that subscribes to CRLs.
+pub const ENFORCES_CRLS: &str = "carrack_crl";
+/// Marks the version of a response with CRLs. Envoy repeats its version to a restarted agent, which thereby learns that
+/// Envoy already enforces CRLs.
+const CRL_VERSION_SUFFIX: &str = "+crl";
 
 pub(super) struct Secrets(Arc<Identities>);
 
@@ -40,11 +49,19 @@ impl Secrets {
 
 /// Returns whether the node requests Envoy's SPIFFE validator, or `None` if its metadata does not specify that.
 fn wants_spiffe_validator(node: &Node) -> Option<bool> {
-    match node.metadata.as_ref()?.fields.get(DISABLE_SPIFFE_VALIDATION)?.kind.as_ref()? {
-        Kind::BoolValue(is_disabled) => Some(!is_disabled),
+    metadata_flag(node, DISABLE_SPIFFE_VALIDATION).map(|is_disabled| !is_disabled)
+}
+
+fn wants_crls(node: &Node) -> bool {
+    metadata_flag(node, ENFORCES_CRLS) == Some(true)
+}
+
+fn metadata_flag(node: &Node, key: &str) -> Option<bool> {
+    match node.metadata.as_ref()?.fields.get(key)?.kind.as_ref()? {
+        Kind::BoolValue(value) => Some(*value),
         Kind::StringValue(text) => match text.to_ascii_lowercase().as_str() {
-            "true" | "t" | "1" => Some(false),
-            "false" | "f" | "0" => Some(true),
+            "true" | "t" | "1" => Some(true),
+            "false" | "f" | "0" => Some(false),
             _ => None,
         },
     }
@@ -72,6 +89,10 @@ struct Subscription {
     /// contained their roots. Envoy keeps its previous secret after a rejection, so one unreadable root would otherwise
     /// block the local root rotation and every other bundle update.
     withheld: Vec<String>,
+    was_enforcing_crls: bool,
+    crls: Option<CrlSubscription>,
+    /// The CRLs in the latest response.
+    sent_crls: Option<Arc<CrlSet>>,
 }
 
 impl Subscription {
@@ -83,13 +104,40 @@ impl Subscription {
             node: first.node.unwrap_or_default(),
             is_wildcard: first.resource_names.is_empty(),
             names: first.resource_names,
-            version: first.version_info.parse().unwrap_or(0),
+            version: first.version_info.trim_end_matches(CRL_VERSION_SUFFIX).parse().unwrap_or(0),
             withheld: Vec::new(),
+            was_enforcing_crls: first.version_info.ends_with(CRL_VERSION_SUFFIX),
+            crls: None,
+            sent_crls: None,
         }
     }
 
     fn resources<'a>(&self, identity: &'a Identity) -> Resources<'a> {
         Resources::new(identity, wants_spiffe_validator(&self.node), &self.withheld)
+    }
+
+    /// Selects the CRLs for the next response. If the servers refuse the subscriber, the response has none. If they
+    /// have not decided, the stream fails, because Envoy would otherwise accept revoked certificates.
+    async fn select_crls(
+        &mut self,
+        all: &CrlSubscriptions,
+        caller: &Caller,
+        identity: &Identity,
+    ) -> Result<(), Status> {
+        let has_roots = || self.is_wildcard || self.names.iter().any(|it| self.resources(identity).has_own_roots(it));
+        let Some(leaf) = identity.leaves.first().filter(|_| wants_crls(&self.node) && has_roots()) else {
+            (self.crls, self.sent_crls) = (None, None);
+            return Ok(());
+        };
+        // The caller chooses no part of the name, so it cannot use up the agent's quota of subscribers.
+        let name = format!("envoy:{}:uid{}", leaf.service().map_or("", |service| service.as_str()), caller.uid);
+        let crls = self.crls.get_or_insert_with(|| all.subscribe(&name, self.was_enforcing_crls));
+        crls.set_expiry(leaf.not_after);
+        if !crls.wait_for_decision().await {
+            return Err(Status::unavailable("the agent has not received the CRLs from a server yet"));
+        }
+        self.sent_crls = crls.current();
+        Ok(())
     }
 
     /// Updates the subscription from any request after the stream's first, and returns whether that request needs a
@@ -103,7 +151,12 @@ impl Subscription {
             (self.names, self.is_wildcard) = (request.resource_names, false);
             return true;
         }
-        let Some(error) = request.error_detail else { return false };
+        let Some(error) = request.error_detail else {
+            if let (Some(crls), Some(sent), false) = (&self.crls, &self.sent_crls, request.response_nonce.is_empty()) {
+                crls.acknowledge(sent);
+            }
+            return false;
+        };
         // Envoy's message names the trust domain whose roots it cannot load. If it names none, any of them may be the
         // cause.
         let partners = self.resources(identity).partners_in(&self.names);
@@ -117,7 +170,7 @@ impl Subscription {
     /// Builds the next response. Returns `None` if the client has unsubscribed. Unknown secret names are an error only
     /// if all requested names are unknown.
     fn respond(&mut self, caller: &Caller, identity: &Identity) -> Result<Option<DiscoveryResponse>, Status> {
-        let resources = self.resources(identity);
+        let resources = self.resources(identity).with_crls(self.sent_crls.as_deref());
         let names = if self.is_wildcard { resources.all_names() } else { self.names.clone() };
         let (mut secrets, mut unknown) = (Vec::new(), None);
         for name in &names {
@@ -150,7 +203,9 @@ impl Subscription {
             );
         }
         self.version = self.version.wrapping_add(1);
-        Ok(Some(response(&secrets, self.version)))
+        let mut response = response(&secrets, self.version);
+        response.version_info.extend(self.sent_crls.as_ref().map(|_| CRL_VERSION_SUFFIX));
+        Ok(Some(response))
     }
 
     /// Returns whether the Envoy configuration looks like one that an older release generated. Those releases named the
@@ -162,6 +217,12 @@ impl Subscription {
         let looks_generated = is_service && id == cluster && metadata.is_none() && self.names == [ROOTS_BY_DOMAIN];
         looks_generated && !self.resources(identity).partners_in(&self.names).is_empty()
     }
+}
+
+/// Waits for CRLs that the stream has not been sent. Never completes if it has not subscribed to them.
+async fn crls_changed(subscription: Option<&Subscription>) {
+    let Some(Subscription { crls: Some(crls), sent_crls, .. }) = subscription else { return pending().await };
+    crls.next(sent_crls.as_ref()).await;
 }
 
 fn check(asked: &DiscoveryRequest) -> Result<(), Status> {
@@ -200,6 +261,7 @@ impl Secrets {
                 let (request, renewed) = tokio::select! {
                     request = requests.message() => (Some(request), Ok(())),
                     renewed = identities.renew(&caller, &mut identity) => (None, renewed),
+                    () = crls_changed(subscription.as_ref()) => (None, Ok(())),
                 };
                 renewed?;
                 if let Some(request) = request {
@@ -219,6 +281,7 @@ impl Secrets {
                     subscription.withheld.clear();
                 }
                 let Some(subscription) = &mut subscription else { continue };
+                subscription.select_crls(identities.api_state.state_cache.crls(), &caller, &identity).await?;
                 if let Some(response) = subscription.respond(&caller, &identity)? {
                     yield response;
                 }
@@ -230,6 +293,9 @@ impl Secrets {
         let caller = peer_caller(&request)?;
         let request = request.into_inner();
         check(&request)?;
+        if request.node.as_ref().is_some_and(wants_crls) {
+            return Err(Status::invalid_argument("CRLs must be acknowledged, so request them with StreamSecrets"));
+        }
         let identity = self.0.resolve(&caller).await?;
         let resources = Resources::new(&identity, request.node.as_ref().and_then(wants_spiffe_validator), &[]);
         let names = if request.resource_names.is_empty() { resources.all_names() } else { request.resource_names };

@@ -35,6 +35,8 @@ const STANDINGS_PER_SECOND: u32 = 4;
 const REPORTS_PER_SECOND: u32 = 8;
 /// Rate limit for batches of forwarded revocations. Each batch becomes a Raft log entry here.
 const REVOCATION_BATCHES_PER_SECOND: u32 = 16;
+/// Rate limit for the requests that exchange CRLs. A secondary sends at most 45 per second.
+const CRL_REQUESTS_PER_SECOND: u32 = 64;
 
 /// The rate and concurrency limits of one calling datacenter.
 pub struct DatacenterQuota {
@@ -46,6 +48,7 @@ pub struct DatacenterQuota {
     standing: CsrRateLimiter,
     reporting: CsrRateLimiter,
     revoking: CsrRateLimiter,
+    crls: CsrRateLimiter,
 }
 
 impl Default for DatacenterQuota {
@@ -59,6 +62,7 @@ impl Default for DatacenterQuota {
             standing: CsrRateLimiter::default(),
             reporting: CsrRateLimiter::default(),
             revoking: CsrRateLimiter::default(),
+            crls: CsrRateLimiter::default(),
         }
     }
 }
@@ -103,6 +107,10 @@ impl DatacenterQuota {
     pub(crate) fn admit_revocations(&self) -> Result<(), Status> {
         let admitted = self.revoking.try_acquire(REVOCATION_BATCHES_PER_SECOND, 1, Instant::now());
         admitted.map_err(|_| too_many("forwarded revocations"))
+    }
+
+    pub(crate) fn admit_crl_request(&self) -> Result<(), Status> {
+        self.crls.try_acquire(CRL_REQUESTS_PER_SECOND, 1, Instant::now()).map_err(|_| too_many("requests for CRLs"))
     }
 
     /// Applies the rate limit for rotation progress reports.

@@ -22,7 +22,7 @@ use super::{WanService, malformed, peer};
 /// How long a search waits for the leader to confirm that this server's state is current.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn refuse_revoked(state: &State, peer: &ServerId) -> Result<(), Status> {
+pub(super) fn refuse_revoked(state: &State, peer: &ServerId) -> Result<(), Status> {
     match state.revoked_servers_of(&peer.datacenter).contains(&peer.node) {
         true => Err(Status::permission_denied(format!("an operator has revoked {peer}"))),
         false => Ok(()),

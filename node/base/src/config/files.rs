@@ -14,8 +14,8 @@ pub(super) const TABLES: &str = "files";
 /// Maximum number of `[[files]]` tables. It is more than one host realistically needs.
 const FILES_MAX: usize = 64;
 /// The settings that a `[[files]]` table accepts.
-const KEYS: [&str; 8] =
-    ["service", "directory", "token_file", "owner", "mode", "exec", "signal", "pkcs12_password_file"];
+const KEYS: [&str; 9] =
+    ["service", "directory", "token_file", "owner", "mode", "exec", "signal", "pkcs12_password_file", "crl"];
 
 /// The settings for one certificate that an agent writes to files and renews.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +40,7 @@ impl FilesTableReader<'_> {
             Value::String(text) => text.clone(),
             // Accept a mode written as a TOML octal integer, such as 0o640.
             Value::Integer(mode) if name == "mode" => format!("{mode:o}"),
+            value if name == "crl" => value.to_string(),
             _ => return self.add_problem(name, "expected a string", remedy),
         };
         match text.parse() {
@@ -95,9 +96,14 @@ impl FilesTableReader<'_> {
         }
         let pkcs12_password_file =
             self.read("pkcs12_password_file", "specify the file that contains the PKCS#12 password");
+        let writes_crls = self.read("crl", "use true or false").unwrap_or_default();
         let access = FileAccess { owner, mode };
         let (service, telling) = (service?.0, command.or(signal));
-        let files = LeafFileSettings { service, directory: directory?, access, telling, pkcs12_password_file };
+        let files =
+            LeafFileSettings { service, directory: directory?, access, telling, pkcs12_password_file, writes_crls };
+        if let Err(error) = files.check_file_names() {
+            self.add_problem::<()>("crl", &error.to_string(), "remove crl, or rename the service");
+        }
         Some(AgentFiles { files, token_file: token_file? })
     }
 }
@@ -166,7 +172,7 @@ pub(super) fn to_toml_value(all: &[AgentFiles]) -> Option<Value> {
         ];
         let set =
             KEYS.into_iter().zip(values).filter_map(|(name, value)| Some((name.to_owned(), Value::String(value?))));
-        Value::Table(set.collect())
+        Value::Table(set.chain(files.writes_crls.then(|| ("crl".to_owned(), Value::Boolean(true)))).collect())
     };
     (!all.is_empty()).then(|| Value::Array(all.iter().map(table).collect()))
 }

@@ -140,6 +140,15 @@ impl ServerKeys {
         self.key(KeySlot::Issuer(id))
     }
 
+    /// Loads the issuer key with this ID, whether it is pending or active.
+    pub fn held_issuer(&self, id: KeyId) -> Result<Option<SecretKey>, ServerKeysError> {
+        // In this order, a concurrent activation cannot hide the key.
+        match self.key(KeySlot::IssuerPending)? {
+            Some(key) if self.public_key(KeySlot::IssuerPending, &key)?.id == id => Ok(Some(key)),
+            _ => self.issuer(id),
+        }
+    }
+
     /// Returns the sorted IDs of the active issuer keys.
     pub fn issuers(&self) -> Result<Vec<KeyId>, ServerKeysError> {
         let slots = self.store.list()?;

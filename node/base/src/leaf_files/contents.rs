@@ -10,6 +10,8 @@ use crate::keys::secret::SecretKey;
 pub const CHAIN: &str = "chain.pem";
 /// Name of the file with the trusted roots.
 pub const ROOTS: &str = "roots.pem";
+/// Name of the file with the CRLs of all roots and issuers.
+pub const CRLS: &str = "crl.pem";
 
 /// A leaf certificate with its private key, its chain and the current trusted roots.
 #[derive(Debug)]

@@ -32,6 +32,8 @@ pub enum FilesError {
         #[source]
         source: io::Error,
     },
+    #[error("the certificate of a service named `crl` is written to crl.pem, so that service cannot also get CRLs")]
+    CrlFileTaken,
     /// Another process manages certificate files in the directory.
     #[error(
         "another process manages the certificate files in {0}; use a separate directory for each service and each \
@@ -94,9 +96,21 @@ impl ManagedDirectory {
 
     /// Atomically replaces all files. The previous generation remains until [`Self::remove_old_generations`] is called.
     pub(super) fn replace_files(&self, files: &[NamedFile]) -> Result<(), FilesError> {
+        self.update_files(files, &[])
+    }
+
+    /// Returns the names of the files in the current generation.
+    pub(super) fn current_files(&self) -> Result<Vec<String>, FilesError> {
+        let mut names = self.names()?;
+        names.retain(|name| is_managed_link(&self.path.join(name)) && self.path.join(name).exists());
+        Ok(names)
+    }
+
+    /// Like [`Self::replace_files`], but the new generation also has the current files named in `unchanged`.
+    pub(super) fn update_files(&self, files: &[NamedFile], unchanged: &[String]) -> Result<(), FilesError> {
         // Remove the leftovers of failed attempts first. Otherwise each retry on a full disk would use more space.
         self.remove_old_generations()?;
-        let names: Vec<&str> = files.iter().map(|(name, _)| name.as_str()).collect();
+        let names: Vec<&str> = files.iter().map(|(name, _)| name).chain(unchanged).map(String::as_str).collect();
         self.reject_other_services(&names)?;
         self.adopt_regular_files(&names)?;
         // The symlink for a new file name dangles until the new generation becomes current, so all files appear at the
@@ -108,6 +122,10 @@ impl ManagedDirectory {
         for (name, contents) in files {
             let path = generation.join(name);
             self.write(&path, contents).map_err(failed("write", &path))?;
+        }
+        for name in unchanged {
+            let current = self.path.join(CURRENT_LINK).join(name);
+            fs::hard_link(&current, generation.join(name)).map_err(failed("create a hard link to", &current))?;
         }
         self.activate_generation(&generation)
     }

@@ -8,7 +8,7 @@ use std::{
 
 /// The kind of problem that a managed directory can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum LeafFileProblemKind {
+pub(crate) enum LeafFileProblemKind {
     /// The certificate could not be renewed, or the files could not be written.
     Files,
     /// The reload hook failed, so the consuming program may still use the old files.
@@ -21,7 +21,7 @@ pub struct LeafFileProblems(Mutex<BTreeMap<(PathBuf, LeafFileProblemKind), Strin
 
 impl LeafFileProblems {
     /// Records a problem, or clears it if `trouble` is `None`.
-    pub(super) fn set(&self, directory: &Path, of: LeafFileProblemKind, trouble: Option<String>) {
+    pub(crate) fn set(&self, directory: &Path, of: LeafFileProblemKind, trouble: Option<String>) {
         let mut troubles = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match trouble {
             Some(trouble) => troubles.insert((directory.into(), of), trouble),

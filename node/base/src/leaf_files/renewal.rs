@@ -1,7 +1,7 @@
-//! The renewal loop for one service's certificate files. It waits for the next certificate, writes the files, runs the
-//! reload hook and reports errors. After any failure, the previous files stay in place.
+//! Keeps one service's certificate files up to date. Separate loops write the next certificate, write the next CRLs,
+//! and run the reload hook. After any failure, the previous files stay in place.
 
-use std::{error::Error, sync::Arc, time::Duration};
+use std::{convert::Infallible, error::Error, future::pending, sync::Arc, time::Duration};
 
 use carrack_authority::{
     backoff::Backoff,
@@ -12,17 +12,25 @@ use carrack_raft::{
     error_chain::format_chain,
     ports::{Entropy, WallClock},
 };
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::{
+    sync::{Mutex, watch},
+    time::{Instant, sleep, sleep_until, timeout},
+};
 use zeroize::Zeroizing;
 
 use super::{
     LeafFileSettings,
-    contents::{LeafFileContents, leaf_file},
+    contents::{CRLS, LeafFileContents, NamedFile, leaf_file},
     directory::{FilesError, ManagedDirectory},
     errors::{LeafFileProblemKind, LeafFileProblems},
     pkcs12::Pkcs12Error,
 };
-use crate::{input_file::read_text_blocking, jitter::up_to_half, log};
+use crate::{
+    crl_subscriptions::{CrlSet, CrlSubscription, CrlSubscriptions},
+    input_file::read_text_blocking,
+    jitter::up_to_half,
+    log,
+};
 
 /// Initial retry delay after a failure to obtain a certificate or to write its files. The delay doubles with each
 /// failure.
@@ -35,6 +43,10 @@ const RELOAD_BACKOFF: Backoff = Backoff::new(Duration::from_secs(60), Duration::
 /// Minimum interval between two runs of the reload hook. The files themselves are updated immediately. HAProxy misses a
 /// signal that arrives while it is still reloading.
 const RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// The time that a program gets to load its files after the hook, because a signal only starts the reload.
+const RELOAD_DURATION: Duration = Duration::from_secs(2);
+/// How long new CRLs wait at startup, so that they are written together with the first certificate.
+const FIRST_LEAF_WAIT: Duration = Duration::from_secs(5);
 /// Maximum size of the PKCS#12 password file.
 const PASSWORD_BYTES_MAX: usize = 64 << 10;
 
@@ -43,8 +55,7 @@ pub trait LeafFeed: Send {
     /// The error returned when no certificate can be obtained.
     type Error: Error + Send + Sync + 'static;
 
-    /// Waits until the files need to be updated, and returns their new contents. Must be cancel safe: the caller may
-    /// drop the future and call again later.
+    /// Waits until the files need to be updated, and returns their new contents.
     fn next(&mut self) -> impl Future<Output = Result<LeafFileContents, Self::Error>> + Send;
 
     /// Returns whether the error is transient. Transient errors are retried even before the first certificate has been
@@ -71,16 +82,19 @@ pub struct LeafFileWriter {
     pub settings: LeafFileSettings,
     /// The shared list in which this writer records its errors, so that the process can report them in its status.
     pub troubles: Arc<LeafFileProblems>,
+    pub crls: CrlSubscriptions,
     pub clock: Arc<dyn WallClock>,
     /// Randomness for retry jitter.
     pub entropy: Arc<dyn Entropy>,
 }
 
-/// The time of the next reload hook attempt, and the backoff to apply if it fails.
-#[derive(Clone, Copy)]
-struct PendingReload {
-    at: Instant,
-    backoff: Backoff,
+/// The state that the loops of one writer share.
+struct Output {
+    /// The directory, and the CRLs that were last written to it. The lock is held while the reload hook runs.
+    files: Mutex<(ManagedDirectory, Option<Arc<CrlSet>>)>,
+    /// Signals each update of the files.
+    updates: watch::Sender<()>,
+    subscription: Option<CrlSubscription>,
 }
 
 impl LeafFileWriter {
@@ -102,30 +116,44 @@ impl LeafFileWriter {
 
     /// Runs the renewal loop. If `is_patient` is set, a failure to obtain or write the first certificate is retried
     /// instead of returned.
-    async fn renewal_loop<F: LeafFeed>(&self, feed: &mut F, mut is_patient: bool) -> LeafFileUpdateError<F::Error> {
-        let directory = match ManagedDirectory::open(&self.settings.directory, &self.settings.access) {
-            Ok(directory) => directory,
+    async fn renewal_loop<F: LeafFeed>(&self, feed: &mut F, is_patient: bool) -> LeafFileUpdateError<F::Error> {
+        let output = match self.open() {
+            Ok(output) => output,
             Err(error) => return error.into(),
         };
-        let mut until = self.existing_leaf_expiry();
-        let (mut again, mut backoff) = (None::<PendingReload>, Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX));
-        let (mut unwritten, mut told_at) = (None, None::<Instant>);
+        tokio::select! {
+            error = self.renew_leaf(&output, feed, is_patient) => error,
+            never = self.update_crls(&output, output.updates.subscribe()) => match never {},
+            never = self.reload(&output, output.updates.subscribe()) => match never {},
+        }
+    }
+
+    fn open(&self) -> Result<Output, FilesError> {
+        self.settings.check_file_names()?;
+        let path = &self.settings.directory;
+        let directory = ManagedDirectory::open(path, &self.settings.access)?;
+        let subscription = self.settings.writes_crls.then(|| {
+            let name = format!("files:{}", path.canonicalize().as_ref().unwrap_or(path).display());
+            self.crls.subscribe(&name, path.join(CRLS).exists())
+        });
+        Ok(Output { files: Mutex::new((directory, None)), updates: watch::Sender::new(()), subscription })
+    }
+
+    async fn renew_leaf<F: LeafFeed>(
+        &self,
+        output: &Output,
+        feed: &mut F,
+        mut is_patient: bool,
+    ) -> LeafFileUpdateError<F::Error> {
+        let (mut until, mut unwritten) = (self.existing_leaf_expiry(), None);
+        let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         loop {
-            let next = match again {
-                _ if unwritten.is_some() => unwritten.take().map(Ok),
-                // Run an overdue hook first. Otherwise a feed that fails immediately would be polled forever, and the
-                // hook would never run.
-                Some(again) if again.at <= Instant::now() => None,
-                Some(again) => timeout_at(again.at, feed.next()).await.ok(),
-                None => Some(feed.next().await),
-            };
-            let Some(next) = next else {
-                again = self.reload_and_clean_up(&directory, again).await;
-                told_at = Some(Instant::now());
-                continue;
+            let next = match unwritten.take() {
+                Some(contents) => Ok(contents),
+                None => feed.next().await,
             };
             let written = match next {
-                Ok(contents) => match self.write(&directory, &contents) {
+                Ok(contents) => match self.write(output, &contents).await {
                     Ok(()) => Ok(contents.not_after),
                     Err(error) => {
                         unwritten = Some(contents);
@@ -145,8 +173,6 @@ impl LeafFileWriter {
                     self.troubles.set(&self.settings.directory, LeafFileProblemKind::Files, None);
                     (until, is_patient) = (Some(not_after), true);
                     backoff.reset();
-                    let at = told_at.map_or_else(Instant::now, |told_at| told_at + RELOAD_INTERVAL_MIN);
-                    again = Some(PendingReload { at, backoff: RELOAD_BACKOFF });
                 }
                 Err(error) if is_patient || matches!(error, LeafFileUpdateError::Feed(_)) => {
                     let pause = backoff.next_delay();
@@ -158,14 +184,61 @@ impl LeafFileWriter {
         }
     }
 
-    fn write<E: Error>(
+    async fn write<E: Error + 'static>(
         &self,
-        directory: &ManagedDirectory,
+        output: &Output,
         contents: &LeafFileContents,
     ) -> Result<(), LeafFileUpdateError<E>> {
         let password = self.password()?;
-        let files = contents.files(&self.settings.service, password.as_ref().map(|password| password.as_str()))?;
-        Ok(directory.replace_files(&files)?)
+        let mut files = contents.files(&self.settings.service, password.as_ref().map(|password| password.as_str()))?;
+        if let Some(subscription) = &output.subscription {
+            subscription.set_expiry(contents.not_after);
+            // The first files should include the CRLs, but the certificate is also written after a timeout.
+            subscription.wait_for_decision().await;
+        }
+        let (directory, written_crls) = &mut *output.files.lock().await;
+        let crls = output.subscription.as_ref().and_then(CrlSubscription::current);
+        files.extend(crls.as_deref().map(crl_file));
+        if crls.is_none() && self.settings.writes_crls && self.settings.directory.join(CRLS).exists() {
+            directory.update_files(&files, &[CRLS.into()])?;
+        } else {
+            directory.replace_files(&files)?;
+        }
+        *written_crls = crls;
+        output.updates.send_replace(());
+        Ok(())
+    }
+
+    /// Writes each new set of CRLs. This continues while no certificate can be issued, for example during a halt.
+    async fn update_crls(&self, output: &Output, mut updates: watch::Receiver<()>) -> Infallible {
+        let Some(subscription) = &output.subscription else { return pending().await };
+        // A reload for the CRLs alone would delay the reload for the first certificate.
+        while timeout(FIRST_LEAF_WAIT, updates.changed()).await.is_err() {
+            if let Some(not_after) = self.existing_leaf_expiry().filter(|_| self.settings.directory.join(CRLS).exists())
+            {
+                subscription.set_expiry(not_after);
+                break;
+            }
+        }
+        let (path, mut backoff) = (self.settings.directory.join(CRLS), Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX));
+        loop {
+            let written = output.files.lock().await.1.clone();
+            subscription.next(written.as_ref()).await;
+            let problem = write_crls(output, subscription)
+                .await
+                .err()
+                .map(|error| format!("cannot update the CRLs in {}: {}", path.display(), format_chain(&error)));
+            self.troubles.set(&path, LeafFileProblemKind::Files, problem.clone());
+            match problem {
+                Some(problem) => {
+                    log::warn!("{problem}; retrying");
+                    sleep(backoff.next_delay()).await;
+                    // A new certificate may have been written together with the CRLs in the meantime.
+                    self.troubles.set(&path, LeafFileProblemKind::Files, None);
+                }
+                None => backoff.reset(),
+            }
+        }
     }
 
     /// Reads the PKCS#12 password from the first line of the password file.
@@ -176,30 +249,41 @@ impl LeafFileWriter {
         Ok(Some(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned())))
     }
 
-    /// Runs the reload hook and removes the previous generation of files. Returns the retry schedule if the hook
-    /// failed.
-    async fn reload_and_clean_up(
-        &self,
-        kept: &ManagedDirectory,
-        again: Option<PendingReload>,
-    ) -> Option<PendingReload> {
-        let again = self.run_reload_hook(again).await;
-        // Readers of the previous files have had the duration of the reload hook to finish.
-        if let Err(error) = kept.remove_old_generations() {
-            let place = self.settings.directory.display();
-            log::warn!(error = %format_chain(&error), "cannot remove the previous certificate files in {place}");
+    /// After each update, runs the reload hook, removes the previous files, and acknowledges the CRLs.
+    async fn reload(&self, output: &Output, mut updates: watch::Receiver<()>) -> Infallible {
+        let (mut retry_at, mut backoff) = (None, RELOAD_BACKOFF);
+        loop {
+            tokio::select! {
+                Ok(()) = updates.changed() => backoff.reset(),
+                () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
+            }
+            let crls = {
+                let (directory, crls) = &*output.files.lock().await;
+                updates.mark_unchanged();
+                retry_at = self.run_reload_hook(&mut backoff).await;
+                // Readers of the previous files have had the duration of the reload hook to finish.
+                if let Err(error) = directory.remove_old_generations() {
+                    let place = self.settings.directory.display();
+                    log::warn!(error = %format_chain(&error), "cannot remove the previous certificate files in {place}");
+                }
+                crls.clone()
+            };
+            sleep(RELOAD_DURATION).await;
+            if let (Some(subscription), Some(crls), None) = (&output.subscription, crls, retry_at) {
+                subscription.acknowledge(&crls);
+            }
+            sleep(RELOAD_INTERVAL_MIN - RELOAD_DURATION).await;
         }
-        again
     }
 
-    async fn run_reload_hook(&self, again: Option<PendingReload>) -> Option<PendingReload> {
+    /// Runs the reload hook. Returns the time of the next attempt if it has failed.
+    async fn run_reload_hook(&self, backoff: &mut Backoff) -> Option<Instant> {
         let telling = self.settings.telling.as_ref()?;
         let directory = &self.settings.directory;
         let Err(error) = telling.run().await else {
             self.troubles.set(directory, LeafFileProblemKind::ReloadHook, None);
             return None;
         };
-        let mut backoff = again.map_or(RELOAD_BACKOFF, |again| again.backoff);
         let pause = backoff.next_delay();
         let trouble = format!(
             "the reload hook for the new certificate files of {} in {} failed: {}",
@@ -209,7 +293,7 @@ impl LeafFileWriter {
         );
         log::error!("{trouble}; retrying in {} s", pause.as_secs());
         self.troubles.set(directory, LeafFileProblemKind::ReloadHook, Some(trouble));
-        Some(PendingReload { at: Instant::now() + pause, backoff })
+        Some(Instant::now() + pause)
     }
 
     fn report_update_failure(&self, error: &(dyn Error + 'static), until: Option<Timestamp>, pause: Duration) {
@@ -231,4 +315,20 @@ impl LeafFileWriter {
         let certificates = pem::decode_certificates(&text).ok()?;
         CertificateFacts::read(certificates.first()?.as_bytes()).ok().map(|facts| facts.not_after)
     }
+}
+
+fn crl_file(crls: &CrlSet) -> NamedFile {
+    (CRLS.into(), crls.pem.clone().into_bytes().into())
+}
+
+/// Replaces the CRLs and keeps the other files, unless the current CRLs have already been written.
+async fn write_crls(output: &Output, subscription: &CrlSubscription) -> Result<(), FilesError> {
+    let (directory, written) = &mut *output.files.lock().await;
+    if let Some(crls) = subscription.current().filter(|crls| written.as_ref() != Some(crls)) {
+        let others = Vec::from_iter(directory.current_files()?.into_iter().filter(|name| name != CRLS));
+        directory.update_files(&[crl_file(&crls)], &others)?;
+        *written = Some(crls);
+        output.updates.send_replace(());
+    }
+    Ok(())
 }

@@ -52,6 +52,7 @@ pub enum WaitKind {
     Datacenter,
     Partners,
     Mesh,
+    Crls,
     OperatorDecision,
     StepFailed,
     #[default]

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{BLOCKING, HASH, INDEX, WAIT, flag, number, text};
-use crate::{Parameter, backup::*, ca::*, endpoint::endpoints};
+use crate::{Parameter, backup::*, ca::*, endpoint::endpoints, value::Text};
 
 const PEM: Parameter = flag("pem", "Returns only the certificates, in PEM format.");
 const ALLOW_POST_QUANTUM: Parameter = flag("allow-post-quantum", "Confirms a rotation to an ML-DSA root.");
@@ -105,6 +105,21 @@ endpoints! {
     LIST_REVOKED_ISSUERS: GET "/v1/carrack/issuer-revocations" () -> Vec<RevokedIssuerEntry>, BLOCKING;
     /// Revokes an issuer of any datacenter. Its leaves are revoked too, and its server generates a new issuer.
     REVOKE_ISSUER: PUT "/v1/carrack/issuer-revocation" (IssuerRevocationRequest) -> bool;
+    /// Returns the CRLs of all roots and issuers in PEM format. Fails with 503 if the set is incomplete.
+    READ_CRLS: GET "/v1/carrack/crl" () -> Text, BLOCKING;
+    /// Returns the CRLs that have changed since `index`, for a subscriber.
+    READ_CRL_CHANGES: GET "/v1/carrack/crl/changes" () -> CrlChanges, BLOCKING;
+    /// Records a verifier of a service as a CRL subscriber, or records its progress. New issuers and roots wait for
+    /// every subscriber.
+    SUBSCRIBE_TO_CRLS: PUT "/v1/carrack/crl/subscription/{service}" (CrlSubscriptionRequest) -> CrlSubscriptionResponse;
+    /// Lists this datacenter's CRL subscribers, 1000 per page.
+    LIST_CRL_SUBSCRIBERS: GET "/v1/carrack/crl/subscribers" () -> Vec<CrlSubscriberEntry>,
+        [text("after", "Continues after this ID.")];
+    /// Removes a CRL subscriber, so that nothing waits for it. A subscriber that is still running registers again.
+    REMOVE_CRL_SUBSCRIBER: DELETE "/v1/carrack/crl/subscribers" () -> bool, [text("id", "The subscriber's ID.")];
+    /// Reports which CRL subscribers of a datacenter enforce a revocation. The token is not sent to a secondary.
+    READ_CRL_ENFORCEMENT: GET "/v1/carrack/crl/enforcement" () -> CrlEnforcement,
+        [text("serials", "Up to 64 serial numbers, separated by commas. Default: every entry of the current CRLs.")];
     /// Lists the revoked certificates, 1000 per page.
     LIST_REVOCATIONS: GET "/v1/carrack/revocations" () -> Vec<RevocationEntry>,
         [text("after", "Continues after this serial number."), INDEX, WAIT];

@@ -16,6 +16,7 @@ use std::{
 
 use carrack_authority::{
     backoff::Backoff,
+    crl::Crl,
     id::{FeatureLevel, Revision},
     intention::bounds::DESTINATION_BYTES_MAX,
     key::Der,
@@ -343,6 +344,7 @@ impl ServerLink {
             next: BUNDLE_SUBSCRIPTION,
             outgoing: VecDeque::new(),
             reported_file_problems: None,
+            changed_crls: Vec::new(),
         };
         session.run(told).await
     }
@@ -410,6 +412,8 @@ struct Session<'a> {
     outgoing: VecDeque<follow_request::Ask>,
     /// The last `has_file_problems` that was sent on this stream.
     reported_file_problems: Option<bool>,
+    /// The CRLs that have arrived since the last complete set.
+    changed_crls: Vec<Crl>,
 }
 
 /// The reason why a stream ended.

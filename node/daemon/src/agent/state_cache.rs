@@ -28,7 +28,7 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
     time::Timestamp,
 };
-use carrack_base::{leaf_files::LeafFileProblems, telemetry::labels::TopicKind};
+use carrack_base::{crl_subscriptions::CrlSubscriptions, leaf_files::LeafFileProblems, telemetry::labels::TopicKind};
 use carrack_proto::convert::agent::{BundleUpdate, TokenPermissions};
 use carrack_raft::ports::WallClock;
 use tokio::{
@@ -187,6 +187,7 @@ pub struct StateCache {
     servers_time: ServersTime,
     /// Problems with the certificate files that this agent writes.
     files: Arc<LeafFileProblems>,
+    crls: CrlSubscriptions,
     clock: Arc<dyn WallClock>,
 }
 
@@ -204,6 +205,7 @@ impl StateCache {
             early: NotYetValidLeaf::default(),
             servers_time: ServersTime::default(),
             files: Arc::default(),
+            crls: CrlSubscriptions::default(),
             clock,
         }
     }
@@ -227,6 +229,10 @@ impl StateCache {
     pub fn last_contact(&self) -> LastContact {
         let problem = self.bundle().and_then(|bundle| bundle.lost_revocation()).or_else(|| self.files.text());
         self.heard.borrow().clone().with_problem(problem)
+    }
+
+    pub const fn crls(&self) -> &CrlSubscriptions {
+        &self.crls
     }
 
     pub fn file_errors(&self) -> &Arc<LeafFileProblems> {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     State,
+    crl::CrlStateRecord,
     id::{Digest, KeyId},
     mesh::LinkerdAnchors,
     root::{Ca, SealedKey},
@@ -179,6 +180,9 @@ fn membership(record: &StateRecord, _: &State) -> Option<Object> {
                 "Leaving": it.is_leaving,
             });
             (format!("server/{}", it.name), value)
+        }
+        StateRecord::Crl(CrlStateRecord::Subscriber(it)) => {
+            (format!("crl-subscriber/{}", it.id), json!({ "ExpiresAt": it.expires_at.to_string() }))
         }
         StateRecord::Agent(it) => {
             (format!("agent/{}", it.node), json!({ "PublicKeySHA256": it.public_key.to_string() }))

@@ -8,6 +8,7 @@ use carrack_authority::{
     Command, State, WatchKey,
     id::{KeyId, Revision},
     key::KeyKind,
+    plan::crl::MissingDeliveries,
     plan::rotate::{RotationStep, due_rotation, ready_activation, rotate},
     root::Ca,
     rotation::RotationRequest,
@@ -126,6 +127,9 @@ impl RotateTask {
                 let command = Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active };
                 propose(&self.replica, command).await?;
                 log::info!(%root, "activated the new root; leaves are now issued under it");
+                if let Some(subscribers) = MissingDeliveries::under_root(state, &root).describe() {
+                    log::warn!(subscribers, "CRL subscribers reject new certificates until they load the new CRLs");
+                }
                 Ok(())
             }
             RotationStep::Abandon { rotation, begins_at } => {

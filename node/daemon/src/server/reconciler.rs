@@ -210,7 +210,8 @@ async fn observe(task: &dyn Task, replica: &Replica) -> Result<Arc<AppliedState>
     }
 }
 
-async fn wait_for_change(task: &dyn Task, replica: &Replica, seen: &AppliedState, pause: Duration) {
+/// Waits until the state that the task watches differs from `seen`, or until `pause` has elapsed.
+pub(super) async fn wait_for_change(task: &dyn Task, replica: &Replica, seen: &AppliedState, pause: Duration) {
     let deadline = Instant::now() + pause;
     let changes = task.watches().iter().map(|key| {
         let after = seen.state.modified(key);

@@ -20,6 +20,7 @@ use carrack_client::ca::{ServerRevocationRequest, ServerRevocationResponse};
 use carrack_raft::error_chain::format_chain;
 
 use self::exposure::company_root_warning;
+use super::crl::emergency_warning;
 use crate::{
     leader::compromise::compromise_rotation,
     server::monitoring::alerts::remote_removal_advice,
@@ -91,7 +92,8 @@ pub async fn revoke_server(
     let now = session.server().replica.state();
     let recorded = now.state.compromised_servers().find(|it| it.node == node && it.datacenter == its_datacenter);
     let waits = recorded.and_then(|recorded| describe_compromise_wait(&now.state, recorded)).into_iter().collect();
-    let warnings = company_root_warning(state).filter(|_| is_exposed).into_iter().collect();
+    let warnings = [company_root_warning(state), emergency_warning(state, session.now())];
+    let warnings = warnings.into_iter().flatten().filter(|_| is_exposed).collect();
     Ok(ServerRevocationResponse { node: node.0, issuers, is_member, rotation, waits, warnings })
 }
 

@@ -19,6 +19,7 @@ use carrack_authority::{
     rotation::{ACK_TIMEOUT, RootSource, Rotation, RotationCause, RotationControl, RotationRequest},
     time::{Timestamp, format_go_duration},
     x509::supplied::has_parent_ca,
+    x509::{CertificateFacts, crl::check_crl_signer},
 };
 use carrack_base::log;
 use carrack_client::{
@@ -88,6 +89,12 @@ pub(super) fn review_next_root(
     is_cross_signed: bool,
     mode: Mode,
 ) -> Result<Vec<Warning>, ServiceError> {
+    if let RootSource::Supplied(root) = next
+        && state.next_root_needs_crl()
+        && CertificateFacts::read(root.certificate.as_bytes()).is_ok_and(|facts| check_crl_signer(&facts).is_err())
+    {
+        state.require_no_crl_subscribers("the new root", "its certificate lacks the key usage cRLSign")?;
+    }
     let mut warnings = post_quantum::review(session, state, next, is_cross_signed, mode)?;
     let active = &active_root(state)?.made;
     warnings.extend(Warning::for_root_key(next.key_kind()).filter(|_| active.key_kind != next.key_kind()));

@@ -22,6 +22,7 @@ use carrack_authority::{
         authority::{CertificateAuthority, SignedCertificate},
         build_csr,
         certificate::{CrossCertProfile, sign_cross_cert},
+        crl::CrlContents,
         csr::VerifiedServerCsr,
         dns_name::DnsName,
         facts::CertificateFacts,
@@ -254,6 +255,10 @@ impl CaProvider for BuiltinProvider {
         wanted: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
         async move { signing::issuer(&self.open(root)?, &wanted) }.boxed()
+    }
+
+    fn sign_crl<'a>(&'a self, root: &'a Root, contents: CrlContents) -> BoxFuture<'a, Result<Der, ProviderError>> {
+        async move { self.open(root)?.sign_crl(&contents).map_err(ProviderError::Crl) }.boxed()
     }
 
     fn can_cross_sign(&self) -> bool {

@@ -9,7 +9,7 @@ use carrack_authority::{
     key::{Der, PublicKey, Signer},
     root::{CrossCert, NewRoot, Root},
     spiffe::TrustDomain,
-    x509::{CertificateFacts, RequestedName, SignedCertificate, build_csr, chain_file},
+    x509::{CertificateFacts, RequestedName, SignedCertificate, build_csr, chain_file, crl::CrlContents},
 };
 use carrack_base::{
     error_chain::format_chain,
@@ -271,6 +271,14 @@ impl CaProvider for HsmProvider {
         async move {
             let (key, root) = (certificate_public_key(&root.made.certificate)?, root.clone());
             self.with_key(key, move |signer| signing::issuer(&signing::authority(&root, signer)?, &wanted)).await
+        }
+        .boxed()
+    }
+
+    fn sign_crl<'a>(&'a self, root: &'a Root, contents: CrlContents) -> BoxFuture<'a, Result<Der, ProviderError>> {
+        async move {
+            let (key, root) = (certificate_public_key(&root.made.certificate)?, root.clone());
+            self.with_key(key, move |signer| Ok(signing::authority(&root, signer)?.sign_crl(&contents)?)).await
         }
         .boxed()
     }

@@ -14,6 +14,7 @@ use carrack_authority::{
     root::{Ca, CrossCert, NewRoot, Root},
     spiffe::TrustDomain,
     x509::authority::SignedCertificate,
+    x509::crl::CrlContents,
 };
 use carrack_base::telemetry::expiry::WatchedCertificate;
 use futures::future::{BoxFuture, FutureExt};
@@ -123,6 +124,10 @@ impl CaProvider for TimeoutProvider {
         issuer: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
         self.with_timeout(self.0.sign_issuer(root, issuer)).boxed()
+    }
+
+    fn sign_crl<'a>(&'a self, root: &'a Root, contents: CrlContents) -> BoxFuture<'a, Result<Der, ProviderError>> {
+        self.with_timeout(self.0.sign_crl(root, contents)).boxed()
     }
 
     fn can_cross_sign(&self) -> bool {

@@ -18,6 +18,7 @@ use carrack_authority::{
     id::{KeyId, Serial},
     key::Der,
     root::{CrossCert, NewRoot, Root},
+    rotation::CLOCK_SKEW,
     time::Timestamp,
     x509::{
         CertificateFacts,
@@ -25,6 +26,7 @@ use carrack_authority::{
         ca_common_name,
         certificate::CrossCertProfile,
         chain::{check_cross_cert, check_issuer},
+        crl::{CRL_BACKDATING, CrlContents, check_crl_signer},
         name_text, pem,
         supplied::{SuppliedCertificates, SuppliedError, SuppliedRootRequirements, check_supplied},
         template::{anchor_template, cross_cert_template},
@@ -143,7 +145,12 @@ impl VaultProvider {
         };
         // Until a root is known in this mount, carrack may need to generate one.
         let makes_root = self.references.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
-        let needs = RequiredPermissions { mount: &self.settings.root_path, makes_root, makes_mount: *needs_mount };
+        let needs = RequiredPermissions {
+            mount: &self.settings.root_path,
+            makes_root,
+            makes_mount: *needs_mount,
+            signs_crl: false,
+        };
         self.refused(format!(
             "{trouble} (Vault mount: {place}); the following Vault policy grants the required permissions:\n{}\n",
             needs.policy()
@@ -335,8 +342,13 @@ impl VaultProvider {
     }
 
     /// Checks that the token has every permission that a rotation needs, without changing anything in Vault.
-    async fn check_permissions(&self, makes_root: bool, makes_mount: bool) -> Result<(), ProviderError> {
-        let needs = RequiredPermissions { mount: &self.settings.root_path, makes_root, makes_mount };
+    async fn check_permissions(
+        &self,
+        makes_root: bool,
+        makes_mount: bool,
+        signs_crl: bool,
+    ) -> Result<(), ProviderError> {
+        let needs = RequiredPermissions { mount: &self.settings.root_path, makes_root, makes_mount, signs_crl };
         let body = json!({ "paths": needs.paths() });
         let answer = match self.request(Method::POST, "sys/capabilities-self", Some(&body)).await {
             Err(VaultError::Forbidden { what, why, .. }) if !self.session.can_look_up_self().await => {
@@ -363,7 +375,7 @@ impl VaultProvider {
         if tried_at().is_some_and(|at| at.elapsed() < PERMISSION_CHECK_INTERVAL) {
             return Ok(());
         }
-        self.check_permissions(false, false).await?;
+        self.check_permissions(false, false, false).await?;
         *tried_at() = Some(Instant::now());
         Ok(())
     }
@@ -445,6 +457,20 @@ impl CaProvider for VaultProvider {
         .boxed()
     }
 
+    fn sign_crl<'a>(&'a self, root: &'a Root, contents: CrlContents) -> BoxFuture<'a, Result<Der, ProviderError>> {
+        async move {
+            // Vault sets `thisUpdate` to its own time, and accepts `nextUpdate` only as a duration.
+            let lifetime = root.made.not_after.since(contents.this_update.plus(CRL_BACKDATING)) + CLOCK_SKEW;
+            let body = json!({ "crl_number": contents.number, "next_update": format!("{}s", lifetime.as_secs()) });
+            let path = self.mount(&format!("issuer/{}/sign-revocation-list", self.reference(root).await?));
+            let response = self.request(Method::POST, &path, Some(&body)).await;
+            let response = response.map_err(|error| self.refused(format!("{error} (Vault path: {path})")))?;
+            pem::decode_one(response["data"]["crl"].as_str().unwrap_or_default(), pem::CRL, pem::PEM_BYTES_MAX)
+                .map_err(|error| self.refused(format!("Vault returned a CRL that cannot be used: {error}")))
+        }
+        .boxed()
+    }
+
     fn can_cross_sign(&self) -> bool {
         true
     }
@@ -480,7 +506,7 @@ impl CaProvider for VaultProvider {
     fn check_cross_signing<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
         async move {
             self.reference(root).await?;
-            self.check_permissions(false, false).await
+            self.check_permissions(false, false, false).await
         }
         .boxed()
     }
@@ -493,7 +519,7 @@ impl CaProvider for VaultProvider {
                 NextRoot::Generate { .. } => None,
             };
             let makes_mount = found.is_none() && !self.is_mounted().await;
-            self.check_permissions(found.is_none(), makes_mount).await?;
+            self.check_permissions(found.is_none(), makes_mount, request.needs_crl).await?;
             let Some(found) = found else {
                 self.check_mount(request).await?;
                 return Ok(format!(
@@ -502,6 +528,9 @@ impl CaProvider for VaultProvider {
                 ));
             };
             let checked = self.check_root(&found, request)?;
+            if request.needs_crl {
+                check_crl_signer(&checked.root.facts)?;
+            }
             Ok(format!("the root `{}` that already exists at {place}", name_text(&checked.root.facts.subject)))
         }
         .boxed()

@@ -1,7 +1,9 @@
 //! `carrack leaf get` and `carrack sign`: requests leaf certificates. The private key is generated locally and never
 //! leaves this host.
 
-pub(crate) mod csr_file;
+pub(crate) mod crl_feed;
+mod csr_file;
+mod enforcement;
 pub mod inspect;
 pub mod records;
 pub mod renewal;
@@ -65,7 +67,7 @@ pub enum LeafCommand {
     Get(LeafGetArgs),
     /// List the datacenter's unexpired leaf certificates, newest first
     List(LeafListArgs),
-    /// Revoke a leaf certificate. The `authorize` endpoint rejects it in every datacenter until it expires
+    /// Revoke a leaf certificate. The `authorize` endpoint and the CRL subscribers reject it in every datacenter
     Revoke(LeafRevokeArgs),
     /// List revoked leaf certificates
     Revoked,

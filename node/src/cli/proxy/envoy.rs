@@ -5,7 +5,7 @@ mod clusters;
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use carrack_api::socket::{DISABLE_SPIFFE_VALIDATION, ROOTS, ROOTS_BY_DOMAIN};
+use carrack_api::socket::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, ROOTS, ROOTS_BY_DOMAIN};
 use carrack_authority::spiffe::Name;
 use carrack_daemon::proxy::{Upstream, UpstreamTarget};
 use clap::{Args, Subcommand, ValueEnum};
@@ -76,6 +76,9 @@ pub struct BootstrapArgs {
     /// that sends nothing can then read everything the application sends; prefer `carrack proxy`
     #[arg(long)]
     pub insecure_server_first: bool,
+    /// Reject revoked certificates in the TLS handshake, also those of upstreams, with CRLs from the agent
+    #[arg(long)]
+    pub crl: bool,
     /// Address of Envoy's admin interface
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:19000")]
     pub admin: SocketAddr,
@@ -231,7 +234,10 @@ impl BootstrapArgs {
             clusters.push(cluster);
         }
         // This makes the agent serve the local roots as a SPIFFE validator, which `upstream_validation` relies on.
-        let metadata = json!({ DISABLE_SPIFFE_VALIDATION: false });
+        let mut metadata = json!({ DISABLE_SPIFFE_VALIDATION: false });
+        if self.crl {
+            metadata[ENFORCES_CRLS] = true.into();
+        }
         Ok(json!({
             "node": { "id": service.as_str(), "cluster": service.as_str(), "metadata": metadata },
             "admin": { "address": socket_address(self.admin) },

@@ -1,8 +1,12 @@
 //! The search for certificates, and the details of one.
 
 use axum::{http::StatusCode, response::Response};
-use carrack_client::endpoints::{LIST_LEAVES, READ_CA_STATUS, READ_ISSUANCE_LOG};
-use serde_json::json;
+use carrack_client::{
+    ca::CrlEnforcement,
+    endpoints::{LIST_LEAVES, READ_CA_STATUS, READ_CRL_ENFORCEMENT, READ_ISSUANCE_LOG},
+};
+use futures::future::join_all;
+use serde_json::{Value, json};
 
 use super::{PAGE_ROWS, datacenters};
 use crate::{api::Failure, visit::Visit};
@@ -31,5 +35,25 @@ pub(crate) async fn details(visit: &Visit<'_>) -> Result<Response, Failure> {
     let after = leaf.sequence.saturating_sub(1).to_string();
     let log = visit.api.get(&READ_ISSUANCE_LOG, &[("after", &after), ("limit", "1"), datacenter]).await?;
     let record = log.records.first().filter(|record| record.sequence == leaf.sequence);
-    visit.render("certificate.html", json!({ "leaf": leaf, "record": record }))
+    let enforcement = if leaf.revoked { crl_enforcement(visit, &leaf.serial_number).await } else { Vec::new() };
+    visit.render("certificate.html", json!({ "leaf": leaf, "record": record, "enforcement": enforcement }))
+}
+
+/// Returns a row for the issuing datacenter and for each other one with CRL subscribers, or none without subscribers.
+async fn crl_enforcement(visit: &Visit<'_>, serial: &str) -> Vec<Value> {
+    let row = |name: &str, result: Result<CrlEnforcement, Failure>| match result {
+        Ok(found) => json!(found),
+        Err(failure) => json!({ "Datacenter": name, "Error": failure.message }),
+    };
+    let issuing = match visit.api.get(&READ_CRL_ENFORCEMENT, &[("serials", serial), ("dc", visit.field("dc"))]).await {
+        Ok(issuing) if issuing.has_subscribers() => issuing,
+        Ok(_) => return Vec::new(),
+        failed => return vec![row(visit.field("dc"), failed)],
+    };
+    // A certificate of a revoked issuer has no entry, and every subscriber with the current CRLs rejects it.
+    let serial = if issuing.withdrawn.is_empty() { serial } else { "" };
+    let others = issuing.other_datacenters.iter().filter(|other| other.has_subscribers).map(|other| async {
+        row(&other.name, visit.api.get(&READ_CRL_ENFORCEMENT, &[("serials", serial), ("dc", &other.name)]).await)
+    });
+    [vec![json!(issuing)], join_all(others).await].concat()
 }

@@ -60,7 +60,7 @@ fn removed(decision: RemovalDecision) -> RemovedDatacenter {
 pub(crate) fn commands() -> Vec<Command> {
     let hand_back =
         |part: HandbackPart| Command::MergeHandback { datacenter: name("dc2"), cluster: Uuid::from_u128(15), part };
-    vec![
+    let all = [
         Command::RevokeLeaves(vec![Revocation::new(Serial([12; 20]), Timestamp(13), "stolen")]),
         Command::RevokeDatacenter { name: name("dc2"), includes_member: true, reason: "stolen".into() },
         Command::Dismiss(Dismissal::Root(ROOT)),
@@ -89,7 +89,8 @@ pub(crate) fn commands() -> Vec<Command> {
         })),
         Command::ConfirmMesh(MeshConfirmation::Linkerd(Some([ROOT].into()))),
         Command::ConfirmMesh(MeshConfirmation::Istio),
-    ]
+    ];
+    all.into_iter().chain(super::crls::commands()).collect()
 }
 
 fn proxies() -> ProxyReport {
@@ -145,5 +146,9 @@ pub(crate) fn records() -> Vec<StateRecord> {
         StateRecord::ProxyReport(name("dc2"), proxies().into()),
     ];
     let warnings = warnings.into_iter().map(|warning| StateRecord::RootWarning(ROOT, warning));
-    warnings.chain(decisions.map(|it| StateRecord::RemovedDatacenter(removed(it).into()))).chain(others).collect()
+    warnings
+        .chain(decisions.map(|it| StateRecord::RemovedDatacenter(removed(it).into())))
+        .chain(others)
+        .chain(super::crls::records())
+        .collect()
 }

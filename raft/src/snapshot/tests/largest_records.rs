@@ -13,6 +13,7 @@ use carrack_authority::{
         rules::{Access, RULES_MAX, Resource, Rule, Scope},
         token::{ServiceIdentity, TOKEN_LINKS_MAX},
     },
+    crl::{Crl, CrlRecord, CrlStateRecord},
     exposure::{CrossSignature, IssuerSummary, RemovalDecision, RemovedDatacenter},
     federation::{
         self, Cursor, DATACENTERS_MAX, Datacenter, REMOTE_ISSUERS_MAX, RemoteIssuer, ReplicationUpdate,
@@ -33,6 +34,7 @@ use carrack_authority::{
     spiffe::{NAME_BYTES_MAX, Name},
     state::{Cluster, StateHead, StateRecord},
     time::Timestamp,
+    x509::crl::{CRL_BYTES_MAX, CRL_ENTRIES_MAX},
 };
 use carrack_proto::stored;
 use uuid::Uuid;
@@ -297,6 +299,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::TokenSecretKey(..)
         | StateRecord::PartnerPolling(..) => 128 << 10,
         StateRecord::FederatedBundle(..) => 256 << 10,
+        StateRecord::Crl(..) => COMMAND_BYTES_MAX,
         // The first has the issuers of all datacenters under one root. The second has one datacenter's under all roots.
         StateRecord::CrossSignature(..) | StateRecord::RemovedDatacenter(..) => 4 << 20,
         StateRecord::ReplicatedIssuer(..) | StateRecord::Login(..) => 2 * COMMAND_BYTES_MAX,
@@ -431,6 +434,21 @@ async fn the_largest_datacenters_with_their_issuers_and_the_longest_revocations_
     let [datacenters, issuers] = [DATACENTERS_MAX, REMOTE_ISSUERS_MAX].map(|count| u32::try_from(count).unwrap());
     let records = (1..=datacenters).map(datacenter).chain((1..=issuers).map(remote_issuer));
     comes_back_everywhere(records.chain((0..EACH).map(revocation)).collect()).await;
+}
+
+#[tokio::test]
+async fn the_largest_crls_survive_a_snapshot() {
+    let record = |number| {
+        let (der, time, revision) = (vec![1; CRL_BYTES_MAX].into(), Timestamp(1), Revision(1));
+        StateRecord::Crl(CrlStateRecord::Crl(Arc::new(CrlRecord {
+            crl: Crl { signer: key(number), root: key(0), number: 1, this_update: time, not_after: time, der },
+            issuer: Some(vec![1; CERTIFICATE_BYTES_MAX].into()),
+            serials: (0..).take(CRL_ENTRIES_MAX).map(|serial| (Serial(key(serial).0), revision)).collect(),
+            created: revision,
+            modified: revision,
+        })))
+    };
+    comes_back_everywhere((1..=8).map(record).collect()).await;
 }
 
 /// Whoever follows a table writes each change that it is told as one command.

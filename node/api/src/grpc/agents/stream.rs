@@ -32,6 +32,7 @@ use uuid::Uuid;
 
 use super::{
     NOT_AN_AGENT,
+    crls::CrlCursor,
     readable_intentions::{NOT_READABLE, PermissionCheck, ReadableDestinations},
     token_lookups::{FinishedLookup, TokenLookups},
 };
@@ -74,6 +75,7 @@ impl AgentStream {
             let mut to_all = self.context.told.clone();
             let mut stopped = self.context.stopped.clone();
             let mut bundle = BundleSubscription::default();
+            let mut crls = CrlCursor::default();
             let mut following = self.context.topics.register_stream();
             let mut look_ups = TokenLookups::new(self.look_ups.clone());
             let mut readable = ReadableDestinations::default();
@@ -102,6 +104,10 @@ impl AgentStream {
                         }
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::HasFileProblems(has_problems)) })) => {
                             self.presence.record_file_problems(has_problems);
+                        }
+                        Some(Ok(FollowRequest { ask: Some(follow_request::Ask::WantsCrls(Nothing {})) })) => {
+                            crls.start();
+                            to_all.mark_changed();
                         }
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::Leave(number)) })) => {
                             bundle.unsubscribe(number);
@@ -154,6 +160,9 @@ impl AgentStream {
                             return;
                         }
                         if let Some(response) = bundle.next(&now) {
+                            yield Ok(response);
+                        }
+                        for response in crls.next(&now) {
                             yield Ok(response);
                         }
                     }

@@ -81,12 +81,12 @@ pub(crate) async fn revocation_status(request: RequestContext) -> Reply<Revocati
     let number = request.parameters.text("serial");
     let serial =
         serial(number.ok_or_else(|| HttpError::BadRequest("the query parameter `serial` is missing".into()))?)?;
-    request
-        .read(WatchKey::Revocations, |view| {
-            let is_revoked = view.state().revocations().find_by_serial(&serial).is_some();
-            Ok(RevocationStatus { serial_number: serial.to_string(), revoked: is_revoked })
-        })
-        .await
+    let (view, index) = request.watched_any(&[WatchKey::Revocations, WatchKey::RevokedIssuers]).await?;
+    let issuer = view.state().issuances().find(&serial).map(|record| record.issuance.issuer);
+    let revoked = view.state().revocations().find_by_serial(&serial).is_some()
+        || issuer.is_some_and(|issuer| view.state().revoked_issuers().find(&issuer).is_some());
+    let response = request.json(&RevocationStatus { serial_number: serial.to_string(), revoked })?;
+    Ok(response.with_index(index).with_freshness(view.freshness))
 }
 
 /// Parses a serial number: pairs of hexadecimal digits, with or without colons.

@@ -8,6 +8,7 @@
 use carrack_authority::{
     Command, State,
     acl::{Role, Token},
+    crl::CrlCommand,
     id::Revision,
     spiffe::Name,
     time::Timestamp,
@@ -114,6 +115,10 @@ pub(crate) fn authorize(
         | Command::Promote { .. } => {
             require(RequiredPermission::Management)?;
         }
+        Command::Crl(CrlCommand::Subscribe(subscriber)) => match subscriber.id.service() {
+            Some(service) => require(RequiredPermission::ServiceWrite(&service))?,
+            None => require(RequiredPermission::OperatorWrite)?,
+        },
         // Everything else, including any command added later, changes the datacenter as a whole.
         _ => require(RequiredPermission::OperatorWrite)?,
     }

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use carrack_authority::{redacted::Redacted, spiffe, x509::pem::encode_certificates};
+use carrack_base::crl_subscriptions::CrlSet;
 use carrack_daemon::agent::leaf_source::CachedLeaf;
 use carrack_proto::{
     convert::envoy::pack_any,
@@ -79,6 +80,19 @@ impl<'a> Resources<'a> {
             trust_bundle: inline(encode_certificates(&roots)),
         });
         Self { identity, own, partners: partners.collect(), wants_validator }
+    }
+
+    /// Appends CRLs to the local roots, which makes Envoy check them. Its SPIFFE validator ignores the `crl` field.
+    pub(super) fn with_crls(mut self, crls: Option<&CrlSet>) -> Self {
+        if let Some(crls) = crls {
+            self.own.trust_bundle = inline(encode_certificates(self.identity.roots.anchors()) + &crls.pem);
+        }
+        self
+    }
+
+    /// Returns whether a secret contains the roots of the local trust domain.
+    pub(super) fn has_own_roots(&self, name: &str) -> bool {
+        name == ROOTS || name == ROOTS_BY_DOMAIN || name.strip_prefix(SCHEME) == Some(&self.own.name)
     }
 
     fn domains(&self) -> impl Iterator<Item = &TrustDomain> {

@@ -2,7 +2,7 @@
 
 use std::sync::PoisonError;
 
-use carrack_authority::{acl::token::secret_digest, id::Revision};
+use carrack_authority::{acl::token::secret_digest, crl::CRLS_MAX, id::Revision};
 use carrack_base::log;
 use carrack_proto::{
     agent::{
@@ -10,6 +10,7 @@ use carrack_proto::{
         subscribe,
     },
     convert::agent::{bundle_from_wire, intentions_from_wire, permissions_from_wire, revoked_from_wire},
+    convert::crl::crl_from_wire,
 };
 use carrack_raft::error_chain::format_chain;
 use futures::{Stream, StreamExt};
@@ -35,6 +36,7 @@ impl Session<'_> {
         self.outgoing.push_back(follow_request::Ask::Subscribe(bundle));
         state_cache.resubscribe_all();
         let asks = self.asks.clone();
+        let mut has_requested_crls = false;
         let (mut heard_at, mut sent_at) = (Instant::now(), Instant::now());
         loop {
             while self.outgoing.is_empty()
@@ -70,6 +72,10 @@ impl Session<'_> {
                     return Err(Status::deadline_exceeded("the server stopped reading requests").into());
                 }
                 () = state_cache.wait_for_request(), if !is_asking => {}
+                () = state_cache.crls().wait_for_verifier(), if !has_requested_crls => {
+                    has_requested_crls = true;
+                    self.outgoing.push_back(follow_request::Ask::WantsCrls(Nothing {}));
+                }
             }
         }
     }
@@ -140,6 +146,11 @@ impl Session<'_> {
                     self.link.current.send_modify(|current| *current = current.take().or(Some(own)));
                 }
             }
+            (Told::Crl(_), _) if self.changed_crls.len() >= CRLS_MAX => {
+                return Err(Status::internal(format!("the server sent more than {CRLS_MAX} CRLs")));
+            }
+            (Told::Crl(crl), _) => self.changed_crls.push(crl_from_wire(&crl).map_err(|error| unreadable(&error))?),
+            (Told::CrlsComplete(_), _) => state_cache.update_crls(revision, std::mem::take(&mut self.changed_crls)),
             // The subscription was cancelled in the meantime.
             (_, None) => {}
             (Told::Rights(rights), Some(topic)) => {

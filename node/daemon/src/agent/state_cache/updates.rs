@@ -6,6 +6,7 @@ use std::{
 };
 
 use carrack_authority::{
+    crl::{Crl, TrustedSigners},
     id::Revision,
     intention::{Intention, IntentionsBySource},
     root::RootPhase,
@@ -37,6 +38,18 @@ impl StateCache {
             }
             !is_older
         })
+    }
+
+    /// Stores changed CRLs. The trust bundle decides which are withdrawn, because it includes the revocations that a
+    /// recovered server has lost.
+    pub(in crate::agent) fn update_crls(&self, revision: Revision, changed: Vec<Crl>) {
+        let Some(bundle) = self.bundle() else { return };
+        let trusted = TrustedSigners {
+            roots: bundle.roots().iter().map(|root| root.made.id).collect(),
+            revoked_issuers: bundle.told.revoked_issuers.all().map(|revoked| revoked.issuer).collect(),
+            expiry_cutoff: bundle.told.expiry_cutoff.unwrap_or_default(),
+        };
+        self.crls.update(revision, changed, &trusted);
     }
 
     pub(in crate::agent) fn update_permissions(&self, topic: &Topic, rights: TokenPermissions) {

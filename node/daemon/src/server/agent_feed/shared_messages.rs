@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use carrack_authority::{
     State, WatchKey,
+    crl::Crls,
     id::{NodeId, Revision},
     intention::DefaultPolicy,
     member::Member,
@@ -33,6 +34,9 @@ pub struct SharedMessages {
     pub bundle: Option<(Revision, Arc<agent::Bundle>)>,
     /// Whether this server is being removed. Its agents must move to another server before it stops receiving updates.
     pub is_leaving: bool,
+    /// The CRLs for the agents that request them. They come from the same state as the trust bundle.
+    pub crls: Crls,
+    pub crl_revision: Revision,
 }
 
 /// The tables that the shared messages are built from.
@@ -61,7 +65,8 @@ pub async fn publish_shared_messages(
             let state = replica.state().state.clone();
             publish(&told, &state, node, default_policy);
             let deadline = Instant::now() + WATCH_TIMEOUT;
-            let changes = WATCHED.iter().map(|key| Box::pin(replica.wait_for(*key, state.modified(key), deadline)));
+            let keys = WATCHED.iter().chain(&[WatchKey::Crls]);
+            let changes = keys.map(|key| Box::pin(replica.wait_for(*key, state.modified(key), deadline)));
             if let (Err(error), ..) = select_all(changes).await {
                 log::warn!(%error, "cannot watch the replicated state for changes; updates to agents are delayed");
                 tokio::time::sleep(Duration::from_secs(1)).await;
@@ -84,9 +89,14 @@ fn publish(told: &watch::Sender<Arc<SharedMessages>>, state: &State, node: NodeI
         // that switches servers uses it to detect a lagging server.
         let revision_of =
             |bundle: &Option<(Revision, Arc<agent::Bundle>)>| bundle.as_ref().map(|(revision, _)| *revision);
-        let is_news = revision_of(&told.bundle) != revision_of(&bundle);
+        let is_news = revision_of(&told.bundle) != revision_of(&bundle) || told.crl_revision != state.crl_revision();
         if is_news {
-            *told = Arc::new(SharedMessages { bundle, is_leaving });
+            *told = Arc::new(SharedMessages {
+                bundle,
+                is_leaving,
+                crls: state.crls().clone(),
+                crl_revision: state.crl_revision(),
+            });
         }
         is_news
     });

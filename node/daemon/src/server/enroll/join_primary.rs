@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     WatchKey,
     federation::{Datacenter, DatacenterInfo, Table},
+    id::FeatureLevel,
     id::Revision,
     key::Der,
     plan::renew::RECHECK_INTERVAL,
@@ -117,8 +118,11 @@ impl PrimaryContact {
 
     /// Like [`Self::fetch_primary`]. If that primary was promoted, also returns the clusters that it replaced.
     pub(super) async fn fetch_welcome(&self) -> Result<Welcome, JoinPrimaryError> {
-        let request =
-            WelcomeRequest { secret: self.token.secret.to_vec().into(), datacenter: self.token.datacenter.to_string() };
+        let request = WelcomeRequest {
+            secret: self.token.secret.to_vec().into(),
+            datacenter: self.token.datacenter.to_string(),
+            feature_level: FeatureLevel::SUPPORTED.0,
+        };
         let servers = self.servers();
         let welcomed = servers.try_servers(|channel| {
             let mut client = FederationClient::new(channel);
@@ -132,7 +136,12 @@ impl PrimaryContact {
     }
 
     /// Requests that the primary admit this datacenter.
-    pub(super) async fn join(&self, facts: &DatacenterInfo, is_reattachment: bool) -> Result<(), JoinPrimaryError> {
+    pub(super) async fn join(
+        &self,
+        facts: &DatacenterInfo,
+        level: FeatureLevel,
+        is_reattachment: bool,
+    ) -> Result<(), JoinPrimaryError> {
         let request = JoinFederationRequest {
             secret: self.token.secret.to_vec().into(),
             datacenter: facts.name.to_string(),
@@ -140,6 +149,7 @@ impl PrimaryContact {
             server_roots: facts.server_roots.iter().map(der_to_wire).collect(),
             wan_addresses: facts.wan_addresses.clone(),
             is_reattachment,
+            feature_level: level.0,
         };
         let servers = self.servers();
         let joined = servers.try_servers(|channel| {
@@ -217,7 +227,7 @@ impl Task for JoinPrimaryTask {
             }
             let token = text.parse::<FederationTokenText>()?;
             let contact = PrimaryContact { token, network: self.network.clone(), clock: self.clock.clone() };
-            contact.join(&own.into(), false).await?;
+            contact.join(&own.into(), observed.state.feature_level(), false).await?;
             self.keys.delete_federation_token()?;
             log::info!(primary = %contact.token.primary, "this datacenter has joined the primary");
             Ok(Step::Acted)

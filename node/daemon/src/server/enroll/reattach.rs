@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, sync::Mutex, time::Duration};
 
-use carrack_authority::{WatchKey, federation::DatacenterInfo, plan::renew::RECHECK_INTERVAL, time::Timestamp};
+use carrack_authority::{
+    WatchKey, federation::DatacenterInfo, id::FeatureLevel, plan::renew::RECHECK_INTERVAL, time::Timestamp,
+};
 use carrack_base::log;
 use carrack_federation::{
     Log,
@@ -53,8 +55,8 @@ impl NewPrimaryPort for PrimaryContact {
         .boxed()
     }
 
-    fn rejoin(&self, own: DatacenterInfo) -> BoxFuture<'_, Result<(), ReattachError>> {
-        async move { Ok(self.join(&own, true).await?) }.boxed()
+    fn rejoin(&self, own: DatacenterInfo, level: FeatureLevel) -> BoxFuture<'_, Result<(), ReattachError>> {
+        async move { Ok(self.join(&own, level, true).await?) }.boxed()
     }
 }
 

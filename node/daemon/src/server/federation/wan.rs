@@ -237,7 +237,7 @@ pub struct WanServerChannel {
 }
 
 impl WanServerChannel {
-    pub(super) fn wan(&self) -> WanClient<Channel> {
+    pub(in crate::server) fn wan(&self) -> WanClient<Channel> {
         let client = WanClient::new(self.channel.clone());
         client.max_decoding_message_size(WAN_MESSAGE_BYTES_MAX).max_encoding_message_size(WAN_MESSAGE_BYTES_MAX)
     }

@@ -12,7 +12,9 @@ use carrack_authority::{
     federation::Table,
     id::{KeyId, NodeId, Revision},
     issuer::{Issuer, IssuerPhase, IssuerRequest},
+    levels::CRLS,
     plan::renew::{OwnIssuerStatus, RECHECK_INTERVAL, issuer_renewal_time, next_root_to_request, own_issuers},
+    plan::sign_crl::is_withdrawn,
     root::Ca,
     time::Timestamp,
     x509::{
@@ -300,6 +302,7 @@ impl OwnIssuerTask {
             // issuer was signed while the clocks were wrong.
             let is_valid = |issuer: &Issuer| issuer.not_before <= now && now <= issuer.not_after;
             let own = own.filter(|issuer| held.contains(&issuer.id) && is_valid(issuer));
+            let own = own.filter(|issuer| !state.crls().is_pending(&issuer.id));
             own.max_by_key(|issuer| issuer.created).map(|issuer| (root, issuer))
         });
         let Some((root, issuer)) = newest else {
@@ -337,17 +340,21 @@ impl OwnIssuerTask {
         issuer.node == self.node && issuer.phase == IssuerPhase::Live
     }
 
-    /// Deletes the keys of issuers that are no longer live. Confirms with a linearizable read, because a restarted
-    /// server may not have applied the entry that makes an issuer live yet.
+    /// Deletes the keys of issuers that sign neither leaves nor CRLs. Confirms with a linearizable read, because a
+    /// restarted server may not have applied the entry that makes an issuer live yet.
     async fn delete_retired_keys(&self, state: &State) -> Result<(), StepError> {
-        let is_live = |state: &State, id: &KeyId| state.issuer(id).is_some_and(|issuer| self.is_own(issuer));
+        let is_needed = |state: &State, id: &KeyId| {
+            let signs_crls =
+                state.supports(CRLS) && !is_withdrawn(state, id) && state.issuances().counts(id).unexpired > 0;
+            signs_crls || state.issuer(id).is_some_and(|issuer| self.is_own(issuer))
+        };
         let held = self.keys.issuers()?;
-        if held.iter().all(|id| is_live(state, id)) {
+        if held.iter().all(|id| is_needed(state, id)) {
             return Ok(());
         }
         let read = self.replica.read_linearizable(Instant::now() + PROPOSE_TIMEOUT).await?;
         for id in held {
-            if !is_live(&read.state, &id) {
+            if !is_needed(&read.state, &id) {
                 self.keys.delete_issuer(id)?;
             }
         }

@@ -343,7 +343,7 @@ impl IssuanceService {
             None => format!("server {} is not a member of this datacenter", self.node),
             Some(member) if member.is_leaving => format!("server {} is leaving this datacenter", member.name),
             Some(member) => {
-                format!("server {} has {}: see `carrack status`", member.name, missing_issuer_reason(state))
+                format!("server {} has {}: see `carrack status`", member.name, missing_issuer_reason(state, self.node))
             }
         })
     }
@@ -425,7 +425,10 @@ pub fn halt_unknown_reason(state: &State, now: Timestamp, staleness_max: Option<
 }
 
 /// Describes why a server has no issuer and what to do. The result completes the phrase "this server has ...".
-pub fn missing_issuer_reason(state: &State) -> String {
+pub fn missing_issuer_reason(state: &State, node: NodeId) -> String {
+    if state.issuers().any(|issuer| issuer.node == node && state.crls().is_pending(&issuer.id)) {
+        return "a new issuer, which waits until the CRL subscribers have loaded its CRL".into();
+    }
     let what = "no valid issuer under the active root";
     let has_ended = state.roots(Ca::Mesh).active().is_some_and(|root| root.made.not_after <= state.now());
     match (has_ended, state.primary()) {

@@ -7,9 +7,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
     State,
+    crl::CrlGap,
     federation::Datacenter,
     id::{KeyId, NodeId},
     mesh::OutdatedMesh,
+    plan::crl::CrlWait,
     plan::{
         compromise::{CompromiseBlocker, CompromiseStep, respond, respond_to_datacenter},
         rotate::{LocalPrerequisite, RotationBlocker, RotationPlan, replaces_cross_signer, rotate},
@@ -225,6 +227,7 @@ pub(crate) fn observe_rotation(context: &ServerContext, state: &State) -> (Rotat
 fn is_waiting_intentionally(waits: &[RotationBlocker]) -> bool {
     waits.iter().any(|waits| {
         matches!(waits, RotationBlocker::Paused | RotationBlocker::Partners { .. } | RotationBlocker::Mesh(_))
+            || matches!(waits, RotationBlocker::Crls(CrlWait::Root(CrlGap::RootNotValidYet { .. })))
     })
 }
 
@@ -301,6 +304,7 @@ fn stall_reason(
             Some(format!("; the ClusterTrustBundle of the auth method {} does not have the new root", list(methods)))
         }
         RotationBlocker::Datacenter { name, lacks, .. } => Some(format!("; datacenter {name} {lacks}")),
+        RotationBlocker::Crls(wait) => Some(format!("; {wait}")),
         RotationBlocker::Paused
         | RotationBlocker::Decision
         | RotationBlocker::Partners { .. }
@@ -310,6 +314,7 @@ fn stall_reason(
         matches!(
             it,
             RotationBlocker::Datacenter { .. }
+                | RotationBlocker::Crls(CrlWait::Subscribers { .. })
                 | RotationBlocker::Local(LocalPrerequisite::Agents { .. } | LocalPrerequisite::PodBundles { .. })
         )
     });

@@ -181,7 +181,10 @@ fn issuing_problem(context: &ServerContext) -> Option<String> {
             leader.name, leader.addresses.raft
         )),
         None if context.issuance_service.issuer().is_some() => None,
-        None => Some(format!("issuance fails, because the server has {}", missing_issuer_reason(state))),
+        None => Some(format!(
+            "issuance fails, because the server has {}",
+            missing_issuer_reason(state, context.identity.node)
+        )),
     };
     let mut since = lock(&context.reports().not_issuing_since);
     *since = problem.as_ref().map(|_| since.unwrap_or_else(Instant::now));

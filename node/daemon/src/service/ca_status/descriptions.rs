@@ -4,6 +4,7 @@
 use carrack_authority::{
     State,
     error_text::counted,
+    plan::crl::CrlWait,
     plan::rotate::{
         LocalPrerequisite, RemotePrerequisite, RotationBlocker, RotationPlan, RotationStep, ScheduleBlocker,
     },
@@ -41,6 +42,8 @@ pub(super) fn wait(blocker: &RotationBlocker, rotation: &Rotation, now: Timestam
         RotationBlocker::Datacenter { name, .. } => (WaitKind::Datacenter, Some(name.to_string()), None),
         RotationBlocker::Partners { until } => (WaitKind::Partners, None, Some(until.to_string())),
         RotationBlocker::Mesh(_) => (WaitKind::Mesh, None, None),
+        RotationBlocker::Crls(CrlWait::Root(_)) => (WaitKind::Crls, None, None),
+        RotationBlocker::Crls(CrlWait::Subscribers { until, .. }) => (WaitKind::Crls, None, Some(until.to_string())),
         RotationBlocker::Decision => (WaitKind::OperatorDecision, None, None),
     };
     RotationWait { kind, message: describe_wait(blocker, rotation, now), datacenter, servers: Vec::new(), until }
@@ -81,6 +84,7 @@ fn describe_wait(waits: &RotationBlocker, rotation: &Rotation, now: Timestamp) -
             format!("partners (federated trust domains) have until {until} to fetch the new root")
         }
         RotationBlocker::Mesh(mesh) => meshes::describe_wait(mesh),
+        RotationBlocker::Crls(wait) => wait.to_string(),
         RotationBlocker::Decision => {
             let waited = format_go_duration(rotation.ack_timeout);
             format!(
@@ -126,6 +130,12 @@ pub(super) fn describe_forced_impact(waits: &RotationBlocker, rotation: &Rotatio
                 .into(),
         ),
         RotationBlocker::Mesh(mesh) => Some(meshes::describe_cut_off(mesh)),
+        RotationBlocker::Crls(CrlWait::Root(gap)) => {
+            Some(format!("CRL subscribers may reject all new certificates: {gap}"))
+        }
+        RotationBlocker::Crls(CrlWait::Subscribers { missing, .. }) => missing.describe().map(|names| {
+            format!("these CRL subscribers reject all new certificates until they have loaded the new CRLs: {names}")
+        }),
         RotationBlocker::Local(_)
         | RotationBlocker::Paused
         | RotationBlocker::Decision

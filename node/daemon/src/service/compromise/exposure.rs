@@ -137,6 +137,7 @@ pub async fn revoke_datacenter(
     let is_open = |removed: RemovedDatacenter| removed.name == name && removed.decision != RemovalDecision::Dismissed;
     let includes_member = !trusted_removed_datacenters(state).any(is_open);
     let mut warnings = Vec::from_iter(company_root_warning(state));
+    warnings.extend(crate::service::crl::emergency_warning(state, session.now()));
     warnings.extend((is_member && !includes_member).then(|| {
         format!(
             "only the removed datacenter `{name}` is revoked, and NOT the current member with that name. To revoke the \
@@ -206,9 +207,9 @@ pub fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
     let location = state.primary().map(|primary| format!(" in the primary datacenter {primary}")).unwrap_or_default();
     let envoy = if state.supports(EXPOSURE) { "" } else { ", as does Envoy in TCP mode" };
     Some(format!(
-        "an issuer under root {id} is revoked. While that root is in the trust bundle, verifiers that do not query \
-         carrack still accept the issuer's certificates, and `authorize` denies every request without \
-         ClientCert{envoy}. {steps}{location}"
+        "an issuer under root {id} is revoked. While that root is in the trust bundle, verifiers that neither \
+         enforce CRLs nor query carrack still accept the issuer's certificates, and `authorize` denies every request \
+         without ClientCert{envoy}. {steps}{location}"
     ))
 }
 

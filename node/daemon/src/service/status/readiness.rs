@@ -75,7 +75,9 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
     if state.roots(Ca::Mesh).active().is_none() {
         reasons.push(Code::NotInitialized.with("the CA has no active root yet"));
     } else if context.issuance_service.issuer().is_none() {
-        reasons.push(Code::NoIssuer.with(format!("this server has {}", missing_issuer_reason(state))));
+        reasons.push(
+            Code::NoIssuer.with(format!("this server has {}", missing_issuer_reason(state, context.identity.node))),
+        );
     }
     reasons
 }

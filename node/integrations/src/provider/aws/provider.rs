@@ -298,6 +298,11 @@ impl CaProvider for AwsProvider {
 
     fn check_next_root<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
         async move {
+            if request.needs_crl {
+                let reason = "AWS Private CA cannot supply a CRL for its root, and verifiers enforce CRLs; `carrack ca \
+                              crl-subscribers` lists them";
+                return Err(ProviderError::Refused { provider: self.name().to_owned(), reason: reason.into() });
+            }
             match self.next_root_arn(request, false).await? {
                 Some(arn) => {
                     self.adopt(&arn, request).await?;

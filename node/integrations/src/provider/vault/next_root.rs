@@ -152,7 +152,7 @@ impl VaultProvider {
             Ok(issuers) => issuers,
             Err(trouble) => {
                 // Prefer the permission check's error, which lists all missing permissions together.
-                self.check_permissions(false, false).await?;
+                self.check_permissions(false, false, false).await?;
                 return Err(self.failed(&trouble));
             }
         };

@@ -9,6 +9,8 @@ pub(super) struct RequiredPermissions<'a> {
     pub(super) makes_root: bool,
     /// Whether carrack must create the mount first.
     pub(super) makes_mount: bool,
+    /// Whether the root must sign a CRL. A policy without that permission is sufficient until a verifier subscribes.
+    pub(super) signs_crl: bool,
 }
 
 impl RequiredPermissions<'_> {
@@ -21,6 +23,9 @@ impl RequiredPermissions<'_> {
             (format!("{mount}/issuer/+/sign-intermediate"), "update", "signs each server's issuer certificate"),
             (format!("{mount}/issuer/+/sign-self-issued"), "update", "cross-signs the next root"),
         ];
+        if self.signs_crl {
+            all.push((format!("{mount}/issuer/+/sign-revocation-list"), "update", "signs the root's CRL"));
+        }
         if self.makes_root {
             all.push((format!("{mount}/root/generate/internal"), "update", "generates a root"));
         }
@@ -64,7 +69,8 @@ mod tests {
 
     #[test]
     fn a_missing_right_is_named_with_what_it_is_for() {
-        let needs = RequiredPermissions { mount: "connect-root", makes_root: false, makes_mount: false };
+        let needs =
+            RequiredPermissions { mount: "connect-root", makes_root: false, makes_mount: false, signs_crl: false };
         let all = json!({
             "connect-root/issuers": ["list"],
             "connect-root/issuer/default/json": ["read"],

@@ -128,6 +128,8 @@ impl NamespaceClass {
             | CaCommand::Export { .. }
             | CaCommand::Inspect { .. }
             | CaCommand::Status { .. }
+            | CaCommand::Crl
+            | CaCommand::CrlSubscribers { remove: None }
             | CaCommand::Revoked => Shared,
             CaCommand::Config { .. }
             | CaCommand::RecoveryKey { .. }
@@ -135,6 +137,7 @@ impl NamespaceClass {
             | CaCommand::Csr(_)
             | CaCommand::Import(_)
             | CaCommand::ConfirmMesh(_)
+            | CaCommand::CrlSubscribers { .. }
             | CaCommand::Dismiss { .. }
             | CaCommand::DismissLostServers
             | CaCommand::Halt

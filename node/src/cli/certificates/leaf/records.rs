@@ -13,8 +13,10 @@ use carrack_client::{
 use carrack_daemon::server::federation::leaf_revocations::REVOKED_AT_ONCE_MAX;
 use clap::{ArgGroup, Args};
 use serde_json::json;
+use std::time::Duration;
 use uuid::Uuid;
 
+use super::enforcement::Enforcement;
 use crate::cli::{
     access::namespace::scope::{ServiceArg, is_identity_in_selected_namespace, outside_namespace},
     ca::confirmation::{Change, Confirmation},
@@ -69,6 +71,18 @@ pub struct LeafRevokeArgs {
     /// Expiry time of the certificate (RFC 3339); required if another datacenter issued it
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
+    /// Wait until every CRL subscriber enforces the revocation, and name those that do not
+    #[arg(long)]
+    pub watch: bool,
+    /// How long --watch waits before it fails
+    #[arg(long, value_name = "DURATION", default_value = "1m", requires = "watch", value_parser = carrack_authority::duration::parse)]
+    pub timeout: Duration,
+}
+
+impl LeafRevokeArgs {
+    async fn enforcement(&self, serials: Vec<String>, client: &Client, output: &mut Output<'_>) -> Enforcement {
+        Enforcement::wait(serials, self.watch.then_some(self.timeout), client, output).await
+    }
 }
 
 fn accessor(text: &str) -> Result<String, uuid::Error> {
@@ -178,8 +192,11 @@ async fn revoke_one(
     let until = arguments.until.clone().or_else(|| leaf.map(|leaf| leaf.not_after));
     write_revocation(serial, until.as_deref(), &arguments.reason, client).await?;
     let confirmation = Confirmation::wait(Change::LeafRevocation, client).await;
+    let serials = vec![serial.to_owned()];
     if output.format() == Format::Json {
-        return output.json(&confirmation.added_to(json!({ "Revoked": serial })));
+        let enforcement = arguments.enforcement(serials, client, output).await;
+        output.json(&enforcement.added_to(confirmation.added_to(json!({ "Revoked": serial }))))?;
+        return enforcement.into_result();
     }
     let serial = visible(serial);
     output.line(&format!(
@@ -188,10 +205,13 @@ async fn revoke_one(
     ))?;
     confirmation.print(output)?;
     output.line(
-        "TLS peers that do not call the `authorize` endpoint trust the revoked certificate until it expires. An \
-         agent or `carrack leaf get --renew` replaces the certificate within a minute, unless you delete the \
-         token that requested it.",
-    )
+        "TLS peers that neither enforce CRLs nor call the `authorize` endpoint trust the revoked certificate until it \
+         expires. An agent or `carrack leaf get --renew` replaces the certificate within a minute, unless you delete \
+         the token that requested it.",
+    )?;
+    let enforcement = arguments.enforcement(serials, client, output).await;
+    enforcement.print(output)?;
+    enforcement.into_result()
 }
 
 async fn write_revocation(serial: &str, until: Option<&str>, reason: &str, client: &Client) -> Result<(), CliError> {
@@ -260,9 +280,11 @@ async fn revoke_all(
         ));
     }
     let confirmation = Confirmation::wait(Change::LeafRevocation, client).await;
+    let serials = result.revoked.iter().map(|leaf| leaf.serial_number.clone()).collect();
     if output.format() == Format::Json {
-        output.json(&confirmation.added_to(&result))?;
-        return outcome;
+        let enforcement = arguments.enforcement(serials, client, output).await;
+        output.json(&enforcement.added_to(confirmation.added_to(&result)))?;
+        return outcome.and(enforcement.into_result());
     }
     let row = |leaf: RevokedLeaf| [leaf.serial_number, leaf.identity, leaf.not_after];
     output.table(["Revoked", "Identity", "Valid until"], result.revoked.into_iter().map(row))?;
@@ -276,10 +298,12 @@ async fn revoke_all(
     }
     output.line(
         "\nAgents and `leaf get --renew` replace their revoked certificates within a minute. Anyone who has the \
-         ACL token can request new certificates, so delete the token to stop access. TLS peers that do not call \
-         the `authorize` endpoint trust the revoked certificates until they expire.",
+         ACL token can request new certificates, so delete the token to stop access. TLS peers that neither \
+         enforce CRLs nor call the `authorize` endpoint trust the revoked certificates until they expire.",
     )?;
-    outcome
+    let enforcement = arguments.enforcement(serials, client, output).await;
+    enforcement.print(output)?;
+    outcome.and(enforcement.into_result())
 }
 
 /// Prints the revoked certificates.

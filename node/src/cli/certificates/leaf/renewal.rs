@@ -12,6 +12,7 @@ use carrack_authority::{
 };
 use carrack_base::{
     config::{LogFormat, LogSettings},
+    crl_subscriptions::CrlSubscriptions,
     jitter::spread,
     keys::secret::SecretKey,
     leaf_files::{
@@ -30,7 +31,7 @@ use carrack_raft::{error_chain::find_cause, ports::WallClock};
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::LeafGetArgs;
+use super::{LeafGetArgs, crl_feed};
 use crate::cli::{
     client::{BLOCKING_WAIT, Client},
     error::{CliError, is_scheme_mismatch},
@@ -72,6 +73,9 @@ pub struct RenewalArgs {
     /// Also write a PKCS#12 file, for example for Java, with the first line of FILE as its password
     #[arg(long, value_name = "FILE", requires = "renew", help_heading = "Automatic renewal")]
     pub pkcs12_password_file: Option<PathBuf>,
+    /// Also write the CRLs of all roots and issuers to crl.pem. New issuers then wait until the program has loaded it
+    #[arg(long, requires = "renew", help_heading = "Automatic renewal")]
+    pub crl: bool,
 }
 
 /// Renews the certificate files until SIGINT or SIGTERM. Returns an error if the files are out of date at that point,
@@ -88,10 +92,12 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
         access: FileAccess { owner: wanted.owner.clone(), mode: wanted.mode.unwrap_or_default() },
         telling: command.or_else(|| wanted.signal.clone().map(ReloadHook::Signal)),
         pkcs12_password_file: wanted.pkcs12_password_file.clone(),
+        writes_crls: wanted.crl,
     };
     let problems = Arc::<LeafFileProblems>::default();
     let (clock, entropy) = (Arc::new(SystemClock), Arc::new(SystemEntropy));
-    let kept = LeafFileWriter { settings, troubles: problems.clone(), clock, entropy };
+    let kept =
+        LeafFileWriter { settings, troubles: problems.clone(), crls: CrlSubscriptions::default(), clock, entropy };
     let mut feed = ServerFeed {
         client,
         arguments,
@@ -104,6 +110,7 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
     let mut terminate = signal(SignalKind::terminate()).map_err(setup)?;
     tokio::select! {
         error = kept.run(&mut feed) => return Err(convert_renewal_error(error)),
+        () = crl_feed::run(&kept, arguments, client), if wanted.crl => {}
         result = tokio::signal::ctrl_c() => result.map_err(setup)?,
         _ = terminate.recv() => {}
     }

@@ -1,0 +1,80 @@
+//! The entries, number and date of an issuer's next CRL.
+
+use std::sync::Arc;
+
+use super::*;
+use crate::{
+    Entry,
+    crl::{CrlRecord, CrlStateRecord},
+    id::{NodeId, Revision},
+    issuer::IssuerPhase,
+    revocation::Revocation,
+    state::StateRecord,
+    x509::testing::{DAY, NOW, TestSigner, make_root},
+};
+
+fn serials(numbers: std::ops::Range<usize>) -> RevokedSerials {
+    let serial = |number: usize| Serial([&[1; 12][..], &(number as u64).to_be_bytes()].concat().try_into().unwrap());
+    numbers.map(|number| (serial(number), NOW)).collect()
+}
+
+/// Plans the CRL at `now`, after one that was signed at [`NOW`] with the entries `listed`.
+fn next(listed: RevokedSerials, revoked: RevokedSerials, now: Timestamp) -> Option<CrlContents> {
+    let signer = TestSigner::seeded(1);
+    let (ca, revision) = (make_root(&signer), Revision(1));
+    let (id, previous) = (ca.facts.public_key.id, successor(None, NOW, listed));
+    let issuer = Arc::new(Issuer {
+        id,
+        node: NodeId(1),
+        root: KeyId([9; 20]),
+        certificate: ca.der,
+        key_kind: ca.facts.public_key.kind,
+        not_before: ca.facts.not_before,
+        not_after: ca.facts.not_after,
+        phase: IssuerPhase::Live,
+        created: revision,
+        modified: revision,
+    });
+    let (der, this_update) = (previous.sign(&ca.facts, &signer).unwrap(), previous.this_update);
+    let crl = Crl { signer: id, root: issuer.root, number: 1, this_update, not_after: issuer.not_after, der };
+    let serials = previous.entries.keys().map(|serial| (*serial, revision)).collect();
+    let record = CrlRecord { crl, issuer: None, serials, created: revision, modified: revision };
+
+    let mut empty = State::default();
+    empty.apply(1, &Entry { stamp: now, proposals: Vec::new() });
+    let revocations = revoked.keys().map(|it| StateRecord::Revocation(Revocation::new(*it, now.plus(DAY), "").into()));
+    let records = [StateRecord::Issuer(issuer.clone()), StateRecord::Crl(CrlStateRecord::Crl(record.into()))];
+    let state = State::from_records(empty.to_records().chain(records).chain(revocations)).unwrap();
+    let unlisted = revoked.into_iter().filter(|(serial, _)| !previous.entries.contains_key(serial)).collect();
+    next_issuer_crl(&state, &issuer, unlisted, now).unwrap()
+}
+
+#[test]
+fn a_second_crl_in_the_same_second_has_a_later_date() {
+    assert_eq!(next(serials(0..1), serials(0..1), NOW), None);
+    let crl = next(serials(0..1), serials(0..2), NOW).unwrap();
+    assert_eq!((crl.number, crl.entries.len()), (2, 2));
+    assert_eq!(crl.this_update.seconds(), NOW.minus(DAY).seconds() + 1);
+}
+
+#[test]
+fn the_entry_of_a_lost_revocation_stays_until_its_certificate_has_expired() {
+    assert_eq!(next(serials(0..4), serials(4..5), NOW.plus(DAY * 2)).unwrap().entries.len(), 5);
+    assert_eq!(next(serials(0..4), serials(0..0), NOW.plus(DAY * 2)), None);
+    assert_eq!(next(serials(0..4), serials(0..0), NOW.plus(DAY * 4)).unwrap().entries.len(), 0);
+}
+
+#[test]
+fn a_full_crl_keeps_its_entries_until_one_expires() {
+    assert_eq!(next(serials(1..CRL_ENTRIES_MAX + 1), serials(0..CRL_ENTRIES_MAX + 1), NOW), None);
+    let crl = next(serials(1..CRL_ENTRIES_MAX + 1), serials(0..CRL_ENTRIES_MAX), NOW).unwrap();
+    assert!(crl.entries.keys().eq(serials(0..CRL_ENTRIES_MAX).keys()));
+}
+
+#[test]
+fn a_crl_from_clocks_that_were_ahead_is_replaced() {
+    let now = NOW.minus(DAY * 2);
+    let crl = next(serials(0..1), serials(0..1), now).unwrap();
+    assert_eq!((crl.number, crl.entries.len()), (2, 1));
+    assert!(crl.this_update < now);
+}

@@ -1,0 +1,72 @@
+//! Sends CRLs to the agents that request them, and records the progress of their subscribers.
+
+use carrack_authority::{
+    crl::subscriber::{Subscriber, SubscriberId},
+    id::Revision,
+    time::Timestamp,
+};
+use carrack_daemon::{
+    server::{agent_feed::shared_messages::SharedMessages, reconciler::PROPOSE_TIMEOUT},
+    service::{ServiceError, crl},
+};
+use carrack_proto::{
+    agent::{CrlAdmission, CrlSubscriber, FollowResponse, Nothing, follow_response::Told},
+    convert::crl::crl_to_wire,
+};
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use super::{AgentsService, authenticate_agent};
+
+/// Maximum number of reports that a server proposes at a time. All subscribers acknowledge a change at once, and must
+/// not fill the queue that issuance uses too.
+pub(super) const REPORTS_MAX: usize = 512;
+
+/// The CRLs that one stream has been sent.
+#[derive(Default)]
+pub(super) struct CrlCursor {
+    /// The revision of the last complete set, or `None` if the agent has not requested CRLs.
+    sent: Option<Revision>,
+}
+
+impl CrlCursor {
+    pub(super) fn start(&mut self) {
+        self.sent.get_or_insert_default();
+    }
+
+    /// Returns the messages that bring the agent up to date.
+    pub(super) fn next(&mut self, shared: &SharedMessages) -> Vec<FollowResponse> {
+        let Some(sent) = self.sent.filter(|sent| *sent < shared.crl_revision) else { return Vec::new() };
+        self.sent = Some(shared.crl_revision);
+        let changed = shared.crls.modified_after(sent).map(|crl| Told::Crl(crl_to_wire(crl)));
+        let message = |payload| FollowResponse { number: 0, revision: shared.crl_revision.0, told: Some(payload) };
+        changed.chain([Told::CrlsComplete(Nothing {})]).map(message).collect()
+    }
+}
+
+impl AgentsService {
+    pub(super) async fn subscribe_to_crls(
+        &self,
+        request: Request<CrlSubscriber>,
+    ) -> Result<Response<CrlAdmission>, Status> {
+        let agent = authenticate_agent(&request, &self.context)?;
+        let CrlSubscriber { name, acknowledged, expires_at_ms } = request.into_inner();
+        let id = SubscriberId::for_agent(&agent.node, &name);
+        let commit = |command| async {
+            let deadline = Instant::now() + PROPOSE_TIMEOUT;
+            let _permit = self.crl_reports.acquire().await;
+            let proposed = self.context.replica.propose(command, deadline).await;
+            let proposed = proposed.map_err(|error| ServiceError::Unavailable(error.to_string()))?;
+            proposed.outcome.into_result()?;
+            Ok(proposed.index)
+        };
+        let subscriber = Subscriber::new(id, Revision(acknowledged), Timestamp(expires_at_ms));
+        match crl::subscribe(&self.context, subscriber, commit).await {
+            Ok(revision) => Ok(Response::new(CrlAdmission { revision: revision.0 })),
+            Err(error @ (ServiceError::Rejected(_) | ServiceError::Conflict(_))) => {
+                Err(Status::failed_precondition(error.to_string()))
+            }
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
+    }
+}

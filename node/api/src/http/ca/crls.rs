@@ -1,0 +1,133 @@
+//! Handlers that serve the CRLs and manage their subscribers. The CRLs need a token, because the empty CRL of
+//! an imported root would also satisfy the verifiers of that CA's other certificates.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    Command, WatchKey,
+    crl::{
+        Crl, CrlCommand,
+        subscriber::{Subscriber, SubscriberId},
+    },
+    id::Revision,
+    levels::CRLS,
+    plan::crl::gap,
+    time::Timestamp,
+    x509::pem,
+};
+use carrack_base::crl_subscriptions::encode_crls;
+use carrack_client::{
+    ca::{
+        CrlChanges, CrlEnforcement, CrlEntry, CrlSubscriberEntry, CrlSubscriptionRequest, CrlSubscriptionResponse,
+        ENFORCEMENT_SERIALS_MAX,
+    },
+    value::Text,
+};
+use carrack_daemon::service::{Session, crl};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use tokio::time::{Instant, sleep};
+
+use super::{leaves::serial, roots::check_not_on_hold};
+use crate::http::{
+    error::HttpError,
+    request::context::RequestContext,
+    response::{Reply, ResponseBuilder},
+};
+
+/// How long a request waits for a complete set. Without subscribers, a new issuer is usable a moment before its CRL.
+const COMPLETION_WAIT: Duration = Duration::from_secs(3);
+const COMPLETION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// `GET /v1/carrack/crl`
+pub(crate) async fn read(request: RequestContext) -> Reply<Text> {
+    let (mut view, _) = request.watched(WatchKey::Crls).await?;
+    view.state().require(CRLS)?;
+    check_not_on_hold(view.state())?;
+    let deadline = Instant::now() + COMPLETION_WAIT;
+    while let Some(gap) = gap(view.state()) {
+        if Instant::now() >= deadline {
+            return Err(HttpError::Unavailable(format!("the set of CRLs is incomplete: {gap}")));
+        }
+        sleep(COMPLETION_POLL_INTERVAL).await;
+        view.applied = request.local_view()?.applied;
+    }
+    let body = encode_crls(view.state().crls().modified_after(Revision::default()));
+    Ok(ResponseBuilder::new("text/plain", body)
+        .with_index(view.state().crl_revision().0)
+        .with_freshness(view.freshness))
+}
+
+/// `GET /v1/carrack/crl/changes`
+pub(crate) async fn changes(request: RequestContext) -> Reply<CrlChanges> {
+    let changes = request.read(WatchKey::Crls, |view| {
+        let (state, trusted) = (view.state(), view.state().trusted_signers());
+        state.require(CRLS)?;
+        check_not_on_hold(state)?;
+        // A later index comes from log entries that a restore has lost.
+        let known = Some(Revision(request.parameters.index)).filter(|known| *known <= state.crl_revision());
+        Ok(CrlChanges {
+            revision: state.crl_revision().0,
+            changed: state.crls().modified_after(known.unwrap_or_default()).map(entry).collect(),
+            roots: trusted.roots.iter().map(ToString::to_string).collect(),
+            revoked_issuers: trusted.revoked_issuers.iter().map(ToString::to_string).collect(),
+            expiry_cutoff: trusted.expiry_cutoff.to_string(),
+        })
+    });
+    changes.await
+}
+
+fn entry(crl: &Crl) -> CrlEntry {
+    CrlEntry {
+        signer: crl.signer.to_string(),
+        root: crl.root.to_string(),
+        number: crl.number,
+        this_update: crl.this_update.to_string(),
+        not_after: crl.not_after.to_string(),
+        pem: pem::encode(pem::CRL, &crl.der),
+    }
+}
+
+/// `PUT /v1/carrack/crl/subscription/<service>`
+pub(crate) async fn subscribe(request: RequestContext, body: CrlSubscriptionRequest) -> Reply<CrlSubscriptionResponse> {
+    if body.name.is_empty() {
+        return Err(HttpError::BadRequest("Name is missing: choose one that identifies the verifier".into()));
+    }
+    let expires_at =
+        OffsetDateTime::parse(&body.expires_at, &Rfc3339).map(Timestamp::from_date_time).map_err(|_| {
+            HttpError::BadRequest("ExpiresAt must be an RFC 3339 time, such as 2027-01-31T12:00:00Z".into())
+        })?;
+    let service = request.service()?;
+    request.committed_view().await?.state().check_namespace(service.namespace())?;
+    let subscriber =
+        Subscriber::new(SubscriberId::for_service(service, &body.name), Revision(body.acknowledged), expires_at);
+    let session: &dyn Session = &request;
+    let commit = |command| async { Ok(session.propose(command).await?.index) };
+    let revision = crl::subscribe(session.server(), subscriber, commit).await?;
+    request.json(&CrlSubscriptionResponse { revision: revision.0 })
+}
+
+/// `GET /v1/carrack/crl/subscribers`
+pub(crate) async fn subscribers(request: RequestContext) -> Reply<Vec<CrlSubscriberEntry>> {
+    request.json(&crl::subscribers(request.view().await?.state(), request.parameters.text("after")))
+}
+
+/// `DELETE /v1/carrack/crl/subscribers?id=<ID>`
+pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
+    let id = request.parameters.text("id").ok_or_else(|| {
+        HttpError::BadRequest("the query parameter `id` is missing: `carrack ca crl-subscribers` shows the IDs".into())
+    })?;
+    request.propose(Command::Crl(CrlCommand::Unsubscribe(SubscriberId(id.into())))).await?;
+    request.respond_true()
+}
+
+/// `GET /v1/carrack/crl/enforcement`
+pub(crate) async fn enforcement(request: RequestContext) -> Reply<CrlEnforcement> {
+    let serials = request.parameters.text("serials").into_iter().flat_map(|list| list.split_terminator(','));
+    let serials = serials.map(serial).collect::<Result<Vec<_>, _>>()?;
+    if serials.len() > ENFORCEMENT_SERIALS_MAX {
+        return Err(HttpError::BadRequest(format!(
+            "`serials` may list at most {ENFORCEMENT_SERIALS_MAX} serial numbers"
+        )));
+    }
+    request.json(&crl::enforcement(request.server(), request.view().await?.state(), &serials))
+}

@@ -1,0 +1,101 @@
+//! `carrack leaf get --renew --crl`: receives the CRLs and acknowledges them over the HTTP API.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    backoff::Backoff,
+    crl::{Crl, TrustedSigners},
+    id::Revision,
+    time::Timestamp,
+    x509::pem,
+};
+use carrack_base::{
+    crl_subscriptions::{CrlSubscriptions, ReportError, SubscriberReport, escape_name},
+    error_chain::format_chain,
+    leaf_files::LeafFileWriter,
+};
+use carrack_client::{
+    ca::{CrlChanges, CrlEntry, CrlSubscriptionRequest},
+    endpoints::{READ_CRL_CHANGES, SUBSCRIBE_TO_CRLS},
+};
+use carrack_daemon::service::compromise::exposure::key_id;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use tokio::time::sleep;
+
+use super::LeafGetArgs;
+use crate::cli::{
+    client::{BLOCKING_WAIT, Client},
+    error::CliError,
+};
+
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
+
+/// Supplies `writer` with CRLs until the future is dropped.
+pub(super) async fn run(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &Client) {
+    let reports = writer.crls.report(&writer.troubles, |report| async {
+        send_report(report, arguments, client).await.map_err(|error| match error {
+            CliError::Refused { status: 400..429, .. } => ReportError::Refused(format_chain(&error)),
+            _ => ReportError::Unavailable(format_chain(&error)),
+        })
+    });
+    tokio::join!(reports, watch(&writer.crls, client));
+}
+
+async fn send_report(report: SubscriberReport, arguments: &LeafGetArgs, client: &Client) -> Result<Revision, CliError> {
+    let host = escape_name(&rustix::system::uname().nodename().to_string_lossy());
+    let body = CrlSubscriptionRequest {
+        name: format!("{host}/{}", report.name),
+        acknowledged: report.acknowledged.0,
+        expires_at: report.expires_at.to_string(),
+    };
+    let service = arguments.service.resolve(client).await?;
+    let request = SUBSCRIBE_TO_CRLS.with_body(&body).variable(service.local());
+    Ok(Revision(client.in_namespace(service.namespace()).send(request).await?.revision))
+}
+
+async fn watch(crls: &CrlSubscriptions, client: &Client) {
+    let (mut known, mut backoff, mut logged) = (0, RETRY_BACKOFF, None);
+    loop {
+        let response = client.send(READ_CRL_CHANGES.request().query("index", known).wait(BLOCKING_WAIT)).await;
+        let applied = response.and_then(|changes| {
+            let why = "the response has an invalid field".into();
+            apply(crls, &changes).ok_or(CliError::Certificate { what: "the CRLs from the server".into(), why })
+        });
+        match applied {
+            // An index of zero would not block.
+            Ok(revision) => (known, backoff, logged) = (revision.max(1), RETRY_BACKOFF, None),
+            Err(error) => {
+                let error = format_chain(&error);
+                if logged.as_ref() != Some(&error) {
+                    tracing::warn!(%error, "cannot fetch the CRLs; retrying");
+                }
+                // The servers may have been restored in the meantime, so fetch the whole set.
+                (known, logged) = (0, Some(error));
+                sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+}
+
+/// Applies a response, and returns its revision. Returns `None` if the response is invalid.
+fn apply(crls: &CrlSubscriptions, changes: &CrlChanges) -> Option<u64> {
+    let id = |text: &String| key_id("ID", text).ok();
+    let time = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok().map(Timestamp::from_date_time);
+    let crl = |entry: &CrlEntry| {
+        Some(Crl {
+            signer: id(&entry.signer)?,
+            root: id(&entry.root)?,
+            number: entry.number,
+            this_update: time(&entry.this_update)?,
+            not_after: time(&entry.not_after)?,
+            der: pem::decode_one(&entry.pem, pem::CRL, pem::PEM_BYTES_MAX).ok()?,
+        })
+    };
+    let trusted = TrustedSigners {
+        roots: changes.roots.iter().map(id).collect::<Option<_>>()?,
+        revoked_issuers: changes.revoked_issuers.iter().map(id).collect::<Option<_>>()?,
+        expiry_cutoff: time(&changes.expiry_cutoff)?,
+    };
+    crls.update(Revision(changes.revision), changes.changed.iter().map(crl).collect::<Option<Vec<_>>>()?, &trusted);
+    Some(changes.revision)
+}
