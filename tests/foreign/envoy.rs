@@ -23,12 +23,12 @@ use carrack_tests::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::identities::{Killed, form_with};
+use crate::identities::{Killed, add_agent};
 
-/// A trust domain with one server and one agent.
-struct Mesh {
-    cluster: Cluster,
-    agent: Agent,
+/// A trust domain with one agent.
+pub(crate) struct Mesh {
+    pub(crate) cluster: Cluster,
+    pub(crate) agent: Agent,
     directory: TempDir,
     socket: PathBuf,
 }
@@ -41,24 +41,28 @@ impl Mesh {
 
     fn form_as(trust_domain: &str, flags: &[&str]) -> Self {
         let flags = [&["--trust-domain", trust_domain], flags].concat();
-        let (cluster, agent, directory, socket) = form_with(&flags, &["web", "api"]);
+        Self::with_servers(Cluster::form_with(1, &flags))
+    }
+
+    pub(crate) fn with_servers(cluster: Cluster) -> Self {
+        let (cluster, agent, directory, socket) = add_agent(cluster, &["web", "api"]);
         Self { cluster, agent, directory, socket }
     }
 
     #[track_caller]
-    fn run(&self, arguments: &[&str]) -> String {
+    pub(crate) fn run(&self, arguments: &[&str]) -> String {
         self.cluster.carrack(arguments).expect_output()
     }
 
     /// Writes a temporary file and returns its path.
-    fn write(&self, name: &str, content: &str) -> String {
+    pub(crate) fn write(&self, name: &str, content: &str) -> String {
         let path = self.directory.path().join(name);
         fs::write(&path, content).expect("failed to write a test file");
         path.display().to_string()
     }
 
     #[track_caller]
-    fn envoy(&self, service: &str, arguments: &[&str]) -> Envoy {
+    pub(crate) fn envoy(&self, service: &str, arguments: &[&str]) -> Envoy {
         self.edited_envoy(service, arguments, |_| {})
     }
 
@@ -107,7 +111,7 @@ impl Mesh {
 }
 
 /// A running Envoy.
-struct Envoy {
+pub(crate) struct Envoy {
     process: Killed,
     admin: Http,
     log: PathBuf,
@@ -119,7 +123,7 @@ impl Envoy {
     }
 
     /// The sum of Envoy's statistics whose names end with `suffix`.
-    fn count(&self, suffix: &str) -> Result<u64, String> {
+    pub(crate) fn count(&self, suffix: &str) -> Result<u64, String> {
         let stats = self.admin.send("GET", "/stats", None)?;
         let lines = stats.body.lines().filter_map(|line| line.split_once(": "));
         Ok(lines.filter(|(name, _)| name.ends_with(suffix)).filter_map(|(_, count)| count.parse::<u64>().ok()).sum())
@@ -135,7 +139,10 @@ impl Envoy {
 }
 
 /// Handles each connection in a separate thread, until the test process exits.
-fn serve(address: SocketAddr, handle: impl Fn(&TcpStream) -> Option<()> + Clone + Send + 'static) -> SocketAddr {
+pub(crate) fn serve(
+    address: SocketAddr,
+    handle: impl Fn(&TcpStream) -> Option<()> + Clone + Send + 'static,
+) -> SocketAddr {
     let listener = TcpListener::bind(address).expect("failed to bind the TCP port");
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
@@ -147,7 +154,7 @@ fn serve(address: SocketAddr, handle: impl Fn(&TcpStream) -> Option<()> + Clone 
 }
 
 /// Serves HTTP, with `body` as the response to every request.
-fn http_program(address: SocketAddr, body: &'static str) -> SocketAddr {
+pub(crate) fn http_program(address: SocketAddr, body: &'static str) -> SocketAddr {
     serve(address, move |mut stream| {
         BufReader::new(stream).lines().map_while(Result::ok).find(String::is_empty)?;
         let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
@@ -156,7 +163,7 @@ fn http_program(address: SocketAddr, body: &'static str) -> SocketAddr {
 }
 
 /// Requests `/` on a new connection. Any status but 200 is an error.
-fn get(address: SocketAddr) -> Result<String, String> {
+pub(crate) fn get(address: SocketAddr) -> Result<String, String> {
     let response = Http::new(address).send("GET", "/", None)?;
     wait::holds(response.status == 200, || format!("{} {}", response.status, response.body)).map(|()| response.body)
 }

@@ -40,12 +40,11 @@ impl Drop for Killed {
 /// Forms a datacenter with one agent that listens on a socket. Binding rules give processes of the current user the
 /// identities of `services`.
 fn form(services: &[&str]) -> (Cluster, Agent, TempDir, PathBuf) {
-    form_with(&[], services)
+    add_agent(Cluster::form(1), services)
 }
 
-/// Like [`form`], with more flags for the server.
-pub(crate) fn form_with(flags: &[&str], services: &[&str]) -> (Cluster, Agent, TempDir, PathBuf) {
-    let cluster = Cluster::form_with(1, flags);
+/// Like [`form`], with existing servers.
+pub(crate) fn add_agent(cluster: Cluster, services: &[&str]) -> (Cluster, Agent, TempDir, PathBuf) {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let socket = directory.path().join("agent.sock");
     let mut agent = Agent::new("n1", directory.path());

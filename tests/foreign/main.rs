@@ -5,6 +5,7 @@ mod ansible;
 mod apiserver;
 mod clocks;
 mod consul_import;
+mod crls;
 mod datacenters;
 mod envoy;
 mod full_disk;

@@ -1,6 +1,7 @@
 //! The root moves from the servers to OpenBao, to Vault, to an HSM and back, while 200 workloads continuously perform
 //! mTLS handshakes. A second test has a company's CA sign a root whose key never leaves the servers.
 
+mod crls;
 mod vault_rotations;
 
 use std::{
