@@ -7,13 +7,22 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use anyhow::Context;
+use carrack_authority::id::Revision;
+use carrack_base::{
+    crl_subscriptions::{CrlSet, CrlSubscription, CrlSubscriptions, ReportError, SubscriberReport},
+    leaf_files::LeafFileProblems,
+    system::SystemClock,
+};
+use carrack_daemon::server::grpc_client::call_with_timeout;
 use carrack_proto::agent::{
-    FollowRequest, FollowResponse, Nothing, Subscribe, agents_client::AgentsClient, follow_request::Ask,
+    CrlSubscriber, FollowRequest, FollowResponse, Nothing, Subscribe, agents_client::AgentsClient, follow_request::Ask,
     follow_response::Told, subscribe::What,
 };
+use carrack_raft::ports::WallClock;
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::Instant,
@@ -28,10 +37,15 @@ const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 const REQUEST_QUEUE_CAPACITY: usize = 8;
 /// The ID of the trust bundle subscription on an agent stream. The other subscriptions are numbered after it.
 const BUNDLE: u32 = 1;
+/// The lifetime of a CRL subscriber's certificate, which must outlast the benchmark.
+const SUBSCRIBER_TTL: Duration = Duration::from_secs(24 * 3600);
+/// A real agent's timeout for a CRL subscriber's report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Tracks how many agent streams are open and subscribed, and when an update reaches each of them.
 #[derive(Default)]
 pub(crate) struct StreamTracker {
+    wants_crls: bool,
     awaited: Mutex<ExpectedUpdate>,
     /// The number of streams that have received the server's first message.
     open: AtomicUsize,
@@ -56,6 +70,11 @@ struct ExpectedUpdate {
 pub(crate) type UpdateMatcher = Arc<dyn Fn(&Told) -> bool + Send + Sync>;
 
 impl StreamTracker {
+    /// Creates a tracker whose streams also request the CRLs, register a subscriber and acknowledge each set.
+    pub(crate) fn with_crls() -> Self {
+        Self { wants_crls: true, ..Self::default() }
+    }
+
     /// Starts waiting for a new update, and discards the arrival times of the previous one.
     pub(crate) fn expect(&self, matcher: UpdateMatcher) {
         let mut awaited = self.awaited();
@@ -131,7 +150,13 @@ impl StreamTracker {
 /// Runs one agent stream until it closes. The stream subscribes to the trust bundle, an ACL token, the intentions of
 /// `destinations` and the revoked certificates, and acknowledges each trust bundle.
 pub(crate) async fn follow(channel: Channel, token: Uuid, destinations: Vec<String>, tracker: Arc<StreamTracker>) {
-    let ended = match run(channel, token, destinations, &tracker).await {
+    let (crls, problems) = (CrlSubscriptions::default(), LeafFileProblems::default());
+    let subscriber = tracker.wants_crls.then(|| crls.subscribe("files:/etc/nginx/tls", false));
+    let result = tokio::select! {
+        result = run(channel.clone(), token, destinations, subscriber, &tracker) => result,
+        () = crls.report(&problems, |report| send_report(channel.clone(), report)), if tracker.wants_crls => return,
+    };
+    let ended = match result {
         Ok(()) => "the server closed the stream".to_owned(),
         Err(error) => format!("{error:#}"),
     };
@@ -139,7 +164,21 @@ pub(crate) async fn follow(channel: Channel, token: Uuid, destinations: Vec<Stri
     tracker.changed.notify_one();
 }
 
-async fn run(channel: Channel, token: Uuid, destinations: Vec<String>, tracker: &StreamTracker) -> anyhow::Result<()> {
+async fn send_report(channel: Channel, report: SubscriberReport) -> Result<Revision, ReportError> {
+    let request =
+        CrlSubscriber { name: report.name, acknowledged: report.acknowledged.0, expires_at_ms: report.expires_at.0 };
+    let call = |request| async move { AgentsClient::new(channel).subscribe_to_crls(request).await };
+    let admission = call_with_timeout(REPORT_TIMEOUT, request, call).await;
+    admission.map(|it| Revision(it.revision)).map_err(|status| ReportError::Unavailable(status.to_string()))
+}
+
+async fn run(
+    channel: Channel,
+    token: Uuid,
+    destinations: Vec<String>,
+    subscriber: Option<CrlSubscription>,
+    tracker: &StreamTracker,
+) -> anyhow::Result<()> {
     let (requests, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
     let mut client = AgentsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut responses = client.follow(ReceiverStream::new(receiver)).await?.into_inner();
@@ -154,6 +193,10 @@ async fn run(channel: Channel, token: Uuid, destinations: Vec<String>, tracker: 
         missing.insert(number);
         ask(&requests, Ask::Subscribe(Subscribe { number, what: Some(what), by: 0 })).await?;
     }
+    if let Some(subscriber) = &subscriber {
+        subscriber.set_expiry(SystemClock.now().plus(SUBSCRIBER_TTL));
+        ask(&requests, Ask::WantsCrls(Nothing {})).await?;
+    }
     while let Some(FollowResponse { number, revision, told: what }) = next(&mut responses).await? {
         let Some(what) = what else { continue };
         match &what {
@@ -162,6 +205,10 @@ async fn run(channel: Channel, token: Uuid, destinations: Vec<String>, tracker: 
             _ => {}
         }
         tracker.record(&what, &mut last);
+        if let (Told::CrlsComplete(_), Some(subscriber)) = (&what, &subscriber) {
+            // The CRLs are discarded, because a copy for each agent would take gigabytes.
+            subscriber.acknowledge(&CrlSet { revision: Revision(revision), pem: String::new() });
+        }
         if missing.remove(&number) && missing.is_empty() {
             tracker.count(&tracker.complete);
         }

@@ -6,6 +6,7 @@ mod agents;
 mod authorize;
 mod backup;
 mod client;
+mod crls;
 mod figures;
 mod follower;
 mod http_load;
@@ -60,6 +61,8 @@ enum Benchmark {
     Intentions(intentions::IntentionsArguments),
     /// Cost of many agent streams on one server, and the time for a change to reach all of them
     Agents(agents::AgentsArguments),
+    /// Time until many agents have received and acknowledged a new CRL
+    Crls(crls::CrlsArguments),
     /// Time until a new root is active, and until an agent's leaves are reissued under it
     Rotation(rotation::RotationArguments),
     /// Throughput of `carrack proxy`, HAProxy and nginx, and the authorization rate at the agent's socket
@@ -84,6 +87,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Logins(arguments) => logins::run(&arguments),
         Benchmark::Intentions(arguments) => intentions::run(&arguments),
         Benchmark::Agents(arguments) => agents::run(&arguments),
+        Benchmark::Crls(arguments) => crls::run(&arguments),
         Benchmark::Rotation(arguments) => rotation::run(&arguments),
         Benchmark::Proxy(arguments) => proxy::run(&arguments),
         Benchmark::Backup(arguments) => backup::run(&arguments),

@@ -1,7 +1,7 @@
 //! Measures the same operations at several datacenter sizes, to show which operations scale poorly. The primary
 //! datacenter has five servers, and each of the two secondaries has one.
 
-mod fleet;
+pub(crate) mod fleet;
 
 use std::{
     sync::{Arc, atomic::AtomicUsize},
@@ -94,7 +94,7 @@ fn measure(factor: usize, idle: Duration, add: &mut dyn FnMut(&str, f64)) -> any
 
     progress("joining agents");
     let began = wait::now();
-    let fleet = Fleet::connect(&primary, AGENTS * factor)?;
+    let fleet = Fleet::connect(&primary, AGENTS * factor, Arc::default())?;
     add("agents joined and connected/s", (AGENTS * factor) as f64 / began.elapsed().as_secs_f64());
     fill(&primary, CERTIFICATES * factor, add)?;
 

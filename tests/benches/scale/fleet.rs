@@ -33,13 +33,13 @@ use crate::{
 const DESTINATIONS: usize = 100;
 
 /// Agents that are connected to the servers of one datacenter.
-pub(super) struct Fleet {
+pub(crate) struct Fleet {
     tracker: Arc<StreamTracker>,
     streams: JoinSet<()>,
 }
 
 impl Fleet {
-    pub(super) fn connect(cluster: &Cluster, agents: usize) -> anyhow::Result<Self> {
+    pub(crate) fn connect(cluster: &Cluster, agents: usize, tracker: Arc<StreamTracker>) -> anyhow::Result<Self> {
         OpenFileLimit::raise();
         let roots = &ServerRoots::from_pem(&fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"))?)?;
         let (operator, secret) = (&cluster.leader_server().client().with_token(&cluster.token), cluster.token.parse()?);
@@ -54,7 +54,7 @@ impl Fleet {
             connect_agent_over(Arc::new(LoopbackHost(source)), &server, roots.clone(), &credential).await
         };
         runtime().block_on(async {
-            let (tracker, mut streams) = (Arc::<StreamTracker>::default(), JoinSet::new());
+            let mut streams = JoinSet::new();
             let mut channels = stream::iter(0..agents).map(join).buffer_unordered(CLIENTS);
             while let Some(channel) = channels.try_next().await? {
                 let destination = format!("service-{}", streams.len() % DESTINATIONS);
@@ -68,7 +68,7 @@ impl Fleet {
     }
 
     /// Closes the agents' streams. Fails if a server has already closed any of them.
-    pub(super) fn disconnect(self) -> anyhow::Result<()> {
+    pub(crate) fn disconnect(self) -> anyhow::Result<()> {
         runtime().block_on(self.tracker.open(self.streams.len()))
     }
 }
