@@ -205,6 +205,16 @@ coverage_points! {
     RotationWaitedForIstio = "a rotation waited for Istio",
     /// The cluster status warned that a revoked root was still trusted, in a run with Linkerd and Istio proxies.
     MeshTrustedRevokedRoot = "the status reported a revoked root under mesh proxies",
+    /// A verifier that enforces CRLs was checked against a leaf from another datacenter.
+    RemoteCrlChecked = "a CRL subscriber checked another datacenter's leaf",
+    /// A new issuer under the active root was released while a verifier enforced CRLs, and no exemption applied.
+    IssuerWaitedForCrls = "a new issuer waited for CRL subscribers",
+    /// A root was activated while a verifier enforced CRLs, and no exemption applied.
+    RotationWaitedForCrls = "a rotation waited for CRL subscribers",
+    /// A verifier had a CRL that lists a revoked leaf.
+    CrlListedLeaf = "a CRL subscriber loaded a leaf's revocation",
+    /// A verifier dropped the CRL of a revoked issuer or a removed root.
+    CrlWithdrawn = "a CRL subscriber dropped a withdrawn CRL",
 }
 
 /// The coverage points that a simulation run has reached.

@@ -4,6 +4,7 @@
 
 pub(crate) mod authorization;
 mod coverage_observer;
+pub(crate) mod crl_model;
 pub(crate) mod federation;
 pub mod intention_model;
 pub(crate) mod issuance;
@@ -223,6 +224,7 @@ impl Invariants {
                     let number = self.shared.servers[&*applied.host].datacenter;
                     if self.datacenters[number].digests.check(&self.shared, &applied) {
                         self.notify(number, |invariant, context| invariant.on_first_apply(context, &applied));
+                        crl_model::observe(&self.shared, number, &applied);
                     }
                     self.notify(number, |invariant, context| invariant.on_apply(context, &applied));
                 }

@@ -85,6 +85,9 @@ pub struct Scenario {
     /// workloads.
     #[serde(default)]
     pub has_proxies: bool,
+    /// Whether a verifier on each agent's host subscribes to CRLs. Older scenario files omit this field.
+    #[serde(default)]
+    pub has_crl_subscribers: bool,
     /// The faults to inject, sorted by start time.
     pub plan: Vec<PlannedFault>,
 }
@@ -154,6 +157,7 @@ impl Scenario {
             mesh: MeshScenario::default(),
             has_takeover: false,
             has_proxies: false,
+            has_crl_subscribers: Seed(seed).stream("CRL subscribers").random_ratio(1, 2),
             plan: Vec::new(),
         };
         if takeover::is_takeover_seed(seed) {
@@ -171,6 +175,7 @@ impl Scenario {
         // Each datacenter has at least one client.
         scenario.clients = scenario.clients.max(scenario.datacenters());
         scenario.mesh = mesh(&mut Seed(seed).stream("mesh"), scenario.datacenters());
+        scenario.has_crl_subscribers &= !scenario.mesh.agents.is_empty() && !scenario.is_upgraded();
         // Selecting slow links by seed number draws no random number, so the scenarios of other seeds stay the same.
         if seed.is_multiple_of(SLOW_LINKS_EVERY) {
             scenario.slow_down_links(&mut Seed(seed).stream("slow links"));

@@ -37,7 +37,7 @@ use crate::{
     crypto::{external_provider::SimulatedExternalProvider, registry::KeyRegistry, verifiers},
     disk::Disk,
     faults::FaultInjector,
-    invariants::{Invariants, takeover::TakeoverInvariants},
+    invariants::{Invariants, revocation::crls_converge, takeover::TakeoverInvariants},
     random::{Seed, Stream},
     scenario::Scenario,
     trace::{EventDetail, Kind, ProcessLifecycle, TraceRetention},
@@ -63,6 +63,8 @@ const WITHOUT_PRIMARY_WITHIN: Duration = Duration::from_secs(60);
 const LIVE_WITHIN: Duration = Duration::from_secs(60);
 /// How long the servers may take to converge once they serve requests again. It includes the operator's remaining jobs.
 const DONE_WITHIN: Duration = Duration::from_secs(180);
+/// How long the verifiers may take to load the current CRLs once the servers have converged.
+const CRLS_WITHIN: Duration = Duration::from_secs(90);
 
 /// One simulation run, with its hosts, fault injector and invariants.
 pub struct SimulationRun {
@@ -244,11 +246,29 @@ impl SimulationRun {
             workloads::check_live,
         ) {
             self.shared.set_stage(Stage::Resting);
-            self.step_until(
-                "every member has applied the whole log and no work is pending",
-                DONE_WITHIN * self.slowness(),
-                workloads::check_at_rest,
-            );
+            self.wait_until_idle();
+            if self.shared.scenario.has_crl_subscribers {
+                self.wait_for_crls();
+                self.wait_until_idle();
+            }
+        }
+    }
+
+    fn wait_until_idle(&mut self) {
+        let what = "every member has applied the whole log and no work is pending";
+        self.step_until(what, DONE_WITHIN * self.slowness(), workloads::check_at_rest);
+    }
+
+    fn wait_for_crls(&mut self) {
+        let deadline = self.sim.elapsed() + CRLS_WITHIN * self.slowness();
+        while self.shared.holds()
+            && let Err(unmet) = crls_converge::check(&self.shared)
+        {
+            if self.sim.elapsed() > deadline {
+                self.shared.violate(crls_converge::NAME, format!("{unmet}; {}", workloads::standing(&self.shared)));
+            }
+            self.step();
+            self.injector.supervise_only(&mut self.sim);
         }
     }
 
@@ -257,6 +277,8 @@ impl SimulationRun {
     fn revoke_a_datacenter(&mut self) {
         let last = self.shared.scenario.datacenters() - 1;
         if last != PRIMARY && self.shared.holds() && self.random.random_ratio(1, 3) {
+            self.shared.book().takeover.detached.insert(last);
+            self.shared.book().crls.lose(&self.shared, last, None);
             self.shared.ask_operator(OperatorJob::RevokeDatacenter(last));
             let is_done =
                 |shared: &RunContext| (shared.open_jobs() == 0).then_some(()).ok_or("the job has not finished".into());

@@ -9,13 +9,14 @@ use std::{
 
 use carrack_authority::{
     id::{KeyId, Serial},
-    key::Signer,
+    key::{Der, Signer},
     root::{CrossCert, NewRoot, Root},
     x509::{
         authority::{CertificateAuthority, SignedCertificate},
         certificate::{
             CrossCertProfile, IssuerProfile, RootProfile, create_root, sign_cross_cert, sign_issuer_with_key_id,
         },
+        crl::CrlContents,
         facts::CertificateFacts,
     },
 };
@@ -157,6 +158,14 @@ impl CaProvider for SimulatedExternalProvider {
             let mut key_id = request.csr.public_key().id;
             key_id.0.reverse();
             sign_issuer_with_key_id(&authority, &profile, key_id).map_err(certificate_error)
+        }
+        .boxed()
+    }
+
+    fn sign_crl<'a>(&'a self, root: &'a Root, contents: CrlContents) -> BoxFuture<'a, Result<Der, ProviderError>> {
+        async move {
+            self.simulate_request().await?;
+            Ok(self.open(root)?.sign_crl(&contents)?)
         }
         .boxed()
     }

@@ -1,6 +1,8 @@
 //! Invariants of revocation and of the response to a compromise.
 
 pub(crate) mod compromised_keys_retired;
+pub(crate) mod crl_precedes_leaf;
+pub(crate) mod crls_converge;
 pub(crate) mod revoked_root_stays_revoked;
 pub(crate) mod revoked_stays_rejected;
 pub(crate) mod status_reports_revoked_trust;

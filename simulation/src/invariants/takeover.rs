@@ -65,11 +65,11 @@ pub(crate) struct TakeoverRecord {
     pub(crate) withdrawals: BTreeMap<Subject, BTreeSet<usize>>,
     /// The certificate chain that the workload on each agent's host uses.
     pub(crate) certificates: BTreeMap<String, Vec<Der>>,
-    /// The datacenters that are lost, or act as a second primary.
+    /// The datacenters that are lost or revoked, or act as a second primary.
     pub(crate) detached: BTreeSet<usize>,
     /// The roots that a recovery may lose: they are not in the restored backup, and no surviving datacenter had
     /// activated them.
-    forgotten_roots: BTreeSet<KeyId>,
+    pub(super) forgotten_roots: BTreeSet<KeyId>,
     /// The roots that are not in the restored backup. They are added to `forgotten_roots` if the recovered datacenter
     /// times out waiting for the secondaries to hand back their records.
     roots_after_backup: BTreeSet<KeyId>,
@@ -122,6 +122,7 @@ impl TakeoverInvariants {
                 shared.book().takeover.states.get(&server.datacenter).is_none_or(|it| it.index() < applied.index);
             if server.belongs() && is_new {
                 self.check_entry(shared, server.datacenter, &applied);
+                super::crl_model::observe(shared, server.datacenter, &applied);
             } else if !server.belongs() {
                 let record = &mut shared.book().takeover;
                 let roots = applied.after.roots(Ca::Mesh).bundle();

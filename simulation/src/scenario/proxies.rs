@@ -25,6 +25,7 @@ impl Scenario {
         (self.ca.root_ttl, self.ca.csr_max_per_second) = (ROOT_TTL, 0);
         (self.tick, self.chaos) = (self.tick * 2, Duration::from_secs(random.random_range(20..=150)));
         (self.has_proxies, self.clients, self.identities) = (true, 0, 1);
+        self.has_crl_subscribers = false;
         self.plan = plan_for_script(&self, Seed(self.seed));
         self
     }

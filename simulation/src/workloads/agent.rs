@@ -3,6 +3,7 @@
 //! and stop with the host.
 
 mod convergence;
+mod crls;
 mod leaves;
 pub(super) mod programs;
 mod proxies;
@@ -42,6 +43,9 @@ pub(crate) async fn start_agent_workloads(shared: &Arc<RunContext>, agent: &Arc<
         sleep(POLL_INTERVAL).await;
     }
     let worker = |what| AgentWorker::new(shared, agent, what);
+    if shared.scenario.has_crl_subscribers {
+        tokio::task::spawn_local(crls::run(worker("CRLs")));
+    }
     if shared.scenario.has_takeover {
         return takeover::keep_certificate(worker("certificate")).await;
     }

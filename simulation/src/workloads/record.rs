@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::{StolenMaterial, handshake::LeafKey, prober::Bundle, root_lineage::RootLineage};
 use crate::{
-    invariants::{rotation::proxies_verify_each_other::ProxyRecord, takeover::TakeoverRecord},
+    invariants::{crl_model::CrlModel, rotation::proxies_verify_each_other::ProxyRecord, takeover::TakeoverRecord},
     oracle::{
         client::ClientOracle,
         history::{self, Action, History, Invocation, Outcome},
@@ -94,6 +94,7 @@ pub(crate) struct WorkloadRecord {
     /// The attacker's certificates and stolen keys.
     pub(crate) stolen: StolenMaterial,
     pub(crate) takeover: TakeoverRecord,
+    pub(crate) crls: CrlModel,
     pub(crate) proxies: ProxyRecord,
     /// Why the operator's last attempt to write and read failed, by datacenter.
     pub(crate) liveness_errors: BTreeMap<usize, String>,

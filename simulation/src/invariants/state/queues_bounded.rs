@@ -8,9 +8,9 @@ use crate::{
 };
 
 const NAME: &str = "queues_bounded";
-/// The maximum number of watchers on an idle server: 64 for the clients' last blocking queries, and 64 for the tables
-/// that background tasks watch.
-const WATCHERS_MAX: usize = 128;
+/// The maximum number of watchers on an idle server: 64 for the clients' last blocking queries, and 96 for the tables
+/// that background tasks and the requests of secondaries watch.
+const WATCHERS_MAX: usize = 160;
 /// The number of Raft log entries allowed above the snapshot threshold, for appends while a snapshot is written.
 const SLACK_ENTRIES: u64 = 2000;
 

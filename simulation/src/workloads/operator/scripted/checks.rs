@@ -15,7 +15,10 @@ use super::{COMPLETES, Outcome, STEP_TIMEOUT, ScriptedOperator, state_of};
 use crate::{
     client::ApiResponse,
     coverage::CoveragePoint,
-    invariants::takeover::{Subject, check_mesh, has_forged_path},
+    invariants::{
+        revocation::crls_converge,
+        takeover::{Subject, check_mesh, has_forged_path},
+    },
     workloads::{issue::PendingLeafRequest, operator::put},
     world::{
         datacenter_name,
@@ -163,7 +166,7 @@ impl ScriptedOperator {
         }
         self.check_withdrawals(true).await?;
         self.shared.book().takeover.detached.retain(|datacenter| !self.members.contains(datacenter));
-        Ok(())
+        self.wait(crls_converge::NAME, crls_converge::check).await
     }
 
     /// Resolves a trust problem that the primary's status reports. The inner result is `Ok` if there is no such problem

@@ -40,6 +40,7 @@ impl ScriptedOperator {
         self.note(format!("loses {}", datacenter_name(datacenter)));
         self.stop(&lost).await;
         self.shared.book().takeover.lose(datacenter, backup.map(|backup| &backup.state));
+        self.shared.book().crls.lose(&self.shared, datacenter, backup.map(|backup| &backup.state));
         lost
     }
 

@@ -1,0 +1,170 @@
+//! Invariant: every verifier that enforces CRLs, in any datacenter, has loaded the CRLs of the issuer and the root of
+//! every unexpired leaf (docs/internals/crls.md). There are four exemptions:
+//!
+//! - The issuer is revoked, or the root has left a trust bundle.
+//! - The manual's table of waits let the issuer sign early. This applies only until the verifier has loaded the CRL.
+//! - The subscription has expired, or its datacenter was lost, and the verifier has not caught up yet.
+//! - A recovery has lost the CRL, and the agent has not received it since it last started.
+//!
+//! The exemptions do not use `plan::crl`, so a fault in that planner cannot excuse itself.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    State,
+    id::NodeId,
+    issuer::{Issuer, IssuerPhase},
+    plan::renew::issuer_renewal_time,
+    root::{Ca, Root},
+    time::Timestamp,
+};
+
+use crate::{
+    coverage::CoveragePoint,
+    invariants::{
+        crl_model::{CrlModel, IssuerHistory, Verifier, running_server},
+        observations::AppliedEntry,
+    },
+    trace::Kind,
+    world::{datacenter_name, shared::RunContext},
+};
+
+const NAME: &str = "crl_precedes_leaf";
+const HOUR: Duration = Duration::from_secs(3600);
+/// A leader considers a server unreachable after this long without a response, so never earlier in a run.
+const UNREACHABLE_AFTER_MICROS: u64 = 60_000_000;
+/// How long a leader may still consider a server unreachable after a fault has ended.
+const RECONNECT_MICROS: u64 = 5_000_000;
+
+pub(in crate::invariants) fn check(shared: &RunContext, model: &CrlModel) {
+    for (host, verifier) in model.verifiers.iter().filter(|(_, verifier)| verifier.is_protected()) {
+        for (issuer, signers @ [id, root]) in model.issuers_in_use() {
+            let is_excused = |signer| match verifier.seen.get(signer) {
+                None => issuer.is_exempt || issuer.is_lost,
+                Some(incarnation) => issuer.is_lost && *incarnation != verifier.incarnation,
+            };
+            if let Some(signer) = signers.iter().find(|it| !verifier.crls.contains_key(*it) && !is_excused(*it)) {
+                let datacenter = datacenter_name(issuer.datacenter);
+                let how = if verifier.seen.contains_key(signer) { "has lost" } else { "has not loaded" };
+                let leaves = format!("the leaves of issuer {id} of {datacenter} under root {root}");
+                shared.violate(NAME, format!("{host} {how} the CRL of {signer}, so it rejects {leaves}"));
+            }
+            if shared.agents.get(host).is_some_and(|agent| agent.datacenter != issuer.datacenter) {
+                shared.mark(CoveragePoint::RemoteCrlChecked);
+            }
+        }
+    }
+}
+
+/// Records whether the root and the issuers that may sign from this entry on had to wait for the subscribers.
+pub(in crate::invariants) fn record_exemptions(
+    shared: &RunContext,
+    model: &mut CrlModel,
+    applied: &AppliedEntry,
+    is_detached: bool,
+) {
+    let (before, after) = (&applied.before, &applied.after);
+    let [was_active, active] = [before, after].map(|state| state.roots(Ca::Mesh).active().map(|root| root.made.id));
+    let is_enforced = model.verifiers.values().any(Verifier::is_protected);
+    let activated = active.filter(|_| active != was_active && after.primary().is_none());
+    if let Some(root) = activated.and_then(|id| before.roots(Ca::Mesh).find(&id)) {
+        if is_enforced && must_rotation_wait(before, root, after.now()) {
+            shared.mark(CoveragePoint::RotationWaitedForCrls);
+        } else {
+            model.exempt_roots.insert(root.made.id);
+        }
+    }
+    let has_subscribers = before.has_crl_subscribers() || model.states.values().any(State::has_crl_subscribers);
+    let could_sign = |issuer: &Issuer| before.issuer(&issuer.id).is_some_and(|old| may_sign(before, old));
+    for issuer in after.issuers().filter(|issuer| may_sign(after, issuer) && !could_sign(issuer)) {
+        let history = model.issuers.get_mut(&issuer.id).expect("the model has every issuer of the entry");
+        let is_under_active_root = was_active == Some(issuer.root);
+        let is_exempt = if is_under_active_root {
+            !must_issuer_wait(shared, applied, issuer, history)
+        } else {
+            // A recovered secondary gets its first issuer before it replicates an activation that its backup lacks.
+            let mut active_roots = model.states.values().filter_map(|state| state.roots(Ca::Mesh).active());
+            let is_first = !before.issuers().any(|old| may_sign(before, old));
+            (is_first && active_roots.any(|root| root.made.id == issuer.root))
+                || (active == Some(issuer.root) && model.exempt_roots.contains(&issuer.root))
+        };
+        // A verifier that subscribes later must start with a complete set.
+        history.is_exempt = is_detached || (is_exempt && has_subscribers);
+        let text = format!("issuer {} under {} may sign; exempt: {}", issuer.id, issuer.root, history.is_exempt);
+        shared.note(&applied.host, Kind::State, text);
+        if is_enforced && is_under_active_root && !history.is_exempt {
+            shared.mark(CoveragePoint::IssuerWaitedForCrls);
+        }
+    }
+}
+
+fn may_sign(state: &State, issuer: &Issuer) -> bool {
+    issuer.phase == IssuerPhase::Live && !state.crls().is_pending(&issuer.id)
+}
+
+fn must_rotation_wait(state: &State, new: &Root, now: Timestamp) -> bool {
+    let Some((rotation, old)) = state.rotation().zip(state.roots(Ca::Mesh).active()) else { return false };
+    let is_urgent = state.revoked_issuers().all().any(|revoked| revoked.root == old.made.id)
+        || state.revoked_root_behind(&old.made.id).is_some();
+    let wait = if is_urgent { rotation.ack_timeout.min(HOUR) } else { rotation.ack_timeout };
+    !state.is_emergency(rotation) && now < old.made.not_after && now < new.phase_since.plus(wait)
+}
+
+fn must_issuer_wait(shared: &RunContext, applied: &AppliedEntry, new: &Issuer, history: &IssuerHistory) -> bool {
+    let (state, now) = (&applied.before, applied.after.now());
+    let siblings = || state.issuers().filter(|issuer| issuer.root == new.root);
+    let is_usable = |old: &Issuer| {
+        // A server replaces an issuer before its renewal time only if it cannot sign with it.
+        let is_replaced = siblings().any(|it| it.node == old.node && it.created > old.created);
+        may_sign(state, old)
+            && old.not_after >= now.plus(state.ca_config().config.leaf_ttl)
+            && !(is_replaced && now < issuer_renewal_time(old))
+            && (shared.clock.micros() < UNREACHABLE_AFTER_MICROS
+                || is_reachable(shared, history.datacenter, old.node, &applied.host))
+    };
+    let waits = siblings().filter(|old| is_usable(old)).map(|old| if old.node == new.node { HOUR * 24 } else { HOUR });
+    waits.max().is_some_and(|wait| now < history.recorded_at.plus(wait))
+}
+
+fn is_reachable(shared: &RunContext, datacenter: usize, node: NodeId, leader: &str) -> bool {
+    running_server(shared, datacenter, node).is_some_and(|server| {
+        let is_linked = shared.is_open(leader, &server.host) && shared.is_open(&server.host, leader);
+        server.host == leader
+            || (is_linked && shared.disturbed_at(&server.host) + RECONNECT_MICROS < shared.clock.micros())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_authority::id::KeyId;
+
+    use super::*;
+    use crate::invariants::testing::InvariantFixture;
+
+    const ISSUER: KeyId = KeyId([1; 20]);
+    const ROOT: KeyId = KeyId([2; 20]);
+
+    fn checked(loaded: &[KeyId], loaded_earlier: &[KeyId], is_exempt: bool) -> InvariantFixture {
+        let (fixture, mut model) = (InvariantFixture::new(), CrlModel::default());
+        let issuer = IssuerHistory::new(0, ROOT, Timestamp(0));
+        model.issuers.insert(ISSUER, IssuerHistory { leaves_expire_at: Timestamp(1), is_exempt, ..issuer });
+        let verifier = model.verifiers.entry("agent".into()).or_default();
+        verifier.crls.extend(loaded.iter().map(|signer| (*signer, [].into())));
+        verifier.seen.extend(loaded_earlier.iter().map(|signer| (*signer, 0)));
+        check(fixture.context().shared, &model);
+        fixture
+    }
+
+    #[test]
+    fn detects_a_missing_crl_of_the_issuer_or_the_root() {
+        checked(&[ISSUER, ROOT], &[], false).assert_holds();
+        checked(&[ISSUER], &[], false).assert_violated(NAME);
+        checked(&[ROOT], &[], false).assert_violated(NAME);
+    }
+
+    #[test]
+    fn an_exemption_ends_once_the_crl_is_loaded() {
+        checked(&[ROOT], &[], true).assert_holds();
+        checked(&[ROOT], &[ISSUER], true).assert_violated(NAME);
+    }
+}
