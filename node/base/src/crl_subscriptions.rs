@@ -72,6 +72,8 @@ struct Verifier {
 #[derive(Default)]
 struct Registry {
     crls: BTreeMap<KeyId, Crl>,
+    /// The expiry of each issuer whose CRL was withdrawn. Recovered servers may have lost that revocation.
+    revoked_issuers: BTreeMap<KeyId, Timestamp>,
     set: Option<Arc<CrlSet>>,
     verifiers: BTreeMap<u64, Verifier>,
     next_key: u64,
@@ -112,7 +114,10 @@ impl CrlSubscriptions {
                     registry.crls.insert(new.signer, new);
                 }
             }
-            registry.crls.retain(|_, crl| trusted.includes(crl));
+            let revoked = registry.crls.values().filter(|crl| trusted.revoked_issuers.contains(&crl.signer));
+            registry.revoked_issuers.extend(revoked.map(|crl| (crl.signer, crl.not_after)));
+            registry.revoked_issuers.retain(|_, not_after| *not_after >= trusted.expiry_cutoff);
+            registry.crls.retain(|signer, crl| trusted.includes(crl) && !registry.revoked_issuers.contains_key(signer));
             let set = CrlSet { revision, pem: encode_crls(registry.crls.values()) };
             let is_new = !set.pem.is_empty() && registry.set.as_deref() != Some(&set);
             if is_new {

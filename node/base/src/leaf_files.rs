@@ -3,6 +3,7 @@
 //! each supplies its certificates through a [`LeafFeed`].
 
 mod contents;
+mod crl_file;
 mod directory;
 mod errors;
 mod permissions;

@@ -80,4 +80,6 @@ fn recovered_servers_neither_remove_nor_downgrade_a_crl() {
     assert_eq!(verifier.current().unwrap().pem, encode_crls([crl(1, 2), crl(2, 1)].iter()));
     all.update(Revision(5), [crl(1, 3)], &TrustedSigners { revoked_issuers: [KeyId([1; 20])].into(), ..trusted() });
     assert_eq!(verifier.current().unwrap().pem, encode_crls([crl(2, 1)].iter()));
+    all.update(Revision(6), [crl(1, 1)], &trusted());
+    assert_eq!(verifier.current().unwrap().pem, encode_crls([crl(2, 1)].iter()), "the issuer stays revoked");
 }

@@ -32,7 +32,7 @@ pub enum FilesError {
         #[source]
         source: io::Error,
     },
-    #[error("the certificate of a service named `crl` is written to crl.pem, so that service cannot also get CRLs")]
+    #[error("the certificate of a service named `crl` is written to crl.pem; rename the service or turn off its CRLs")]
     CrlFileTaken,
     /// Another process manages certificate files in the directory.
     #[error(

@@ -1,7 +1,7 @@
 //! Keeps one service's certificate files up to date. Separate loops write the next certificate, write the next CRLs,
 //! and run the reload hook. After any failure, the previous files stay in place.
 
-use std::{convert::Infallible, error::Error, future::pending, sync::Arc, time::Duration};
+use std::{convert::Infallible, error::Error, future::pending, path::Path, sync::Arc, time::Duration};
 
 use carrack_authority::{
     backoff::Backoff,
@@ -20,7 +20,8 @@ use zeroize::Zeroizing;
 
 use super::{
     LeafFileSettings,
-    contents::{CRLS, LeafFileContents, NamedFile, leaf_file},
+    contents::{CRLS, LeafFileContents, leaf_file},
+    crl_file::crl_file,
     directory::{FilesError, ManagedDirectory},
     errors::{LeafFileProblemKind, LeafFileProblems},
     pkcs12::Pkcs12Error,
@@ -198,7 +199,7 @@ impl LeafFileWriter {
         }
         let (directory, written_crls) = &mut *output.files.lock().await;
         let crls = output.subscription.as_ref().and_then(CrlSubscription::current);
-        files.extend(crls.as_deref().map(crl_file));
+        files.extend(crls.as_deref().map(|crls| crl_file(&self.settings.directory, crls)));
         if crls.is_none() && self.settings.writes_crls && self.settings.directory.join(CRLS).exists() {
             directory.update_files(&files, &[CRLS.into()])?;
         } else {
@@ -224,7 +225,7 @@ impl LeafFileWriter {
         loop {
             let written = output.files.lock().await.1.clone();
             subscription.next(written.as_ref()).await;
-            let problem = write_crls(output, subscription)
+            let problem = write_crls(&self.settings.directory, output, subscription)
                 .await
                 .err()
                 .map(|error| format!("cannot update the CRLs in {}: {}", path.display(), format_chain(&error)));
@@ -317,16 +318,12 @@ impl LeafFileWriter {
     }
 }
 
-fn crl_file(crls: &CrlSet) -> NamedFile {
-    (CRLS.into(), crls.pem.clone().into_bytes().into())
-}
-
 /// Replaces the CRLs and keeps the other files, unless the current CRLs have already been written.
-async fn write_crls(output: &Output, subscription: &CrlSubscription) -> Result<(), FilesError> {
+async fn write_crls(path: &Path, output: &Output, subscription: &CrlSubscription) -> Result<(), FilesError> {
     let (directory, written) = &mut *output.files.lock().await;
     if let Some(crls) = subscription.current().filter(|crls| written.as_ref() != Some(crls)) {
         let others = Vec::from_iter(directory.current_files()?.into_iter().filter(|name| name != CRLS));
-        directory.update_files(&[crl_file(&crls)], &others)?;
+        directory.update_files(&[crl_file(path, &crls)], &others)?;
         *written = Some(crls);
         output.updates.send_replace(());
     }

@@ -14,6 +14,7 @@ use carrack_authority::{
         crl::{MissingDeliveries, gap, start_gap},
         sign_crl::{is_withdrawn, unlisted_revocations},
     },
+    root::Ca,
     time::Timestamp,
     x509::crl::CRL_ENTRIES_MAX,
 };
@@ -117,6 +118,30 @@ fn unlisted_reason(state: &State, issuer: &KeyId) -> String {
     )
 }
 
+/// Describes the revoked certificates that no CRL lists, and whose issuer this datacenter does not know.
+fn untraced_revocations(state: &State, now: Timestamp) -> Option<String> {
+    // Any of them may belong to a revoked issuer, which the status reports until its root is replaced.
+    if state.revoked_issuers().all().any(|issuer| state.roots(Ca::Mesh).find(&issuer.root).is_some()) {
+        return None;
+    }
+    let oldest_root = state.roots(Ca::Mesh).bundle().iter().map(|root| root.created).min()?;
+    let mut untraced = state.revocations().all().filter(|it| {
+        let may_be_valid = oldest_root < it.created && now < it.until;
+        let is_overdue = now.since(it.revoked_at) >= LATE_AFTER;
+        may_be_valid
+            && is_overdue
+            && state.issuances().find(&it.serial).is_none()
+            && state.crls().listed_since(&it.serial).is_none()
+    });
+    let serial = &untraced.next()?.serial;
+    Some(format!(
+        "the CRLs lack {}, such as {serial}, so the CRL subscribers do not enforce that. This datacenter has no \
+         record of the issuance: check the status of the issuing datacenter. If a recovery has lost the record, \
+         rotate the root and run `carrack ca revoke --root` for the old one",
+        counted(1 + untraced.count() as u64, "revoked certificate")
+    ))
+}
+
 /// Returns the warning for a compromise response that replaces the root.
 pub(super) fn emergency_warning(state: &State, now: Timestamp) -> Option<String> {
     state.has_crl_subscribers().then(|| {
@@ -145,7 +170,7 @@ pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
         let text = gap(state).map(|gap| format!("the CRL subscribers may reject valid certificates: {gap}"));
         problems.extend(Code::CrlIncomplete.each(text));
     } else if state.crls().subscribers().count() > 0 {
-        let text = start_gap(state).map(|gap| format!("the CRL subscribers get no CRLs yet: {gap}"));
+        let text = start_gap(state).map(|gap| format!("new CRL subscribers get no CRLs yet: {gap}"));
         problems.extend(Code::CrlIncomplete.each(text));
     }
     let mut unlisted = unlisted_revocations(state);
@@ -160,6 +185,7 @@ pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
             ))
         },
     )));
+    problems.extend(Code::CrlIncomplete.each(untraced_revocations(state, now)));
     let cut_off = MissingDeliveries::of_signing_issuers(state).describe();
     problems.extend(Code::CrlSubscribersLate.each(cut_off.map(|names| {
         format!(

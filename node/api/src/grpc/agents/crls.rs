@@ -6,7 +6,7 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_daemon::{
-    server::{agent_feed::shared_messages::SharedMessages, reconciler::PROPOSE_TIMEOUT},
+    server::{agent_feed::shared_messages::SharedMessages, context::ServerContext, reconciler::PROPOSE_TIMEOUT},
     service::{ServiceError, crl},
 };
 use carrack_proto::{
@@ -16,7 +16,7 @@ use carrack_proto::{
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{AgentsService, authenticate_agent};
+use super::{AgentsService, authenticate_agent, stream::HEARTBEAT_INTERVAL};
 
 /// Maximum number of reports that a server proposes at a time. All subscribers acknowledge a change at once, and must
 /// not fill the queue that issuance uses too.
@@ -27,16 +27,28 @@ pub(super) const REPORTS_MAX: usize = 512;
 pub(super) struct CrlCursor {
     /// The revision of the last complete set, or `None` if the agent has not requested CRLs.
     sent: Option<Revision>,
+    /// The revision that was current when the agent requested CRLs.
+    earliest: Revision,
 }
 
 impl CrlCursor {
-    pub(super) fn start(&mut self) {
-        self.sent.get_or_insert_default();
+    /// Starts with a linearizable read, because a restarted agent cannot tell that a set is older than the one that its
+    /// verifiers have loaded.
+    pub(super) async fn start(&mut self, server: &ServerContext) -> Result<(), Status> {
+        if self.sent.is_none() {
+            let applied = server.replica.read_linearizable(Instant::now() + HEARTBEAT_INTERVAL).await;
+            let applied = applied.map_err(|error| Status::unavailable(format!("cannot read the CRLs: {error}")))?;
+            *self = Self { sent: Some(Revision::default()), earliest: applied.state.crl_revision() };
+        }
+        Ok(())
     }
 
     /// Returns the messages that bring the agent up to date.
     pub(super) fn next(&mut self, shared: &SharedMessages) -> Vec<FollowResponse> {
-        let Some(sent) = self.sent.filter(|sent| *sent < shared.crl_revision) else { return Vec::new() };
+        let Some(sent) = self.sent.filter(|sent| *sent < shared.crl_revision && self.earliest <= shared.crl_revision)
+        else {
+            return Vec::new();
+        };
         self.sent = Some(shared.crl_revision);
         let changed = shared.crls.modified_after(sent).map(|crl| Told::Crl(crl_to_wire(crl)));
         let message = |payload| FollowResponse { number: 0, revision: shared.crl_revision.0, told: Some(payload) };

@@ -106,7 +106,10 @@ impl AgentStream {
                             self.presence.record_file_problems(has_problems);
                         }
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::WantsCrls(Nothing {})) })) => {
-                            crls.start();
+                            if let Err(status) = crls.start(&self.context).await {
+                                yield Err(status);
+                                return;
+                            }
                             to_all.mark_changed();
                         }
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::Leave(number)) })) => {

@@ -140,7 +140,7 @@ impl Enforcement {
         unlisted.iter().try_for_each(|it| {
             let reason = it.reason.as_deref().unwrap_or(
                 "its datacenter has not delivered a new CRL, or has no record of the certificate. If that persists, \
-                 run `carrack ca revoke --issuer`",
+                 `carrack status` shows the remedy",
             );
             output.line(&visible(&format!("Warning: the CRL lacks the certificate {}: {reason}.", it.serial_number)))
         })
