@@ -3,7 +3,7 @@
 
 mod files;
 mod promote;
-mod recover;
+pub(crate) mod recover;
 mod schedule;
 mod withdrawals;
 

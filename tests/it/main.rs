@@ -22,6 +22,7 @@ mod command_line;
 mod company_ca;
 mod compromise;
 mod consul_api;
+mod crls;
 mod deployment;
 mod dev;
 mod disk_space;

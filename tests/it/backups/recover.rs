@@ -18,7 +18,7 @@ use crate::agent::agent;
 
 /// Kills all servers, and replaces them with one that is recovered on a new machine. Returns the lost servers.
 #[track_caller]
-pub(super) fn recover(cluster: &mut Cluster, operator: &Operator, backup: &str, name: &str) -> Vec<Server> {
+pub(crate) fn recover(cluster: &mut Cluster, operator: &Operator, backup: &str, name: &str) -> Vec<Server> {
     cluster.kill_all();
     let mut server = Server::new(name, operator.directory());
     let output = server.recover_command(backup, &operator.path("recovery.key")).run().expect_output();
