@@ -130,12 +130,13 @@ fn the_page_on_rights_says_what_the_table_says() {
 
 #[test]
 fn every_writing_route_declares_an_audit_action_that_the_manual_lists() {
-    // The actions of the routes that take a body, but commit nothing except a certificate.
+    // The actions of the routes that take a body, but commit nothing except a certificate or a progress report.
     let read_only = [
         "backup.plan",
         "binding-rule.test",
         "certificate.issue",
         "connection.authorize",
+        "crl-subscriber.report",
         "import.plan",
         "jwt-svid.issue",
         "permission.check",

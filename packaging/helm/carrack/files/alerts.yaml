@@ -426,6 +426,22 @@ groups:
         annotations:
           summary: "An agent cannot update its certificate files, or its reload hook fails, so a program's certificate will expire."
           runbook_url: docs/operations/troubleshooting.md#agent_files_failing
+      - alert: CarrackCrlIncomplete
+        expr: max without (instance, pod) (carrack_problems{code="crl_incomplete"}) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Verifiers subscribe to CRLs, but a root or an issuer has none, or a CRL lacks a revoked certificate."
+          runbook_url: docs/operations/troubleshooting.md#crl_incomplete
+      - alert: CarrackCrlSubscribersLate
+        expr: max without (instance, pod) (carrack_problems{code="crl_subscribers_late"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A verifier has not loaded the current CRLs. It may accept revoked certificates, and new issuers wait for it."
+          runbook_url: docs/operations/troubleshooting.md#crl_subscribers_late
       - alert: CarrackAnonymousPrivileged
         expr: max without (instance, pod) (carrack_problems{code="anonymous_privileged"}) > 0
         for: 0s
