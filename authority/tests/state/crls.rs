@@ -192,10 +192,12 @@ fn a_disconnected_subscriber_is_late_despite_continuous_changes_until_its_certif
         publish(&mut state, "root 1", "issuer a", 1 + second);
         assert_eq!(state.crls().late_subscribers(state.now()).count, u64::from(second > LATE_AFTER.as_secs()));
     }
-    for hours in 1..=49 {
+    // A step of more than a minute counts as a jump in cluster time, which postpones every expiry.
+    for minutes in 1..=48 * 60 {
         assert!(state.has_crl_subscribers());
-        advance(&mut state, START.plus(HOUR * hours));
+        advance(&mut state, START.plus(HOUR / 60 * minutes));
     }
+    advance(&mut state, START.plus(DAY * 2 + Duration::from_secs(1)));
     assert!(!state.has_crl_subscribers() && !state.crls().is_started());
 }
 

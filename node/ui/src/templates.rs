@@ -183,7 +183,9 @@ mod tests {
                 &LIST_BINDING_RULES.operation,
             ],
             "agents.html" => &[&LIST_AGENTS.operation],
-            "certificate.html" => &[&LIST_LEAVES.operation, &READ_ISSUANCE_LOG.operation],
+            "certificate.html" => {
+                &[&LIST_LEAVES.operation, &READ_ISSUANCE_LOG.operation, &READ_CRL_ENFORCEMENT.operation]
+            }
             "certificates.html" | "rotation.html" => &[&LIST_LEAVES.operation, &READ_CA_STATUS.operation],
             "confirm.html" => &[&LIST_LEAVES.operation, &READ_CA_STATUS.operation, &PLAN_ROTATION.operation],
             "explain.html" | "intentions.html" => &[&EXPLAIN_INTENTION.operation, &LIST_EDGES.operation],

@@ -8,8 +8,10 @@ use crate::{
     crl::{CrlRecord, CrlStateRecord},
     id::{NodeId, Revision},
     issuer::IssuerPhase,
+    levels::CRLS,
     revocation::Revocation,
-    state::StateRecord,
+    spiffe::Name,
+    state::{Cluster, StateRecord},
     x509::testing::{DAY, NOW, TestSigner, make_root},
 };
 
@@ -44,7 +46,15 @@ fn next(listed: RevokedSerials, revoked: RevokedSerials, now: Timestamp) -> Opti
     empty.apply(1, &Entry { stamp: now, proposals: Vec::new() });
     let revocations = revoked.keys().map(|it| StateRecord::Revocation(Revocation::new(*it, now.plus(DAY), "").into()));
     let records = [StateRecord::Issuer(issuer.clone()), StateRecord::Crl(CrlStateRecord::Crl(record.into()))];
-    let state = State::from_records(empty.to_records().chain(records).chain(revocations)).unwrap();
+    let cluster = StateRecord::Cluster(Arc::new(Cluster {
+        id: uuid::Uuid::nil(),
+        datacenter: Name::parse("datacenter", "dc1").unwrap(),
+        trust_domain: "example.org".parse().unwrap(),
+        recovery: None,
+        feature_level: CRLS,
+        is_halted: false,
+    }));
+    let state = State::from_records(empty.to_records().chain([cluster]).chain(records).chain(revocations)).unwrap();
     let unlisted = revoked.into_iter().filter(|(serial, _)| !previous.entries.contains_key(serial)).collect();
     next_issuer_crl(&state, &issuer, unlisted, now).unwrap()
 }

@@ -1,12 +1,13 @@
 //! Invariant: every verifier that enforces CRLs, in any datacenter, has loaded the CRLs of the issuer and the root of
-//! every unexpired leaf (docs/internals/crls.md). There are four exemptions:
-//!
-//! - The issuer is revoked, or the root has left a trust bundle.
-//! - The manual's table of waits let the issuer sign early. This applies only until the verifier has loaded the CRL.
-//! - The subscription has expired, or its datacenter was lost, and the verifier has not caught up yet.
-//! - A recovery has lost the CRL, and the agent has not received it since it last started.
-//!
-//! The exemptions do not use `plan::crl`, so a fault in that planner cannot excuse itself.
+//! every unexpired leaf (docs/internals/crls.md).
+
+// There are four exemptions:
+// - The issuer is revoked, or the root has left a trust bundle.
+// - The manual's table of waits let the issuer sign early. This applies only until the verifier has loaded the CRL.
+// - The subscription has expired, or its datacenter was lost, and the verifier has not caught up yet.
+// - A recovery has lost the CRL, and the agent has not received it since it last started.
+//
+// The exemptions do not use `plan::crl`, so a fault in that planner cannot excuse itself.
 
 use std::time::Duration;
 
