@@ -114,7 +114,8 @@ fn unlisted_reason(state: &State, issuer: &KeyId) -> String {
         Some(server) => format!("only server {} can sign that CRL, so check that it is running", server.name),
     };
     format!(
-        "{cause}. `carrack ca revoke --issuer {issuer}` makes the subscribers reject all certificates of the issuer"
+        "{cause}. `carrack ca revoke --issuer {issuer} --force` makes the subscribers reject all certificates of the \
+         issuer"
     )
 }
 
@@ -133,11 +134,13 @@ fn untraced_revocations(state: &State, now: Timestamp) -> Option<String> {
             && state.issuances().find(&it.serial).is_none()
             && state.crls().listed_since(&it.serial).is_none()
     });
-    let serial = &untraced.next()?.serial;
+    let first = untraced.next()?;
+    let (serial, until) = (&first.serial, first.until.floor_to_second());
     Some(format!(
         "the CRLs lack {}, such as {serial}, so the CRL subscribers do not enforce that. This datacenter has no \
          record of the issuance: check the status of the issuing datacenter. If a recovery has lost the record, \
-         rotate the root and run `carrack ca revoke --root` for the old one",
+         rotate the root and run `carrack ca revoke --root` for the old one. A mistyped serial number needs no \
+         action, and is reported until {until}",
         counted(1 + untraced.count() as u64, "revoked certificate")
     ))
 }
