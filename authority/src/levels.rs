@@ -158,6 +158,8 @@ pub const MESH_TRUST: FeatureLevel = FOURTH;
 pub const PRUNING_AFTER_REVOCATION: FeatureLevel = FOURTH;
 /// The feature level from which roots and issuers have CRLs, and verifiers can subscribe to them.
 pub const CRLS: FeatureLevel = FOURTH;
+/// The feature level from which a server encrypts its existing private keys, which an older release cannot read.
+pub const KEY_ENCRYPTION: FeatureLevel = FOURTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.

@@ -7,6 +7,7 @@ pub mod backup;
 mod digest;
 mod entry;
 mod envelope;
+pub mod keys;
 pub mod v1;
 
 pub(crate) use digest::UnorderedDigest;

@@ -10,6 +10,7 @@ mod files;
 mod formation;
 mod https;
 pub mod key;
+pub mod key_encryption;
 pub mod layers;
 mod listeners;
 pub mod problem;
@@ -64,6 +65,7 @@ pub struct Config {
     pub server_addresses: Vec<HostPort>,
     pub formation: FormationSettings,
     pub https: HttpsSettings,
+    pub key_encryption: key_encryption::KeyEncryptionSettings,
     /// The addresses that this server listens on.
     pub listen: Listen,
     /// The addresses that this server advertises to other nodes.
@@ -361,6 +363,7 @@ impl<C> LoadedConfig<C> {
 pub fn load(layers: &Layers, purpose: Purpose) -> Result<LoadedConfig, ConfigError> {
     let mut loaded = load_as(layers, &key::SERVER, |reader| validate::config(reader, purpose), Config::values)?;
     loaded.warnings.extend(unused::server_warnings(&loaded, layers));
+    loaded.warnings.extend(key_encryption::warnings(&loaded.config));
     Ok(loaded)
 }
 

@@ -23,7 +23,7 @@ pub use self::{
 };
 use crate::{
     input_file::{decode, read_bytes_from, read_text_blocking},
-    keys::store::{KeyStore, KeyStoreError},
+    keys::store::{KeySlot, KeyStore, KeyStoreError},
 };
 
 const IDENTITY: &str = "identity.toml";
@@ -69,7 +69,12 @@ pub fn is_recovered(root: &Path) -> bool {
 /// startup reports them later.
 pub(crate) fn read_node_identity(root: &Path) -> Option<NodeIdentity> {
     let text = read_text_blocking(&root.join(IDENTITY), IDENTITY_BYTES_MAX).ok()?;
-    NodeIdentity::from_text(&text).ok()
+    NodeIdentity::from_text(&text).ok().map(|(identity, _)| identity)
+}
+
+/// Returns the path of the file with a server's encrypted keys.
+pub fn encrypted_keys_path(root: &Path) -> PathBuf {
+    root.join(KEYS).join(KeySlot::Encrypted.to_string())
 }
 
 /// Returns the advertised address that the server detected when it joined without a configured one, if this machine
@@ -233,7 +238,7 @@ impl DataDirectory {
     /// Returns the directory's initialization state. The identity file is written last, so its presence means that a
     /// bootstrap or join completed.
     pub fn contents(&self) -> Result<DirectoryState, DataDirectoryError> {
-        let Some(identity) = self.identity()? else {
+        let Some((identity, _)) = self.identity()? else {
             let found = self.non_empty_parts()?;
             return Ok(if found.is_empty() {
                 DirectoryState::Empty
@@ -303,12 +308,31 @@ impl DataDirectory {
     /// Writes the identity file, which is the last step of a bootstrap or join. Idempotent.
     pub fn write_identity(&self, identity: &NodeIdentity) -> Result<(), DataDirectoryError> {
         match self.identity()? {
-            Some(existing) if existing == *identity => return Ok(()),
+            Some((existing, _)) if existing == *identity => return Ok(()),
             Some(_) => return Err(DataDirectoryError::AlreadyInitialised { path: self.root.clone() }),
             None => {}
         }
-        let text = identity.to_text().map_err(|source| identity_error(&self.root.join(IDENTITY), source))?;
-        self.put(IDENTITY, &text)
+        self.put_identity(identity, false)
+    }
+
+    /// Returns whether the identity file marks the keys as encrypted, or `None` if there is no identity file.
+    pub fn are_keys_encrypted(&self) -> Result<Option<bool>, DataDirectoryError> {
+        Ok(self.identity()?.map(|(_, are_encrypted)| are_encrypted))
+    }
+
+    /// Records in the identity file, if one exists, whether the keys are encrypted. Idempotent.
+    pub fn set_keys_encrypted(&self, are_encrypted: bool) -> Result<(), DataDirectoryError> {
+        match self.identity()? {
+            // The plaintext mark is always written. An earlier write may not be durable, and the caller is about to
+            // delete the encrypted keys.
+            Some((identity, is_marked)) if !(is_marked && are_encrypted) => self.put_identity(&identity, are_encrypted),
+            _ => Ok(()),
+        }
+    }
+
+    fn put_identity(&self, identity: &NodeIdentity, are_keys_encrypted: bool) -> Result<(), DataDirectoryError> {
+        let text = identity.to_text(are_keys_encrypted);
+        self.put(IDENTITY, &text.map_err(|source| identity_error(&self.root.join(IDENTITY), source))?)
     }
 
     /// Writes the server CA's root certificates to `server-ca.pem`, which clients can use as `CARRACK_CACERT`.
@@ -406,7 +430,7 @@ impl DataDirectory {
         Ok(std::mem::take(&mut *text))
     }
 
-    fn identity(&self) -> Result<Option<NodeIdentity>, DataDirectoryError> {
+    fn identity(&self) -> Result<Option<(NodeIdentity, bool)>, DataDirectoryError> {
         let path = self.root.join(IDENTITY);
         let text = match self.read(IDENTITY) {
             Ok(text) => text,

@@ -207,6 +207,9 @@ pub struct MemberEntry {
     pub replication_lag: Option<u64>,
     /// The accessor ID of the ACL token that created the server's join token.
     pub admitted_by: Option<String>,
+    /// The backend of the wrapping key that protects the server's private keys: `file`, `vault`, `pkcs11` or `off`.
+    /// `null` if the server has not responded.
+    pub key_encryption: Option<String>,
 }
 
 /// A snapshot transfer in progress.

@@ -10,6 +10,7 @@ pub mod federation;
 pub mod grpc_client;
 pub mod https_certificate;
 pub mod issuance;
+pub mod key_encryption;
 pub mod monitoring;
 pub mod ports;
 pub mod reconciler;

@@ -1,7 +1,10 @@
 //! Formats PKCS#11 return codes with their names from the specification, so that operators can search for them. Also
 //! classifies the codes and gives advice for some of them.
 
-use cryptoki::error::{Error, RvError};
+use cryptoki::{
+    context::Function,
+    error::{Error, RvError},
+};
 
 /// Formats a failed PKCS#11 call and its return code, as in `C_Sign: CKR_DEVICE_ERROR`.
 pub(crate) fn describe_error(error: &Error) -> String {
@@ -31,10 +34,13 @@ fn to_screaming_snake_case(name: &str) -> String {
 
 /// Returns advice for the HSM's operator on how to resolve an error.
 pub(crate) fn advice(error: &Error) -> &'static str {
-    let Error::Pkcs11(code, _) = error else {
+    let Error::Pkcs11(code, function) = error else {
         return "the PKCS#11 module's version may be unsupported";
     };
     match code {
+        RvError::KeyFunctionNotPermitted if matches!(function, Function::EncryptInit | Function::DecryptInit) => {
+            "the key needs the attributes CKA_ENCRYPT and CKA_DECRYPT"
+        }
         RvError::KeyFunctionNotPermitted => {
             "the key is not permitted to sign: set its CKA_SIGN attribute, or generate another key"
         }
@@ -76,8 +82,6 @@ pub(crate) fn is_module_failure(error: &Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use cryptoki::context::Function;
-
     use super::*;
 
     #[test]

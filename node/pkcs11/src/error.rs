@@ -107,6 +107,12 @@ pub enum HsmError {
         /// The label of the private key.
         label: String,
     },
+    /// No AES key has the label, or several do.
+    #[error("the HSM token `{token}` has {keys} secret keys with the label `{label}`, but must have exactly one")]
+    NoUniqueSecretKey { token: String, label: String, keys: usize },
+    /// The AES key works, but did not encrypt the ciphertext.
+    #[error("the key `{label}` in the HSM token `{token}` is a different key")]
+    WrongSecretKey { token: String, label: String },
     /// A key in the token has a type that carrack does not support.
     #[error("a key in the HSM token `{token}` cannot be used: {reason}")]
     UnsupportedKey { token: String, reason: PublicKeyError },

@@ -1,4 +1,4 @@
-//! Finds and generates key pairs in a logged-in HSM token.
+//! The operations of a logged-in HSM token.
 
 use std::{fmt, sync::Arc};
 
@@ -10,8 +10,10 @@ use cryptoki::{
     object::{Attribute, ObjectClass, ObjectHandle},
     session::Session,
 };
+use zeroize::Zeroizing;
 
 use crate::{
+    cipher::{self, IV_BYTES},
     code,
     error::HsmError,
     key::HsmKey,
@@ -96,6 +98,22 @@ impl Hsm {
             let private = search::require_private_key(opened, key)?;
             Ok(HsmKey::new(Arc::clone(&self.login), key.clone(), opened.number, private))
         })
+    }
+
+    /// Encrypts a small value with the AES key that has this CKA_LABEL. `iv` must be random.
+    pub fn encrypt(&self, label: &str, iv: [u8; IV_BYTES], plaintext: &[u8]) -> Result<Vec<u8>, HsmError> {
+        self.login.with_session(|opened| cipher::encrypt(opened, label, iv, plaintext))
+    }
+
+    /// Decrypts the result of [`Self::encrypt`]. After a failure, it encrypts a test value with the random `probe_iv` to
+    /// distinguish a wrong key from a broken HSM.
+    pub fn decrypt(
+        &self,
+        label: &str,
+        probe_iv: [u8; IV_BYTES],
+        encrypted: &[u8],
+    ) -> Result<Zeroizing<Vec<u8>>, HsmError> {
+        self.login.with_session(|opened| cipher::decrypt(opened, label, probe_iv, encrypted))
     }
 }
 

@@ -1,8 +1,10 @@
-//! Finds, generates and signs with private keys in an HSM, over PKCS#11. The keys never leave the HSM.
+//! Finds, generates and signs with private keys in an HSM over PKCS#11, and encrypts with its AES keys. The keys never
+//! leave the HSM.
 //!
 //! Every call may block for as long as the HSM takes, and PKCS#11 has no way to cancel a call. Call from threads that
 //! may block, and apply a timeout there. Calls to one token are serialized.
 
+mod cipher;
 mod code;
 mod error;
 mod hsm;
@@ -16,6 +18,7 @@ mod template;
 mod token;
 mod token_config;
 
+pub use cipher::IV_BYTES;
 pub use error::HsmError;
 pub use hsm::Hsm;
 pub use key::HsmKey;

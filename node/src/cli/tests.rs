@@ -153,9 +153,9 @@ fn status_shows_leader_log_servers_ca_and_problems() {
         Leaves             5 in the issuance log, 4 unexpired, 3 current (not superseded)
         Issuance log head  ab
 
-        Node  ID  Raft address   Role      Voter  Reachable  Lag  Certificate expires   Join token
-        a     1   10.0.0.1:8300  leader    yes    yes        0    2027-01-01T00:00:00Z  -
-        b     2   10.0.0.2:8300  follower  yes    yes        0    2027-01-01T00:00:00Z  -
+        Node  ID  Raft address   Role      Voter  Reachable  Lag  Certificate expires   Join token  Key encryption
+        a     1   10.0.0.1:8300  leader    yes    yes        0    2027-01-01T00:00:00Z  -           -
+        b     2   10.0.0.2:8300  follower  yes    yes        0    2027-01-01T00:00:00Z  -           -
 
         CA      ID     Phase   Server  Valid until
         root    aa:bb  active  -       2036-11-01T00:00:00Z

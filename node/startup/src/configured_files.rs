@@ -1,15 +1,18 @@
 //! Opens the files that a configuration names, with the same readers that a server or an agent uses.
 
-use std::path::Path;
+use std::{fs::File, path::Path};
 
 use carrack_base::{
-    config::{Config, agent::AgentConfig},
+    config::{Config, agent::AgentConfig, key_encryption::WrappingKey},
     data_directory::is_initialized,
     input_file::read_text_blocking,
     system::SystemClock,
     tls::identity::ServerIdentity,
 };
-use carrack_daemon::{agent::file_feed::read_token_file, server::enroll::join_secret::JoinSecret};
+use carrack_daemon::{
+    agent::file_feed::read_token_file,
+    server::{enroll::join_secret::JoinSecret, key_encryption::check_settings},
+};
 use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
 use carrack_raft::{error_chain::format_chain, ports::WallClock};
 
@@ -22,6 +25,15 @@ pub async fn unusable_server_files(config: &Config) -> Vec<String> {
     if let Some(files) = config.https.files.as_ref().filter(|_| config.listen.https.is_some()) {
         let loaded = ServerIdentity::default().load_files(files, SystemClock.now());
         problems.extend(loaded.err().map(|error| format_chain(&error)));
+    }
+    let encryption = &config.key_encryption;
+    problems.extend(check_settings(encryption, &config.data_dir).await.err().map(|error| format_chain(&error)));
+    let credentials =
+        encryption.wrapping_key.iter().filter(|key| key.file().is_none()).flat_map(WrappingKey::secret_files);
+    problems.extend(credentials.filter_map(|path| read_error("the wrapping key's credential", path)));
+    if let Some(module) = encryption.wrapping_key.as_ref().and_then(|key| key.attribute("Module")) {
+        problems
+            .extend(File::open(module).err().map(|error| format!("cannot read the PKCS#11 module {module}: {error}")));
     }
     if is_initialized(&config.data_dir) {
         return problems;

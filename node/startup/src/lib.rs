@@ -7,6 +7,7 @@ mod early_listeners;
 mod formation;
 mod identity;
 mod initial_setup;
+mod key_store;
 mod listeners;
 mod other_servers;
 mod recorded_addresses;

@@ -13,8 +13,12 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_base::{
+    config::key_encryption::KeyEncryptionSettings,
     data_directory::{DataDirectory, DataDirectoryError, DirectoryState, NodeIdentity},
-    keys::server_keys::ServerKeys,
+    keys::{
+        server_keys::ServerKeys,
+        store::{KeyStore, MemoryKeyStore},
+    },
     tls::{any_server::probe_unverified_server_id, clock::TlsClock},
 };
 use carrack_daemon::{
@@ -22,7 +26,11 @@ use carrack_daemon::{
         drill::{TestCertificate, issue_test_certificate},
         recover::{RecoveredServer, UnlockedBackup, first_node_and_index},
     },
-    server::{ServerPorts, reconciler::StepError},
+    server::{
+        ServerPorts,
+        key_encryption::{KeyEncryptionError, KeyStoreOpener},
+        reconciler::StepError,
+    },
 };
 use carrack_integrations::provider::BuiltinProvider;
 use carrack_raft::StoreImport;
@@ -38,6 +46,7 @@ pub struct RecoverOptions {
     pub other_addresses: Vec<String>,
     /// Roots that were published after the backup, and that must stay trusted.
     pub later_roots: Vec<NewRoot>,
+    pub key_encryption: KeyEncryptionSettings,
 }
 
 /// The result of a recovery.
@@ -53,6 +62,8 @@ pub struct Recovered {
 pub enum RecoverError {
     #[error(transparent)]
     Data(#[from] DataDirectoryError),
+    #[error(transparent)]
+    Keys(#[from] KeyEncryptionError),
     #[error("the data directory {} is not empty; recover into an empty directory", path.display())]
     NotEmpty { path: PathBuf },
     #[error(
@@ -71,7 +82,7 @@ pub async fn recover(
     options: &RecoverOptions,
     ports: &ServerPorts,
 ) -> Result<Recovered, RecoverError> {
-    let data = DataDirectory::new(&options.data_dir, (ports.place)(&options.data_dir)?);
+    let data = Arc::new(DataDirectory::new(&options.data_dir, (ports.place)(&options.data_dir)?));
     let source = format!("backup of cluster {} at index {}, as server ", backup.head.cluster, backup.head.index);
     let earlier = data.recovery_note()?.and_then(|note| note.strip_prefix(&source)?.trim().parse().ok()).map(NodeId);
     let node = match (data.contents()?, earlier) {
@@ -83,12 +94,18 @@ pub async fn recover(
         _ => return Err(RecoverError::NotEmpty { path: options.data_dir.clone() }),
     };
     ensure_no_server_responds(&backup.state, options, ports).await?;
+    let opener = KeyStoreOpener::new(&options.key_encryption, &ports.entropy, &ports.workers)?;
+    let (keys, encryption) = opener.open(&data, &data.keys().map_err(KeyEncryptionError::from)?).await?;
     data.write_recovery_note(&format!("{source}{node}\n"))?;
-    let (identity, _) = write_store(backup, options, ports, &data, node, false).await.map_err(RecoverError::Failed)?;
+    let (identity, _) =
+        write_store(backup, options, ports, (&data, keys), node, false).await.map_err(RecoverError::Failed)?;
     if options.addresses.raft.starts_with('[') {
         data.remember_ipv6()?;
     }
     data.write_identity(&identity)?;
+    if let Some(encryption) = encryption {
+        encryption.encrypt_if_supported(&backup.state).map_err(KeyEncryptionError::from)?;
+    }
     Ok(Recovered { identity, is_repeated: false })
 }
 
@@ -107,10 +124,13 @@ pub async fn drill(
         addresses: Addresses { raft: "127.0.0.1:8300".into(), grpc: "127.0.0.1:8503".into(), wan: None },
         other_addresses: Vec::new(),
         later_roots,
+        key_encryption: KeyEncryptionSettings::default(),
     };
+    // The keys stay in memory, because one of them decrypts the root key in `scratch`.
+    let keys = Arc::new(MemoryKeyStore::default());
     let node = first_node_and_index(&backup.state, ports.wall_clock.now()).0;
     let (_, certificate) =
-        write_store(backup, &options, ports, &data, node, true).await.map_err(RecoverError::Failed)?;
+        write_store(backup, &options, ports, (&data, keys), node, true).await.map_err(RecoverError::Failed)?;
     certificate.ok_or_else(|| RecoverError::Failed("the drill issued no certificate".into()))
 }
 
@@ -135,7 +155,7 @@ async fn write_store(
     backup: &UnlockedBackup,
     options: &RecoverOptions,
     ports: &ServerPorts,
-    data: &DataDirectory,
+    (data, keys): (&DataDirectory, Arc<dyn KeyStore>),
     node: NodeId,
     is_drill: bool,
 ) -> Result<(NodeIdentity, Option<TestCertificate>), StepError> {
@@ -148,7 +168,7 @@ async fn write_store(
     let (datacenter, trust_domain) = (cluster.datacenter.clone(), cluster.trust_domain.clone());
     let identity =
         NodeIdentity { cluster: cluster.id, datacenter, trust_domain, node, name: options.name.clone(), store };
-    let keys = Arc::new(ServerKeys::new(data.keys()?, ports.key_maker.clone(), ports.sealer.clone()));
+    let keys = Arc::new(ServerKeys::new(keys, ports.key_maker.clone(), ports.sealer.clone()));
     let builtin =
         BuiltinProvider::new(ports.key_maker.clone(), ports.sealer.clone(), keys.clone(), ports.entropy.clone());
     let server = RecoveredServer {

@@ -39,6 +39,7 @@ use carrack_daemon::{
             listener_leaf::ListenerLeaf,
             service::{IssuanceService, jwt_svid::JwtSvidIssuer},
         },
+        key_encryption::KeyEncryption,
         ports::ServerPorts,
         reconciler::TaskErrors,
     },
@@ -61,6 +62,7 @@ use tokio::sync::watch;
 use super::{
     early_listeners::EarlyListeners,
     formation::PrimaryToken,
+    key_store,
     listeners::BoundListeners,
     other_servers, recorded_addresses,
     server::{Server, ServerTasks, StopSignals},
@@ -101,18 +103,22 @@ pub(super) async fn start(
     let https_files = config.https.files.clone().filter(|_| config.listen.https.is_some());
     let https = https_files.map(|files| HttpsCertificate::load(files, ports.wall_clock.clone())).transpose()?;
     let data = Arc::new(DataDirectory::new(&config.data_dir, (ports.place)(&config.data_dir)?));
-    let store = data.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
-    let keys = Arc::new(ServerKeys::new(store, ports.key_maker.clone(), ports.sealer.clone()));
+    let key_files = data.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
     let is_restored = matches!(start, StartMode::Restored);
     let reattach_with = if let StartMode::Reattach(token) = &start { Some(token.clone()) } else { None };
     let metrics = Arc::new(Metrics::new());
     let early = EarlyListeners::serve(&ports, &config.listen, &metrics, &progress).await;
-    // An error in the data directory or the token is more useful than a port conflict, but formation can wait forever.
+    // An error in the data directory or the token is more useful than a port conflict, but the waits for the
+    // formation and for a wrapping key have no limit.
+    let may_wait = matches!(start, StartMode::FormOrJoin { .. }) || config.key_encryption != Default::default();
     let early = match early {
-        Err(error) if matches!(start, StartMode::FormOrJoin { .. }) => return Err(error.into()),
+        Err(error) if may_wait => return Err(error.into()),
         early => early,
     };
-    let parts = ServerBuilder { config, ports, keys, metrics, progress, https, is_restored, reattach_with };
+    let (store, key_encryption) = key_store::open(&config, &ports, (&data, &key_files), &progress).await?;
+    let keys = Arc::new(ServerKeys::new(store, ports.key_maker.clone(), ports.sealer.clone()));
+    let parts =
+        ServerBuilder { config, ports, keys, key_encryption, metrics, progress, https, is_restored, reattach_with };
     let identity = parts.identity(&data, start).await?;
     parts.check_identity(&identity)?;
     parts.run(data, identity, early?).await
@@ -123,6 +129,7 @@ pub(super) struct ServerBuilder {
     pub(super) config: Config,
     pub(super) ports: ServerPorts,
     pub(super) keys: Arc<ServerKeys>,
+    key_encryption: Option<Arc<KeyEncryption>>,
     pub(super) metrics: Arc<Metrics>,
     /// The condition that the starting server is waiting for.
     pub(super) progress: watch::Sender<String>,
@@ -228,6 +235,10 @@ impl ServerBuilder {
             self.keys.sealing().map_err(|error| StartError::OwnKeys(error.into()))?;
         }
         data.write_identity(&identity)?;
+        if let Some(encryption) = &self.key_encryption {
+            let encrypted = encryption.encrypt_if_supported(&replica.state().state);
+            encrypted.map_err(|source| StartError::Keys { path: data.root().into(), source })?;
+        }
         transport.update_trust(&replica.state().state).map_err(StartError::OwnKeys)?;
         Ok(OpenedServer { identity, transport, clock, data, metrics, replica, audit })
     }
@@ -398,6 +409,7 @@ impl ServerBuilder {
                 .default_intention_policy
                 .map_or(DefaultPolicy::Acl(Action::Deny), DefaultPolicy::Intentions),
             data,
+            key_encryption: self.key_encryption.clone(),
             presence: Arc::default(),
             silence: PeerHealth::default(),
             halt_seen: HaltTimer::default(),

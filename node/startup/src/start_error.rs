@@ -8,6 +8,7 @@ use carrack_base::{
 };
 use carrack_daemon::server::{
     enroll::{join::JoinError, join_primary::JoinPrimaryError, join_secret::JoinSecretError},
+    key_encryption::KeyEncryptionError,
     reconciler::StepError,
 };
 use carrack_raft::{InitializeError, OpenError};
@@ -29,6 +30,8 @@ pub enum StartError {
         path: PathBuf,
         source: KeyStoreError,
     },
+    #[error(transparent)]
+    KeyEncryption(KeyEncryptionError),
     /// The data directory already belongs to a server, but the command would create a new one.
     #[error(
         "the data directory {path} already belongs to server {name} of datacenter {datacenter}: start the server \
@@ -122,4 +125,14 @@ pub enum StartError {
         server: NodeId,
         datacenter: Name,
     },
+}
+
+impl From<KeyEncryptionError> for StartError {
+    fn from(error: KeyEncryptionError) -> Self {
+        match error {
+            KeyEncryptionError::Data(error) => Self::Data(error),
+            KeyEncryptionError::Store(error) => Self::OwnKeys(error.into()),
+            error => Self::KeyEncryption(error),
+        }
+    }
 }

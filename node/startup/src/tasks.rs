@@ -91,6 +91,7 @@ impl ServerBuilder {
         if let Some(file) = &self.config.formation.join_secret_file {
             all.push(Arc::new(JoinSecretTask::new(context.replica.clone(), file.clone())));
         }
+        all.extend(context.key_encryption.clone().map(|task| task as Arc<dyn Task>));
         let of_linkerd = context.linkerd.as_ref().map(|linkerd| &linkerd.leaf);
         for leaf in of_linkerd.into_iter().chain(&context.bundle_leaf) {
             all.push(Arc::new(ListenerLeafTask { context: context.clone(), leaf: leaf.clone() }));

@@ -91,6 +91,10 @@ kinds! {
     AttributedCommands = 13,
     /// The revocations that an agent remembers across restarts.
     AgentRevocations = 14,
+    /// A server's encrypted private keys: [`super::keys::EncryptedKeys`].
+    EncryptedKeys = 15,
+    /// The plaintext of `EncryptedKeys`: a list of file names with their contents.
+    KeySlots = 16,
     /// A Raft protocol message between two servers.
     RaftMessage = 64,
     /// Commands that a server forwards to the leader.

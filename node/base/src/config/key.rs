@@ -283,6 +283,11 @@ keys! {
          were never bootstrapped";
     "acl.initial_auth_file", "initial-auth-file", "FILE", "":
         "JSON file with the AuthMethods and BindingRules of a new datacenter; used only before its CA exists";
+    "key_encryption.wrapping_key", "wrapping-key", "LOCATION|off", "off":
+        "Encrypt this server's private keys on disk with the key at file:PATH, vault:NAME=VALUE,... or \
+         pkcs11:NAME=VALUE,...";
+    "key_encryption.previous_wrapping_key", "previous-wrapping-key", "LOCATION", "":
+        "Wrapping key that only decrypts, so that the server can switch to key_encryption.wrapping_key at startup";
     "backup.directory", "backup-directory", "DIR", "":
         "Directory in which this server saves scheduled backups; created if missing; default: no scheduled backups";
     "backup.interval", "backup-interval", "DURATION", "1h":

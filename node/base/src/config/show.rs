@@ -38,6 +38,11 @@ impl Config {
             }
             "https.cert_file" => file(https.files.as_ref().map(|files| &files.chain)),
             "https.key_file" => file(https.files.as_ref().map(|files| &files.key)),
+            "key_encryption.wrapping_key" => match &self.key_encryption.wrapping_key {
+                Some(key) => text(key),
+                None => text(&super::key_encryption::OFF),
+            },
+            "key_encryption.previous_wrapping_key" => text(self.key_encryption.previous_wrapping_key.as_ref()?),
             "server_address" => addresses(&self.server_addresses),
             "data_dir" => text(&self.data_dir.display()),
             "disk_reserve" => text(&self.disk_reserve.map_or_else(|| AUTO.to_owned(), size::format)),

@@ -19,6 +19,7 @@ use super::{
     AclSettings, AuditSettings, BackupSettings, BundleSettings, Config, FormationSettings, HostPort, HttpsSettings,
     JwtSettings, LinkerdSettings, LogFormat, LogSettings, Purpose, RaftSettings, Recovery, duration,
     key::SEPARATOR,
+    key_encryption::KeyEncryptionSettings,
     listeners::{GRPC_PORT, Listeners},
     local_address_for, parse_host_name,
     read::Reader,
@@ -87,6 +88,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     let (linkerd, istio_auth_method) = (linkerd(reader), auth_method(reader, "istio.auth_method"));
     let (bundle, jwt, backup) = (bundle(reader), jwt(reader), backup(reader));
     let (audit, is_ui_disabled) = (AuditSettings::read(reader), reader.switch("ui.disabled"));
+    let key_encryption = KeyEncryptionSettings::read(reader, data_dir.as_deref());
     Some(Config {
         data_dir: data_dir?,
         disk_reserve: disk_reserve?,
@@ -97,6 +99,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
         server_addresses: server_addresses?,
         formation,
         https,
+        key_encryption,
         listen: listeners.complete()?,
         advertise: advertise?,
         ca: ca?,

@@ -1,5 +1,5 @@
-//! The identity file, which records the server that owns a data directory. It is TOML with a checksum, and is written
-//! once.
+//! The identity file, which records the server that owns a data directory. It is TOML with a checksum. Only its format
+//! version ever changes.
 
 use carrack_authority::{
     id::{BadId, Digest, NodeId, StoreId},
@@ -9,8 +9,11 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-/// The file format version that this build reads and writes.
-const FORMAT: u32 = 1;
+/// The format version of a directory with plaintext keys.
+const PLAINTEXT_FORMAT: u32 = 1;
+/// The format version of a directory with encrypted keys. It has the same fields, and makes a release that cannot decrypt
+/// the keys refuse the directory.
+const ENCRYPTED_FORMAT: u32 = 2;
 
 /// A server's permanent identity. A server that loses it must rejoin as a new server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +38,9 @@ pub enum IdentityError {
     #[error("the file is damaged or was edited by hand")]
     Syntax(#[source] Box<toml::de::Error>),
     /// The file has a format version that this build does not support.
-    #[error("the file has format version {found}, but this version of carrack only reads format version {FORMAT}")]
+    #[error(
+        "the file has format version {found}, but this version of carrack only reads format versions up to {ENCRYPTED_FORMAT}"
+    )]
     Format { found: u32 },
     /// The checksum does not match the content.
     #[error("checksum mismatch (stored {found}, computed {computed}): the file is damaged or was edited by hand")]
@@ -84,9 +89,9 @@ impl File {
 
 impl NodeIdentity {
     /// Serializes the identity as the file's content.
-    pub(super) fn to_text(&self) -> Result<String, IdentityError> {
+    pub(super) fn to_text(&self, are_keys_encrypted: bool) -> Result<String, IdentityError> {
         let mut file = File {
-            format: FORMAT,
+            format: if are_keys_encrypted { ENCRYPTED_FORMAT } else { PLAINTEXT_FORMAT },
             cluster_id: self.cluster,
             datacenter: self.datacenter.to_string(),
             trust_domain: self.trust_domain.to_string(),
@@ -98,27 +103,28 @@ impl NodeIdentity {
         file.sha256 = file.checksum().to_string();
         let fields = toml::to_string(&file).map_err(IdentityError::Unwritable)?;
         Ok(format!(
-            "# Which server this data directory belongs to. Written once by carrack; never edit or copy it.\n{fields}"
+            "# Which server this data directory belongs to. Written by carrack; never edit or copy it.\n{fields}"
         ))
     }
 
-    /// Parses and verifies the content that `to_text` produced.
-    pub(super) fn from_text(text: &str) -> Result<Self, IdentityError> {
+    /// Parses and verifies the content that `to_text` produced. Also returns whether the keys are encrypted.
+    pub(super) fn from_text(text: &str) -> Result<(Self, bool), IdentityError> {
         let file: File = toml::from_str(text).map_err(|error| IdentityError::Syntax(Box::new(error)))?;
-        if file.format != FORMAT {
+        if ![PLAINTEXT_FORMAT, ENCRYPTED_FORMAT].contains(&file.format) {
             return Err(IdentityError::Format { found: file.format });
         }
         let computed = file.checksum();
         if file.sha256 != computed.to_string() {
             return Err(IdentityError::Checksum { found: file.sha256, computed });
         }
-        Ok(Self {
+        let identity = Self {
             cluster: file.cluster_id,
             datacenter: Name::parse("datacenter", &file.datacenter)?,
             trust_domain: file.trust_domain.parse()?,
             node: NodeId(file.node_id),
             name: Name::parse("server", &file.node_name)?,
             store: file.store_id.parse()?,
-        })
+        };
+        Ok((identity, file.format == ENCRYPTED_FORMAT))
     }
 }

@@ -101,14 +101,15 @@ fn the_directory_and_its_identity_are_for_their_owner_alone() {
 
 #[test]
 fn an_identity_that_was_edited_cut_or_is_of_another_format_is_refused() {
-    let text = identity().to_text().unwrap();
-    assert_eq!(NodeIdentity::from_text(&text).unwrap(), identity());
+    let text = identity().to_text(false).unwrap();
+    assert_eq!(NodeIdentity::from_text(&text).unwrap(), (identity(), false));
+    assert_eq!(NodeIdentity::from_text(&identity().to_text(true).unwrap()).unwrap(), (identity(), true));
 
     let edited = text.replace("node_id = 3", "node_id = 4");
     assert_ne!(edited, text);
     assert!(matches!(NodeIdentity::from_text(&edited), Err(IdentityError::Checksum { .. })));
-    let newer = text.replace("format = 1", "format = 2");
-    assert!(matches!(NodeIdentity::from_text(&newer), Err(IdentityError::Format { found: 2 })));
+    let newer = text.replace("format = 1", "format = 3");
+    assert!(matches!(NodeIdentity::from_text(&newer), Err(IdentityError::Format { found: 3 })));
     for length in 0..text.len() - 1 {
         assert!(NodeIdentity::from_text(&text[..length]).is_err(), "cut at {length}");
     }

@@ -1,5 +1,5 @@
-//! The key storage trait, and an in-memory implementation for tests and the simulator. A store only maps slot names to
-//! bytes; `server_keys` interprets the contents.
+//! The key storage trait, and an in-memory implementation. A store only maps slot names to bytes; `server_keys`
+//! interprets the contents.
 
 mod file;
 
@@ -9,9 +9,13 @@ use carrack_authority::id::KeyId;
 pub use file::FileKeyStore;
 use zeroize::Zeroizing;
 
+use crate::data_directory::DataDirectoryError;
+
 /// Maximum size of a file in the key store. An RSA 4096 key takes 3.3 KiB, and a server's certificate chain less than
 /// 10 KiB.
 pub const KEY_FILE_BYTES_MAX: usize = 64 * 1024;
+/// Maximum size of the file with all encrypted keys. It fits more than 1,000 of the largest keys.
+const ENCRYPTED_BYTES_MAX: usize = 4 << 20;
 
 /// A named entry in the key store. Each slot is stored in its own file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +43,15 @@ pub enum KeySlot {
     Agent,
     /// `agent.pem`: the certificate that the agent presents to the servers. Not secret.
     AgentCertificate,
+    /// `keys.enc`: all other slots of a server that encrypts its keys.
+    Encrypted,
+}
+
+impl KeySlot {
+    /// Returns the maximum size of the slot's file.
+    pub const fn bytes_max(self) -> usize {
+        if matches!(self, Self::Encrypted) { ENCRYPTED_BYTES_MAX } else { KEY_FILE_BYTES_MAX }
+    }
 }
 
 impl fmt::Display for KeySlot {
@@ -55,6 +68,7 @@ impl fmt::Display for KeySlot {
             Self::FederationToken => f.write_str("federation.token"),
             Self::Agent => f.write_str("agent.key"),
             Self::AgentCertificate => f.write_str("agent.pem"),
+            Self::Encrypted => f.write_str("keys.enc"),
         }
     }
 }
@@ -78,6 +92,7 @@ impl FromStr for KeySlot {
             Self::FederationToken,
             Self::Agent,
             Self::AgentCertificate,
+            Self::Encrypted,
         ];
         if let Some(slot) = fixed.into_iter().find(|slot| slot.to_string() == name) {
             return Ok(slot);
@@ -136,9 +151,31 @@ pub enum KeyStoreError {
     /// A required slot is empty.
     #[error("{slot} is missing from the key store")]
     Missing { slot: KeySlot },
+    /// The file with the encrypted keys cannot be decoded or authenticated.
+    #[error(
+        "keys/{} cannot be used: {reason}. Restore that file, or replace this server \
+         (docs/operations/key-encryption.md)",
+        KeySlot::Encrypted
+    )]
+    Damaged { reason: String },
+    /// A plaintext key file exists next to the encrypted keys, and is not a copy of one of them.
+    #[error(
+        "keys/{slot} is a plaintext file that is not among this server's encrypted keys; find out how it got into the \
+         data directory, and remove it"
+    )]
+    UnexpectedPlaintext { slot: KeySlot },
+    /// The identity file, which records whether the keys are encrypted, cannot be updated.
+    #[error(transparent)]
+    Identity(Box<DataDirectoryError>),
 }
 
-/// An in-memory key store for tests and the simulator.
+impl From<DataDirectoryError> for KeyStoreError {
+    fn from(error: DataDirectoryError) -> Self {
+        Self::Identity(Box::new(error))
+    }
+}
+
+/// An in-memory key store for recovery drills and tests.
 #[derive(Default)]
 pub struct MemoryKeyStore {
     slots: Mutex<BTreeMap<KeySlot, Zeroizing<Vec<u8>>>>,

@@ -173,6 +173,15 @@ problems! {
         "A scheduled backup has failed or is overdue.",
         "Make sure that `backup.directory` is writable and has free space on the server that `carrack status` names. \
          See [taking a backup](recovery.md#taking-a-backup).";
+    WrappingKeyUnavailable = "wrapping_key_unavailable", Warning, Datacenter, "5m":
+        "A server could not decrypt its private keys after a restart. It keeps working while it runs.",
+        "Do not restart the server that `carrack status` names. Restore its [wrapping key](key-encryption.md#failures), \
+         or its access to Vault or the HSM.";
+    KeysNotEncrypted = "keys_not_encrypted", Warning, Datacenter, "5m":
+        "A server stores its private keys in plaintext, although it or another server of the datacenter has a wrapping \
+         key.",
+        "Turn on [key encryption](key-encryption.md#turning-it-on) on every server. Below feature level 4, also run \
+         `carrack upgrade finish`.";
     AuditFailing = "audit_failing", Critical, Datacenter, "1m":
         "A server cannot write its audit log, or cannot copy it to standard output or syslog.",
         "Make the `audit` directory writable, free disk space, or restart the program that reads the copy. See [when \

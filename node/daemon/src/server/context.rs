@@ -131,6 +131,8 @@ pub struct ServerContext {
     pub default_policy: DefaultPolicy,
     /// The data directory, which holds this server's files other than the Raft log.
     pub data: Arc<DataDirectory>,
+    /// The encryption of this server's private keys. `None` if no wrapping key is configured.
+    pub key_encryption: Option<Arc<super::key_encryption::KeyEncryption>>,
     /// The servers that have been unreachable for some time. Tracked only while this server is the leader.
     pub presence: Arc<ServerPresence>,
     /// The results of this server's health probes of its peers.

@@ -24,7 +24,7 @@ use carrack_client::status::{
 use self::replica::ReplicaSummary;
 use crate::{
     leader::{publish_server_ca, reviewer_tokens, service_accounts},
-    server::{cluster::quorum_check::name as server_name, context::ServerContext},
+    server::{cluster::quorum_check::name as server_name, context::ServerContext, monitoring::reports},
 };
 
 /// The background tasks for logins. Their errors are not reported as CA errors.
@@ -58,7 +58,7 @@ pub fn read(context: &ServerContext, state: &State) -> StatusResponse {
         issuance_head: issuances.head().to_string(),
         issuance_live: issuances.unexpired(),
         current_leaves: issuances.current(),
-        members: members(state, &summary),
+        members: members(context, state, &summary),
         secondary: federation::secondary(context, state),
         bundle: Some(bundle(state)),
         ca: Some(ca(state, errors.into_iter().find(|(task, _)| !LOGIN_TASKS.contains(task)).map(|(_, text)| text))),
@@ -131,11 +131,11 @@ pub fn upgrade_status(upgrade: &UpgradeProgress) -> UpgradeStatus {
 }
 
 /// Returns the servers, ordered by node ID.
-pub fn members(state: &State, summary: &ReplicaSummary) -> Vec<MemberEntry> {
-    state.members().map(|member| member_entry(state, member, summary)).collect()
+pub fn members(context: &ServerContext, state: &State, summary: &ReplicaSummary) -> Vec<MemberEntry> {
+    state.members().map(|member| member_entry(context, state, member, summary)).collect()
 }
 
-fn member_entry(state: &State, member: &Member, summary: &ReplicaSummary) -> MemberEntry {
+fn member_entry(context: &ServerContext, state: &State, member: &Member, summary: &ReplicaSummary) -> MemberEntry {
     MemberEntry {
         node_id: member.node.0,
         node_name: member.name.to_string(),
@@ -149,5 +149,6 @@ fn member_entry(state: &State, member: &Member, summary: &ReplicaSummary) -> Mem
         reachable: summary.is_reachable(member.node),
         replication_lag: summary.lag_of(member.node),
         admitted_by: state.admitted_by(member.node).map(|creator| creator.to_string()),
+        key_encryption: reports::key_encryption(context, member.node),
     }
 }

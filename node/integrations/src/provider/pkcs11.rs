@@ -32,7 +32,7 @@ use crate::provider::{
 /// Maximum number of HSM calls in flight. Each call to a hung HSM blocks a thread.
 const CALLS_MAX: usize = 4;
 /// Size limit of a PIN. PKCS#11 tokens accept only shorter PINs.
-const PIN_BYTES_MAX: usize = 1024;
+pub(crate) const PIN_BYTES_MAX: usize = 1024;
 
 /// The location of the keys in an HSM, and the PIN that unlocks them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,25 +94,45 @@ impl HsmSettings {
     }
 }
 
+/// Runs each call to an HSM on a dedicated thread, because PKCS#11 calls block and cannot be interrupted.
+pub(crate) struct HsmThreads {
+    workers: Arc<dyn Workers>,
+    calls: Arc<Semaphore>,
+}
+
+impl HsmThreads {
+    pub(crate) fn new(workers: Arc<dyn Workers>) -> Self {
+        Self { workers, calls: Arc::new(Semaphore::new(CALLS_MAX)) }
+    }
+
+    pub(crate) async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
+        let call = self.calls.clone().try_acquire_owned();
+        let call = call.map_err(|_| "too many earlier calls to the HSM are still pending")?;
+        let (sender, receiver) = oneshot::channel();
+        let work = async move {
+            let result = work();
+            drop(call);
+            // The caller may have timed out.
+            drop(sender.send(result));
+        };
+        let started = self.workers.run("hsm", work.boxed());
+        started.map_err(|error| format!("cannot start a thread for the HSM call: {error}"))?;
+        receiver.await.map_err(|_| "the thread that called the HSM's library exited unexpectedly".into())
+    }
+}
+
 /// A CA provider whose root keys are in a PKCS#11 HSM.
 pub struct HsmProvider {
     id: String,
     settings: Arc<HsmSettings>,
     entropy: Arc<dyn Entropy>,
-    workers: Arc<dyn Workers>,
-    calls: Arc<Semaphore>,
+    threads: HsmThreads,
 }
 
 impl HsmProvider {
     pub(crate) fn new(id: &str, settings: HsmSettings, ports: &ExternalProviderPorts) -> Self {
-        let (entropy, workers) = (ports.entropy.clone(), ports.workers.clone());
-        Self {
-            id: id.into(),
-            settings: Arc::new(settings),
-            entropy,
-            workers,
-            calls: Arc::new(Semaphore::new(CALLS_MAX)),
-        }
+        let (entropy, threads) = (ports.entropy.clone(), HsmThreads::new(ports.workers.clone()));
+        Self { id: id.into(), settings: Arc::new(settings), entropy, threads }
     }
 
     fn refused(&self, reason: String) -> ProviderError {
@@ -138,32 +158,20 @@ impl HsmProvider {
         Ok(Zeroizing::new(trim_trailing_blank_lines(&text).to_owned()))
     }
 
-    /// Runs `work` against the HSM on a dedicated thread, because PKCS#11 calls block and cannot be interrupted.
+    /// Logs in to the HSM, and runs `work`.
     async fn with_hsm<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Hsm) -> Result<T, ProviderError> + Send + 'static,
     ) -> Result<T, ProviderError> {
-        let call = self.calls.clone().try_acquire_owned();
-        let call = call.map_err(|_| self.refused("too many earlier calls to the HSM are still pending".into()))?;
         let place = HsmTokenConfig {
             module: self.settings.module.clone().into(),
             token: self.settings.token.clone(),
             pin: self.pin().await?,
         };
-        let (answer, answered) = oneshot::channel();
         let id = self.id.clone();
-        let work = async move {
-            let refused = |error: HsmError| ProviderError::Refused { provider: id, reason: format_chain(&error) };
-            let done = Hsm::open(&place).map_err(refused).and_then(|hsm| work(&hsm));
-            drop(call);
-            // The caller may have timed out.
-            drop(answer.send(done));
-        };
-        let started = self.workers.run("hsm", work.boxed());
-        started.map_err(|error| self.refused(format!("cannot start a thread for the HSM call: {error}")))?;
-        answered
-            .await
-            .map_err(|_| self.refused("the thread that called the HSM's library exited unexpectedly".into()))?
+        let refused = |error: HsmError| ProviderError::Refused { provider: id, reason: format_chain(&error) };
+        let call = self.threads.run(move || work(&Hsm::open(&place).map_err(refused)?));
+        call.await.map_err(|reason| self.refused(reason))?
     }
 
     /// Returns the key for the next root. That is the key that `KeyLabel` selects, unless a root in the trust bundle

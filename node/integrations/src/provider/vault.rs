@@ -7,6 +7,7 @@ mod permissions;
 mod session;
 pub mod settings;
 mod tls;
+pub(crate) mod transit;
 
 use std::{
     collections::BTreeMap,

@@ -97,9 +97,20 @@ pub fn print(members: &[MemberEntry], output: &mut Output<'_>) -> Result<(), Cli
             or_dash(member.replication_lag.map(|lag| lag.to_string())),
             or_dash(member.certificate_expiry.clone()),
             or_dash(member.admitted_by.clone()),
+            or_dash(member.key_encryption.clone()),
         ]
     });
-    let headings =
-        ["Node", "ID", "Raft address", "Role", "Voter", "Reachable", "Lag", "Certificate expires", "Join token"];
+    let headings = [
+        "Node",
+        "ID",
+        "Raft address",
+        "Role",
+        "Voter",
+        "Reachable",
+        "Lag",
+        "Certificate expires",
+        "Join token",
+        "Key encryption",
+    ];
     output.table(headings, rows)
 }

@@ -14,6 +14,7 @@ use carrack_base::{
     config::{
         Layers, Purpose,
         key::{SEPARATOR, SERVER},
+        key_encryption::WrappingKey,
         load, trust_domain_problem,
     },
     keys::sealing::{AgeSealer, Sealer, SealingIdentity, read_identities},
@@ -36,6 +37,8 @@ use crate::cli::{
 const SET_GROUP_ID: u32 = 0o2000;
 /// The marker file has a separate directory, which is the only one in `--out` that a server must be able to write.
 const MARKER: &str = "marker/formed";
+/// The directory in which systemd provides a unit's credentials while it runs.
+const SYSTEMD_CREDENTIALS: &str = "/run/credentials";
 
 /// The arguments of `carrack config init`.
 #[derive(Clone, Debug, Args)]
@@ -59,7 +62,7 @@ impl InitArgs {
         let (out, mut settings) = (absolute_path(&self.out)?, self.shared_settings()?);
         default_to_listed_servers(&mut settings)?;
         let mut new_files = Vec::new();
-        let mut secrets = vec![("join_secret_file", "join-secret", join_secret())];
+        let mut secrets = vec![("join_secret_file", "join-secret", random_secret())];
         if !self.is_secondary() {
             secrets.push(("acl.initial_management_token_file", "management-token", management_token()));
         }
@@ -88,12 +91,15 @@ impl InitArgs {
             let what = format!("{} already exists with other settings", file.display());
             return Err(CliError::usage(what, "edit that file, or choose another directory with --out"));
         }
+        let wrapping_key = loaded.config.key_encryption.wrapping_key.as_ref().and_then(WrappingKey::file);
+        let wrapping_key = wrapping_key.filter(|path| !path.starts_with(SYSTEMD_CREDENTIALS));
+        new_files.extend(wrapping_key.map(|path| (path.to_owned(), random_secret())));
         new_files.push((file.clone(), Zeroizing::new(text)));
         // server.toml is written last. If it exists, a missing secret was removed on purpose.
         new_files.retain(|(path, _)| !file.exists() && !path.exists());
         new_files.iter().try_for_each(|(path, contents)| write(path, contents, &out))?;
         let written = Vec::from_iter(new_files.iter().map(|(path, _)| path.display().to_string()));
-        self.report(&file, &written, output)
+        self.report(&file, &written, wrapping_key, output)
     }
 
     fn is_secondary(&self) -> bool {
@@ -133,7 +139,13 @@ impl InitArgs {
         Ok((path.clone(), key.ok_or_else(|| unusable("it contains no age key".into()))?))
     }
 
-    fn report(&self, file: &Path, written: &[String], output: &mut Output<'_>) -> Result<(), CliError> {
+    fn report(
+        &self,
+        file: &Path,
+        written: &[String],
+        wrapping_key: Option<&Path>,
+        output: &mut Output<'_>,
+    ) -> Result<(), CliError> {
         if output.format() == Format::Json {
             return output.json(&json!({ "Config": file.display().to_string(), "Written": written }));
         }
@@ -145,6 +157,13 @@ impl InitArgs {
             output.line(
                 "\nMove the recovery key to a safe place away from the servers. You need it if all servers are lost.",
             )?;
+        }
+        if let Some(path) = wrapping_key {
+            output.line(&format!(
+                "\nEvery server needs a wrapping key at {} that its user can read, and cannot restart without it. Keep \
+                 a copy in a safe place, and keep all secrets off the data disk (docs/operations/key-encryption.md).",
+                path.display()
+            ))?;
         }
         let (out, file) = (self.out.display(), file.display());
         let mut command = format!("carrack server --config {file}");
@@ -176,7 +195,7 @@ fn default_to_listed_servers(settings: &mut Settings) -> Result<(), CliError> {
     }
 }
 
-pub(super) fn join_secret() -> Zeroizing<String> {
+pub(super) fn random_secret() -> Zeroizing<String> {
     let mut bytes = Zeroizing::new([0; 32]);
     SystemEntropy.fill(&mut *bytes);
     Zeroizing::new(BASE64_STANDARD.encode(bytes.as_slice()) + "\n")

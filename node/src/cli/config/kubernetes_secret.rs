@@ -6,7 +6,7 @@ use carrack_integrations::auth::kubernetes::Pod;
 use clap::Args;
 use serde_json::json;
 
-use super::init::{join_secret, management_token};
+use super::init::{management_token, random_secret};
 use crate::cli::{
     error::CliError,
     output::{Format, Output},
@@ -31,7 +31,7 @@ impl CreateSecretArgs {
             return Err(CliError::usage(what, "use `carrack config init` to write the secrets to files"));
         }
         // Generating these also seeds the random number generator before the TLS handshake.
-        let (join_secret, token) = (join_secret(), management_token());
+        let (join_secret, token) = (random_secret(), management_token());
         let mut data = BTreeMap::from([("join-secret", join_secret.trim())]);
         if !self.secondary {
             data.insert("management-token", token.trim());

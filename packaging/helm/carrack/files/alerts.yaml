@@ -194,6 +194,22 @@ groups:
         annotations:
           summary: "A scheduled backup has failed or is overdue."
           runbook_url: docs/operations/troubleshooting.md#backup_failing
+      - alert: CarrackWrappingKeyUnavailable
+        expr: max without (instance, pod) (carrack_problems{code="wrapping_key_unavailable"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A server could not decrypt its private keys after a restart. It keeps working while it runs."
+          runbook_url: docs/operations/troubleshooting.md#wrapping_key_unavailable
+      - alert: CarrackKeysNotEncrypted
+        expr: max without (instance, pod) (carrack_problems{code="keys_not_encrypted"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A server has a wrapping key, but its private keys are still stored in plaintext."
+          runbook_url: docs/operations/troubleshooting.md#keys_not_encrypted
       - alert: CarrackAuditFailing
         expr: max without (instance, pod) (carrack_problems{code="audit_failing"}) > 0
         for: 1m

@@ -33,7 +33,8 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// `GET /v1/carrack/members`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<MemberEntry>> {
     let (view, index) = request.watched(WatchKey::Members).await?;
-    let entries = members(view.state(), &ReplicaSummary::capture(&request.api_state.context.replica));
+    let context = &request.api_state.context;
+    let entries = members(context, view.state(), &ReplicaSummary::capture(&context.replica));
     Ok(request.json(&entries)?.with_index(index).with_freshness(view.freshness))
 }
 

@@ -3,15 +3,15 @@
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
-    io::{self, Read, Write},
+    io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
 use zeroize::Zeroizing;
 
-use super::{KEY_FILE_BYTES_MAX, KeySlot, KeyStore, KeyStoreError};
-use crate::private_files::restrict_key;
+use super::{KeySlot, KeyStore, KeyStoreError};
+use crate::{input_file::read_bytes_from, private_files::restrict_key};
 
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
@@ -75,14 +75,11 @@ impl KeyStore for FileKeyStore {
         if !matches!(slot, KeySlot::ServerCertificate | KeySlot::AgentCertificate) {
             require_owner_only(&path, &facts.permissions(), FILE_MODE)?;
         }
-        // Reserve the full capacity up front, so that no reallocation leaves a copy of the key in freed memory.
-        let mut bytes = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX + 1));
-        let read = file.take(KEY_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
-        read.map_err(|source| io_error("read", &path, source))?;
-        if bytes.len() > KEY_FILE_BYTES_MAX {
-            return Err(KeyStoreError::TooLarge { path, bytes_max: KEY_FILE_BYTES_MAX });
-        }
-        Ok(Some(bytes))
+        let bytes_max = slot.bytes_max();
+        read_bytes_from(file, bytes_max).map(Some).map_err(|source| match source.kind() {
+            io::ErrorKind::FileTooLarge => KeyStoreError::TooLarge { path, bytes_max },
+            _ => io_error("read", &path, source),
+        })
     }
 
     fn write(&self, slot: KeySlot, bytes: &[u8]) -> Result<(), KeyStoreError> {

@@ -24,6 +24,7 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
+use carrack_base::config::key_encryption::{OFF, WRAPPING_KEY};
 use carrack_proto::server::{CompromisedRoot, DatacenterReport, ReportResponse, ServerSettings};
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -167,7 +168,46 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         .next(),
         agent_files_problem: context.agents.files_problem(),
         issuing_problem: issuing_problem(context),
+        key_encryption: own_key_encryption(context),
+        wrapping_key_problem: context.key_encryption.as_ref().and_then(|it| it.restart_problem()),
+        plaintext_keys_problem: context.key_encryption.as_ref().and_then(|it| it.plaintext_problem()),
     }
+}
+
+fn own_key_encryption(context: &ServerContext) -> Option<String> {
+    Some(context.key_encryption.as_ref()?.active_backend()?.as_str().into())
+}
+
+/// Returns the backend that protects the private keys of a server, or `off`. Returns `None` if that server has not
+/// responded.
+pub fn key_encryption(context: &ServerContext, node: NodeId) -> Option<String> {
+    let backend = if node == context.identity.node {
+        own_key_encryption(context)
+    } else {
+        lock(&context.reports().peers).get(&node)?.1.key_encryption.clone()
+    };
+    Some(backend.unwrap_or_else(|| OFF.into()))
+}
+
+/// Returns one problem for each server of this datacenter that could not decrypt its private keys after a restart.
+pub fn wrapping_key_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.wrapping_key_problem.clone())
+}
+
+/// Returns the problems with plaintext keys in a datacenter that uses key encryption.
+pub fn plaintext_keys_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    let mut problems = server_problems(context, state, |report| report.plaintext_keys_problem.clone());
+    let responding =
+        state.members().filter_map(|member| Some((member.name.as_str(), key_encryption(context, member.node)?)));
+    let (plaintext, encrypted): (Vec<_>, Vec<_>) = responding.partition(|(_, backend)| backend == OFF);
+    if !plaintext.is_empty() && !encrypted.is_empty() {
+        problems.push(format!(
+            "some servers encrypt their private keys, but these do not: {}. A copy of one of their disks still \
+             compromises the CA; set {WRAPPING_KEY} on every server",
+            Vec::from_iter(plaintext.into_iter().map(|(name, _)| name)).join(", ")
+        ));
+    }
+    problems
 }
 
 fn issuing_problem(context: &ServerContext) -> Option<String> {
@@ -333,6 +373,9 @@ fn bounded_response(mut response: ReportResponse) -> ReportResponse {
     response.supplied_certificate_problem = response.supplied_certificate_problem.as_deref().map(shorten);
     response.agent_files_problem = response.agent_files_problem.as_deref().map(shorten);
     response.issuing_problem = response.issuing_problem.as_deref().map(shorten);
+    response.key_encryption = response.key_encryption.as_deref().map(shorten);
+    response.wrapping_key_problem = response.wrapping_key_problem.as_deref().map(shorten);
+    response.plaintext_keys_problem = response.plaintext_keys_problem.as_deref().map(shorten);
     response.pod_signer_problem = response.pod_signer_problem.as_deref().map(shorten);
     response
 }

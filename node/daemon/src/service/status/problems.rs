@@ -67,6 +67,8 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::RevocationLost.each(reports::lost_revocation_problems(context, state)));
     problems.extend(Code::MembersUnlisted.each(unlisted_members(&context.reports().unlisted_members())));
     problems.extend(Code::BackupFailing.each(reports::backup_problems(context, state)));
+    problems.extend(Code::WrappingKeyUnavailable.each(reports::wrapping_key_problems(context, state)));
+    problems.extend(Code::KeysNotEncrypted.each(reports::plaintext_keys_problems(context, state)));
     problems.extend(Code::PodSignerFailing.each(reports::pod_signer_problems(context, state)));
     problems.extend(Code::AuditFailing.each(reports::audit_problems(context, state)));
     problems.extend(Code::AuditOverflow.each(reports::audit_retention_problems(context, state)));

@@ -234,7 +234,7 @@ impl Session {
         }
     }
 
-    async fn request(
+    pub(super) async fn request(
         &self,
         path: &str,
         token: Option<&Arc<Secret>>,

@@ -190,7 +190,7 @@ impl Login {
 }
 
 /// Validates a Vault path, which is inserted into URLs without escaping.
-fn check_path(what: &str, path: &str) -> Result<(), String> {
+pub(super) fn check_path(what: &str, path: &str) -> Result<(), String> {
     let is_good = |part: &str| {
         !matches!(part, "" | "." | "..") && part.chars().all(|it| it.is_ascii_alphanumeric() || "-_.@".contains(it))
     };

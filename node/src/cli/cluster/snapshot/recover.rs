@@ -127,6 +127,7 @@ impl RecoverArguments {
             other_addresses: config.server_addresses.iter().map(ToString::to_string).collect(),
             data_dir: config.data_dir,
             name: config.node_name,
+            key_encryption: config.key_encryption,
             later_roots,
         })
     }

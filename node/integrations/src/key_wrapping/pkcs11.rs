@@ -1,0 +1,78 @@
+//! A wrapping key in an HSM, accessed through PKCS#11.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_base::{
+    config::key_encryption::WrappingKey,
+    error_chain::format_chain,
+    input_file::{read_text, trim_trailing_blank_lines},
+    system::{Entropy, Workers},
+};
+use carrack_pkcs11::{Hsm, HsmError, HsmTokenConfig, IV_BYTES};
+use futures::future::{BoxFuture, FutureExt};
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+use super::{KeyWrapper, WrapError, Wrapped};
+use crate::provider::pkcs11::{HsmThreads, PIN_BYTES_MAX};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) struct HsmWrapper {
+    key: WrappingKey,
+    entropy: Arc<dyn Entropy>,
+    threads: HsmThreads,
+}
+
+impl HsmWrapper {
+    pub(super) fn new(key: &WrappingKey, entropy: Arc<dyn Entropy>, workers: Arc<dyn Workers>) -> Self {
+        Self { key: key.clone(), entropy, threads: HsmThreads::new(workers) }
+    }
+
+    fn setting(&self, name: &str) -> String {
+        self.key.attribute(name).unwrap_or_default().into()
+    }
+
+    /// Logs in, and runs `work` with the key's label and a random IV.
+    async fn call<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Hsm, &str, [u8; IV_BYTES]) -> Result<T, HsmError> + Send + 'static,
+    ) -> Result<T, WrapError> {
+        let (path, label, mut iv) = (self.setting("PinFile"), self.setting("KeyLabel"), [0; IV_BYTES]);
+        self.entropy.fill(&mut iv);
+        let pin = read_text(path.as_ref(), PIN_BYTES_MAX).await;
+        let pin = pin.map_err(|error| WrapError::Unavailable(format!("PinFile {path} cannot be read: {error}")))?;
+        let config = HsmTokenConfig {
+            module: self.setting("Module").into(),
+            token: self.setting("TokenLabel"),
+            pin: Zeroizing::new(trim_trailing_blank_lines(&pin).to_owned()),
+        };
+        let call = self.threads.run(move || work(&Hsm::open(&config)?, &label, iv));
+        let result = timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| Err("the HSM does not respond".into()));
+        result.map_err(WrapError::Unavailable)?.map_err(|error| match error {
+            HsmError::NoModule { .. }
+            | HsmError::NotPkcs11 { .. }
+            | HsmError::NoUniqueSecretKey { .. }
+            | HsmError::WrongSecretKey { .. } => WrapError::Refused(format_chain(&error)),
+            // This includes a wrong PIN. If the server exited, each restart would try that PIN and lock the token.
+            _ => WrapError::Unavailable(format_chain(&error)),
+        })
+    }
+}
+
+impl KeyWrapper for HsmWrapper {
+    fn wrap<'a>(&'a self, data_key: &'a [u8]) -> BoxFuture<'a, Result<Wrapped, WrapError>> {
+        let data_key = Zeroizing::new(data_key.to_vec());
+        async move {
+            let ciphertext = self.call(move |hsm, label, iv| hsm.encrypt(label, iv, &data_key)).await?;
+            let (label, token) = (self.setting("KeyLabel"), self.setting("TokenLabel"));
+            Ok(Wrapped { wrapping_key: format!("the key `{label}` in the HSM token `{token}`"), ciphertext })
+        }
+        .boxed()
+    }
+
+    fn unwrap<'a>(&'a self, ciphertext: &'a [u8]) -> BoxFuture<'a, Result<Zeroizing<Vec<u8>>, WrapError>> {
+        let ciphertext = ciphertext.to_vec();
+        self.call(move |hsm, label, iv| hsm.decrypt(label, iv, &ciphertext)).boxed()
+    }
+}
