@@ -51,6 +51,12 @@ coverage_points! {
     FlushErrorEnds = "a server exited after a failed flush",
     /// A server found a truncated log or a corrupt value, and refused to start.
     DamageDetected = "disk corruption was detected at startup",
+    /// A server lost power during a write while it encrypted its keys, changed its wrapping key or decrypted its keys.
+    KeyMigrationCrashed = "a server crashed during a migration of its keys",
+    /// A server started with another wrapping key than before.
+    WrappingKeyChanged = "a server changed its wrapping key",
+    /// A server started without the wrapping key that it had before.
+    KeysDecrypted = "a server turned key encryption off",
     /// A token was deleted after a leaf request was authorized and before it was committed.
     TokenDeletedInFlight = "a token was deleted between authorization and commit",
     /// The Raft membership changed while only a bare majority of voters was running.

@@ -20,9 +20,10 @@ use std::{
 
 use carrack_base::{
     data_directory::{AUDIT, AuditFiles},
-    keys::store::KeyStore,
+    keys::store::{KeySlot, KeyStore},
 };
 use carrack_raft::{OpenEngine, ports::Files};
+use zeroize::Zeroizing;
 
 use self::{
     engine::DiskEngine,
@@ -42,6 +43,8 @@ use crate::random::Seed;
 const LOG: &str = "log";
 /// The name that selects the key store in `wipe_part` and `is_filled`.
 const KEYS: &str = "keys";
+/// The error of the write that [`Disk::crash_after_key_changes`] interrupts.
+pub(crate) const POWER_FAILURE: &str = "the power fails during a change of the key store";
 
 /// A simulated disk. Clones refer to the same disk.
 ///
@@ -89,6 +92,16 @@ impl Disk {
     /// Simulates a power loss. A prefix of the unsynced writes becomes durable, and the last of them may be torn.
     pub fn crash(&self) {
         self.lock().crash();
+    }
+
+    /// Lets `count` changes to the key store succeed, and simulates a power loss during the next. `None` cancels that.
+    pub fn crash_after_key_changes(&self, count: Option<u32>) {
+        self.lock().key_changes_before_crash = count;
+    }
+
+    /// Returns the files of the key store, as a thief of the disk would read them.
+    pub fn key_files(&self) -> Vec<(KeySlot, Zeroizing<Vec<u8>>)> {
+        self.lock().keys.clone().into_iter().collect()
     }
 
     /// Erases the whole disk. The fault settings are kept.

@@ -167,6 +167,7 @@ impl Invariants {
             Box::new(secrets::private_keys_confined::PrivateKeysConfined::new(keys.clone())),
             Box::new(issuance::jwt_key_is_published::JwtKeyIsPublished::default()),
             Box::new(secrets::secrets_hashed::SecretsHashed::default()),
+            Box::new(secrets::stolen_disk_has_no_key::StolenDiskHasNoKey(keys.clone())),
             Box::new(secrets::secrets_stay_in_primary::SecretsStayInPrimary(keys)),
             Box::new(issuance::renewals_jittered::RenewalsJittered::default()),
             Box::new(revocation::revoked_stays_rejected::RevokedStaysRejected::default()),

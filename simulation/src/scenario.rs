@@ -26,6 +26,8 @@ const AGENTS_MAX: usize = 3;
 
 /// One seed in this many has slow links between the servers of each datacenter.
 const SLOW_LINKS_EVERY: u64 = 32;
+/// One seed in this many has key encryption. The number is prime, so those seeds combine it with every other feature.
+const KEY_ENCRYPTION_EVERY: u64 = 11;
 
 /// A duration after which every leaf, issuer and server certificate has expired. In generated scenarios, issuers and
 /// server certificates have a TTL of at most 30 days.
@@ -88,6 +90,10 @@ pub struct Scenario {
     /// Whether a verifier on each agent's host subscribes to CRLs. Older scenario files omit this field.
     #[serde(default)]
     pub has_crl_subscribers: bool,
+    /// Whether the servers encrypt their keys, and change their wrapping keys when they restart. Older scenario files
+    /// omit this field.
+    #[serde(default)]
+    pub has_key_encryption: bool,
     /// The faults to inject, sorted by start time.
     pub plan: Vec<PlannedFault>,
 }
@@ -158,6 +164,7 @@ impl Scenario {
             has_takeover: false,
             has_proxies: false,
             has_crl_subscribers: Seed(seed).stream("CRL subscribers").random_ratio(1, 2),
+            has_key_encryption: seed % KEY_ENCRYPTION_EVERY == KEY_ENCRYPTION_EVERY - 1,
             plan: Vec::new(),
         };
         if takeover::is_takeover_seed(seed) {

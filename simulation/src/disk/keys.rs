@@ -1,5 +1,5 @@
-//! Implements the key store trait on a simulated disk. Key bytes leave the store only through `read` and through
-//! whole-disk images.
+//! Implements the key store trait on a simulated disk. Key bytes leave the store only through `read`, through
+//! `Disk::key_files` and through whole-disk images.
 
 use std::{
     io::{Error, Result},
@@ -7,11 +7,11 @@ use std::{
     sync::MutexGuard,
 };
 
-use carrack_base::keys::store::{KEY_FILE_BYTES_MAX, KeySlot, KeyStore, KeyStoreError};
+use carrack_base::keys::store::{KeySlot, KeyStore, KeyStoreError};
 use rand::RngExt;
 use zeroize::Zeroizing;
 
-use super::{Disk, DiskEvent, state::DiskState};
+use super::{Disk, DiskEvent, POWER_FAILURE, state::DiskState};
 
 /// One process's handle to the key store on a simulated disk.
 pub(super) struct DiskKeys {
@@ -40,6 +40,14 @@ impl DiskKeys {
     /// Applies a change, which is durable on success. The change may also take effect if an error is returned.
     fn change(&self, bytes: usize, change: impl FnOnce(&mut DiskState)) -> Result<()> {
         let mut state = self.state()?;
+        if state.key_changes_before_crash.take_if(|left| *left == 0).is_some() {
+            if state.random.random_bool(0.5) {
+                change(&mut state);
+            }
+            state.crash();
+            return Err(Error::other(POWER_FAILURE));
+        }
+        state.key_changes_before_crash = state.key_changes_before_crash.map(|left| left - 1);
         let checked = state.check_file_write(bytes);
         let is_full = checked.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::StorageFull);
         if checked.is_ok() || (!is_full && state.random.random_bool(0.5)) {
@@ -56,9 +64,9 @@ impl KeyStore for DiskKeys {
             Ok(state.keys.get(&slot).cloned())
         });
         let bytes = read.map_err(self.failed("read", slot))?;
-        if bytes.as_ref().is_some_and(|bytes| bytes.len() > KEY_FILE_BYTES_MAX) {
+        if bytes.as_ref().is_some_and(|bytes| bytes.len() > slot.bytes_max()) {
             let path = self.path(&slot.to_string());
-            return Err(KeyStoreError::TooLarge { path, bytes_max: KEY_FILE_BYTES_MAX });
+            return Err(KeyStoreError::TooLarge { path, bytes_max: slot.bytes_max() });
         }
         Ok(bytes)
     }

@@ -28,6 +28,8 @@ pub(super) struct DiskState {
     pub(super) log: Log,
     pub(super) files: FileTable,
     pub(super) keys: Keys,
+    /// The number of changes to the key store that succeed before the power fails.
+    pub(super) key_changes_before_crash: Option<u32>,
     pub(super) faults: DiskFaults,
     pub(super) queued: BTreeMap<DiskFault, u32>,
     slow_syncs: u32,
@@ -47,6 +49,7 @@ impl DiskState {
             log: Log::default(),
             files: FileTable::default(),
             keys: Keys::new(),
+            key_changes_before_crash: None,
             faults: DiskFaults::default(),
             queued: BTreeMap::new(),
             slow_syncs: 0,

@@ -4,3 +4,4 @@ pub(crate) mod every_voter_can_unseal;
 pub(crate) mod private_keys_confined;
 pub(crate) mod secrets_hashed;
 pub(crate) mod secrets_stay_in_primary;
+pub(crate) mod stolen_disk_has_no_key;

@@ -63,6 +63,7 @@ impl Scenario {
             has_takeover: false,
             has_proxies: false,
             has_crl_subscribers: false,
+            has_key_encryption: false,
             plan: Vec::new(),
         };
         scenario.plan = plan_of_year(&scenario, Seed(seed));

@@ -1,5 +1,6 @@
 //! A simulated server host. It owns the disk and clock, which survive restarts, and runs the server process.
 
+mod key_encryption;
 mod takeover;
 
 use std::{
@@ -50,7 +51,7 @@ use crate::{
         registry::KeyRegistry,
         sealer::SeededSealer,
     },
-    disk::Disk,
+    disk::{Disk, POWER_FAILURE},
     invariants::{
         Observer,
         observations::{Observation, PeerTraffic},
@@ -88,6 +89,7 @@ struct Process {
     node: Option<NodeId>,
     condition: ServerCondition,
     takeover: takeover::Arguments,
+    wrapping_keys: key_encryption::WrappingKeys,
 }
 
 /// The simulator's record of a server's membership, disk damage and installed release, kept across restarts.
@@ -124,7 +126,7 @@ enum FirstStart {
 type Work = Box<dyn FnOnce(Arc<ServerContext>) -> BoxFuture<'static, ()> + Send>;
 
 /// Substrings that identify the error messages of injected disk faults.
-const DISK_FAULT_MESSAGES: [&str; 2] = ["the disk fails to", "no room for"];
+const DISK_FAULT_MESSAGES: [&str; 3] = ["the disk fails to", "no room for", POWER_FAILURE];
 
 /// The end of the fatal error of a server whose release is too old for the data that it received.
 const NEEDS_NEWER_RELEASE: &str = "start a newer one";
@@ -378,7 +380,8 @@ impl Server {
         if self.recover_if_requested(&shared, &ports).await {
             return Ok(());
         }
-        let (config, restart) = self.arguments();
+        let (mut config, restart) = self.arguments();
+        config.key_encryption = self.begin_key_migration(&shared);
         let start = match (self.has_identity(), self.process().first_start.clone()) {
             (true, _) | (_, None) => restart,
             (false, Some(FirstStart::Form(secret_file))) => StartMode::FormOrJoin { secret_file, primary: None },
@@ -400,7 +403,9 @@ impl Server {
             EventDetail::Life(ProcessLifecycle::Starting),
             format!("starts ({how}), incarnation {}", self.starts()),
         );
-        match Node::start(config, start, ports).await {
+        let started = Node::start(config, start, ports).await;
+        self.finish_key_migration(&shared, &started);
+        match started {
             Ok(node) => self.serve(&shared, node).await,
             Err(error) => self.refuse(&shared, &error),
         }

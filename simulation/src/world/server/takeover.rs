@@ -67,6 +67,7 @@ impl Server {
             addresses: advertised_addresses(&self.config),
             other_addresses: Vec::new(),
             later_roots: Vec::new(),
+            key_encryption: self.process().wrapping_keys.settings(),
         };
         let recovered = loop {
             match recover(&backup, &options, ports).await {
