@@ -35,6 +35,15 @@ recovery:
 # cluster, unless it exists.
 existingSecret: ""
 
+# Encrypts the servers' private keys on their volumes. See docs/operations/key-encryption.md.
+keyEncryption:
+  # A Secret that is mounted at /etc/carrack/key-encryption, with a wrapping key or the credentials for its backend.
+  secret: ""
+  # The location of the wrapping key, or "off". Default: the entry `wrapping-key` of that Secret, if one is set.
+  wrappingKey: ""
+  # The location of the key from which the servers switch.
+  previousWrappingKey: ""
+
 federation:
   # Makes this datacenter a secondary. The Secret has a token from `carrack federation token` under the key `token`.
   tokenSecret: ""

@@ -73,6 +73,14 @@ guest.shell("systemctl reload carrack-server; cp /etc/carrack/server.toml /srv; 
 assert guest.run("systemctl reload carrack-server", check=False).returncode != 0
 guest.shell("cat /srv/server.toml >/etc/carrack/server.toml; systemctl is-active carrack-server")
 
+print("encrypt the keys with a systemd credential")
+(use_credential,) = code_blocks("operations/key-encryption.md", "A systemd credential")
+# The guest has no TPM.
+guest.shell(use_credential.replace("tpm2", "host"))
+wait("encrypted keys", lambda: guest.shell("ls /var/lib/carrack/keys") == "keys.enc")
+guest.shell("systemctl reload carrack-server")
+wait("a certificate with encrypted keys", lambda: guest.shell(first_certificate))
+
 print("let the agent write certificate files")
 agent_token = carrack("token agent --node guest")["Token"]
 append("/etc/carrack/agent.env", f'CARRACK_AGENT_TOKEN={agent_token}\nOPTIONS="--listen-http 127.0.0.1:8600"\n')

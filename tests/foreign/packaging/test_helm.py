@@ -122,11 +122,15 @@ assert wait_for_voters(servers) == root
 print("add a secondary")
 token = servers[0].execute("federation", "token", "--datacenter=dc2")["Token"]
 kubectl("create", "secret", "generic", "federation", "-n", "dc2", f"--from-literal=token={token}")
-install("dc2", "dc2", "--set=recovery.disabled=true,datacenter=dc2,federation.tokenSecret=federation")
+wrapping_key = run("openssl", "rand", "-base64", "32").stdout
+kubectl("create", "secret", "generic", "keys", "-n", "dc2", "--from-file=wrapping-key=/dev/stdin", input=wrapping_key)
+install("dc2", "dc2", "--set=recovery.disabled=true,datacenter=dc2,federation.tokenSecret=federation,keyEncryption.secret=keys")
 assert list(cluster.read("dc2", "secret", "dc2-carrack-secrets")["data"]) == ["join-secret"]
 secondary = cluster.stateful_set_pods("dc2", "dc2-carrack-server")
 start(secondary)
 assert wait_for_voters(secondary, "--token", base64.b64decode(secrets["management-token"]).decode()) == root
+for keys in (pod.volumes["data"] / "data/keys" for pod in secondary):
+    assert (keys / "keys.enc").exists() and not list(keys.glob("*.key"))
 wait_for("the secondary's marker", lambda: cluster.read("dc2", "configmap", "carrack-server-ca"))
 for pod in secondary:
     pod.container.stop(signal.SIGKILL)

@@ -145,6 +145,14 @@ tolerations: {{ toJson .tolerations }}
 {{- with .Values.federation.advertiseWan }}
 - {{ printf "--advertise-wan=%s" . | quote }}
 {{- end }}
+{{- with .Values.keyEncryption }}
+{{- with .wrappingKey | default (ternary "" "file:/etc/carrack/key-encryption/wrapping-key" (empty .secret)) }}
+- {{ printf "--wrapping-key=%s" . | quote }}
+{{- end }}
+{{- with .previousWrappingKey }}
+- {{ printf "--previous-wrapping-key=%s" . | quote }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- define "carrack.claimSpec" -}}

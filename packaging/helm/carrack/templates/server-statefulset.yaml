@@ -7,6 +7,7 @@
 {{- fail "restore.enabled needs restore.recoveryKeySecret, and either restore.volume or backup.enabled" }}
 {{- end }}
 {{- $name := include "carrack.name" . }}
+{{- $keySecret := (.Values.keyEncryption | default dict).secret }}
 {{- $replicas := ternary 1 (int .Values.server.replicas) $restore.enabled }}
 {{- /* A removed server is not ready, so scaling down is allowed after `carrack members remove`. */}}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-server" $name) }}
@@ -77,6 +78,9 @@ spec:
         - {name: data, mountPath: /var/lib/carrack}
         - {name: {{ ternary "backups" "restore" (empty $restore.volume) }}, mountPath: /var/backups/carrack, readOnly: true}
         - {name: recovery, mountPath: /etc/carrack/recovery, readOnly: true}
+        {{- if $keySecret }}
+        - {name: key-encryption, mountPath: /etc/carrack/key-encryption, readOnly: true}
+        {{- end }}
       {{- end }}
       containers:
       - name: server
@@ -144,6 +148,9 @@ spec:
         - {name: secrets, mountPath: /etc/carrack/secrets, readOnly: true}
         - {name: server-ca, mountPath: /etc/carrack/server-ca, readOnly: true}
         - {name: initial, mountPath: /etc/carrack/initial, readOnly: true}
+        {{- if $keySecret }}
+        - {name: key-encryption, mountPath: /etc/carrack/key-encryption, readOnly: true}
+        {{- end }}
         {{- if .Values.federation.tokenSecret }}
         - {name: federation, mountPath: /etc/carrack/federation, readOnly: true}
         {{- end }}
@@ -164,6 +171,11 @@ spec:
       {{- with .Values.federation.tokenSecret }}
       - name: federation
         secret: {secretName: {{ quote . }}, defaultMode: 288, optional: true}
+      {{- end }}
+      {{- with $keySecret }}
+      # A server cannot start without this Secret.
+      - name: key-encryption
+        secret: {secretName: {{ quote . }}, defaultMode: 288}
       {{- end }}
       {{- if and .Values.backup.enabled .Values.backup.volume }}
       - {{ merge (dict "name" "backups") .Values.backup.volume | toJson }}
