@@ -2,6 +2,7 @@
 //! mTLS handshakes. A second test has a company's CA sign a root whose key never leaves the servers.
 
 mod crls;
+mod key_encryption;
 mod vault_rotations;
 
 use std::{

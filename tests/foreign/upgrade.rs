@@ -6,6 +6,7 @@ use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
     command::CommandResult,
+    key_encryption::{wait_for_problem, write_wrapping_key},
     load::Load,
     released::{self, Release},
     server::{Server, Start},
@@ -66,6 +67,27 @@ fn leadership_and_snapshots_pass_between_releases_in_both_directions() {
         cluster.wait_until_all_issue();
         expect_equal(&cluster);
     }
+}
+
+#[test]
+#[ignore = "run by .ci/full upgrade"]
+fn the_released_binary_opens_a_directory_until_its_keys_are_encrypted() {
+    let (released, directory) = (&*released::LEVEL_3.carrack(), tempfile::tempdir().unwrap());
+    let (mut cluster, key) =
+        (Cluster::form_with_binary(released, 1), write_wrapping_key(&directory.path().join("key")));
+    let (token, server) = (cluster.token.clone(), cluster.server("a"));
+    let flag = vec![format!("--wrapping-key={key}")];
+    for (flags, program) in [(flag.clone(), None), (Vec::new(), Some(released)), (flag, None)] {
+        server.flags = flags;
+        install(server, program);
+    }
+    wait::until("the upgrade to finish", || server.carrack(&token, &["upgrade", "finish"]).output_or_reason());
+    wait_for_problem(server, &token, "keys_not_encrypted", None);
+    assert!(server.stop().success());
+    (server.flags, server.program) = (Vec::new(), Some(released.into()));
+    server.start(Start::Again);
+    assert_eq!(server.wait_for_exit().code(), Some(1));
+    assert!(server.log().contains("has format version 2, but this version of carrack"), "{}", server.log_tail());
 }
 
 /// Upgrades five servers one at a time, while an agent and clients use them.
@@ -207,7 +229,9 @@ fn expect_equal(cluster: &Cluster) {
 /// Removes the fields that each server computes for itself, such as reachability and replication lag.
 fn replicated(mut response: Value) -> Value {
     for object in response.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
-        object.retain(|name, _| !["Reachable", "ReplicationLag", "Role", "AdmittedBy"].contains(&name.as_str()));
+        object.retain(|name, _| {
+            !["Reachable", "ReplicationLag", "Role", "AdmittedBy", "KeyEncryption"].contains(&name.as_str())
+        });
     }
     response
 }

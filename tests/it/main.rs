@@ -32,6 +32,7 @@ mod formation;
 mod hosts;
 mod https_certificate;
 mod intentions;
+mod key_encryption;
 mod kubernetes;
 mod kubernetes_operations;
 mod leader_kill;

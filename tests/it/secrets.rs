@@ -2,14 +2,7 @@
 //! files, log output, metrics or responses. The test also searches for the root key, which it unseals with a server's
 //! sealing key.
 
-mod needles;
-
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-    thread,
-};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path, thread};
 
 use carrack_api::http::routes::ROUTES;
 use carrack_base::keys::sealing::{AgeSealer, Sealer};
@@ -19,10 +12,10 @@ use carrack_tests::{
     csr::{CsrKey, San, pem},
     grpc::Signer,
     http::Http,
+    needles::{Needles, add_keys, files},
     server::{Server, Start},
     wait,
 };
-use needles::Needles;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -32,10 +25,6 @@ const LEAVES: usize = 35;
 const LOG_FILTER: &str = "trace,h2=debug,openraft=info,sled=info";
 /// The issuer URL for OpenID Connect discovery.
 const JWT_ISSUER: &str = "https://ids.example.org";
-/// The header of an age file. The test finds sealed root keys by searching for it.
-const AGE_HEADER: &[u8] = b"age-encryption.org/v1";
-/// Size of a length prefix in stored data, which uses bincode's fixed-width integers.
-const LENGTH_BYTES: usize = 8;
 
 /// CVE-2020-28053 (Consul): read access to the CA configuration exposed the private key. CVE-2025-4166 (Vault): secrets
 /// in malformed requests were logged.
@@ -241,52 +230,6 @@ fn assert_the_configuration_has_no_key(cluster: &Cluster) {
     assert_eq!((&read["Config"]["PrivateKey"], &read["Config"]["RootCert"]), (&Value::Null, &Value::Null));
 }
 
-/// Adds a server's private keys to the secrets to search for (`needles`), including the root keys that its sealing key
-/// decrypts.
-fn add_keys(data: &Path, needles: &mut Needles) {
-    let keys = data.join("keys");
-    let sealing = fs::read_to_string(keys.join("sealing.key")).expect("failed to read the server's sealing key");
-    needles.add_age_identity("a sealing key", sealing.trim());
-    let (mut issuers, mut jwt_keys) = (0, 0);
-    for path in files(&keys).iter().filter(|path| path.extension().is_some_and(|end| end == "key")) {
-        let name = path.file_name().and_then(|name| name.to_str()).expect("the key file has no UTF-8 name");
-        if name != "sealing.key" {
-            needles.add_key(name, &fs::read(path).expect("failed to read the key file"));
-            issuers += usize::from(name.starts_with("issuer-"));
-            jwt_keys += usize::from(name.starts_with("jwt-"));
-        }
-    }
-    assert!(issuers > 0 && jwt_keys > 0, "expected issuer and JWT keys, found {issuers} and {jwt_keys}");
-    let identity = AgeSealer.read_identity(sealing.trim()).expect("failed to parse the sealing key");
-    let mut unsealed = 0;
-    for sealed in sealed_keys(data) {
-        // Older versions of a sealed key are not encrypted to servers that joined later.
-        if let Ok(key) = AgeSealer.unseal(&sealed, &identity) {
-            needles.add_key("a root key", &key);
-            unsealed += 1;
-        }
-    }
-    assert!(unsealed > 0, "this server's sealing key decrypts no root key");
-}
-
-/// Returns the encrypted (sealed) keys in a server's Raft log and snapshots.
-fn sealed_keys(data: &Path) -> Vec<Vec<u8>> {
-    let mut sealed = Vec::new();
-    for path in files(data) {
-        let bytes = fs::read(&path).expect("failed to read the file");
-        for (position, window) in bytes.windows(AGE_HEADER.len()).enumerate() {
-            if window != AGE_HEADER || position < LENGTH_BYTES {
-                continue;
-            }
-            let length =
-                bytes[position - LENGTH_BYTES..position].try_into().expect("the length prefix is not 8 bytes long");
-            let end = usize::try_from(u64::from_le_bytes(length)).ok().and_then(|length| position.checked_add(length));
-            sealed.extend(end.and_then(|end| bytes.get(position..end)).map(<[u8]>::to_vec));
-        }
-    }
-    sealed
-}
-
 /// Requests the GET routes with the management token, and asserts that no response contains a secret.
 fn assert_responses_are_clean(cluster: &Cluster, client: Http, accessor: &str, needles: &Needles) {
     let management = client.with_token(&cluster.token);
@@ -385,14 +328,4 @@ fn assert_files_are_clean(data: &Path, needles: &Needles) {
         let mode = fs::metadata(directory).expect("failed to read the file's metadata").permissions().mode() & 0o7777;
         assert_eq!(mode, 0o700, "{}", directory.display());
     }
-}
-
-/// Every file below a directory.
-fn files(directory: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(directory).expect("failed to list the directory") {
-        let path = entry.expect("failed to read a directory entry").path();
-        if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
-    }
-    found
 }

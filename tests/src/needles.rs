@@ -1,11 +1,16 @@
 //! Searches arbitrary bytes for secrets, in every encoding in which they could leak by accident.
 
-use std::fmt::Write as _;
+use std::{
+    fmt::Write as _,
+    fs,
+    path::{Path, PathBuf},
+};
 
 use base64::{
     Engine,
     engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD},
 };
+use carrack_base::keys::sealing::{AgeSealer, Sealer};
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 
 /// The bytes that precede the private scalar in a PKCS#8 EC key (RFC 5915: version 1, 32 octets).
@@ -18,6 +23,10 @@ const PKCS8_EC_MARK: [u8; 15] =
 const BASE64_CHARACTERS: usize = 24;
 /// Number of a secret's leading bytes to search for as a list of decimal numbers.
 const LISTED_BYTES: usize = 8;
+/// The header of an age file. Sealed root keys are found by searching for it.
+const AGE_HEADER: &[u8] = b"age-encryption.org/v1";
+/// Size of a length prefix in stored data, which uses bincode's fixed-width integers.
+const LENGTH_BYTES: usize = 8;
 
 struct Needle {
     what: String,
@@ -25,7 +34,7 @@ struct Needle {
 }
 
 /// The byte patterns of secrets, indexed by their first two bytes.
-pub(crate) struct Needles {
+pub struct Needles {
     by_start: Vec<Vec<Needle>>,
 }
 
@@ -37,7 +46,7 @@ impl Needles {
     }
 
     /// Returns patterns that match any PEM private key, age identity or PKCS#8 EC key.
-    pub(crate) fn of_any_key() -> Self {
+    pub fn of_any_key() -> Self {
         let mut needles = Self::empty();
         needles.push("a private key in PEM", b"PRIVATE KEY-----".to_vec());
         needles.push("an age identity", b"AGE-SECRET-KEY-".to_vec());
@@ -46,7 +55,7 @@ impl Needles {
     }
 
     /// Adds a secret string to search for, as given, in lowercase and in uppercase.
-    pub(crate) fn add_text(&mut self, what: &str, text: &str) {
+    pub fn add_text(&mut self, what: &str, text: &str) {
         self.push(what, text.as_bytes().to_vec());
         if text.to_lowercase() != text.to_uppercase() {
             self.push(what, text.to_lowercase().into_bytes());
@@ -55,7 +64,7 @@ impl Needles {
     }
 
     /// Adds secret bytes to search for: raw, in hex, in base64 at each of the three alignments, and as a decimal list.
-    pub(crate) fn add_bytes(&mut self, what: &str, bytes: &[u8]) {
+    pub fn add_bytes(&mut self, what: &str, bytes: &[u8]) {
         self.push(what, bytes.to_vec());
         for separator in ["", ":"] {
             let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -77,25 +86,25 @@ impl Needles {
     }
 
     /// Adds a UUID token secret, as text and as bytes.
-    pub(crate) fn add_uuid(&mut self, what: &str, secret: &str) {
+    pub fn add_uuid(&mut self, what: &str, secret: &str) {
         self.add_text(what, secret);
         let uuid: uuid::Uuid = secret.parse().expect("the secret is not a UUID");
         self.add_bytes(what, uuid.as_bytes());
     }
 
     /// Adds the private scalar of a PEM-encoded EC key.
-    pub(crate) fn add_key(&mut self, what: &str, pem: &[u8]) {
+    pub fn add_key(&mut self, what: &str, pem: &[u8]) {
         self.add_bytes(what, &scalar(pem));
     }
 
     /// Adds an age identity, as bech32 text and as decoded bytes.
-    pub(crate) fn add_age_identity(&mut self, what: &str, text: &str) {
+    pub fn add_age_identity(&mut self, what: &str, text: &str) {
         self.add_text(what, text);
         self.add_bytes(what, &age_secret(text));
     }
 
     /// Returns the labels of the secrets that occur in `haystack`.
-    pub(crate) fn found_in(&self, haystack: &[u8]) -> Vec<&str> {
+    pub fn found_in(&self, haystack: &[u8]) -> Vec<&str> {
         let mut found = Vec::new();
         let mut window = 0_u16;
         for (position, byte) in haystack.iter().enumerate() {
@@ -120,7 +129,7 @@ impl Needles {
 }
 
 /// Returns the 32-byte private scalar of a PEM-encoded EC key.
-pub(crate) fn scalar(pem: &[u8]) -> Vec<u8> {
+fn scalar(pem: &[u8]) -> Vec<u8> {
     let key = PrivateKeyDer::from_pem_slice(pem).expect("failed to parse the PEM private key");
     let der = key.secret_der();
     let mark = der.windows(EC_SCALAR_MARK.len()).position(|window| window == EC_SCALAR_MARK);
@@ -142,6 +151,62 @@ fn age_secret(text: &str) -> Vec<u8> {
     }
     let bytes = bits.as_bytes().chunks_exact(8).filter_map(|bits| std::str::from_utf8(bits).ok());
     bytes.map(|bits| u8::from_str_radix(bits, 2).expect("failed to parse eight binary digits")).collect()
+}
+
+/// Adds a server's private keys to the secrets to search for (`needles`), including the root keys that its sealing key
+/// decrypts.
+pub fn add_keys(data: &Path, needles: &mut Needles) {
+    let keys = data.join("keys");
+    let sealing = fs::read_to_string(keys.join("sealing.key")).expect("failed to read the server's sealing key");
+    needles.add_age_identity("a sealing key", sealing.trim());
+    let (mut issuers, mut jwt_keys) = (0, 0);
+    for path in files(&keys).iter().filter(|path| path.extension().is_some_and(|end| end == "key")) {
+        let name = path.file_name().and_then(|name| name.to_str()).expect("the key file has no UTF-8 name");
+        if name != "sealing.key" {
+            needles.add_key(name, &fs::read(path).expect("failed to read the key file"));
+            issuers += usize::from(name.starts_with("issuer-"));
+            jwt_keys += usize::from(name.starts_with("jwt-"));
+        }
+    }
+    assert!(issuers > 0 && jwt_keys > 0, "expected issuer and JWT keys, found {issuers} and {jwt_keys}");
+    let identity = AgeSealer.read_identity(sealing.trim()).expect("failed to parse the sealing key");
+    let mut unsealed = 0;
+    for sealed in sealed_keys(data) {
+        // Older versions of a sealed key are not encrypted to servers that joined later.
+        if let Ok(key) = AgeSealer.unseal(&sealed, &identity) {
+            needles.add_key("a root key", &key);
+            unsealed += 1;
+        }
+    }
+    assert!(unsealed > 0, "this server's sealing key decrypts no root key");
+}
+
+/// Returns the encrypted (sealed) keys in a server's Raft log and snapshots.
+fn sealed_keys(data: &Path) -> Vec<Vec<u8>> {
+    let mut sealed = Vec::new();
+    for path in files(data) {
+        let bytes = fs::read(&path).expect("failed to read the file");
+        for (position, window) in bytes.windows(AGE_HEADER.len()).enumerate() {
+            if window != AGE_HEADER || position < LENGTH_BYTES {
+                continue;
+            }
+            let length =
+                bytes[position - LENGTH_BYTES..position].try_into().expect("the length prefix is not 8 bytes long");
+            let end = usize::try_from(u64::from_le_bytes(length)).ok().and_then(|length| position.checked_add(length));
+            sealed.extend(end.and_then(|end| bytes.get(position..end)).map(<[u8]>::to_vec));
+        }
+    }
+    sealed
+}
+
+/// Every file below a directory.
+pub fn files(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).expect("failed to list the directory") {
+        let path = entry.expect("failed to read a directory entry").path();
+        if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
+    }
+    found
 }
 
 #[test]
