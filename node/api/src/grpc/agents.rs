@@ -2,6 +2,7 @@
 //! state that its workloads need.
 
 mod crls;
+mod large_updates;
 mod readable_intentions;
 mod stream;
 mod token_lookups;
@@ -61,6 +62,7 @@ pub(super) struct AgentsService {
     context: Arc<ServerContext>,
     api_state: Arc<ApiState>,
     look_ups: Arc<Semaphore>,
+    large_updates: Arc<large_updates::LargeUpdates>,
     crl_reports: Semaphore,
 }
 
@@ -70,6 +72,7 @@ impl AgentsService {
             context,
             api_state,
             look_ups: Arc::new(Semaphore::new(TOKEN_LOOKUPS_MAX)),
+            large_updates: Arc::default(),
             crl_reports: Semaphore::new(crls::REPORTS_MAX),
         }
     }
@@ -327,7 +330,8 @@ impl AgentsService {
         // Wait for the other servers to report any cloned agent with this key, so that this process's first leaf does
         // not supersede the clone's leaf.
         agents.wait_until_announced(&key).await;
-        let follower = stream::AgentStream::new(self.context.clone(), self.look_ups.clone(), (agent, presence), reads);
+        let limits = (self.look_ups.clone(), self.large_updates.clone());
+        let follower = stream::AgentStream::new(self.context.clone(), limits, (agent, presence), reads);
         let applied = self.context.replica.state();
         let time = applied.state.clock().to_wall_time(applied.cluster_time());
         let stream: RpcStream<FollowResponse> = Box::pin(follower.run(request.into_inner()));

@@ -33,6 +33,7 @@ use uuid::Uuid;
 use super::{
     NOT_AN_AGENT,
     crls::CrlCursor,
+    large_updates::LargeUpdates,
     readable_intentions::{NOT_READABLE, PermissionCheck, ReadableDestinations},
     token_lookups::{FinishedLookup, TokenLookups},
 };
@@ -50,6 +51,7 @@ type UpdatePayload = follow_response::Told;
 pub(super) struct AgentStream {
     context: Arc<ServerContext>,
     look_ups: Arc<Semaphore>,
+    large_updates: Arc<LargeUpdates>,
     agent: Arc<Agent>,
     presence: AgentPresence,
     /// The highest feature level that the agent supports.
@@ -59,11 +61,11 @@ pub(super) struct AgentStream {
 impl AgentStream {
     pub(super) fn new(
         context: Arc<ServerContext>,
-        look_ups: Arc<Semaphore>,
+        (look_ups, large_updates): (Arc<Semaphore>, Arc<LargeUpdates>),
         (agent, presence): (Arc<Agent>, AgentPresence),
         reads: FeatureLevel,
     ) -> Self {
-        Self { context, look_ups, agent, presence, reads }
+        Self { context, look_ups, large_updates, agent, presence, reads }
     }
 
     /// Handles the agent's requests, and returns the stream of responses and updates.
@@ -137,6 +139,7 @@ impl AgentStream {
                     },
                     (number, found) = following.changed() => {
                         if number != AGENT_SUBSCRIPTION {
+                            self.large_updates.wait_for_turn(found.told.encoded_len()).await;
                             yield Ok(response(number, &found));
                             for response in self.cancel_unauthorized(&mut readable, Some(number), &mut following, &look_ups) {
                                 yield Ok(response);
@@ -166,6 +169,7 @@ impl AgentStream {
                             yield Ok(response);
                         }
                         for response in crls.next(&now) {
+                            self.large_updates.wait_for_turn(response.told.as_ref().map_or(0, UpdatePayload::encoded_len)).await;
                             yield Ok(response);
                         }
                     }
