@@ -67,8 +67,8 @@ pub fn assert_no_key(data: &Path, needles: &Needles) {
     }
 }
 
-/// Restarts one server at a time with new wrapping keys. Meanwhile, clients request certificates from the other servers,
-/// and no client may fail to get one.
+/// Restarts one server at a time with new wrapping keys. Meanwhile, clients request certificates from the other
+/// servers, and no client may fail to get one.
 #[track_caller]
 pub fn migrate_under_load(cluster: &mut Cluster, keys: WrappingKeys<'_>) {
     let clients = Vec::from_iter(cluster.servers.iter().map(|server| server.client().with_token(&cluster.token)));
@@ -124,7 +124,8 @@ pub fn expect_refused_start(server: &mut Server, keys: WrappingKeys<'_>, phrase:
     assert!(contents() == before, "a refused start changed the data directory");
 }
 
-/// Waits until the status has a problem with this code and phrase. Without a phrase, waits until it has no such problem.
+/// Waits until the status has a problem with this code and phrase. Without a phrase, waits until it has no such
+/// problem.
 #[track_caller]
 pub fn wait_for_problem(server: &Server, token: &str, code: &str, phrase: Option<&str>) {
     wait::until(&format!("the problem {code} with {phrase:?}"), || {

@@ -105,8 +105,8 @@ impl Hsm {
         self.login.with_session(|opened| cipher::encrypt(opened, label, iv, plaintext))
     }
 
-    /// Decrypts the result of [`Self::encrypt`]. After a failure, it encrypts a test value with the random `probe_iv` to
-    /// distinguish a wrong key from a broken HSM.
+    /// Decrypts the result of [`Self::encrypt`]. After a failure, it encrypts a test value with the random `probe_iv`
+    /// to distinguish a wrong key from a broken HSM.
     pub fn decrypt(
         &self,
         label: &str,

@@ -1,4 +1,5 @@
-//! The file `keys/keys.enc`, which holds all private keys of a server that encrypts them. It exists from feature level 4.
+//! The file `keys/keys.enc`, which holds all private keys of a server that encrypts them. It exists from feature level
+//! 4.
 
 use serde::{Deserialize, Serialize};
 

@@ -11,8 +11,8 @@ use uuid::Uuid;
 
 /// The format version of a directory with plaintext keys.
 const PLAINTEXT_FORMAT: u32 = 1;
-/// The format version of a directory with encrypted keys. It has the same fields, and makes a release that cannot decrypt
-/// the keys refuse the directory.
+/// The format version of a directory with encrypted keys. It has the same fields, and makes a release that cannot
+/// decrypt the keys refuse the directory.
 const ENCRYPTED_FORMAT: u32 = 2;
 
 /// A server's permanent identity. A server that loses it must rejoin as a new server.
@@ -38,9 +38,7 @@ pub enum IdentityError {
     #[error("the file is damaged or was edited by hand")]
     Syntax(#[source] Box<toml::de::Error>),
     /// The file has a format version that this build does not support.
-    #[error(
-        "the file has format version {found}, but this version of carrack only reads format versions up to {ENCRYPTED_FORMAT}"
-    )]
+    #[error("the file has format version {found}, but this version of carrack reads only 1 to {ENCRYPTED_FORMAT}")]
     Format { found: u32 },
     /// The checksum does not match the content.
     #[error("checksum mismatch (stored {found}, computed {computed}): the file is damaged or was edited by hand")]

@@ -175,8 +175,8 @@ problems! {
          See [taking a backup](recovery.md#taking-a-backup).";
     WrappingKeyUnavailable = "wrapping_key_unavailable", Warning, Datacenter, "5m":
         "A server could not decrypt its private keys after a restart. It keeps working while it runs.",
-        "Do not restart the server that `carrack status` names. Restore its [wrapping key](key-encryption.md#failures), \
-         or its access to Vault or the HSM.";
+        "Do not restart the server that `carrack status` names. Restore its [wrapping \
+         key](key-encryption.md#failures), or its access to Vault or the HSM.";
     KeysNotEncrypted = "keys_not_encrypted", Warning, Datacenter, "5m":
         "A server stores its private keys in plaintext, although it or another server of the datacenter has a wrapping \
          key.",

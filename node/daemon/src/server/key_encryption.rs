@@ -1,6 +1,6 @@
-//! Encrypts a server's private keys on disk. A data key encrypts the keys, and a wrapping key outside the data directory
-//! encrypts the data key. This module opens the key store, migrates it to the configured wrapping key, and checks
-//! periodically that the server could restart.
+//! Encrypts a server's private keys on disk. A data key encrypts the keys, and a wrapping key outside the data
+//! directory encrypts the data key. This module opens the key store, migrates it to the configured wrapping key, and
+//! checks periodically that the server could restart.
 
 mod store;
 #[cfg(test)]

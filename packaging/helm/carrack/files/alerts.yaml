@@ -208,7 +208,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A server has a wrapping key, but its private keys are still stored in plaintext."
+          summary: "A server stores its private keys in plaintext, although it or another server of the datacenter has a wrapping key."
           runbook_url: docs/operations/troubleshooting.md#keys_not_encrypted
       - alert: CarrackAuditFailing
         expr: max without (instance, pod) (carrack_problems{code="audit_failing"}) > 0

@@ -169,7 +169,8 @@ impl AgentStream {
                             yield Ok(response);
                         }
                         for response in crls.next(&now) {
-                            self.large_updates.wait_for_turn(response.told.as_ref().map_or(0, UpdatePayload::encoded_len)).await;
+                            let bytes = response.told.as_ref().map_or(0, UpdatePayload::encoded_len);
+                            self.large_updates.wait_for_turn(bytes).await;
                             yield Ok(response);
                         }
                     }

@@ -1,7 +1,8 @@
 //! A key store that keeps all slots in one authenticated, encrypted file.
 //!
 //! Every change replaces that file atomically, including a change of the wrapping key. While the file exists, no
-//! plaintext key file is ever used. A plaintext file next to it must be an exact copy, left by an interrupted migration.
+//! plaintext key file is ever used. A plaintext file next to it must be an exact copy, left by an interrupted
+//! migration.
 
 use std::{
     collections::BTreeMap,
