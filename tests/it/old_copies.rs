@@ -111,7 +111,7 @@ fn all_restored_recovers_a_lost_majority_and_keeps_the_newest_data() {
         server.flags.retain(|flag| flag != "--all-restored");
         server.start(Start::Again);
     }
-    // A restarted server lists its issuer before a leader is elected.
+    cluster.server("c").wait_until_ready();
     wait::until("c to issue", || {
         let status = sign(&mut cluster, "c", &secret);
         wait::holds(status == 200, || format!("status {status}"))
