@@ -1,11 +1,11 @@
 //! Opens the files that a configuration names, with the same readers that a server or an agent uses.
 
-use std::{fs::File, path::Path};
+use std::path::Path;
 
 use carrack_base::{
     config::{Config, agent::AgentConfig, key_encryption::WrappingKey},
     data_directory::is_initialized,
-    input_file::read_text_blocking,
+    input_file::{self, read_text_blocking},
     system::SystemClock,
     tls::identity::ServerIdentity,
 };
@@ -32,8 +32,8 @@ pub async fn unusable_server_files(config: &Config) -> Vec<String> {
         encryption.wrapping_key.iter().filter(|key| key.file().is_none()).flat_map(WrappingKey::secret_files);
     problems.extend(credentials.filter_map(|path| read_error("the wrapping key's credential", path)));
     if let Some(module) = encryption.wrapping_key.as_ref().and_then(|key| key.attribute("Module")) {
-        problems
-            .extend(File::open(module).err().map(|error| format!("cannot read the PKCS#11 module {module}: {error}")));
+        let opened = input_file::open(module.as_ref(), usize::MAX);
+        problems.extend(opened.err().map(|error| format!("cannot read the PKCS#11 module {module}: {error}")));
     }
     if is_initialized(&config.data_dir) {
         return problems;
