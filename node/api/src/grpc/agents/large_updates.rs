@@ -1,7 +1,7 @@
-//! Makes the agents' streams take turns with large updates, such as a long CRL.
+//! Queues the large updates of the agents' streams, such as a long CRL.
 //!
-//! One revocation wakes every stream. If thousands of them encoded and encrypted a large message at once, Raft's tasks
-//! would wait behind them for seconds, and the followers would lose their leader.
+//! One revocation wakes every stream. If thousands of them encoded and encrypted a large message concurrently, Raft's
+//! tasks would wait behind them for seconds, and the followers would lose their leader.
 
 use tokio::{sync::Mutex, task::yield_now};
 
@@ -13,8 +13,8 @@ const LARGE_BYTES: usize = 16 << 10;
 pub(super) struct LargeUpdates(Mutex<()>);
 
 impl LargeUpdates {
-    /// Lets the server's other tasks run before a large update is sent. The turn ends before the update is written, so
-    /// an agent that does not read delays no other.
+    /// Lets the server's other tasks run before a large update is sent. The lock is released before the update is
+    /// written, so a slow agent does not delay the others.
     pub(super) async fn wait_for_turn(&self, bytes: usize) {
         if bytes >= LARGE_BYTES {
             let _turn = self.0.lock().await;

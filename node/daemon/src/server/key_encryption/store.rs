@@ -161,7 +161,7 @@ impl EncryptedKeyStore {
 
     fn migrate(&self, phase: &mut Phase) -> Result<(), KeyStoreError> {
         let slots = self.load(*phase)?;
-        // Any file would make an empty data directory look like an interrupted bootstrap.
+        // Write nothing, because a key file in an otherwise empty data directory indicates an interrupted bootstrap.
         if slots.is_empty() {
             return Ok(());
         }
