@@ -160,6 +160,8 @@ pub const PRUNING_AFTER_REVOCATION: FeatureLevel = FOURTH;
 pub const CRLS: FeatureLevel = FOURTH;
 /// The feature level from which a server encrypts its existing private keys, which an older release cannot read.
 pub const KEY_ENCRYPTION: FeatureLevel = FOURTH;
+/// The feature level from which an agent's own certificate can have the loopback names.
+pub const AGENT_HTTPS: FeatureLevel = FOURTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.

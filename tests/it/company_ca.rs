@@ -4,10 +4,12 @@
 use std::fs;
 
 use carrack_tests::{
+    agent::Agent,
     cluster::Cluster,
     csr::{self, CsrKey, San},
     leaf::LeafFiles,
     openssl::expect_openssl,
+    ports::free_address,
     wait,
 };
 use serde_json::json;
@@ -213,4 +215,21 @@ fn a_compromise_response_announces_and_reports_that_it_replaces_the_company_root
         ])
         .expect_output();
     wait_for_problems(&cluster, &[]);
+}
+
+#[test]
+fn an_agent_with_https_follows_a_rotation_to_a_ca_that_cannot_certify_loopback_and_reports_it() {
+    let (cluster, company) = (Cluster::form(1), Company::new());
+    let mut agent = Agent::new("n1", company.0.path());
+    agent.flags = vec![format!("--listen-https={}", free_address())];
+    agent.start(Some(&cluster.agent_token("n1")));
+    agent.wait_until_ready();
+    cluster.carrack(&["ca", "csr", "--out", &company.path("mesh.csr")]).expect_output();
+    company.sign("nameConstraints=critical,permitted;IP:10.0.0.0/255.0.0.0", "");
+    cluster.carrack(&["ca", "import", &company.path("chain.p7b")]).expect_output();
+    wait::until("a certificate without the loopback names", || {
+        wait::holds(agent.log().matches("renewed the agent's client certificate").count() == 2, || agent.log())
+    });
+    let readiness = agent.client().send("GET", "/readyz", None).unwrap();
+    assert!(readiness.status == 503 && readiness.body.contains("constraints on IP addresses"), "{}", readiness.body);
 }

@@ -7,6 +7,7 @@ mod agent;
 mod agent_failover;
 mod agent_faults;
 mod agent_forwards;
+mod agent_https;
 mod agent_lifecycle;
 mod agent_reads;
 mod agent_responses;

@@ -1,7 +1,12 @@
 //! Signs leaves from a template that is prepared once. Only the fields that differ between leaves are filled in for
 //! each signature.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::Arc,
+    time::Duration,
+};
 
 use rcgen::{CertificateParams, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType};
 
@@ -9,12 +14,12 @@ use super::check_local;
 use crate::{
     id::{KeyId, Serial},
     key::{Der, Signer},
-    spiffe::{Identity, Name, TrustDomain},
+    spiffe::{Identity, Name, SpiffeId, SpiffePath, TrustDomain},
     time::Timestamp,
     x509::{
         authority::{CertificateAuthority, IssueError, SignedCertificate, Subject},
         csr::VerifiedCsr,
-        dns_name::DnsName,
+        dns_name::{DnsName, LOCALHOST},
         facts::CertificateFacts,
         request::ia5,
     },
@@ -99,9 +104,11 @@ impl LeafIssuer {
         for name in dns_names {
             template.subject_alt_names.push(SanType::DnsName(ia5(name.as_str())?));
         }
+        let addresses = ip_addresses(csr.identity(), dns_names);
+        template.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
         let dates = self.ca.bounds().for_leaf(clocks, now, ttl)?;
         let signed = self.ca.sign(template, Subject::new(csr.public_key()), serial, dates)?;
-        if has_only_names(&signed.facts, csr.identity(), &name, dns_names) {
+        if has_only_names(&signed.facts, csr.identity(), &name, dns_names) && signed.facts.ip_addresses == addresses {
             Ok(signed)
         } else {
             Err(IssueError::UnexpectedContents { what: "names" })
@@ -109,12 +116,21 @@ impl LeafIssuer {
     }
 }
 
+/// Returns the IP addresses in a leaf. Only an agent's certificate for `localhost` has any.
+pub fn ip_addresses(identity: &Identity, dns_names: &BTreeSet<DnsName>) -> &'static [IpAddr] {
+    let is_agent = matches!(identity, Identity::Spiffe(SpiffeId { path: SpiffePath::Agent { .. }, .. }));
+    if is_agent && dns_names.iter().any(|name| name.as_str() == LOCALHOST) {
+        &[IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]
+    } else {
+        &[]
+    }
+}
+
 fn has_only_names(facts: &CertificateFacts, identity: &Identity, name: &str, dns_names: &BTreeSet<DnsName>) -> bool {
-    let is_named = match identity {
+    match identity {
         Identity::Spiffe(_) => facts.uris == [name] && facts.dns_names.iter().eq(dns_names.iter().map(DnsName::as_str)),
         Identity::LinkerdDns(_) => facts.dns_names == [name] && facts.uris.is_empty(),
-    };
-    is_named && facts.ip_addresses.is_empty()
+    }
 }
 
 /// Returns the template for end-entity certificates: an empty subject (which makes the SAN extension critical),

@@ -8,13 +8,13 @@ use crate::{
     acl::PolicyId,
     federation::{Page, Table},
     id::Revision,
-    issuance::Issuance,
-    levels::SERVICE_NAMES,
+    issuance::{Grant, Issuance},
+    levels::{AGENT_HTTPS, SERVICE_NAMES},
     outcome::{Outcome, Rejection, WatchKey},
     service_names::{NAMED_SERVICES_MAX, NAMES_MAX, NamedServices, RELEASED_MAX, ServiceNames, ServiceNamesKey},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
-    x509::dns_name::DnsName,
+    x509::dns_name::{DnsName, LOCALHOST},
 };
 
 impl State {
@@ -197,11 +197,16 @@ impl State {
     /// Rejects a leaf with a DNS name that is not assigned to its service.
     pub(super) fn check_names_of_leaf(&self, issuance: &Issuance, names: &BTreeSet<DnsName>) -> Result<(), Rejection> {
         check::at_most("DNS names in a certificate", names.len(), NAMES_MAX)?;
-        self.check_names_of(&issuance.identity, names).map_err(|reason| Rejection::GrantRefused { reason })
+        let checked = self.check_names_of(&issuance.identity, &issuance.grant, names);
+        checked.map_err(|reason| Rejection::GrantRefused { reason })
     }
 
-    /// Checks that all of these DNS names are assigned to the identity. The error is a message for the user.
-    pub fn check_names_of(&self, identity: &Identity, names: &BTreeSet<DnsName>) -> Result<(), String> {
+    /// Checks that all of these DNS names are assigned to the identity, or that an agent requests `localhost` for its
+    /// own certificate. The error is a message for the user.
+    pub fn check_names_of(&self, identity: &Identity, grant: &Grant, names: &BTreeSet<DnsName>) -> Result<(), String> {
+        if matches!(grant, Grant::Agent(_)) && names.iter().map(DnsName::as_str).eq([LOCALHOST]) {
+            return self.require(AGENT_HTTPS).map_err(|rejection| rejection.to_string());
+        }
         let service = match identity {
             Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => Some(service),
             _ => None,

@@ -1,8 +1,8 @@
 //! Checks DNS names against the name constraints of a CA chain (RFC 5280 section 4.2.1.10). A single DNS name outside
 //! the constraints makes the whole leaf fail verification.
 //!
-//! Other constraint types need no check: mesh leaves contain no IP or email addresses, and a root with constraints on
-//! URIs or subjects is rejected on import.
+//! Constraints on IP addresses are only detected, because agents' loopback addresses are the only ones in leaves. Leaves
+//! contain no email addresses, and a root with constraints on URIs or subjects is rejected on import.
 
 use super::{
     extension::{ConstrainedName, NameConstraints},
@@ -13,6 +13,8 @@ use crate::{key::Der, redacted::Redacted, root::NewRoot};
 
 /// Maximum number of permitted subtrees that an error message lists.
 const SUBTREES_SHOWN_MAX: usize = 8;
+/// The tag of `iPAddress` in `GeneralName`.
+const IP_ADDRESS_TAG: u8 = 7;
 
 /// A DNS name that the name constraints of a CA do not allow.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -25,7 +27,11 @@ pub struct NameViolation {
 
 /// The DNS name constraints of every CA in a chain.
 #[derive(Clone, Debug, Default)]
-pub struct DnsConstraints(Vec<Subtrees>);
+pub struct DnsConstraints {
+    subtrees: Vec<Subtrees>,
+    /// Whether a CA also has constraints on IP addresses.
+    pub constrains_ip_addresses: bool,
+}
 
 /// The DNS subtrees of one CA, in lower case.
 #[derive(Clone, Debug)]
@@ -43,26 +49,33 @@ impl DnsConstraints {
 
     /// Collects the constraints of a CA certificate and its parent CAs.
     pub fn for_chain(certificate: &Der, chain: &[Der]) -> Result<Self, CertificateError> {
-        let mut all = Vec::new();
+        let mut all = Self::default();
         for der in std::iter::once(certificate).chain(chain) {
-            all.extend(Subtrees::from_certificate(&CertificateFacts::read(der.as_bytes())?));
+            let facts = CertificateFacts::read(der.as_bytes())?;
+            all.constrains_ip_addresses |= constrains_ip_addresses(&facts);
+            all.subtrees.extend(Subtrees::from_certificate(&facts));
         }
-        Ok(Self(all))
+        Ok(all)
     }
 
     /// Checks a DNS name against all constraints. The name must be lowercase and without wildcards, which is the only
     /// form that carrack issues.
     pub fn check(&self, name: &str) -> Result<(), NameViolation> {
-        self.0.iter().try_for_each(|subtrees| match subtrees.broken_rule(name) {
+        self.subtrees.iter().try_for_each(|subtrees| match subtrees.broken_rule(name) {
             Some(rule) => Err(NameViolation { name: name.into(), ca: subtrees.ca.clone(), rule }),
             None => Ok(()),
         })
     }
 }
 
-/// Returns whether a CA certificate has DNS name constraints.
-pub(super) fn constrains_dns(facts: &CertificateFacts) -> bool {
-    Subtrees::from_certificate(facts).is_some()
+/// Returns whether a CA certificate has constraints on DNS names or IP addresses.
+pub(super) fn constrains_hosts(facts: &CertificateFacts) -> bool {
+    Subtrees::from_certificate(facts).is_some() || constrains_ip_addresses(facts)
+}
+
+fn constrains_ip_addresses(facts: &CertificateFacts) -> bool {
+    let mut bases = facts.name_constraints.iter().flat_map(|it| it.permitted.iter().chain(&it.excluded));
+    bases.any(|base| matches!(base, ConstrainedName::Other(IP_ADDRESS_TAG)))
 }
 
 impl Subtrees {

@@ -17,6 +17,9 @@ const LINKERD_INFIX: &str = ".serviceaccount.identity.";
 /// to have this name.
 pub const LINKERD_SERVICE: &str = "linkerd-identity";
 
+/// The only DNS name that an agent's own certificate can have.
+pub const LOCALHOST: &str = "localhost";
+
 /// The reason why a string is not a valid DNS name for a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DnsNameError {

@@ -6,6 +6,7 @@ use rcgen::{
 
 use super::{
     der::{self, Reader, tag},
+    dns_name::LOCALHOST,
     facts::CertificateFacts,
     name::ca_name,
     server::HostNames,
@@ -21,6 +22,8 @@ use crate::{
 pub enum RequestedName<'a> {
     /// A leaf certificate for this identity.
     Leaf(&'a Identity),
+    /// An agent's own certificate, with the loopback names.
+    LoopbackLeaf(&'a Identity),
     /// An issuer for this trust domain, with path length 0.
     Issuer(&'a TrustDomain),
     /// A root for this trust domain, to be signed by another CA.
@@ -41,6 +44,10 @@ pub fn build_csr(signer: &dyn Signer, name: &RequestedName<'_>) -> Result<Der, S
         }
         RequestedName::Leaf(Identity::LinkerdDns(name)) => {
             params.subject_alt_names = vec![SanType::DnsName(ia5(name)?)]
+        }
+        RequestedName::LoopbackLeaf(identity) => {
+            params.subject_alt_names =
+                vec![SanType::URI(ia5(&identity.to_string())?), SanType::DnsName(ia5(LOCALHOST)?)]
         }
         RequestedName::Issuer(trust_domain) => {
             // An external CA may copy the subject from the CSR.

@@ -14,7 +14,7 @@ use super::{
     authority::SignedCertificate,
     certificate::path_length_allows_cross_cert,
     chain_file,
-    dns_constraints::constrains_dns,
+    dns_constraints::constrains_hosts,
     extension::{ConstrainedName, KeyUsages, NameConstraints, Purpose},
     facts::{CertificateError, CertificateFacts, weak_algorithm},
     name::name_text,
@@ -51,7 +51,7 @@ pub struct SuppliedRootRequirements<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SuppliedCertificates {
     pub root: SignedCertificate,
-    /// The parent certificates, nearest first. The self-signed one is included only if it has DNS name constraints,
+    /// The parent certificates, nearest first. The self-signed one is included only if it constrains host names,
     /// which apply to every leaf. It is never served.
     pub chain: Vec<Der>,
 }
@@ -67,7 +67,7 @@ pub fn check_supplied(
     let (root, top) = (&supplied[0], &supplied[supplied.len() - 1]);
     // A self-signed top certificate that is not stored is the only one that does not count toward the chain length
     // limit.
-    let is_top_dropped = top.facts.is_self_issued() && !constrains_dns(&top.facts);
+    let is_top_dropped = top.facts.is_self_issued() && !constrains_hosts(&top.facts);
     expect_count(supplied.len(), usize::from(is_top_dropped) + ROOT_CHAIN_MAX)?;
     check_root(root, wanted)?;
     supplied.iter().try_for_each(check_ca)?;
@@ -81,7 +81,8 @@ pub fn check_supplied(
 }
 
 fn stored_chain(supplied: &[SuppliedCertificate<'_>]) -> Vec<Der> {
-    let stored = supplied.iter().skip(1).filter(|above| !above.facts.is_self_issued() || constrains_dns(&above.facts));
+    let stored =
+        supplied.iter().skip(1).filter(|above| !above.facts.is_self_issued() || constrains_hosts(&above.facts));
     stored.map(|above| above.der.clone()).collect()
 }
 

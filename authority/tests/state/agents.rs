@@ -6,7 +6,7 @@ use std::sync::Arc;
 use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,
     agent::{AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AgentToken},
-    id::Revision,
+    id::{FeatureLevel, Revision},
     issuance::{Grant, Holder, Issuance, Keeper},
     spiffe::{Identity, SpiffeId, SpiffePath},
     state::StateRecord,
@@ -114,6 +114,27 @@ fn an_agent_gets_its_own_certificate_with_its_own_key_and_nothing_else() {
     propose(&mut state, START, Command::RemoveAgent { node: name("n1"), expected }).into_result().unwrap();
     let removed = propose(&mut state, START, own_certificate(5, "n1", "n1", "key")).into_result().unwrap_err();
     assert!(removed.to_string().contains("not registered"), "{removed}");
+}
+
+#[test]
+fn localhost_is_the_only_dns_name_of_an_agent() {
+    let mut state = issuing();
+    admit(&mut state, "n1");
+    let Command::RecordIssuance(own) = own_certificate(1, "n1", "n1", "n1") else { unreachable!() };
+    let record = |state: &mut State, issuance: &Issuance, names: &[&str]| {
+        let names = names.iter().map(|name| name.parse().unwrap()).collect();
+        propose(state, START, Command::RecordNamedIssuance { issuance: issuance.clone(), names }).into_result()
+    };
+    raise_to(&mut state, FeatureLevel(3));
+    assert!(record(&mut state, &own, &["localhost"]).unwrap_err().to_string().contains("feature level 4"));
+    raise(&mut state);
+    for (issuance, names) in
+        [(&own, &["web.test"][..]), (&own, &["localhost", "web.test"]), (&issuance(2, "web", START), &["localhost"])]
+    {
+        let refusal = record(&mut state, issuance, names).unwrap_err().to_string();
+        assert!(refusal.contains("the DNS name"), "{refusal}");
+    }
+    assert!(matches!(record(&mut state, &own, &["localhost"]), Ok(Outcome::Recorded { .. })));
 }
 
 #[test]

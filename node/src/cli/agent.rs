@@ -167,10 +167,19 @@ impl AgentArgs {
         if let Some(token) = &mut join {
             token.addresses = join_addresses(&config.server_addresses, &token.addresses);
         }
-        let AgentConfig { data_dir, http, http_connections, http_names, staleness_max, leaf_key_kind, .. } =
+        let AgentConfig { data_dir, http, https, http_connections, http_names, staleness_max, leaf_key_kind, .. } =
             config.clone();
-        let options =
-            AgentOptions { data_dir, http, http_connections, http_names, staleness_max, leaf_key_kind, servers, join };
+        let options = AgentOptions {
+            data_dir,
+            http,
+            https,
+            http_connections,
+            http_names,
+            staleness_max,
+            leaf_key_kind,
+            servers,
+            join,
+        };
         Ok((loaded, options))
     }
 }

@@ -16,7 +16,7 @@ use carrack_client::{
 };
 use carrack_daemon::{backup::error::BackupError, proxy::ProxyError};
 use carrack_raft::error_chain::{find_cause, format_chain, readable_message};
-use carrack_startup::{AgentStartError, RecoverError, StartError};
+use carrack_startup::{AgentStartError, GatewayStartError, RecoverError, StartError};
 use serde_json::json;
 
 use super::dev::DevError;
@@ -38,6 +38,8 @@ pub enum CliError {
     /// The proxy failed to start.
     #[error(transparent)]
     Proxy(ProxyError),
+    #[error(transparent)]
+    Gateway(#[from] GatewayStartError),
     /// The request got no response.
     #[error("no response from the server at {address} to {request}")]
     Unreachable {
@@ -364,7 +366,8 @@ fn certificate_advice(error: &rustls::CertificateError) -> &'static str {
         }
         _ => {
             "the server's certificate was not issued by a CA in the --cacert file: use the `server-ca.pem` from a \
-             server's data directory, not the mesh roots. If the server has https.cert_file, use that certificate's CA"
+             server's data directory, not the mesh roots. If the server has https.cert_file, use that certificate's \
+             CA. Only an agent's HTTPS port needs the mesh roots"
         }
     }
 }

@@ -24,6 +24,7 @@ use carrack_base::{
     telemetry::{labels::Port, metrics::Metrics, traffic::Traffic},
     tls::{
         acceptor::{Acceptor, ConnectionLimits},
+        client::Alpn,
         clock::TlsClock,
         identity::{IdentityError, ServerIdentity},
     },
@@ -31,7 +32,7 @@ use carrack_base::{
 use carrack_daemon::{
     agent::crl_report::report_crl_subscribers,
     agent::{
-        certificate_renewal::CertificateRenewalTask,
+        certificate_renewal::{CertificateRenewalTask, initial_https_problem},
         data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts},
         file_feed::FileFeed,
         join::{AgentJoinError, join},
@@ -56,7 +57,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::listeners::{ListenError, accept, bind};
+use super::listeners::{ListenError, accept, bind, bind_optional};
 
 /// The interval for detecting that the agent was suspended, and for dropping idle subscriptions.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,6 +65,8 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The minimum interval between checks of the revocation list.
 const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a starting agent waits for the certificate of `listen.https`. Its clients wait in the backlog meanwhile.
+const HTTPS_CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stopping agent waits for its tasks to finish.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The process's open file limit is divided by this number to get the share that `listen.metrics` may use.
@@ -110,6 +113,8 @@ pub struct AgentOptions {
     pub data_dir: PathBuf,
     /// The loopback address of the HTTP API for the workloads on this host.
     pub http: SocketAddr,
+    /// The loopback address of the same API over TLS.
+    pub https: Option<SocketAddr>,
     /// The maximum number of HTTP connections. `None` allows as many as carrack's and the system's limits permit.
     pub http_connections: Option<usize>,
     /// Additional host names that clients without a token may use in the HTTP `Host` header.
@@ -146,14 +151,14 @@ pub enum AgentStartError {
     )]
     Listen { address: SocketAddr, source: std::io::Error },
     #[error(transparent)]
-    Metrics(#[from] ListenError),
+    OtherListener(#[from] ListenError),
     /// The Unix socket cannot be opened.
     #[error("cannot open the socket {} (listen.socket): choose another path, or stop the process that is using the \
         socket", path.display())]
     Socket { path: PathBuf, source: std::io::Error },
-    /// The HTTP address is not a loopback address.
+    /// An address of the API is not a loopback address.
     #[error(
-        "--listen-http {0} is not a loopback address: responses contain private keys, so the agent serves only \
+        "the API's address {0} is not a loopback address: responses contain private keys, so the agent serves only \
          clients on this machine"
     )]
     NotLoopback(SocketAddr),
@@ -198,23 +203,25 @@ impl Agent {
     }
 
     async fn join_and_run(options: AgentOptions, ports: AgentPorts) -> Result<Self, AgentStartError> {
-        if !options.http.ip().is_loopback() {
-            return Err(AgentStartError::NotLoopback(options.http));
+        if let Some(address) = options.https.into_iter().chain([options.http]).find(|it| !it.ip().is_loopback()) {
+            return Err(AgentStartError::NotLoopback(address));
         }
         let directory = Arc::new(AgentDirectory::open(&options.data_dir, &ports.place)?);
         let wall_clock = ports.wall_clock.clone();
         let clock = TlsClock::new(move || wall_clock.now());
         let listener = ports.network.listen(options.http).await;
         let listener = listener.map_err(|source| AgentStartError::Listen { address: options.http, source })?;
+        let https_listener = bind_optional(&*ports.network, Port::Https, options.https).await?;
         let (identity, contacts) = load_or_join(&options, &directory, &ports, &clock).await?;
         let shown = Arc::new(ServerIdentity::default());
         shown.set_credential(&directory.credential(&*ports.key_maker)?)?;
         let state_cache = Arc::new(StateCache::new(ports.wall_clock.clone(), directory.revocations()?));
         let metrics = Arc::new(Metrics::for_agent());
+        let https_problem = options.https.map(|_| initial_https_problem(&shown));
         let link = ServerLink::new(
             ports.network.clone(),
             ports.entropy.clone(),
-            clock,
+            clock.clone(),
             shown.clone(),
             state_cache.clone(),
             metrics.clone(),
@@ -245,12 +252,14 @@ impl Agent {
             http_names: options.http_names.clone(),
             staleness_max: options.staleness_max,
             traffic: Traffic::default(),
+            https_problem: https_problem.clone(),
         });
         let stop = watch::Sender::new(false);
         let own = CertificateRenewalTask {
             identity: identity.clone(),
             directory: directory.clone(),
-            shown,
+            shown: shown.clone(),
+            https_problem,
             link: link.clone(),
             state_cache: state_cache.clone(),
             key_maker: ports.key_maker.clone(),
@@ -274,13 +283,19 @@ impl Agent {
             }
         };
         tasks.spawn(run_until_stopped(stop.subscribe(), work));
-        let acceptor = Acceptor::plain(
-            Port::Http,
-            ConnectionLimits::loopback(options.http_connections),
-            api_state.metrics.clone(),
-        );
-        let accepted = accept(acceptor.with_fd_quota(ports.open_files.for_one_port()), listener, &mut tasks);
-        tasks.spawn(serve::serve(agent_api::router(&api_state), accepted, stop.subscribe(), api_state.entropy.clone()));
+        let limits = ConnectionLimits::loopback(options.http_connections);
+        let quota = ports.open_files.divide_by(1 + usize::from(options.https.is_some())).for_one_port();
+        let mut serve_api = |acceptor: Acceptor, listener| {
+            let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, &mut tasks);
+            let router = agent_api::router(&api_state);
+            tasks.spawn(serve::serve(router, accepted, stop.subscribe(), api_state.entropy.clone()));
+        };
+        serve_api(Acceptor::plain(Port::Http, limits, metrics.clone()), listener);
+        if let Some((listener, problem)) = https_listener.zip(api_state.https_problem.as_ref()) {
+            // After the timeout, `/readyz` and the log report why the certificate is missing.
+            let _ = timeout(HTTPS_CERTIFICATE_TIMEOUT, problem.subscribe().wait_for(Option::is_none)).await;
+            serve_api(Acceptor::public(Port::Https, shown, &clock, Alpn::Http2OrHttp1, limits, metrics), listener);
+        }
         Ok(Self { identity, directory, api_state, stop, tasks: Mutex::new(tasks) })
     }
 

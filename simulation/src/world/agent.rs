@@ -274,6 +274,7 @@ impl AgentHost {
         let options = AgentOptions {
             data_dir: PathBuf::from("/simulated"),
             http,
+            https: None,
             http_connections: None,
             http_names: Vec::new(),
             staleness_max: None,

@@ -27,6 +27,7 @@ use carrack_base::{
 };
 use carrack_daemon::{
     agent::{
+        certificate_renewal::HttpsProblem,
         data_directory::AgentIdentity,
         leaf_cache::LeafCache,
         server_connection::ServerLink,
@@ -76,6 +77,8 @@ pub struct AgentApiState {
     pub staleness_max: Option<Duration>,
     /// The authorization decisions that have not been reported to a server yet.
     pub traffic: Traffic,
+    /// `None` if `listen.https` is off.
+    pub https_problem: Option<HttpsProblem>,
 }
 
 impl AgentApiState {

@@ -30,6 +30,8 @@ pub struct AgentConfig {
     pub server_addresses: Vec<HostPort>,
     /// Loopback address of the HTTP API for local workloads.
     pub http: SocketAddr,
+    /// Loopback address of the same API over TLS, or `None` if it is disabled.
+    pub https: Option<SocketAddr>,
     /// Maximum number of connections to the HTTP listener. If `None`, it is the highest that carrack and the operating
     /// system allow.
     pub http_connections: Option<usize>,
@@ -66,9 +68,10 @@ impl AgentConfig {
         let (http_names, staleness_max) = (validate::http_names(reader), validate::agent_staleness_max(reader));
         let (socket, files) = (socket(reader), files::read(reader));
         let metrics = listeners::listener(reader, "listen.metrics", None);
-        if metrics.flatten().zip(http).is_some_and(|(metrics, http)| listeners::addresses_conflict(metrics, http)) {
-            reader.add_problem("listen.metrics", "it conflicts with listen.http", "give each listener its own port");
-        }
+        let https = listeners::listener(reader, "listen.https", None);
+        https.flatten().into_iter().for_each(|address| require_loopback(reader, "listen.https", address));
+        let all = [("listen.http", http), ("listen.https", https.flatten()), ("listen.metrics", metrics.flatten())];
+        listeners::refuse_shared_ports(reader, &all);
         let leaf_key_kind = reader.read("leaf_key_type", "use ec-p256, which every peer supports", parse_leaf_key_type);
         Some(Self {
             leaf_key_kind: leaf_key_kind?,
@@ -76,6 +79,7 @@ impl AgentConfig {
             data_dir: data_dir?,
             server_addresses: server_addresses?,
             http: http?,
+            https: https?,
             http_connections: http_connections?,
             http_names: http_names?,
             staleness_max: staleness_max?,
@@ -90,8 +94,9 @@ impl AgentConfig {
         let servers = show::addresses(&self.server_addresses).map(|servers| ("server_address", servers));
         let connections = show::connections(self.http_connections).map(|most| ("listen.http_connections", most));
         let names = show::names(&self.http_names).map(|names| ("listen.http_names", names));
-        let metrics = ("listen.metrics", self.metrics.map_or_else(|| text(&OFF), |address| text(&address)));
-        let listen = [("listen.http", text(&self.http))].into_iter().chain(connections).chain(names).chain([metrics]);
+        let optional = [("listen.https", self.https), ("listen.metrics", self.metrics)];
+        let optional = optional.map(|(name, address)| (name, address.map_or_else(|| text(&OFF), |it| text(&it))));
+        let listen = [("listen.http", text(&self.http))].into_iter().chain(connections).chain(names).chain(optional);
         let own_path = |path: &PathBuf| toml::Value::String(path.display().to_string());
         let path = self.socket.as_ref().map_or_else(|| text(&OFF), |socket| own_path(&socket.path));
         let proof = self.socket.iter().flat_map(|socket| {
@@ -173,15 +178,15 @@ fn http(reader: &mut Reader) -> Option<SocketAddr> {
         Ok(address) => Ok(address),
         Err(_) => Err("expected an IP address with a port"),
     })?;
-    if !address.ip().is_loopback() {
-        let remedy = format!("use 127.0.0.1:{}", address.port());
-        reader.add_problem(
-            NAME,
-            "the agent's HTTP responses contain private keys, so it must listen on a loopback address",
-            &remedy,
-        );
-    }
+    require_loopback(reader, NAME, address);
     Some(address)
+}
+
+fn require_loopback(reader: &mut Reader, name: &'static str, address: SocketAddr) {
+    if !address.ip().is_loopback() {
+        let why = "the agent's HTTP responses contain private keys, so it must listen on a loopback address";
+        reader.add_problem(name, why, &format!("use 127.0.0.1:{}", address.port()));
+    }
 }
 
 /// Reads and validates an agent's configuration. The error lists all problems, not just the first.

@@ -145,6 +145,8 @@ keys! {
     "listen.http_names", "http-name", NAMES, "":
         "Additional host name that requests without a token may use to reach listen.http, besides localhost and \
          this machine's name; may be repeated";
+    "listen.https", "listen-https", "IP:PORT|off", "off":
+        "Address of the same API over TLS, with the agent's own certificate from the mesh CA; loopback only";
     "listen.metrics", "listen-metrics", "IP:PORT|off", "off":
         "Additional plain HTTP listener that serves only /metrics, /livez and /readyz";
     "listen.socket", "listen-socket", "PATH|off", "off":

@@ -101,13 +101,7 @@ impl Listeners {
             ("listen.istio", self.istio.flatten()),
             ("listen.bundle", self.bundle.flatten()),
         ];
-        let on: Vec<_> = all.into_iter().filter_map(|(name, address)| Some((name, address?))).collect();
-        for (position, (name, address)) in on.iter().enumerate() {
-            if let Some((other, at)) = on[..position].iter().find(|(_, other)| addresses_conflict(*other, *address)) {
-                let why = format!("{address} conflicts with {other} ({at})");
-                reader.add_problem(name, &why, "give each listener its own port");
-            }
-        }
+        refuse_shared_ports(reader, &all);
     }
 
     /// Determines the advertised addresses, and records a problem for one that no client could connect to.
@@ -188,6 +182,17 @@ pub(super) fn listener(
             Err(_) => Err("expected an IP address with a port".into()),
         },
     })
+}
+
+/// Records a problem for each listener that conflicts with an earlier one.
+pub(super) fn refuse_shared_ports(reader: &mut Reader, all: &[(&'static str, Option<SocketAddr>)]) {
+    let on: Vec<_> = all.iter().filter_map(|(name, address)| Some((*name, (*address)?))).collect();
+    for (position, (name, address)) in on.iter().enumerate() {
+        if let Some((other, at)) = on[..position].iter().find(|(_, other)| addresses_conflict(*other, *address)) {
+            let why = format!("{address} conflicts with {other} ({at})");
+            reader.add_problem(name, &why, "give each listener its own port");
+        }
+    }
 }
 
 /// Reads the address of a listener that cannot be disabled.

@@ -1,6 +1,7 @@
 //! Renews the client certificate that the agent presents to its servers. It is renewed at about half of its lifetime,
 //! and when its root is no longer active. The key never changes: the servers identify the agent by its key, so an agent
-//! that was suspended past the certificate's expiry can still renew.
+//! that was suspended past the certificate's expiry can still renew. With `listen.https`, the agent also presents this
+//! certificate to local clients, so it needs the loopback names and is replaced if it is revoked.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +11,7 @@ use carrack_authority::{
     plan::renew::renew_at,
     root::RootPhase,
     time::Timestamp,
-    x509::{CertificateFacts, pem},
+    x509::{CertificateFacts, dns_name::LOCALHOST, pem, request::RequestedName},
 };
 use carrack_base::{
     jitter,
@@ -19,7 +20,11 @@ use carrack_base::{
     tls::identity::ServerIdentity,
 };
 use carrack_raft::{error_chain::format_chain, ports::Entropy};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tonic::Code;
 
 use super::{
     data_directory::{AgentDirectory, AgentIdentity},
@@ -37,6 +42,17 @@ const DELAY_AFTER_RENEWAL: Duration = Duration::from_secs(5);
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff after a failed renewal.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// Minimum interval between checks of the revocation list.
+const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Holds the reason while the agent's certificate lacks the loopback names that `listen.https` needs.
+pub type HttpsProblem = watch::Sender<Option<String>>;
+
+/// Returns the problem of the certificate that the agent has at startup.
+pub fn initial_https_problem(identity: &ServerIdentity) -> HttpsProblem {
+    let has_names = identity.facts().is_some_and(|facts| facts.dns_names == [LOCALHOST]);
+    watch::Sender::new((!has_names).then(|| "listen.https is waiting for a certificate for localhost".into()))
+}
 
 /// The task that renews the agent's client certificate.
 pub struct CertificateRenewalTask {
@@ -47,6 +63,8 @@ pub struct CertificateRenewalTask {
     pub state_cache: Arc<StateCache>,
     pub key_maker: Arc<dyn KeyFactory>,
     pub entropy: Arc<dyn Entropy>,
+    /// `None` if `listen.https` is off.
+    pub https_problem: Option<HttpsProblem>,
 }
 
 impl CertificateRenewalTask {
@@ -65,12 +83,23 @@ impl CertificateRenewalTask {
             let bundle = bundles.borrow_and_update().clone();
             let due = bundle.as_ref().and_then(|bundle| self.due_at(bundle, root, spread, rests_until, &mut left_at));
             let left = due.map_or(CHECK_INTERVAL, |due| due.since(self.state_cache.now()).min(CHECK_INTERVAL));
-            if due.is_none() || !left.is_zero() {
-                // Ignore the result: either the timeout elapsed or the agent is shutting down.
-                drop(timeout(left.max(Duration::from_millis(10)), bundles.changed()).await);
+            // Subscribe before checking the certificate, so that no revocation is missed.
+            let trust_change = self.https_problem.as_ref().map(|_| self.state_cache.next_trust_change());
+            let is_due = due.is_some() && (left.is_zero() || bundle.is_some_and(|it| self.is_revoked_for_https(&it)));
+            let lacks_names = self.https_problem.as_ref().is_some_and(|problem| problem.borrow().is_some());
+            if due.is_none() || !(is_due || lacks_names) {
+                let changed = async {
+                    match trust_change {
+                        Some(change) => drop(tokio::join!(change, sleep(REVOCATION_CHECK_INTERVAL))),
+                        // An error means that the agent is shutting down.
+                        None => drop(bundles.changed().await),
+                    }
+                };
+                // The certificate is checked again after a timeout too.
+                let _ = timeout(left.max(Duration::from_millis(10)), changed).await;
                 continue;
             }
-            match self.renew().await {
+            match self.renew(is_due).await {
                 Ok(chain_pem) => {
                     root = chain_root_id(&chain_pem);
                     (spread, left_at) = (jitter::spread(&*self.entropy), None);
@@ -113,14 +142,45 @@ impl CertificateRenewalTask {
         Some(paced.min(in_time))
     }
 
-    /// Requests a new certificate, starts presenting it, and returns its chain.
-    async fn renew(&self) -> Result<String, StepError> {
-        let key = self.directory.load_or_generate_key(&*self.key_maker)?;
-        let csr = build_agent_csr(&self.identity, &key, &*self.key_maker)?;
-        let answer = self.link.renew(&csr).await?;
+    /// Returns whether HTTPS clients that check CRLs would reject the certificate. The servers check only its key.
+    fn is_revoked_for_https(&self, bundle: &CachedBundle) -> bool {
+        self.https_problem.is_some()
+            && (self.shown.facts().is_some_and(|facts| self.state_cache.is_revoked(&facts.serial))
+                || self.shown.issuer().is_some_and(|issuer| bundle.told.revoked_issuers.find(&issuer).is_some()))
+    }
+
+    /// Requests a new certificate, starts presenting it, and returns its chain. If the servers refuse the loopback
+    /// names, a certificate without them is requested only if the renewal `is_due`.
+    async fn renew(&self, is_due: bool) -> Result<String, StepError> {
+        let (key, identity) = (self.directory.load_or_generate_key(&*self.key_maker)?, self.identity.spiffe());
+        let csr = |name| build_agent_csr(&name, &key, &*self.key_maker);
+        let mut named = None;
+        if let Some(problem) = &self.https_problem {
+            match self.link.renew(&csr(RequestedName::LoopbackLeaf(&identity))?).await {
+                Err(status) if status.code() == Code::InvalidArgument => {
+                    let reason = format!(
+                        "listen.https has no certificate for localhost, which needs feature level 4 and a root whose \
+                         name constraints allow it; the server responded: {}",
+                        status.message()
+                    );
+                    problem.send_replace(Some(reason.clone()));
+                    if !is_due {
+                        return Err(reason.into());
+                    }
+                }
+                response => named = Some((response?, problem)),
+            }
+        }
+        let (answer, solved) = match named {
+            Some((response, problem)) => (response, Some(problem)),
+            None => (self.link.renew(&csr(RequestedName::Leaf(&identity))?).await?, None),
+        };
         let chain_pem = chain_from_response(&answer, &key, &*self.key_maker)?;
         let chain_pem = chain_pem.ok_or("the certificate from the server does not match this agent's key")?;
         self.shown.set_credential(&ServerCredential { key, chain_pem: chain_pem.clone() })?;
+        if let Some(problem) = solved {
+            problem.send_replace(None);
+        }
         log::info!("renewed the agent's client certificate");
         // For example, the disk is full. After a restart the agent presents its previous certificate, and the servers
         // still recognize its key.

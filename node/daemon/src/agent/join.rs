@@ -86,7 +86,7 @@ pub async fn join(
         node: token.node.clone(),
     };
     let key = directory.load_or_generate_key(maker)?;
-    let csr = build_agent_csr(&identity, &key, maker)?;
+    let csr = build_agent_csr(&RequestedName::Leaf(&identity.spiffe()), &key, maker)?;
     let request = JoinRequest {
         secret: token.secret.to_vec().into(),
         node_name: token.node.to_string(),
@@ -114,13 +114,13 @@ pub async fn join(
 
 /// Builds the CSR for the agent's client certificate.
 pub(super) fn build_agent_csr(
-    identity: &AgentIdentity,
+    name: &RequestedName<'_>,
     key: &SecretKey,
     maker: &dyn KeyFactory,
 ) -> Result<Der, AgentJoinError> {
     let bad = |error: &dyn std::error::Error| AgentJoinError::Key(format_chain(error));
     let signer = maker.signer(key).map_err(|error: KeyError| bad(&error))?;
-    build_csr(&*signer, &RequestedName::Leaf(&identity.spiffe())).map_err(|error| bad(&error))
+    build_csr(&*signer, name).map_err(|error| bad(&error))
 }
 
 /// Returns the certificate chain from a response as PEM, or `None` if the certificate does not match the agent's key.

@@ -138,6 +138,7 @@ impl Dev {
         let options = AgentOptions {
             data_dir,
             http,
+            https: None,
             http_connections: None,
             http_names: Vec::new(),
             staleness_max: None,

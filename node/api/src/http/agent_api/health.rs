@@ -22,7 +22,8 @@ pub(super) async fn live(_call: AgentRequestContext) -> Result<Response, HttpErr
 /// `GET /readyz`: returns 503 with the reason while the agent is not ready to serve.
 pub(super) async fn ready(request: AgentRequestContext) -> Result<Response, HttpError> {
     let state_cache = &request.api_state.state_cache;
-    match state_cache.stale_reason().or_else(|| state_cache.clock_problem()) {
+    let https_problem = || request.api_state.https_problem.as_ref()?.borrow().clone();
+    match state_cache.stale_reason().or_else(|| state_cache.clock_problem()).or_else(https_problem) {
         None => Ok(ResponseBuilder::<()>::new(TEXT, Body::from("ok\n")).into_response()),
         Some(reason) => {
             let text = Body::from(reason + "\n");

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     State,
+    issuance::Grant,
+    leaf::ip_addresses,
     spiffe::{Identity, SpiffeId, SpiffePath},
     x509::{VerifiedCsr, dns_constraints::DnsConstraints, dns_name::DnsName},
 };
@@ -17,6 +19,7 @@ pub(super) fn select(
     state: &State,
     constraints: &DnsConstraints,
     csr: &VerifiedCsr,
+    grant: &Grant,
     wanted: DnsNameSelection,
 ) -> Result<BTreeSet<DnsName>, IssueError> {
     let check = |name: &str| {
@@ -32,7 +35,12 @@ pub(super) fn select(
     let requested = csr.dns_names();
     if !requested.is_empty() {
         requested.iter().try_for_each(|name| check(name.as_str()))?;
-        state.check_names_of(csr.identity(), requested).map_err(IssueError::ForeignDnsName)?;
+        state.check_names_of(csr.identity(), grant, requested).map_err(IssueError::ForeignDnsName)?;
+        if constraints.constrains_ip_addresses && !ip_addresses(csr.identity(), requested).is_empty() {
+            return Err(IssueError::ForeignDnsName(
+                "the CA has name constraints on IP addresses, so it cannot certify the loopback addresses".into(),
+            ));
+        }
         return Ok(requested.clone());
     }
     let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = csr.identity() else {

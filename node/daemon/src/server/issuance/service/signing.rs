@@ -98,7 +98,7 @@ pub(super) fn sign_leaf(
         LeafSubject::Csr(_) | LeafSubject::NewKey { .. } => ttl,
     };
     let profile = LeafProfile { csr: &csr, serial, now, clocks, ttl };
-    let names = dns_names::select(state, &active.constraints, &csr, request.dns_names)?;
+    let names = dns_names::select(state, &active.constraints, &csr, &grant, request.dns_names)?;
     let signed = active.leaf_issuer.sign_with(&profile, &names).map_err(|error| match error {
         authority::IssueError::Foreign(_) | authority::IssueError::ForeignTrustDomain { .. } => mistake(&error),
         error => IssueError::Unavailable(carrack_raft::error_chain::format_chain(&error)),
