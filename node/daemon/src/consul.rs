@@ -11,6 +11,11 @@ use serde_json::Value;
 /// Maximum size of an export in JSON.
 pub const EXPORT_BYTES_MAX: usize = 256 << 20;
 
+/// The key in [`ConsulExport::unsupported`] for the instances of mesh gateways.
+pub const MESH_GATEWAYS: &str = "mesh gateways";
+/// The key in [`ConsulExport::unsupported`] that marks an export whose gateways could not be counted.
+pub const UNREAD_CATALOG: &str = "unreadable service catalog";
+
 /// The objects of one Consul datacenter, in the JSON format of Consul's API. It contains secrets, so it has no `Debug`.
 /// The lists are required, because an import deletes the imported objects that a list lacks.
 #[derive(Default, Serialize, Deserialize)]
@@ -94,6 +99,17 @@ impl ConsulExport {
         );
         let carrack = (datacenter.clone(), trust_domain.clone());
         if consul == carrack { Ok(()) } else { Err(TargetMismatch { consul, carrack }) }
+    }
+}
+
+/// Returns the key in [`ConsulExport::unsupported`] for a kind of service in Consul's catalog, if it is a gateway.
+pub fn gateway_key(kind: &str) -> Option<&'static str> {
+    match kind {
+        "mesh-gateway" => Some(MESH_GATEWAYS),
+        "ingress-gateway" => Some("ingress gateways"),
+        "terminating-gateway" => Some("terminating gateways"),
+        "api-gateway" => Some("API gateways"),
+        _ => None,
     }
 }
 

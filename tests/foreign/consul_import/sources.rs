@@ -119,3 +119,17 @@ fn finishing_waits_for_the_longer_leaf_ttl_of_a_secondary() {
         [first, second].map(|it| OffsetDateTime::parse(&text(&it, "CertificatesExpireAt"), &Rfc3339).unwrap());
     assert!(second - first >= Duration::from_hours(2400 - 72), "{first} {second}");
 }
+
+#[test]
+fn the_plan_reports_mesh_gateways_from_a_snapshot_and_from_the_api() {
+    let consul = Consul::start(json!({}));
+    let cluster = consul.form_carrack(1);
+    let reports_gateways = |report: Value| report["Warnings"].to_string().contains("Consul has mesh gateways (2)");
+    assert!(!consul.import_live(&cluster).to_string().contains("gateways"));
+    for node in ["a", "b"] {
+        let service = json!({ "Service": "edge", "Kind": "mesh-gateway", "Port": 8443 });
+        consul.put("catalog/register", json!({ "Node": node, "Address": "127.0.0.1", "Service": service }));
+    }
+    assert!(reports_gateways(consul.import_live(&cluster)));
+    assert!(reports_gateways(consul.import_snapshot(&cluster, &["--plan"]).expect_json()));
+}

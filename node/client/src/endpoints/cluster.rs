@@ -149,3 +149,10 @@ endpoints! {
     /// Records a sign-in to the web UI.
     SIGN_IN: POST "/v1/carrack/ui/sign-in" (SignInRequest) -> bool;
 }
+
+endpoints! {
+    tag: "Consul only";
+
+    /// Lists the services in Consul's catalog with their kinds, for an import. carrack does not serve this route.
+    LIST_CONSUL_SERVICES: GET "/v1/internal/ui/services" () -> Vec<serde_json::Value>;
+}

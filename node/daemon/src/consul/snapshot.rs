@@ -10,7 +10,7 @@ use prost::Message;
 use rmpv::{Value as Packed, decode};
 use serde_json::{Value, json};
 
-use super::{ConsulExport, text};
+use super::{ConsulExport, gateway_key, text};
 use crate::backup::{archive, error::BackupError};
 
 /// Maximum size of one record. Consul's default limit for a value is 512 KiB.
@@ -180,6 +180,9 @@ impl Collector {
                     export.datacenter = Some(Name::parse("datacenter", name).map_err(invalid)?);
                 }
                 self.count("catalog records");
+                if let Some(key) = record["Service"]["Kind"].as_str().filter(|_| is_local).and_then(gateway_key) {
+                    self.count(key);
+                }
             }
             SYSTEM_METADATA if record["Key"].as_str() == Some("intention-format") => {
                 self.uses_config_entries = record["Value"].as_str() == Some("config-entry");

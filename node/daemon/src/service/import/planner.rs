@@ -22,7 +22,7 @@ use serde_json::Value;
 
 use crate::{
     audit::objects,
-    consul::{ConsulExport, text},
+    consul::{ConsulExport, MESH_GATEWAYS, UNREAD_CATALOG, text},
     server::context::ServerContext,
     service::ServiceError,
 };
@@ -178,7 +178,17 @@ impl<'a> Planner<'a> {
             self.warn("carrack has no catalog, key/value store, admin partitions or other config entries, so they are not read");
         }
         for (kind, count) in &export.unsupported {
-            self.lose("unsupported", kind, format!("{count} skipped, because carrack has no equivalent"));
+            if kind == MESH_GATEWAYS {
+                self.warn(format!(
+                    "Consul has mesh gateways ({count}), which are not imported: name the datacenter in each upstream \
+                     that uses them, and replace them with `carrack gateway` before you stop Consul; see \
+                     docs/guides/gateways.md"
+                ));
+            } else if kind == UNREAD_CATALOG {
+                self.warn("Consul's service catalog could not be read; check whether Consul has gateways");
+            } else {
+                self.lose("unsupported", kind, format!("{count} skipped, because carrack has no equivalent"));
+            }
         }
     }
 

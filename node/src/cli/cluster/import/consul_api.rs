@@ -1,18 +1,18 @@
 //! Reads the objects of a running Consul through its HTTP API. They stay untyped, so that the import sees every field.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::acl::PolicyId;
 use carrack_client::{
     Endpoint, Request, Response,
     endpoints::{
-        LIST_AUTH_METHODS, LIST_BINDING_RULES, LIST_CONFIG_ENTRIES, LIST_INTENTIONS, LIST_NAMESPACES, LIST_POLICIES,
-        LIST_ROLES, LIST_ROOTS, LIST_TOKENS, READ_AGENT_SELF, READ_AUTH_METHOD, READ_CA_CONFIG, READ_OWN_TOKEN,
-        READ_POLICY, READ_RAFT_CONFIGURATION, READ_TOKEN,
+        LIST_AUTH_METHODS, LIST_BINDING_RULES, LIST_CONFIG_ENTRIES, LIST_CONSUL_SERVICES, LIST_INTENTIONS,
+        LIST_NAMESPACES, LIST_POLICIES, LIST_ROLES, LIST_ROOTS, LIST_TOKENS, READ_AGENT_SELF, READ_AUTH_METHOD,
+        READ_CA_CONFIG, READ_OWN_TOKEN, READ_POLICY, READ_RAFT_CONFIGURATION, READ_TOKEN,
     },
     header,
 };
-use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, list, text};
+use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, UNREAD_CATALOG, gateway_key, list, text};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -76,8 +76,28 @@ pub(crate) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
         export.ca_config = read_json(client, READ_CA_CONFIG.request()).await?;
         export.trust_domain = parse("trust domain", &roots["TrustDomain"])?;
         export.roots = list(&roots, "Roots").into();
+        export.unsupported = count_gateways(&reader).await;
     }
     Ok(ConsulExport { index: reader.index, ..export })
+}
+
+/// Counts the gateway instances by kind. Consul's API has no stable route for that, so a failure is reported in the plan
+/// instead of stopping the import.
+async fn count_gateways(reader: &Reader<'_>) -> BTreeMap<String, u64> {
+    let request = reader.request(&LIST_CONSUL_SERVICES, "*").response_limit(EXPORT_BYTES_MAX);
+    let Ok(services) = read_json(reader.client, request).await else {
+        return [(UNREAD_CATALOG.into(), 1)].into();
+    };
+    let mut counts = BTreeMap::new();
+    for service in services.as_array().into_iter().flatten().filter(|service| text(service, "PeerName").is_empty()) {
+        if let Some(key) = gateway_key(text(service, "Kind")) {
+            // Consul 1.7 reports only the nodes of a service.
+            let instances = service["InstanceCount"].as_u64().unwrap_or(list(service, "Nodes").len() as u64);
+            let count: &mut u64 = counts.entry(key.into()).or_default();
+            *count = count.saturating_add(instances);
+        }
+    }
+    counts
 }
 
 async fn read_json<R>(client: &Client, request: Request<R>) -> Result<Value, CliError> {
