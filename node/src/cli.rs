@@ -157,6 +157,8 @@ pub enum Command {
     Edges(intention::traffic::EdgesArgs),
     /// Run an mTLS sidecar proxy for a service that does not support TLS itself
     Proxy(proxy::ProxyArgs),
+    /// Run a gateway that routes mTLS connections between datacenters by SNI, without terminating TLS
+    Gateway(proxy::gateway::GatewayArgs),
     /// Configure Envoy as a service's sidecar proxy
     #[command(subcommand)]
     Envoy(proxy::envoy::EnvoyCommand),
@@ -299,7 +301,8 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
         Command::Completion { shell } => generated::completion(*shell, output),
         Command::ManPages { out } => generated::man_pages(out),
         Command::Proxy(arguments) => arguments.run(&cli.connection.selection(environment)?, environment, output),
-        Command::Envoy(command) => command.run(&cli.connection.selection(environment)?, environment, output),
+        Command::Gateway(arguments) => arguments.run(output),
+        Command::Envoy(command) => command.run(&cli.connection.selection(environment)?, environment, connect, output),
         Command::Ca(command) if command.is_local() => command.run_local(output),
         Command::Audit(command) if command.is_local() => block_on(command.run(None, output)),
         Command::Snapshot(snapshot::SnapshotCommand::Inspect(arguments)) => arguments.run(output),
@@ -318,7 +321,7 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
     }
 }
 
-fn block_on(command: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
+fn block_on<T>(command: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|source| CliError::Setup { what: "the async runtime", source: source.into() })?.block_on(command)
 }
@@ -358,6 +361,7 @@ async fn run_remote_command(command: &Command, client: &Client, output: &mut Out
         Command::Dev(_)
         | Command::Server(_)
         | Command::Proxy(_)
+        | Command::Gateway(_)
         | Command::Envoy(_)
         | Command::Version
         | Command::Completion { .. }

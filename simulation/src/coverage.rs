@@ -191,6 +191,8 @@ coverage_points! {
     ProgramKnown = "a program received its identity from an agent's socket",
     /// A proxy closed an established connection after the intentions stopped allowing it.
     OpenConnectionDenied = "a proxy closed an established connection after a deny",
+    /// A proxy rejected an upstream's first datacenter, and reached the second through a gateway.
+    FailedOverThroughGateway = "a proxy failed over to another datacenter through a gateway",
     /// A datacenter was recovered from a backup, and the mesh worked again.
     DatacenterRecovered = "a datacenter was recovered from a backup",
     /// A secondary replaced a lost primary, and the mesh worked again.

@@ -94,6 +94,9 @@ pub struct Scenario {
     /// omit this field.
     #[serde(default)]
     pub has_key_encryption: bool,
+    /// Whether proxies also reach their upstreams by datacenter, through gateways. Older scenario files omit this field.
+    #[serde(default)]
+    pub has_gateways: bool,
     /// The faults to inject, sorted by start time.
     pub plan: Vec<PlannedFault>,
 }
@@ -165,6 +168,8 @@ impl Scenario {
             has_proxies: false,
             has_crl_subscribers: Seed(seed).stream("CRL subscribers").random_ratio(1, 2),
             has_key_encryption: seed % KEY_ENCRYPTION_EVERY == KEY_ENCRYPTION_EVERY - 1,
+            // A quarter of the seeds that have programs.
+            has_gateways: seed % 32 == 28,
             plan: Vec::new(),
         };
         if takeover::is_takeover_seed(seed) {

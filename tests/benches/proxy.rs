@@ -1,11 +1,13 @@
 //! Measures the throughput of `carrack proxy`, HAProxy and nginx as the server-side proxy, and the rate of
 //! authorization decisions at the agent's socket. The client side is always `carrack proxy`, so only the server side
-//! differs.
+//! differs. It also compares `carrack gateway` with HAProxy's SNI routing.
+
+mod gateway;
 
 use std::{
     fs,
     io::{Read, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::{
@@ -24,6 +26,7 @@ use comfy_table::Table;
 use rustix::process::getuid;
 use serde_json::json;
 
+use self::gateway::GatewayRound;
 use crate::{http_load, process::usage};
 
 /// The size of each write.
@@ -73,7 +76,7 @@ pub(crate) fn run(arguments: &ProxyArguments) -> anyhow::Result<()> {
     let (cluster, directory) = (Cluster::form(1), tempfile::tempdir()?);
     let socket = directory.path().join("agent.sock");
     let agent = started_agent(&cluster, directory.path(), &socket);
-    let sink = Sink::start()?;
+    let sink = Sink::start(&[])?;
     let mut measured = Vec::new();
     let inbound = free_address();
     let own = Proxy::start("web", &socket, &["--listen", &inbound.to_string(), "--to", &sink.address.to_string()]);
@@ -92,7 +95,7 @@ pub(crate) fn run(arguments: &ProxyArguments) -> anyhow::Result<()> {
     for _ in 0..arguments.repeat {
         for ((proxy_name, _, process), local) in measured.iter().zip(&outbound) {
             let before = usage(*process)?.cpu_seconds;
-            let megabytes = sink.fill(*local, arguments)?;
+            let megabytes = sink.fill(*local, &Vec::new, arguments)?;
             let cpu_seconds = (usage(*process)?.cpu_seconds - before) * 1000.0 / megabytes;
             lines.push(RoundResult { proxy_name, megabytes: megabytes / seconds(arguments), cpu_seconds });
         }
@@ -100,7 +103,7 @@ pub(crate) fn run(arguments: &ProxyArguments) -> anyhow::Result<()> {
     let client_id = id_of(&cluster, "api")?;
     let decisions = http_load::runtime()?.block_on(decide(&socket, &client_id, arguments))?;
     drop(agent);
-    print(&lines, decisions, arguments)
+    print(&lines, decisions, &gateway::measure(directory.path(), arguments)?, arguments)
 }
 
 fn seconds(arguments: &ProxyArguments) -> f64 {
@@ -180,7 +183,8 @@ struct Sink {
 }
 
 impl Sink {
-    fn start() -> anyhow::Result<Self> {
+    /// The server first sends `greeting` on each connection.
+    fn start(greeting: &'static [u8]) -> anyhow::Result<Self> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let (address, bytes) = (listener.local_addr()?, Arc::<AtomicU64>::default());
         let counted = bytes.clone();
@@ -189,6 +193,9 @@ impl Sink {
                 let counted = counted.clone();
                 thread::spawn(move || {
                     let mut block = vec![0; BLOCK_BYTES];
+                    if stream.write_all(greeting).is_err() {
+                        return;
+                    }
                     while let Ok(read) = stream.read(&mut block)
                         && read > 0
                     {
@@ -201,16 +208,26 @@ impl Sink {
     }
 
     /// Sends data to the proxy at `address` at full speed for one round. Returns the megabytes that arrived.
-    fn fill(&self, address: SocketAddr, arguments: &ProxyArguments) -> anyhow::Result<f64> {
+    /// Each connection starts with the bytes from `preface`.
+    fn fill(
+        &self,
+        address: SocketAddr,
+        preface: &dyn Fn() -> Vec<u8>,
+        arguments: &ProxyArguments,
+    ) -> anyhow::Result<f64> {
         let end = wait::now() + Duration::from_secs(arguments.seconds);
         let before = self.bytes.load(Ordering::Relaxed);
         let writers = (0..arguments.connections).map(|_| {
+            let preface = preface();
             thread::spawn(move || -> std::io::Result<()> {
                 let (mut stream, block) = (TcpStream::connect(address)?, vec![7; BLOCK_BYTES]);
+                stream.write_all(&preface)?;
                 while wait::now() < end {
                     stream.write_all(&block)?;
                 }
-                Ok(())
+                // Closing a socket with an unread greeting would reset it.
+                stream.shutdown(Shutdown::Write)?;
+                stream.read_to_end(&mut Vec::new()).map(drop)
             })
         });
         let writers: Vec<_> = writers.collect();
@@ -259,7 +276,12 @@ async fn decide(socket: &Path, client: &str, arguments: &ProxyArguments) -> anyh
     Ok(all / seconds(arguments))
 }
 
-fn print(lines: &[RoundResult], decisions: f64, arguments: &ProxyArguments) -> anyhow::Result<()> {
+fn print(
+    lines: &[RoundResult],
+    decisions: f64,
+    gateways: &[GatewayRound],
+    arguments: &ProxyArguments,
+) -> anyhow::Result<()> {
     if arguments.json {
         let rounds = lines.iter().map(|line| {
             json!({
@@ -268,7 +290,8 @@ fn print(lines: &[RoundResult], decisions: f64, arguments: &ProxyArguments) -> a
                 "cpu_seconds_per_gigabyte": line.cpu_seconds,
             })
         });
-        let all = json!({ "rounds": rounds.collect::<Vec<_>>(), "decisions_per_second": decisions });
+        let all =
+            json!({ "rounds": rounds.collect::<Vec<_>>(), "decisions_per_second": decisions, "gateways": gateways });
         return Ok(writeln!(std::io::stdout(), "{all:#}")?);
     }
     let mut table = Table::new();
@@ -285,5 +308,6 @@ fn print(lines: &[RoundResult], decisions: f64, arguments: &ProxyArguments) -> a
         "{table}\n{} streams at the agent's socket: {decisions:.0} decisions/s",
         arguments.streams
     )?;
+    writeln!(std::io::stdout(), "{}", gateway::table(gateways))?;
     Ok(())
 }

@@ -2,6 +2,7 @@
 //! the authorization decisions. This file has the fixtures.
 
 mod addresses;
+mod datacenters;
 mod federation;
 mod requests;
 mod revocation;

@@ -9,6 +9,7 @@ mod crls;
 mod datacenters;
 mod envoy;
 mod full_disk;
+mod gateways;
 mod guest;
 mod host_life;
 mod identities;

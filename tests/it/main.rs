@@ -30,6 +30,7 @@ mod disk_space;
 mod federation;
 mod foreign_sources;
 mod formation;
+mod gateway;
 mod hosts;
 mod https_certificate;
 mod intentions;

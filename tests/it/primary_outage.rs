@@ -282,6 +282,7 @@ async fn agent(datacenter: &Datacenter, client: &Http, clock: &SkewedClock) -> a
     let options = AgentOptions {
         data_dir: directory.path().join("agent"),
         http,
+        https: None,
         http_connections: None,
         http_names: Vec::new(),
         staleness_max: None,

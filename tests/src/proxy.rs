@@ -11,14 +11,14 @@ use std::{
     time::Duration,
 };
 
-use rustls::{client::danger::ServerCertVerifier, crypto::aws_lc_rs::default_provider};
+use rustls::{ClientConfig, ClientConnection, client::danger::ServerCertVerifier, crypto::aws_lc_rs::default_provider};
 
 use crate::{command::Carrack, tls, wait};
 
 /// Read timeout of the echo client. A connection that the proxy rejects is closed without waiting this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A `carrack proxy` process, which is killed on drop.
+/// A `carrack proxy` or `carrack gateway` process, which is killed on drop.
 pub struct Proxy {
     child: Child,
     log: PathBuf,
@@ -31,12 +31,31 @@ impl Proxy {
     /// Panics if the process cannot be started.
     #[track_caller]
     pub fn start(name: &str, socket: &Path, arguments: &[&str]) -> Self {
-        let log = socket.with_file_name(format!("{name}.log"));
+        let command = Carrack::new([&["proxy", "--service", name], arguments].concat());
+        let command = command.env("SPIFFE_ENDPOINT_SOCKET", format!("unix://{}", socket.display()));
+        Self::spawn(command, socket.with_file_name(format!("{name}.log")))
+    }
+
+    /// Starts `carrack gateway` with the route file `routes`, and waits until it listens.
+    ///
+    /// # Panics
+    /// Panics if the gateway does not start.
+    #[track_caller]
+    pub fn start_gateway(listen: SocketAddr, routes: &Path, arguments: &[&str]) -> Self {
+        let flags = ["gateway", "--listen", &listen.to_string(), "--routes", &routes.display().to_string()];
+        let gateway = Self::spawn(Carrack::new([&flags, arguments].concat()), routes.with_extension("log"));
+        gateway.wait_for_log("gateway on");
+        gateway
+    }
+
+    #[track_caller]
+    fn spawn(command: Carrack, log: PathBuf) -> Self {
         let file = File::create(&log).expect("failed to create the log file");
         let errors = file.try_clone().expect("failed to clone the log file handle");
-        let mut command = Carrack::new([&["proxy", "--service", name], arguments].concat()).into_command();
-        command.env("SPIFFE_ENDPOINT_SOCKET", format!("unix://{}", socket.display())).stdout(file).stderr(errors);
-        Self { child: command.spawn().expect("failed to start carrack"), log }
+        Self {
+            child: command.into_command().stdout(file).stderr(errors).spawn().expect("failed to start carrack"),
+            log,
+        }
     }
 
     /// Returns the process ID.
@@ -90,6 +109,19 @@ fn echo_lines(mut stream: &TcpStream) {
 /// A verifier for test clients that accepts any server certificate.
 pub fn any_server_verifier() -> Arc<dyn ServerCertVerifier> {
     tls::verifier(Arc::new(default_provider()), None)
+}
+
+/// Returns a new ClientHello for `name`. An IP address results in no SNI.
+///
+/// # Panics
+/// Panics if `name` is invalid.
+pub fn client_hello(name: &str) -> Vec<u8> {
+    let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(any_server_verifier());
+    let name = name.to_owned().try_into().expect("the server name is invalid");
+    let client = ClientConnection::new(Arc::new(config.with_no_client_auth()), name);
+    let mut bytes = Vec::new();
+    client.expect("failed to create a TLS client").write_tls(&mut bytes).expect("failed to write to memory");
+    bytes
 }
 
 /// A connection to the echo server, directly or through proxies.

@@ -81,6 +81,11 @@ impl OpenFileLimit {
         Self(self.0.map(|most| most / count.max(1)))
     }
 
+    /// Returns `count`, or the limit if that is lower.
+    pub fn cap(self, count: usize) -> usize {
+        self.0.map_or(count, |limit| limit.min(count))
+    }
+
     /// Returns the quota for a process that has only one listener.
     pub fn for_one_port(self) -> FdQuota {
         let own = self.0.map_or(usize::MAX, |most| most - reserved(most));

@@ -10,6 +10,7 @@ pub mod any_server;
 pub mod bundle_endpoint;
 pub mod channel_binding;
 pub mod client;
+pub mod client_hello;
 pub mod clock;
 mod config;
 pub mod connection;
@@ -22,6 +23,7 @@ pub mod peer;
 mod peer_policy;
 pub mod raft_port;
 pub mod revocable_connection;
+pub mod server_name;
 pub mod tap;
 #[cfg(test)]
 mod testing;

@@ -1,4 +1,4 @@
-//! The components of carrack's long-running roles: server, leader, agent and proxy.
+//! The components of carrack's long-running roles: server, leader, agent, proxy and gateway.
 
 pub mod agent;
 pub mod audit;

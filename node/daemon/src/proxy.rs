@@ -2,8 +2,10 @@
 //! current leaf, and has the agent authorize each client. Local traffic is plaintext, on addresses that the operator
 //! configures.
 
+mod accept;
 mod agent;
 mod endpoints;
+pub mod gateway;
 mod inbound;
 mod metered;
 mod metrics;
@@ -27,7 +29,7 @@ use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use self::{agent::AgentClient, inbound::Inbound, metrics::ProxyMetrics, upstream::Outbound};
 pub use self::{
     agent::{RECHECK_EXTENSION, SERVICE_EXTENSION},
-    options::{REMOTES_MAX, Upstream, UpstreamTarget, has_port},
+    options::{REMOTES_MAX, RemoteGroup, SniRequired, Upstream, UpstreamTarget, has_port},
 };
 
 /// Maximum number of connections per listener. Each takes two file descriptors and about 200 KiB.
@@ -71,6 +73,8 @@ pub enum ProxyError {
     /// A listener cannot be bound.
     #[error("cannot listen on {address}; use another address, or stop the process that is using it")]
     Listen { address: SocketAddr, source: io::Error },
+    #[error(transparent)]
+    Sni(#[from] SniRequired),
 }
 
 /// Runs a proxy until the future is dropped. Calls `ready` with the service name once the proxy has its leaf. The
@@ -111,7 +115,7 @@ async fn serve(
     // Bind the listeners only after the leaf has arrived, so that clients never wait on a proxy that cannot serve them.
     let network = ports.network.clone();
     let agent = Arc::new(AgentClient::new(options.socket, options.service, namespace, ports));
-    let service = {
+    let (service, trust_domain) = {
         let (following, agent) = (agent.clone(), agent.clone());
         tasks.spawn(async move { following.watch_certificate().await });
         agent.service().await
@@ -126,8 +130,8 @@ async fn serve(
         tasks.spawn(inbound.run(listen(&*network, address).await?));
     }
     for upstream in options.upstreams {
-        let listener = listen(&*network, upstream.listen).await?;
-        tasks.spawn(Outbound::new(agent.clone(), upstream, network.clone(), metrics.clone()).run(listener));
+        let outbound = Outbound::new(agent.clone(), &upstream, &trust_domain, network.clone(), metrics.clone())?;
+        tasks.spawn(outbound.run(listen(&*network, upstream.listen).await?));
     }
     ready(&service);
     // These tasks never finish.
@@ -135,6 +139,7 @@ async fn serve(
     Ok(())
 }
 
-async fn listen(network: &dyn RelayNetwork, address: SocketAddr) -> Result<Box<dyn RelayListener>, ProxyError> {
+/// Binds a listener of a proxy or a gateway.
+pub async fn listen(network: &dyn RelayNetwork, address: SocketAddr) -> Result<Box<dyn RelayListener>, ProxyError> {
     network.listen(address).await.map_err(|source| ProxyError::Listen { address, source })
 }

@@ -1,6 +1,7 @@
 //! `carrack proxy`: runs the built-in mTLS sidecar proxy for one service.
 
 pub mod envoy;
+pub mod gateway;
 pub mod mesh_args;
 
 use std::{collections::BTreeMap, io::Write, net::SocketAddr};
@@ -88,7 +89,11 @@ fn announce_proxy(
             UpstreamTarget::Service(name) => spelling.format(name.as_str()).to_string(),
             UpstreamTarget::Id(id) => id.to_string(),
         };
-        writeln!(output, "{} => {target} at {}", upstream.listen, upstream.remotes.join(", "))?;
+        let groups = upstream.groups.iter().map(|group| {
+            let datacenter = group.datacenter.as_ref().map(|name| format!("in {name} ")).unwrap_or_default();
+            format!("{datacenter}at {}", group.addresses.join(", "))
+        });
+        writeln!(output, "{} => {target} {}", upstream.listen, groups.collect::<Vec<_>>().join(", then "))?;
     }
     output.flush()
 }

@@ -1,10 +1,11 @@
-//! Assembles and starts a server or an agent. This is the only crate that wires the components together. The other
-//! crates provide components that do not depend on the whole.
+//! Assembles and starts a server, an agent or a gateway. This is the only crate that wires the components together.
+//! The other crates provide components that do not depend on the whole.
 
 mod agent;
 mod configured_files;
 mod early_listeners;
 mod formation;
+mod gateway;
 mod identity;
 mod initial_setup;
 mod key_store;
@@ -22,6 +23,7 @@ pub use self::{
     agent::{Agent, AgentOptions, AgentPorts, AgentStartError},
     configured_files::{unusable_agent_files, unusable_server_files},
     formation::PrimaryToken,
+    gateway::{GatewayOptions, GatewayStartError, RunningGateway},
     recover::{RecoverError, RecoverOptions, Recovered, drill, recover},
     server::Server,
     start::{StartMode, advertised_addresses},

@@ -114,7 +114,7 @@ networkPolicy:
   monitoring: []
 
 monitoring:
-  # A PodMonitor for the servers and agents, and a PrometheusRule with the alerts. Both need the Prometheus Operator.
+  # A PodMonitor for all pods, and a PrometheusRule with the alerts. Both need the Prometheus Operator.
   podMonitor: false
   alerts: false
   # The labels by which your Prometheus selects those two objects, such as {release: prometheus}.
@@ -160,6 +160,25 @@ agent:
   serviceAccountAnnotations: {}
   resources:
     requests: {cpu: 10m, memory: 32Mi}
+  priorityClassName: ""
+  nodeSelector: {}
+  tolerations: []
+
+# Routes mTLS connections to and from other datacenters. See docs/guides/gateways.md.
+gateway:
+  enabled: false
+  replicas: 2
+  # Server names and their addresses, such as {"*.dc2.internal.example.org": ["gateway.dc2.example.org:8443"]}.
+  routes: {}
+  service:
+    # Other clusters need LoadBalancer or NodePort.
+    type: ClusterIP
+    port: 8443
+    annotations: {}
+  podAnnotations: {}
+  podLabels: {}
+  resources:
+    requests: {cpu: 50m, memory: 32Mi}
   priorityClassName: ""
   nodeSelector: {}
   tolerations: []

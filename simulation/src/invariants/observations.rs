@@ -170,6 +170,15 @@ pub enum ClientEvent {
         /// When the proxy sent the data, minus the time that a proxy may take to apply an update from its agent.
         sent_at: u64,
     },
+    /// A program received a response through an upstream that names datacenters.
+    DatacenterReached {
+        /// The number of the datacenter of the instance that responded.
+        datacenter: usize,
+        /// The host of the program and its proxy.
+        host: String,
+        /// The upstream's datacenters.
+        named: Vec<String>,
+    },
     /// A blocking query on a destination's intentions returned.
     BlockingQueryReturned {
         /// The number of the server's datacenter.
@@ -245,6 +254,7 @@ impl ClientEvent {
             | Self::AgentResponded { datacenter, .. }
             | Self::Authorized { datacenter, .. }
             | Self::UpstreamReached { datacenter, .. }
+            | Self::DatacenterReached { datacenter, .. }
             | Self::BlockingQueryReturned { datacenter, .. }
             | Self::LoggedIn { datacenter, .. }
             | Self::HaltAcknowledged { datacenter, .. }

@@ -64,6 +64,7 @@ impl Scenario {
             has_proxies: false,
             has_crl_subscribers: false,
             has_key_encryption: false,
+            has_gateways: false,
             plan: Vec::new(),
         };
         scenario.plan = plan_of_year(&scenario, Seed(seed));

@@ -4,6 +4,7 @@
 
 mod convergence;
 mod crls;
+mod gateway;
 mod leaves;
 pub(super) mod programs;
 mod proxies;

@@ -129,6 +129,14 @@ guest.shell("systemctl daemon-reload; systemctl start web-certificate")
 wait("the unit's files", lambda: guest.shell(f"ls {CERTIFICATES}/second/web.pem"))
 guest.shell("systemctl stop web-certificate")
 
+print("route to nginx through the gateway's unit")
+guest.shell(code_blocks("guides/gateways.md", "With systemd")[0])
+guest.shell("""echo '"web.internal" = "127.0.0.1:8443"' >>/etc/carrack-gateway/routes.toml; systemctl reload carrack-gateway""")
+through_gateway = f"openssl s_client -connect 127.0.0.1:9443 -servername web.internal -CAfile {CERTIFICATES}/web/roots.pem"
+wait("nginx's certificate", lambda: "Verification: OK" in guest.run(through_gateway, check=False).stdout)
+assert guest.run("echo invalid >>/etc/carrack-gateway/routes.toml; systemctl reload carrack-gateway", check=False).returncode != 0
+guest.shell("systemctl is-active carrack-gateway")
+
 print("upgrade")
 server = unit_property("carrack-server", "MainPID")
 guest.shell(f"dpkg --install {package.name}")

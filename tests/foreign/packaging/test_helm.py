@@ -100,6 +100,18 @@ start(servers[1:])
 root = wait_for_voters(servers)
 assert "environment variable" not in servers[0].container.log.read_text()
 
+print("run a gateway in front of a server's HTTPS port")
+routes = json.dumps({"*.dc1.test": ["carrack-server-0.carrack-server.carrack.svc.cluster.local:8501"]})
+template = ["template", "carrack", CHART, "-n", "carrack", *values, "--set=gateway.enabled=true", "--show-only", "templates/gateway.yaml"]
+assert helm(*template, '--set-json=gateway.routes={"a.test": ["no-port"]}', check=False).returncode != 0
+manifest = helm(*template, f"--set-json=gateway.routes={routes}").stdout
+*_, deployment = json.loads(kubectl("apply", "-o", "json", "--filename", "-", input=manifest))["items"]
+gateway = Pod(cluster, "carrack", "gateway", deployment["spec"]["template"])
+gateway.start()
+gateway.wait_until_ready()
+assert "ok" in run("curl", "--noproxy", "*", "-ksS", "--resolve", f"a.dc1.test:8443:{gateway.address}", "https://a.dc1.test:8443/livez").stdout
+assert gateway.container.stop() == 0
+
 print("log in as a pod")
 code, files = request_certificate("carrack", "default.carrack")
 assert code == 0

@@ -82,7 +82,7 @@ references = {component["bom-ref"] for component in [sbom["metadata"]["component
 assert {"openraft", "rustls", "sled"} <= {it["name"] for it in sbom["components"] if it.get("hashes")}
 assert {child for it in sbom["dependencies"] for child in [it["ref"], *it["dependsOn"]]} == references
 for host in "ac":
-    for kind in ["server", "agent"]:
+    for kind in ["server", "agent", "gateway"]:
         unit, root = f"carrack-{kind}.service", f"--root={Path(host).resolve()}"
         # The minimal system lacks systemd's own units, so errors in dependencies are ignored.
         verified = run("systemd-analyze", "verify", root, "--man=no", "--recursive-errors=no", f"{host}{units[host]}/{unit}")

@@ -59,6 +59,9 @@ pub(crate) fn write_keyless_seeds() -> Result {
     for header in [r#"{"alg":"EdDSA"}"#, r#"{"alg":"EdDSA","typ":"JWT","kid":"a","crit":["b64"],"b64":true}"#] {
         write("jwt", format!("{header}\n{LOGIN_CLAIMS}"))?;
     }
+    let extensions = b"\0\x17\0\0\0\x0b\0\x09\0\0\x06a.test\0\x0d\0\x04\0\x02\x04\x03";
+    let hello = [&b"\x16\x03\x01\0\x46\x01\0\0\x42\x03\x03"[..], &[7; 32], b"\0\0\x02\x13\x01\x01\0", extensions];
+    write("client_hello", hello.concat())?;
     write_frames()?;
     write_tokens()?;
     write_envelopes()

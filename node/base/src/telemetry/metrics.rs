@@ -175,7 +175,8 @@ impl Metrics {
         self.registry = registry;
     }
 
-    fn unregistered() -> Self {
+    /// Creates metrics that are not exported.
+    pub fn unregistered() -> Self {
         let latency = || Histogram::new(exponential_buckets(LATENCY_FIRST, 2.0, LATENCY_BUCKETS));
         Self {
             registry: MetricRegistry::default(),

@@ -7,12 +7,15 @@ use std::{io, sync::Arc};
 
 use carrack_authority::{
     key::Der,
-    spiffe::{Name, SpiffePath, SpiffeUri, TrustDomain},
+    spiffe::{Name, SpiffeId, SpiffePath, SpiffeUri, TrustDomain},
     time::Timestamp,
     x509::chain::Usage,
 };
 use futures::future::BoxFuture;
-use rustls::{ClientConfig, ServerConfig, pki_types::CertificateDer};
+use rustls::{
+    AlertDescription, ClientConfig, ServerConfig,
+    pki_types::{CertificateDer, ServerName},
+};
 use tokio::{sync::watch, time::timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
@@ -26,6 +29,7 @@ use super::{
     identity::{IdentityError, ServerIdentity},
     peer::PeerRefusal,
     peer_policy::{AdmissionRule, PeerSide},
+    server_name::SniName,
 };
 use crate::{
     keys::server_keys::ServerCredential,
@@ -37,6 +41,8 @@ use crate::{
 pub enum ExpectedPeer {
     /// A service in the local trust domain, in any datacenter.
     Service(Name),
+    /// A service in the local trust domain, in one datacenter.
+    InDatacenter(SpiffeId),
     /// The peer must present exactly this SPIFFE ID.
     Id(SpiffeUri),
 }
@@ -46,6 +52,8 @@ impl ExpectedPeer {
         match self {
             Self::Id(expected) if expected == id => Ok(()),
             Self::Id(expected) => Err(format!("{expected} was expected, but the peer is {id}")),
+            Self::InDatacenter(expected) if id.to_spiffe_id().as_ref() == Some(expected) => Ok(()),
+            Self::InDatacenter(expected) => Err(format!("{expected} was expected, but the peer is {id}")),
             Self::Service(expected) => match id.to_spiffe_id().filter(|_| trust.is_own(id)).map(|id| id.path) {
                 Some(SpiffePath::Service { service, .. }) if service == *expected => Ok(()),
                 _ if !trust.is_own(id) => Err(format!(
@@ -122,6 +130,7 @@ pub struct MeshTls {
 #[derive(Clone)]
 pub struct MeshDialer {
     config: Arc<ClientConfig>,
+    server_name: ServerName<'static>,
     trust: watch::Receiver<MeshTrust>,
 }
 
@@ -155,12 +164,14 @@ impl MeshTls {
         establish(TlsAcceptor::from(self.accepting.clone()).accept(stream), Usage::Client, generation).await
     }
 
-    /// Creates a dialer that accepts only `expected`.
-    pub fn dialer(&self, expected: ExpectedPeer) -> MeshDialer {
+    /// Creates a dialer that accepts only `expected`. The SNI selects a gateway's route, and is not verified.
+    pub fn dialer(&self, expected: ExpectedPeer, sni: Option<SniName>) -> MeshDialer {
         let verifier = Arc::new(MeshVerifier { trust: self.trust.subscribe(), expected: Some(expected) });
         let mut config = ClientConfig::clone(&mutual_client(self.shown.clone(), verifier, &self.clock));
         config.alpn_protocols.clear();
-        MeshDialer { config: Arc::new(config), trust: self.trust.subscribe() }
+        config.enable_sni = sni.is_some();
+        let server_name = sni.map_or_else(placeholder_server_name, SniName::into_server_name);
+        MeshDialer { config: Arc::new(config), server_name, trust: self.trust.subscribe() }
     }
 
     /// Waits until the peer of an open connection is no longer trusted, and returns the reason.
@@ -182,10 +193,22 @@ impl MeshDialer {
     pub async fn connect(&self, stream: BoxedRelayStream) -> io::Result<(BoxedRelayStream, MeshPeer)> {
         let generation = self.trust.borrow().generation();
         establish(
-            TlsConnector::from(self.config.clone()).connect(placeholder_server_name(), stream),
+            TlsConnector::from(self.config.clone()).connect(self.server_name.clone(), stream),
             Usage::Server,
             generation,
         )
         .await
+        .map_err(|error| self.explain_missing_route(error))
+    }
+
+    fn explain_missing_route(&self, error: io::Error) -> io::Error {
+        let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
+        if !matches!(cause, Some(rustls::Error::AlertReceived(AlertDescription::UnrecognisedName))) {
+            error
+        } else if self.config.enable_sni {
+            io::Error::other(format!("the gateway has no route for {} (unrecognized_name)", self.server_name.to_str()))
+        } else {
+            io::Error::other("the gateway needs an SNI (unrecognized_name); write DATACENTER/ before its address")
+        }
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use carrack_authority::{
     key::Der,
-    spiffe::{Name, SpiffeId, SpiffePath},
+    spiffe::{Name, SpiffeId, SpiffePath, TrustDomain},
     time::Timestamp,
     x509::{
         der,
@@ -59,8 +59,8 @@ pub(super) struct AgentClient {
     namespace: Option<Name>,
     ports: ProxyPorts,
     mesh: MeshTls,
-    /// The service that the proxy represents, once it has a leaf.
-    service: watch::Sender<Option<Name>>,
+    /// The service that the proxy represents and its trust domain, once it has a leaf.
+    service: watch::Sender<Option<(Name, TrustDomain)>>,
     /// The connection to the agent, while the agent is reachable.
     channel: watch::Sender<Option<Channel>>,
     /// The last error from the agent or from connecting to it.
@@ -85,8 +85,8 @@ impl AgentClient {
         &self.mesh
     }
 
-    /// Returns the service that this proxy represents. Waits until the proxy has its leaf.
-    pub(super) async fn service(&self) -> Name {
+    /// Returns the service that this proxy represents, and its trust domain. Waits until the proxy has its leaf.
+    pub(super) async fn service(&self) -> (Name, TrustDomain) {
         let mut service = self.service.subscribe();
         loop {
             if let Some(service) = service.borrow_and_update().clone() {
@@ -188,8 +188,9 @@ impl AgentClient {
         let id: SpiffeId = svid.spiffe_id.parse().map_err(|error| wrong(&error))?;
         let chain_pem = encode_certificates(&certificates(&svid.x509_svid)?);
         let credential = ServerCredential { key: key(&svid)?, chain_pem };
-        self.mesh.set_identity(&credential, id.trust_domain).map_err(|error| wrong(&error))?;
-        self.service.send_if_modified(|known| known.replace(service.clone()) != Some(service));
+        self.mesh.set_identity(&credential, id.trust_domain.clone()).map_err(|error| wrong(&error))?;
+        let identity = (service, id.trust_domain);
+        self.service.send_if_modified(|known| known.replace(identity.clone()) != Some(identity));
         Ok(())
     }
 

@@ -24,6 +24,7 @@ use tokio::{
 
 use super::{
     CONNECTIONS_MAX,
+    accept::serve_connections,
     agent::SharedAgent,
     endpoints::{Endpoints, Selection},
     metered::Metered,
@@ -31,7 +32,7 @@ use super::{
     relay::relay,
 };
 
-/// Delay before retrying after a failed request to the agent, or after an `accept` error.
+/// Delay before retrying after a failed request to the agent.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A client connection that is established or waiting for authorization.
@@ -72,7 +73,7 @@ impl Inbound {
         to: String,
         metrics: Arc<ProxyMetrics>,
     ) -> Arc<Self> {
-        let program = Endpoints::new(network, std::slice::from_ref(&to), Selection::First);
+        let program = Endpoints::new(network, &[("", std::slice::from_ref(&to))], Selection::First);
         Arc::new(Self { agent, service, to, program, open: Mutex::default(), numbers: AtomicU64::new(0), metrics })
     }
 
@@ -85,27 +86,16 @@ impl Inbound {
         tokio::join!(self.accept(listener), self.reauthorize_on_change());
     }
 
-    async fn accept(self: &Arc<Self>, mut listener: Box<dyn RelayListener>) {
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            // At the connection limit, clients wait in the listener's backlog.
-            let place = places.clone().acquire_owned().await;
-            match listener.accept().await {
-                Ok((stream, from)) => {
-                    let inbound = self.clone();
-                    tokio::spawn(async move {
-                        let _place = place;
-                        if let Err(error) = inbound.serve(stream).await {
-                            log::debug!(%from, %error, "an inbound connection ended with an error");
-                        }
-                    });
-                }
-                Err(error) => {
-                    log::warn!(%error, "cannot accept a connection");
-                    sleep(RETRY_DELAY).await;
+    async fn accept(self: &Arc<Self>, listener: Box<dyn RelayListener>) {
+        let serve = |stream, from| {
+            let inbound = self.clone();
+            async move {
+                if let Err(error) = inbound.serve(stream).await {
+                    log::debug!(%from, %error, "an inbound connection ended with an error");
                 }
             }
-        }
+        };
+        serve_connections(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), serve).await;
     }
 
     async fn serve(&self, stream: BoxedRelayStream) -> io::Result<()> {
@@ -134,7 +124,7 @@ impl Inbound {
                 return Ok(());
             }
         }
-        let program = self.program.connect(|stream| std::future::ready(Ok(stream))).await.inspect_err(|error| {
+        let program = self.program.connect(|stream, _| std::future::ready(Ok(stream))).await.inspect_err(|error| {
             log::warn!(to = self.to, %error, "cannot connect to the local program behind this proxy");
         })?;
         let mut program = Metered::new(program, self.metrics.bytes(Direction::In, &name));

@@ -10,6 +10,7 @@ use axum::{
     http::{HeaderMap, header},
     routing::get,
 };
+use carrack_authority::spiffe::Name;
 use carrack_base::{log, telemetry::prometheus_text::MetricsFormat};
 use prometheus_client::{
     encoding::{EncodeLabelSet, text::encode},
@@ -60,8 +61,15 @@ struct OutcomeLabels {
     outcome: &'static str,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct DatacenterLabels {
+    peer: String,
+    datacenter: String,
+}
+
 #[derive(Default)]
 pub(super) struct ProxyMetrics {
+    datacenters: Family<DatacenterLabels, Counter>,
     connections: Family<OutcomeLabels, Counter>,
     open: Family<PeerLabels, Gauge>,
     bytes: Family<PeerLabels, Counter>,
@@ -70,6 +78,13 @@ pub(super) struct ProxyMetrics {
 
 /// A guard that counts a connection as open until it is dropped.
 pub(super) struct OpenConnectionGuard(Gauge);
+
+impl OpenConnectionGuard {
+    pub(super) fn new(gauge: Gauge) -> Self {
+        gauge.inc();
+        Self(gauge)
+    }
+}
 
 impl Drop for OpenConnectionGuard {
     fn drop(&mut self) {
@@ -98,15 +113,20 @@ impl ProxyMetrics {
         self.connections.get_or_create(&OutcomeLabels { direction, peer, outcome }).inc();
     }
 
+    /// Counts a connection to an upstream that names its datacenters.
+    pub(super) fn count_datacenter(&self, peer: &str, datacenter: &Name) {
+        self.datacenters
+            .get_or_create(&DatacenterLabels { peer: peer.into(), datacenter: datacenter.to_string() })
+            .inc();
+    }
+
     /// Returns the counter for the bytes that are sent to and received from a peer.
     pub(super) fn bytes(&self, direction: Direction, peer: &str) -> Counter {
         self.bytes.get_or_create_owned(&self.peer_labels(direction, peer))
     }
 
     pub(super) fn track_open(&self, direction: Direction, peer: &str) -> OpenConnectionGuard {
-        let gauge = self.open.get_or_create_owned(&self.peer_labels(direction, peer));
-        gauge.inc();
-        OpenConnectionGuard(gauge)
+        OpenConnectionGuard::new(self.open.get_or_create_owned(&self.peer_labels(direction, peer)))
     }
 
     fn text(&self) -> String {
@@ -115,21 +135,31 @@ impl ProxyMetrics {
         registry.register("connections", help, self.connections.clone());
         registry.register("open_connections", "Open connections by peer", self.open.clone());
         registry.register("bytes", "Bytes sent and received, by peer", self.bytes.clone());
-        let mut text = String::new();
-        // Writing to a string cannot fail.
-        let _ = encode(&mut text, &registry);
-        text
+        let help = "Connections to upstreams that name datacenters, by the datacenter that was reached";
+        registry.register("datacenter_connections", help, self.datacenters.clone());
+        encode_registry(&registry)
     }
+}
+
+pub(super) fn encode_registry(registry: &Registry) -> String {
+    let mut text = String::new();
+    // Writing to a string cannot fail.
+    let _ = encode(&mut text, registry);
+    text
+}
+
+/// Returns a router that serves the OpenMetrics text from `text` at `/metrics`.
+pub(super) fn router(text: impl Fn() -> String + Clone + Send + Sync + 'static) -> Router {
+    let respond = move |headers: HeaderMap| {
+        let (media_type, text) = MetricsFormat::negotiate(&headers).render(text());
+        std::future::ready(([(header::CONTENT_TYPE, media_type)], text))
+    };
+    Router::new().route("/metrics", get(respond))
 }
 
 /// Serves `/metrics`.
 pub(super) async fn serve(listener: TcpListener, metrics: Arc<ProxyMetrics>) {
-    let answer = async move |headers: HeaderMap| {
-        let (media_type, text) = MetricsFormat::negotiate(&headers).render(metrics.text());
-        ([(header::CONTENT_TYPE, media_type)], text)
-    };
-    let router = Router::new().route("/metrics", get(answer));
-    if let Err(error) = axum::serve(listener, router).await {
+    if let Err(error) = axum::serve(listener, router(move || metrics.text())).await {
         log::error!(%error, "the metrics server has stopped");
     }
 }

@@ -1,18 +1,25 @@
 //! The `--upstream` argument, which `carrack proxy` and `carrack envoy bootstrap` share.
 
-use std::{fmt, net::SocketAddr, str::FromStr};
+use std::{
+    fmt,
+    net::{Ipv6Addr, SocketAddr},
+    str::FromStr,
+};
 
-use carrack_authority::spiffe::{Name, SpiffeUri};
+use carrack_authority::spiffe::{Name, SpiffeUri, TrustDomain};
+use carrack_base::tls::server_name::{InvalidSniName, SniName};
 
-/// Maximum number of addresses in one `--upstream` argument, from one DNS lookup, and tried for one connection.
+/// Maximum number of addresses in one list, from one DNS lookup, and tried for one connection and datacenter.
 pub const REMOTES_MAX: usize = 64;
-const SYNTAX_HINT: &str =
-    "expected SERVICE=LISTEN@REMOTE[,REMOTE...], such as db=127.0.0.1:5433@10.0.0.7:8443,10.0.0.8:8443";
+/// Maximum number of datacenters of one upstream.
+const DATACENTERS_MAX: usize = 8;
+const SYNTAX_HINT: &str = "expected SERVICE=LISTEN@REMOTE[,REMOTE...], such as \
+    db=127.0.0.1:5433@10.0.0.7:8443,10.0.0.8:8443, or with datacenters db=127.0.0.1:5433@dc1/10.0.0.7:8443@dc2/gateway:8443";
 
 /// The identity that an upstream must present.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UpstreamTarget {
-    /// A service of the proxy's own trust domain, in any datacenter.
+    /// A service of the proxy's own trust domain.
     Service(Name),
     /// Exactly this SPIFFE ID, verified against the bundle of its own trust domain.
     Id(SpiffeUri),
@@ -49,45 +56,149 @@ pub struct Upstream {
     pub target: UpstreamTarget,
     /// The address that local programs connect to.
     pub listen: SocketAddr,
-    /// The distinct `host:port` addresses of the upstream's instances: at least one, and at most [`REMOTES_MAX`].
-    pub remotes: Vec<String>,
+    /// One group without a datacenter, or one for each datacenter in the order of failover.
+    pub groups: Vec<RemoteGroup>,
+}
+
+/// The addresses at which an upstream is reached in one datacenter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemoteGroup {
+    /// The datacenter in the upstream's SPIFFE ID. `None` accepts any.
+    pub datacenter: Option<Name>,
+    /// The distinct `host:port` addresses of instances or gateways: at least one, and at most [`REMOTES_MAX`].
+    pub addresses: Vec<String>,
+    /// The SNI that replaces the default.
+    pub sni: Option<SniName>,
+}
+
+/// The default SNI of an upstream is invalid.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the upstream {service} has no SNI for the datacenter {datacenter}, because {reason}; add `,sni=NAME` to that \
+     datacenter's addresses, and route NAME in the gateways"
+)]
+pub struct SniRequired {
+    service: Name,
+    datacenter: Name,
+    reason: InvalidSniName,
+}
+
+impl Upstream {
+    /// Returns the SNI for a group. The default has Consul's format, and is used only with a datacenter.
+    pub fn sni(&self, group: &RemoteGroup, trust_domain: &TrustDomain) -> Result<Option<SniName>, SniRequired> {
+        self.sni_below(group, &format!("internal.{trust_domain}"))
+    }
+
+    /// Checks the part of each SNI that does not depend on the trust domain.
+    pub fn check_sni(&self) -> Result<(), SniRequired> {
+        self.groups.iter().try_for_each(|group| self.sni_below(group, "internal").map(drop))
+    }
+
+    fn sni_below(&self, group: &RemoteGroup, suffix: &str) -> Result<Option<SniName>, SniRequired> {
+        let (UpstreamTarget::Service(service), Some(datacenter), None) = (&self.target, &group.datacenter, &group.sni)
+        else {
+            return Ok(group.sni.clone());
+        };
+        let name = format!("{}.{}.{datacenter}.{suffix}", service.local(), service.namespace()).parse();
+        name.map(Some).map_err(|reason| SniRequired {
+            service: service.clone(),
+            datacenter: datacenter.clone(),
+            reason,
+        })
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let parts = text.split_once('=').and_then(|(target, rest)| Some((target, rest.split_once('@')?)));
+        let (target, (listen, lists)) = parts.ok_or("the upstream is incomplete")?;
+        let listen = listen.parse().map_err(|_| format!("`{listen}` is not an IP address with a port"))?;
+        let groups = lists.split('@').map(RemoteGroup::parse).collect::<Result<Vec<_>, _>>()?.concat();
+        let target = target.parse()?;
+        if groups.len() > DATACENTERS_MAX {
+            return Err(format!("an upstream can have at most {DATACENTERS_MAX} datacenters"));
+        }
+        for (index, group) in groups.iter().enumerate() {
+            match (&group.datacenter, &target) {
+                (None, _) if groups.len() > 1 => return Err("each list of addresses needs a datacenter".into()),
+                (Some(_), UpstreamTarget::Id(_)) => {
+                    return Err("a datacenter can be combined only with a service name, not with a SPIFFE ID".into());
+                }
+                (Some(name), _) if groups[..index].iter().any(|earlier| earlier.datacenter == group.datacenter) => {
+                    return Err(format!("the datacenter {name} is listed twice"));
+                }
+                _ => {}
+            }
+        }
+        Ok(Self { target, listen, groups })
+    }
+}
+
+impl RemoteGroup {
+    /// Parses `[DATACENTER[,DATACENTER...]/]HOST:PORT[,HOST:PORT...][,sni=NAME]` into one group per datacenter.
+    fn parse(text: &str) -> Result<Vec<Self>, String> {
+        let (datacenters, list) = match text.split_once('/') {
+            Some((datacenters, list)) if !datacenters.contains(':') => (Some(datacenters), list),
+            _ => (None, text),
+        };
+        let mut group = Self { datacenter: None, addresses: Vec::new(), sni: None };
+        for item in list.split(',').map(str::trim) {
+            if let Some(name) = item.strip_prefix("sni=") {
+                let name = name.parse().map_err(|error: InvalidSniName| error.to_string())?;
+                if group.sni.replace(name).is_some() || datacenters.is_some_and(|names| names.contains(',')) {
+                    return Err("each datacenter needs its own list of addresses, with one `sni=`".into());
+                }
+            } else if item.is_empty() {
+                return Err("an address is missing".into());
+            } else if item.split_once('/').is_some_and(|(name, address)| !name.contains(':') && has_port(address)) {
+                return Err(format!("write `@` instead of a comma before the next datacenter, `{item}`"));
+            } else if !has_port(item) {
+                return Err(format!("`{item}` is not a host with a port"));
+            } else if !group.addresses.iter().any(|known| known == item) {
+                group.addresses.push(item.into());
+            }
+            if group.addresses.len() > REMOTES_MAX {
+                return Err(format!("a list can have at most {REMOTES_MAX} addresses"));
+            }
+        }
+        if group.addresses.is_empty() {
+            return Err(format!("`{text}` has no address"));
+        }
+        let Some(datacenters) = datacenters else { return Ok(vec![group]) };
+        let in_datacenter = |name: &str| {
+            let datacenter = Name::parse("datacenter", name.trim()).map_err(|error| error.to_string())?;
+            Ok(Self { datacenter: Some(datacenter), ..group.clone() })
+        };
+        datacenters.split(',').map(in_datacenter).collect()
+    }
 }
 
 impl FromStr for Upstream {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parts = text.split_once('=').and_then(|(target, rest)| Some((target, rest.split_once('@')?)));
-        let (target, (listen, list)) = parts.ok_or(SYNTAX_HINT)?;
-        let listen =
-            listen.parse().map_err(|_| format!("`{listen}` is not an IP address with a port: {SYNTAX_HINT}"))?;
-        let mut remotes: Vec<String> = Vec::new();
-        for remote in list.split(',').map(str::trim) {
-            if !has_port(remote) {
-                return Err(format!("`{remote}` is not a host with a port: {SYNTAX_HINT}"));
-            }
-            if !remotes.iter().any(|known| known == remote) {
-                remotes.push(remote.into());
-            }
-            if remotes.len() > REMOTES_MAX {
-                return Err(format!("an upstream can have at most {REMOTES_MAX} addresses"));
-            }
-        }
-        let target = target.parse().map_err(|error| format!("{error}: {SYNTAX_HINT}"))?;
-        Ok(Self { target, listen, remotes })
+        Self::parse(text).map_err(|reason| format!("{reason}: {SYNTAX_HINT}"))
     }
 }
 
 impl fmt::Display for Upstream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}@{}", self.target, self.listen, self.remotes.join(","))
+        write!(f, "{}={}", self.target, self.listen)?;
+        for group in &self.groups {
+            f.write_str("@")?;
+            group.datacenter.iter().try_for_each(|datacenter| write!(f, "{datacenter}/"))?;
+            f.write_str(&group.addresses.join(","))?;
+            group.sni.iter().try_for_each(|sni| write!(f, ",sni={sni}"))?;
+        }
+        Ok(())
     }
 }
 
 /// Returns whether `address` is a single host name or IP address with a port.
 pub fn has_port(address: &str) -> bool {
-    // Reject a trailing colon (an IPv6 address without a port), a slash (a URL) and a comma (a list).
-    let is_host = |host: &str| !host.is_empty() && !host.ends_with(':') && !host.contains(['/', ',', '@']);
+    let is_ipv6 =
+        |host: &str| host.trim_matches(['[', ']']).split('%').next().is_some_and(|it| it.parse::<Ipv6Addr>().is_ok());
+    // Reject a colon outside an IPv6 address, a slash (a URL) and a comma (a list).
+    let is_host =
+        |host: &str| !host.is_empty() && !host.contains(['/', ',', '@']) && (!host.contains(':') || is_ipv6(host));
     let parts = address.rsplit_once(':').filter(|(host, _)| is_host(host));
     parts.is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|port| port > 0))
 }
@@ -102,12 +213,14 @@ mod tests {
             "db=127.0.0.1:5433@10.0.0.7:8443",
             "team-a/db=[::1]:5433@db.example.org:8443,[fd00::7]:8443",
             "spiffe://partner.test/Billing/v1=127.0.0.1:5433@10.0.0.7:8443",
+            "spiffe://partner.test/db=127.0.0.1:5433@gateway:8443,sni=db.partner.test",
+            "db=127.0.0.1:5433@dc1/[fd00::7]:8443,b:1@dc2/gateway:8443,sni=db.test",
         ] {
             let upstream = text.parse::<Upstream>().unwrap();
             assert_eq!(upstream.to_string(), text);
             assert_eq!(matches!(upstream.target, UpstreamTarget::Id(_)), text.starts_with("spiffe://"));
         }
-        assert_eq!("db=127.0.0.1:1@a:1, b:1,a:1".parse::<Upstream>().unwrap().remotes, ["a:1", "b:1"]);
+        assert_eq!("db=127.0.0.1:1@a:1, b:1,a:1".parse::<Upstream>().unwrap().groups[0].addresses, ["a:1", "b:1"]);
     }
 
     #[test]
@@ -123,6 +236,19 @@ mod tests {
             "spiffe://partner.test=127.0.0.1:1@a:1",
             "spiffe://partner.test/*=127.0.0.1:1@a:1",
             "https://partner.test/db=127.0.0.1:1@a:1",
+            "db=127.0.0.1:1@http://a:1",
+            "db=127.0.0.1:1@/a:1",
+            "db=127.0.0.1:1@dc2:a:1",
+            "db=127.0.0.1:1@dc1/",
+            "db=127.0.0.1:1@dc1/sni=a.test",
+            "db=127.0.0.1:1@dc1/a:1,dc2/b:1",
+            "db=127.0.0.1:1@a:1@dc2/b:1",
+            "db=127.0.0.1:1@dc1/a:1@dc1/b:1",
+            "db=127.0.0.1:1@dc1,dc2/a:1,sni=a.test",
+            "db=127.0.0.1:1@dc1/a:1,sni=a.test,sni=b.test",
+            "db=127.0.0.1:1@dc1/a:1,sni=10.0.0.1",
+            "db=127.0.0.1:1@a,b,c,d,e,f,g,h,i/a:1",
+            "spiffe://partner.test/db=127.0.0.1:1@dc1/a:1",
         ] {
             assert!(bad.parse::<Upstream>().unwrap_err().contains("SERVICE=LISTEN@REMOTE"), "{bad}");
         }
@@ -130,8 +256,27 @@ mod tests {
             let remotes: Vec<String> = (1..=count).map(|port| format!("a:{port}")).collect();
             format!("db=127.0.0.1:1@{}", remotes.join(",")).parse::<Upstream>()
         };
-        assert_eq!(with(REMOTES_MAX).unwrap().remotes.len(), REMOTES_MAX);
+        assert_eq!(with(REMOTES_MAX).unwrap().groups[0].addresses.len(), REMOTES_MAX);
         assert!(with(REMOTES_MAX + 1).unwrap_err().contains("at most"));
+    }
+
+    #[test]
+    fn an_upstream_with_a_datacenter_sends_consuls_sni_or_the_configured_one() {
+        let names = |text: &str, trust_domain: &str| {
+            let (upstream, trust_domain) = (text.parse::<Upstream>().unwrap(), trust_domain.parse().unwrap());
+            let names = upstream.groups.iter().map(|group| upstream.sni(group, &trust_domain));
+            names
+                .map(|name| Ok(name?.map_or_else(String::new, |it| it.to_string())))
+                .collect::<Result<Vec<_>, SniRequired>>()
+        };
+        assert_eq!(names("db=127.0.0.1:1@a:1", "x.test").unwrap(), [""]);
+        let expected = ["my_db.shop.dc2.internal.x.test", "my_db.shop.dc3.internal.x.test", "other.test"];
+        assert_eq!(names("shop/my_db=127.0.0.1:1@dc2,dc3/a:1@dc4/a:1,sni=other.test", "x.test").unwrap(), expected);
+        for (service, trust_domain) in [("-db", "x.test"), (&"a".repeat(64), "x.test"), ("db", "x.1"), ("db", "x.")] {
+            let error = names(&format!("{service}=127.0.0.1:1@dc2/a:1"), trust_domain).unwrap_err();
+            assert!(error.to_string().contains("sni=NAME"), "{error}");
+            assert_eq!(names(&format!("{service}=127.0.0.1:1@dc2/a:1,sni=b.test"), trust_domain).unwrap(), ["b.test"]);
+        }
     }
 
     #[test]
@@ -139,6 +284,8 @@ mod tests {
         for (address, expected) in [
             ("localhost:8080", true),
             ("[::1]:8080", true),
+            ("::1:8080", true),
+            ("[fe80::1%2]:8080", true),
             ("localhost", false),
             ("localhost:0", false),
             ("fe80::1", false),

@@ -72,17 +72,18 @@ async fn forward(
         destination_failed.store(true, Ordering::Relaxed);
         Failure::Write(error)
     };
-    let mut buffer = vec![0; COPY_BYTES];
+    let mut buffer = Vec::with_capacity(COPY_BYTES);
     loop {
+        buffer.clear();
         // A TLS stream that ends without close_notify is an error here.
-        match source.read(&mut buffer).await.map_err(read_failed)? {
+        match source.read_buf(&mut buffer).await.map_err(read_failed)? {
             // The kernel reports a reset only once. If a write has already consumed the error, a read returns EOF.
             0 if source_failed.load(Ordering::Relaxed) => {
                 return Err(Failure::Read(io::ErrorKind::ConnectionReset.into()));
             }
             0 => return destination.shutdown().await.map_err(write_failed),
-            count => {
-                destination.write_all(&buffer[..count]).await.map_err(write_failed)?;
+            _ => {
+                destination.write_all(&buffer).await.map_err(write_failed)?;
                 destination.flush().await.map_err(write_failed)?;
             }
         }

@@ -2,17 +2,20 @@
 //! upstream over mTLS. It verifies the upstream's certificate before it sends any data, and resets the connection when
 //! that certificate is no longer valid.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
+use carrack_authority::spiffe::{Name, SpiffeId, TrustDomain};
 use carrack_base::{
     log,
     network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
     tls::mesh::{ExpectedPeer, MeshDialer},
 };
-use tokio::{sync::Semaphore, time::sleep};
+use futures::TryFutureExt;
+use tokio::sync::Semaphore;
 
 use super::{
-    CONNECTIONS_MAX, Upstream, UpstreamTarget,
+    CONNECTIONS_MAX, SniRequired, Upstream, UpstreamTarget,
+    accept::serve_connections,
     agent::SharedAgent,
     endpoints::{Endpoints, Selection},
     metered::Metered,
@@ -20,15 +23,13 @@ use super::{
     relay::relay,
 };
 
-/// Delay before retrying after an `accept` error.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-
 /// The listener of one upstream.
 pub(super) struct Outbound {
     agent: SharedAgent,
     /// The upstream's name in logs and metrics: a service name in the local trust domain, or a full SPIFFE ID.
     name: String,
-    dialer: MeshDialer,
+    /// The dialer and the datacenter of each group of addresses.
+    dialers: Vec<(MeshDialer, Option<Name>)>,
     endpoints: Arc<Endpoints>,
     metrics: Arc<ProxyMetrics>,
 }
@@ -36,44 +37,47 @@ pub(super) struct Outbound {
 impl Outbound {
     pub(super) fn new(
         agent: SharedAgent,
-        upstream: Upstream,
+        upstream: &Upstream,
+        trust_domain: &TrustDomain,
         network: Arc<dyn RelayNetwork>,
         metrics: Arc<ProxyMetrics>,
-    ) -> Arc<Self> {
-        let name = upstream.target.to_string();
-        let dialer = agent.mesh().dialer(match upstream.target {
-            UpstreamTarget::Service(service) => ExpectedPeer::Service(service),
-            UpstreamTarget::Id(id) => ExpectedPeer::Id(id),
-        });
-        let endpoints = Endpoints::new(network, &upstream.remotes, Selection::RoundRobin);
-        Arc::new(Self { agent, name, dialer, endpoints, metrics })
+    ) -> Result<Arc<Self>, SniRequired> {
+        let (mut dialers, mut groups, mut selection) = (Vec::new(), Vec::new(), Selection::RoundRobin);
+        for group in &upstream.groups {
+            let expected = match (upstream.target.clone(), group.datacenter.clone()) {
+                (UpstreamTarget::Id(id), _) => ExpectedPeer::Id(id),
+                (UpstreamTarget::Service(service), None) => ExpectedPeer::Service(service),
+                (UpstreamTarget::Service(service), Some(datacenter)) => {
+                    ExpectedPeer::InDatacenter(SpiffeId::service(trust_domain.clone(), datacenter, service))
+                }
+            };
+            let sni = upstream.sni(group, trust_domain)?;
+            if sni.is_some() {
+                selection = Selection::Distant;
+            }
+            dialers.push((agent.mesh().dialer(expected, sni), group.datacenter.clone()));
+            groups.push((group.datacenter.as_ref().map_or("", Name::as_str), &group.addresses[..]));
+        }
+        let (name, endpoints) = (upstream.target.to_string(), Endpoints::new(network, &groups, selection));
+        Ok(Arc::new(Self { agent, name, dialers, endpoints, metrics }))
     }
 
     /// Serves local programs until the future is dropped.
-    pub(super) async fn run(self: Arc<Self>, mut listener: Box<dyn RelayListener>) {
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            // At the connection limit, programs wait in the listener's backlog.
-            let place = places.clone().acquire_owned().await;
-            match listener.accept().await {
-                Ok((stream, _)) => {
-                    let outbound = self.clone();
-                    tokio::spawn(async move {
-                        let _place = place;
-                        outbound.serve(stream).await;
-                    });
-                }
-                Err(error) => {
-                    log::warn!(%error, "cannot accept a connection");
-                    sleep(ACCEPT_RETRY_DELAY).await;
-                }
-            }
-        }
+    pub(super) async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>) {
+        let serve = |stream, _| {
+            let outbound = self.clone();
+            async move { outbound.serve(stream).await }
+        };
+        serve_connections(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), serve).await;
     }
 
     async fn serve(&self, program: BoxedRelayStream) {
         let (name, metrics) = (self.name.as_str(), &self.metrics);
-        let (mut service, peer) = match self.endpoints.connect(|stream| self.dialer.connect(stream)).await {
+        let handshake = |stream, group: usize| {
+            let (dialer, datacenter) = &self.dialers[group];
+            dialer.connect(stream).map_ok(move |connection| (connection, datacenter))
+        };
+        let ((mut service, peer), datacenter) = match self.endpoints.connect(handshake).await {
             Ok(connected) => connected,
             Err(error) => {
                 metrics.count(Direction::Out, name, Outcome::Refused);
@@ -82,6 +86,9 @@ impl Outbound {
             }
         };
         metrics.count(Direction::Out, name, Outcome::Allowed);
+        if let Some(datacenter) = datacenter {
+            metrics.count_datacenter(name, datacenter);
+        }
         let _open = metrics.track_open(Direction::Out, name);
         let mut program = Metered::new(program, metrics.bytes(Direction::Out, name));
         tokio::select! {

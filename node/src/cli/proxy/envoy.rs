@@ -2,12 +2,14 @@
 //! (SDS) and authorization decisions (`ext_authz`) from the agent.
 
 mod clusters;
+mod upstreams;
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use carrack_api::socket::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, ROOTS, ROOTS_BY_DOMAIN};
-use carrack_authority::spiffe::Name;
-use carrack_daemon::proxy::{Upstream, UpstreamTarget};
+use carrack_api::socket::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, ROOTS_BY_DOMAIN};
+use carrack_authority::spiffe::{Name, TrustDomain};
+use carrack_client::endpoints::LIST_AGENT_ROOTS;
+use carrack_raft::error_chain::format_chain;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
@@ -15,6 +17,8 @@ use self::clusters::{Endpoints, keepalive_socket_options, with_http2};
 use super::mesh_args::MeshArgs;
 use crate::cli::{
     access::namespace::scope::{NamespaceSelection, ServiceArg},
+    block_on,
+    client::Client,
     error::CliError,
     output::Output,
 };
@@ -79,6 +83,10 @@ pub struct BootstrapArgs {
     /// Reject revoked certificates in the TLS handshake, also those of upstreams, with CRLs from the agent
     #[arg(long)]
     pub crl: bool,
+    /// Trust domain for the SNI of upstreams that name a datacenter; default: the one that the agent or server at
+    /// --http-addr reports
+    #[arg(long, value_name = "NAME")]
+    pub trust_domain: Option<TrustDomain>,
     /// Address of Envoy's admin interface
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:19000")]
     pub admin: SocketAddr,
@@ -89,16 +97,26 @@ impl EnvoyCommand {
         &self,
         selection: &NamespaceSelection,
         environment: &BTreeMap<String, String>,
+        connect: impl FnOnce() -> Result<Client, CliError>,
         output: &mut Output<'_>,
     ) -> Result<(), CliError> {
         let Self::Bootstrap(arguments) = self;
-        let configuration = arguments.configuration(selection, environment)?;
+        let configuration = arguments.configuration(selection, environment, || read_trust_domain(connect))?;
         arguments.place.hint_at_bare_upstreams(&arguments.service.resolve_in(selection)?, selection, output);
         if arguments.protocol == Protocol::Tcp && arguments.has_inbound_listener() {
             output.note(if arguments.insecure_server_first { SERVER_FIRST_RISK } else { CLIENT_FIRST_NOTE });
         }
         output.json(&configuration)
     }
+}
+
+fn read_trust_domain(connect: impl FnOnce() -> Result<Client, CliError>) -> Result<TrustDomain, CliError> {
+    let roots = block_on(async { connect()?.unscoped().send(LIST_AGENT_ROOTS.request()).await });
+    let name = roots.map_err(|error| format_chain(&error)).map(|roots| roots.value.trust_domain.to_string());
+    name.and_then(|name| name.parse::<TrustDomain>().map_err(|error| error.to_string())).map_err(|reason| {
+        let what = format!("cannot get the trust domain, which is part of an upstream's SNI: {reason}");
+        CliError::usage(what, "pass --trust-domain, or set --http-addr to the address of an agent or a server")
+    })
 }
 
 fn extension(name: &str, kind: &str, mut settings: Value) -> Value {
@@ -119,23 +137,6 @@ fn listener(name: &str, address: SocketAddr, filter_chain: &Value) -> Value {
     })
 }
 
-/// Returns an upstream's name in Envoy's configuration and metrics. The name is based on the service, plus the listen
-/// address if several upstreams would otherwise share it.
-fn upstream_name(upstream: &Upstream, all: &[Upstream]) -> String {
-    let name = |upstream: &Upstream| match &upstream.target {
-        UpstreamTarget::Service(service) => format!("upstream_{}", service.as_str().replace('/', "_")),
-        UpstreamTarget::Id(id) => {
-            format!("upstream_{}{}", id.trust_domain(), id.path()).replace('/', "_").replace('.', "-")
-        }
-    };
-    let own = name(upstream);
-    match all.iter().filter(|other| name(other) == own).count() {
-        // Replace dots, which Envoy treats as separators in metric names.
-        2.. => format!("{own}@{}", upstream.listen.to_string().replace('.', "-")),
-        _ => own,
-    }
-}
-
 fn agent_grpc_service() -> Value {
     json!({ "envoy_grpc": { "cluster_name": AGENT }, "timeout": "5s" })
 }
@@ -146,25 +147,6 @@ fn secret(name: &str) -> Value {
     let service = json!({ "envoy_grpc": { "cluster_name": AGENT, "retry_policy": retry_policy } });
     let source = json!({ "api_type": "GRPC", "transport_api_version": "V3", "grpc_services": [service] });
     json!({ "name": name, "sds_config": { "resource_api_version": "V3", "api_config_source": source } })
-}
-
-/// Builds an Envoy TLS validation context that accepts only the identity of the upstream `target`.
-///
-/// The command runs offline and does not know the local trust domain, so the SAN pattern matches any trust domain. The
-/// SDS secret pins the trust domain instead: each of these secrets is a SPIFFE validator for exactly one trust domain.
-fn upstream_validation(target: &UpstreamTarget) -> Value {
-    let (matcher, roots) = match target {
-        UpstreamTarget::Service(service) => {
-            let (namespace, service) = (regex::escape(service.namespace()), regex::escape(service.local()));
-            let regex = format!("spiffe://[^/]+/ns/{namespace}/dc/[^/]+/svc/{service}");
-            (json!({ "safe_regex": { "regex": regex } }), ROOTS.to_owned())
-        }
-        UpstreamTarget::Id(id) => (json!({ "exact": id.as_str() }), format!("spiffe://{}", id.trust_domain())),
-    };
-    json!({
-        "default_validation_context": { "match_typed_subject_alt_names": [{ "san_type": "URI", "matcher": matcher }] },
-        "validation_context_sds_secret_config": secret(&roots),
-    })
 }
 
 /// Builds a validation context that accepts every identity of the local and federated trust domains. `ext_authz`
@@ -202,6 +184,7 @@ impl BootstrapArgs {
         &self,
         selection: &NamespaceSelection,
         environment: &BTreeMap<String, String>,
+        read_trust_domain: impl FnOnce() -> Result<TrustDomain, CliError>,
     ) -> Result<Value, CliError> {
         if self.insecure_server_first && self.protocol != Protocol::Tcp {
             let what = "--insecure-server-first applies only to TCP";
@@ -223,15 +206,14 @@ impl BootstrapArgs {
                 clusters.push(with_http2(program.cluster(GRPC_PROGRAM), json!({})));
             }
         }
+        let trust_domain = match &self.trust_domain {
+            None if upstreams.iter().any(upstreams::needs_trust_domain) => Some(read_trust_domain()?),
+            configured => configured.clone(),
+        };
         for upstream in &upstreams {
-            let (name, endpoints) = (upstream_name(upstream, &upstreams), Endpoints::for_upstream(&upstream.remotes));
-            let filter_chain = json!({ "filters": [tcp_proxy(&name, &name, &endpoints, false)] });
-            listeners.push(listener(&name, upstream.listen, &filter_chain));
-            let mut cluster = endpoints.cluster(&name);
-            let tls = json!({ "common_tls_context": tls(service, &upstream_validation(&upstream.target)) });
-            let kind = "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext";
-            cluster["transport_socket"] = extension("envoy.transport_sockets.tls", kind, tls);
-            clusters.push(cluster);
+            let (listener, own_clusters) = upstreams::build(service, upstream, &upstreams, trust_domain.as_ref())?;
+            listeners.push(listener);
+            clusters.extend(own_clusters);
         }
         // This makes the agent serve the local roots as a SPIFFE validator, which `upstream_validation` relies on.
         let mut metadata = json!({ DISABLE_SPIFFE_VALIDATION: false });
@@ -348,7 +330,8 @@ mod tests {
 
     fn printed(arguments: &[&str]) -> Value {
         let line = Line::parse_from([&["bootstrap", "web", "--socket", "/run/a.sock"], arguments].concat());
-        line.arguments.configuration(&NamespaceSelection::Unnamed, &BTreeMap::new()).unwrap()
+        let trust_domain = || Ok("agent.test".parse().unwrap());
+        line.arguments.configuration(&NamespaceSelection::Unnamed, &BTreeMap::new(), trust_domain).unwrap()
     }
 
     fn names(configuration: &Value, of: &str) -> Vec<String> {
@@ -376,6 +359,23 @@ mod tests {
     fn an_upstream_with_a_spiffe_id_is_named_after_the_id() {
         let configuration = printed(&["--upstream", "spiffe://partner.test/billing/v1=127.0.0.1:1@h:1"]);
         assert_eq!(names(&configuration, "listeners"), ["upstream_partner-test_billing_v1"]);
+    }
+
+    #[test]
+    fn only_an_upstream_with_a_datacenter_or_an_override_sends_sni() {
+        let upstreams = ["--upstream=a=127.0.0.1:1@h:1", "--upstream=n/b=127.0.0.1:2@dc2/h:1@dc3/h:1,sni=other.test"];
+        for (flags, expected) in
+            [(&[][..], "b.n.dc2.internal.agent.test"), (&["--trust-domain=x"], "b.n.dc2.internal.x")]
+        {
+            let configuration = printed(&[&upstreams, flags].concat());
+            let clusters = &configuration["static_resources"]["clusters"];
+            let sni = [1, 2, 3].map(|index| clusters[index]["transport_socket"]["typed_config"]["sni"].as_str());
+            assert_eq!(sni, [None, Some(expected), Some("other.test")]);
+            assert_eq!(
+                names(&configuration, "clusters")[2..],
+                ["upstream_n_b@dc2", "upstream_n_b@dc3", "upstream_n_b"]
+            );
+        }
     }
 
     #[test]

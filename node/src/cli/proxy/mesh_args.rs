@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, str::FromStr};
 
 use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name};
 use carrack_base::config::agent::socket_path;
-use carrack_daemon::proxy::{Upstream, UpstreamTarget, has_port};
+use carrack_daemon::proxy::{SniRequired, Upstream, UpstreamTarget, has_port};
 use clap::Args;
 
 use crate::cli::{
@@ -28,7 +28,8 @@ pub struct MeshArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = host_with_port)]
     pub to: Option<String>,
     /// Upstream service, by name or full SPIFFE ID. The local application connects to LISTEN, and the proxy balances
-    /// across REMOTE, which is HOST:PORT or a comma-separated list; can be repeated
+    /// across REMOTE, which is HOST:PORT or a comma-separated list. `@DC/REMOTE` accepts only that datacenter and
+    /// sends SNI for gateways, several of them fail over in order, and `,sni=NAME` sets the SNI; can be repeated
     #[arg(long = "upstream", value_name = "SERVICE=LISTEN@REMOTE")]
     pub upstreams: Vec<UpstreamArg>,
     /// Path of the agent's Unix socket (its listen.socket setting); default: SPIFFE_ENDPOINT_SOCKET, or else
@@ -59,6 +60,10 @@ impl FromStr for UpstreamArg {
     }
 }
 
+pub(super) fn sni_error(error: SniRequired) -> CliError {
+    CliError::usage(error.to_string(), "see docs/guides/gateways.md")
+}
+
 fn host_with_port(text: &str) -> Result<String, &'static str> {
     has_port(text).then(|| text.to_owned()).ok_or("expected HOST:PORT, such as 127.0.0.1:8080 or localhost:8080")
 }
@@ -71,6 +76,7 @@ impl MeshArgs {
             if let Some(service) = &typed.service {
                 upstream.target = UpstreamTarget::Service(service.resolve_in(selection)?);
             }
+            upstream.check_sni().map_err(sni_error)?;
             Ok(upstream)
         };
         self.upstreams.iter().map(resolve).collect()

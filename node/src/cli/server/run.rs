@@ -1,4 +1,4 @@
-//! Runs the long-lived commands in this process: `carrack server`, `agent`, `proxy` and `dev`.
+//! Runs the long-lived commands in this process: `carrack server`, `agent`, `proxy`, `gateway` and `dev`.
 
 mod ignored_settings;
 
@@ -19,7 +19,7 @@ use carrack_daemon::{
     },
     server::{ServerPorts, cluster::leadership_transfer::transfer_before_shutdown},
 };
-use carrack_startup::{Agent, AgentPorts, Server, StartError, StartMode};
+use carrack_startup::{Agent, AgentPorts, GatewayOptions, RunningGateway, Server, StartError, StartMode};
 use indicatif::ProgressBar;
 use tokio::time::timeout;
 
@@ -143,10 +143,11 @@ pub(in crate::cli) fn agent(
         }
         let (identity, http) = (agent.identity(), loaded.config.http);
         let text = format!(
-            "agent of {} in datacenter {}, trust domain {}\nHTTP API on http://{http}\n{}",
+            "agent of {} in datacenter {}, trust domain {}\nHTTP API on http://{http}\n{}{}",
             identity.node,
             identity.datacenter,
             identity.trust_domain,
+            loaded.config.https.map(|https| format!("HTTPS API on https://{https}\n")).unwrap_or_default(),
             loaded
                 .config
                 .socket
@@ -187,6 +188,25 @@ pub(crate) fn proxy(
             () = ends.recv() => {}
         }
         written.map_err(|source| setup("standard output", source))
+    })
+}
+
+/// Runs a gateway until SIGINT or SIGTERM.
+pub(crate) fn gateway(options: &GatewayOptions, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
+    start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
+    OpenFileLimit::raise();
+    runtime()?.block_on(async {
+        let reloads = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
+        let shutdown = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
+        systemd::start_watchdog();
+        let gateway = RunningGateway::start(options).await?;
+        let text = format!("gateway on {}", options.listen);
+        writeln!(output, "{text}").and_then(|()| output.flush()).map_err(|source| setup("standard output", source))?;
+        systemd::ready(&text);
+        reloads.call_until_shutdown(shutdown, || gateway.reload()).await;
+        tracing::info!("stopping");
+        gateway.stop().await;
+        Ok(())
     })
 }
 

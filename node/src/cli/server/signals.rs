@@ -83,18 +83,24 @@ impl ReloadSignal {
 
     /// Reloads the configuration and calls `reload_files` on each SIGHUP, until SIGINT or SIGTERM arrives.
     pub(crate) async fn reload_until_shutdown<C>(
-        mut self,
-        mut ends: ShutdownSignals,
+        self,
+        ends: ShutdownSignals,
         reloaded: &ConfigReloader<'_, C>,
         reload_files: impl Fn(),
     ) {
+        let reload = || {
+            reloaded.reload();
+            reload_files();
+        };
+        self.call_until_shutdown(ends, reload).await;
+    }
+
+    /// Calls `reload` on each SIGHUP, until SIGINT or SIGTERM arrives.
+    pub(crate) async fn call_until_shutdown(mut self, mut shutdown: ShutdownSignals, reload: impl Fn()) {
         loop {
             tokio::select! {
-                () = ends.recv() => return systemd::stopping(),
-                Some(()) = self.0.recv() => systemd::reloading(|| {
-                    reloaded.reload();
-                    reload_files();
-                }),
+                () = shutdown.recv() => return systemd::stopping(),
+                Some(()) = self.0.recv() => systemd::reloading(&reload),
             }
         }
     }

@@ -12,6 +12,7 @@ const DATACENTER_WIDE: &[&str] = &[
     "dev: --data-dir FILE",
     "server: --config FILE",
     "agent: --config FILE",
+    "gateway: --routes FILE --validate",
     "agent remove: n1",
     "members remove: s1",
     "members transfer-leader",

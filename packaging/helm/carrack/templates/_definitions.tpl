@@ -99,7 +99,7 @@ seccompProfile: {type: RuntimeDefault}
 {{- toJson $ports }}
 {{- end }}
 
-{{- /* The labels of a pod. The argument is a list of the root context and the component, `server` or `agent`. */}}
+{{- /* The labels of a pod. The argument is a list of the root context and the component, such as `server`. */}}
 {{- define "carrack.podLabels" -}}
 {{- $selector := set (include "carrack.selector" (first .) | fromYaml) "app.kubernetes.io/component" (last .) }}
 {{- merge $selector ((get (first .).Values (last .)).podLabels | default dict) | toJson }}
@@ -121,7 +121,7 @@ readinessProbe:
   timeoutSeconds: 5
 {{- end }}
 
-{{- /* The scheduling fields of a pod. The argument is .Values.server or .Values.agent. */}}
+{{- /* The scheduling fields of a pod. The argument is the values of a component, such as .Values.server. */}}
 {{- define "carrack.scheduling" -}}
 priorityClassName: {{ .priorityClassName | quote }}
 nodeSelector: {{ toJson .nodeSelector }}

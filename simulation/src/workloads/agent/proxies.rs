@@ -6,14 +6,14 @@ use std::{io, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::network::Network;
-use carrack_daemon::proxy::{self, ProxyOptions, ProxyPorts, Upstream, UpstreamTarget};
+use carrack_daemon::proxy::{self, ProxyOptions, ProxyPorts, RemoteGroup, Upstream, UpstreamTarget};
 use carrack_raft::ports::BoxedStream;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,
 };
 
-use super::{AgentWorker, programs::programs, revoked_upstream};
+use super::{AgentWorker, gateway, programs::programs, revoked_upstream};
 use crate::{
     coverage::CoveragePoint,
     invariants::{
@@ -35,7 +35,7 @@ const PROGRAM_PORT: u16 = 8080;
 /// The local port through which programs connect to the upstream service.
 const UPSTREAM_PORT: u16 = 5400;
 /// The timeout of a round trip through two proxies.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 /// The time within which a proxy must reauthorize its open connections after an intention change or a revocation. It
 /// includes time for the agent to log in again.
 pub(super) const REAUTHORIZE_MICROS: u64 = 2_000_000;
@@ -64,18 +64,23 @@ impl ProxyRoute {
         Some(Self { source, user, destination, other: hosts[other].clone(), revoked })
     }
 
+    /// Returns the address of the destination's proxy.
+    fn remote(&self, agent: &AgentHost) -> String {
+        format!("{}:{MESH_PORT}", if self.other.host == agent.host { "127.0.0.1" } else { &self.other.host })
+    }
+
     fn options(&self, agent: &AgentHost) -> ProxyOptions {
-        let remote = if self.other.host == agent.host { "127.0.0.1" } else { &self.other.host };
+        let at = |address| vec![RemoteGroup { datacenter: None, addresses: vec![address], sni: None }];
         let name = |text: &str| Name::parse("service", text).expect("a simulated service name is invalid");
         let upstream = Upstream {
             target: UpstreamTarget::Service(name(&self.destination)),
             listen: ([127, 0, 0, 1], UPSTREAM_PORT).into(),
-            remotes: vec![format!("{remote}:{MESH_PORT}")],
+            groups: at(self.remote(agent)),
         };
         let revoked = Upstream {
             target: UpstreamTarget::Service(name(&self.revoked.0)),
             listen: ([127, 0, 0, 1], revoked_upstream::LISTEN_PORT).into(),
-            remotes: vec![format!("127.0.0.1:{}", revoked_upstream::REMOTE_PORT)],
+            groups: at(format!("127.0.0.1:{}", revoked_upstream::REMOTE_PORT)),
         };
         ProxyOptions {
             service: Some(name(&self.source)),
@@ -95,7 +100,12 @@ pub(super) async fn run(mut worker: AgentWorker) {
         network: Arc::new(SimulatedRelayNetwork),
         sockets: Arc::new(agent.sockets.for_user(route.user)),
     };
-    let options = route.options(&agent);
+    let mut options = route.options(&agent);
+    if shared.scenario.has_gateways {
+        options.upstreams.extend(gateway::upstreams(&route.destination, route.other.datacenter));
+        let worker = AgentWorker::new(&shared, &agent, "gateway");
+        tokio::task::spawn_local(gateway::run(worker, route.remote(&agent), route.other.datacenter));
+    }
     tokio::task::spawn_local(async move {
         proxy::run(options, ports, Box::new(|_| ())).await.expect("failed to run the proxy");
     });
@@ -148,7 +158,7 @@ async fn send_messages(worker: &mut AgentWorker, route: &ProxyRoute, connection:
     }
 }
 
-async fn exchange(connection: &mut BoxedStream, message: u64) -> io::Result<()> {
+pub(super) async fn exchange(connection: &mut BoxedStream, message: u64) -> io::Result<()> {
     connection.write_all(&message.to_be_bytes()).await?;
     match connection.read_u64().await? == message {
         true => Ok(()),

@@ -50,14 +50,16 @@ impl RelayNetwork for MockNetwork {
     }
 }
 
+/// Groups are separated by `@`.
 fn endpoints(names: &str, selection: Selection) -> (Arc<MockNetwork>, Arc<Endpoints>) {
     let network = Arc::new(MockNetwork::default());
-    let names: Vec<String> = names.split(',').map(str::to_owned).collect();
-    (network.clone(), Endpoints::new(network, &names, selection))
+    let lists: Vec<Vec<String>> = names.split('@').map(|list| list.split(',').map(str::to_owned).collect()).collect();
+    let groups: Vec<(&str, &[String])> = lists.iter().map(|list| ("", &list[..])).collect();
+    (network.clone(), Endpoints::new(network, &groups, selection))
 }
 
 async fn reach(endpoints: &Arc<Endpoints>) -> io::Result<u16> {
-    endpoints.connect(|mut stream| async move { stream.read_u16().await }).await
+    endpoints.connect(|mut stream, _| async move { stream.read_u16().await }).await
 }
 
 async fn reach_often(endpoints: &Arc<Endpoints>, count: usize) -> Vec<u16> {
@@ -130,4 +132,46 @@ async fn localhost_means_both_loopback_addresses_without_dns() {
     reach(&endpoints).await.unwrap_err();
     let attempts: Vec<String> = network.attempts.lock().unwrap().iter().map(ToString::to_string).collect();
     assert_eq!(attempts, ["127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1", "[::1]:1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_later_group_is_used_only_while_all_earlier_addresses_are_down() {
+    for fault in [Fault::Refused, Fault::BlackHole, Fault::BadHandshake, Fault::SilentHandshake] {
+        let (network, endpoints) = endpoints("127.0.0.1:1,127.0.0.1:2@127.0.0.1:3@127.0.0.1:4", Selection::Distant);
+        assert_eq!(reach_often(&endpoints, 2).await, [1, 2]);
+        for (port, replacement) in [(1, 2), (2, 3), (3, 4)] {
+            network.faults.lock().unwrap().insert(port, fault);
+            for _ in 0..3 {
+                let started = Instant::now();
+                assert_eq!(reach(&endpoints).await.unwrap(), replacement);
+                assert!(started.elapsed() <= 2 * FAILOVER_DELAY);
+            }
+        }
+        network.faults.lock().unwrap().remove(&2);
+        sleep(BACKOFF_MAX).await;
+        assert_eq!(reach_often(&endpoints, 3).await, [2; 3]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_distant_group_is_preferred_to_a_near_one_and_needs_one_attempt_per_connection() {
+    let (network, endpoints) = endpoints("127.0.0.1:1,127.0.0.1:2@127.0.0.1:1", Selection::Distant);
+    let handshake = |_, group| async move {
+        sleep(Duration::from_millis(if group == 0 { 600 } else { 1 })).await;
+        Ok(group)
+    };
+    for expected_attempts in [2, 1, 1, 1] {
+        assert_eq!(endpoints.connect(handshake).await.unwrap(), 0);
+        assert_eq!(network.attempts.lock().unwrap().drain(..).count(), expected_attempts);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_without_dns_delays_the_next_group_only_during_its_first_lookup() {
+    let (_, endpoints) = endpoints("db.test:9@127.0.0.1:3", Selection::Distant);
+    for expected in [ATTEMPT_DELAY + FAILOVER_DELAY, ATTEMPT_DELAY] {
+        let started = Instant::now();
+        assert_eq!((reach(&endpoints).await.unwrap(), started.elapsed()), (3, expected));
+        sleep(ATTEMPT_TIMEOUT + LOOKUP_TTL).await;
+    }
 }

@@ -50,7 +50,7 @@ use NamespaceClass::{DatacenterWide, Scoped, Shared};
 impl NamespaceClass {
     pub(crate) fn for_command(command: &Command) -> Self {
         match command {
-            Command::Dev(_) | Command::Server(_) | Command::Import(_) => DatacenterWide,
+            Command::Dev(_) | Command::Server(_) | Command::Gateway(_) | Command::Import(_) => DatacenterWide,
             Command::Agent(arguments) => match &arguments.command {
                 Some(AgentCommand::Cache) => Scoped,
                 Some(AgentCommand::List) => Shared,

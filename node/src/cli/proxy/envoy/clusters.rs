@@ -22,6 +22,10 @@ const ATTEMPTS_PER_ADDRESS: usize = 3;
 /// requests.
 const CONCURRENT_RETRIES_MAX: u32 = 1024;
 
+/// A cluster counts as fully healthy while its healthy share times this percentage reaches 100 %. With Envoy's default
+/// of 140, the loss of one of two gateways would send some connections to the next datacenter.
+const OVERPROVISIONING_PERCENT: u32 = 100_000;
+
 /// The addresses of a cluster.
 pub(super) enum Endpoints<'a> {
     /// A port on 127.0.0.1, or on ::1 if nothing listens on 127.0.0.1.
@@ -105,6 +109,14 @@ impl<'a> Endpoints<'a> {
         cluster
     }
 
+    /// Builds the cluster of one datacenter in a [`failover_cluster`].
+    pub(super) fn failover_member(&self, name: &str) -> Value {
+        let mut cluster = self.cluster(name);
+        add_failover(&mut cluster);
+        cluster["load_assignment"]["policy"] = json!({ "overprovisioning_factor": OVERPROVISIONING_PERCENT });
+        cluster
+    }
+
     /// Makes a TCP proxy try another address when a connection or its TLS handshake fails.
     pub(super) fn add_connect_retries(&self, tcp_proxy: &mut Value) {
         if let Some(attempts) = self.connect_attempts() {
@@ -127,6 +139,28 @@ impl<'a> Endpoints<'a> {
     }
 }
 
+/// Builds a cluster that uses the first of `members` that has a healthy address.
+pub(super) fn failover_cluster(name: &str, members: &[Value]) -> Value {
+    let names: Vec<&Value> = members.iter().map(|member| &member["name"]).collect();
+    let kind = "envoy.extensions.clusters.aggregate.v3.ClusterConfig";
+    json!({
+        "name": name,
+        "lb_policy": "CLUSTER_PROVIDED",
+        "cluster_type": extension("envoy.clusters.aggregate", kind, json!({ "clusters": names })),
+        "common_lb_config": load_balancer_settings(),
+    })
+}
+
+fn load_balancer_settings() -> Value {
+    json!({
+        // With this threshold, Envoy uses ejected addresses only when all are ejected. By default it does so once half
+        // of them are.
+        "healthy_panic_threshold": { "value": 0.1 },
+        // By default an ejection reaches the worker threads up to a second later, and retries can run out meanwhile.
+        "update_merge_window": "0s",
+    })
+}
+
 /// Configures outlier detection to eject an address after one failed connection. Error responses from the application
 /// do not count.
 fn add_failover(cluster: &mut Value) {
@@ -143,13 +177,7 @@ fn add_failover(cluster: &mut Value) {
         "base_ejection_time": "5s",
         "max_ejection_time": "30s",
     });
-    cluster["common_lb_config"] = json!({
-        // With this threshold, Envoy uses ejected addresses only when all are ejected. By default it does so once half
-        // of them are.
-        "healthy_panic_threshold": { "value": 0.1 },
-        // By default an ejection reaches the worker threads up to a second later, and retries can run out meanwhile.
-        "update_merge_window": "0s",
-    });
+    cluster["common_lb_config"] = load_balancer_settings();
     cluster["circuit_breakers"] = json!({ "thresholds": [{ "max_retries": CONCURRENT_RETRIES_MAX }] });
 }
 

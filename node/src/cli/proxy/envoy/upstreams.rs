@@ -1,0 +1,88 @@
+//! The Envoy listeners and clusters of upstreams. Each datacenter has its own cluster, because it has its own SNI and
+//! SPIFFE ID, even if the addresses are those of the same gateways.
+
+use carrack_api::socket::ROOTS;
+use carrack_authority::spiffe::{Name, TrustDomain};
+use carrack_daemon::proxy::{Upstream, UpstreamTarget};
+use serde_json::{Value, json};
+
+use super::{
+    clusters::{Endpoints, failover_cluster},
+    extension, listener, secret, tcp_proxy, tls,
+};
+use crate::cli::{error::CliError, proxy::mesh_args::sni_error};
+
+/// Returns whether an upstream sends the default SNI, which contains the trust domain.
+pub(super) fn needs_trust_domain(upstream: &Upstream) -> bool {
+    upstream.groups.iter().any(|group| group.datacenter.is_some() && group.sni.is_none())
+}
+
+/// Builds the listener and the clusters of one of the service's upstreams.
+pub(super) fn build(
+    service: &Name,
+    upstream: &Upstream,
+    all: &[Upstream],
+    trust_domain: Option<&TrustDomain>,
+) -> Result<(Value, Vec<Value>), CliError> {
+    let name = upstream_name(upstream, all);
+    let mut clusters = Vec::new();
+    for group in &upstream.groups {
+        let endpoints = Endpoints::for_upstream(&group.addresses);
+        let mut cluster = match group.datacenter.as_ref().filter(|_| upstream.groups.len() > 1) {
+            Some(datacenter) => endpoints.failover_member(&format!("{name}@{datacenter}")),
+            None => endpoints.cluster(&name),
+        };
+        let validation = upstream_validation(&upstream.target, group.datacenter.as_ref());
+        let mut context = json!({ "common_tls_context": tls(service, &validation) });
+        let sni = trust_domain.map_or_else(|| Ok(group.sni.clone()), |domain| upstream.sni(group, domain));
+        if let Some(sni) = sni.map_err(sni_error)? {
+            context["sni"] = sni.as_str().into();
+        }
+        let kind = "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext";
+        cluster["transport_socket"] = extension("envoy.transport_sockets.tls", kind, context);
+        clusters.push(cluster);
+    }
+    if clusters.len() > 1 {
+        clusters.push(failover_cluster(&name, &clusters));
+    }
+    let addresses: Vec<String> = upstream.groups.iter().flat_map(|group| group.addresses.clone()).collect();
+    let filter_chain = json!({ "filters": [tcp_proxy(&name, &name, &Endpoints::for_upstream(&addresses), false)] });
+    Ok((listener(&name, upstream.listen, &filter_chain), clusters))
+}
+
+/// Returns an upstream's name in Envoy's configuration and metrics. The name is based on the service, plus the listen
+/// address if several upstreams would otherwise share it.
+fn upstream_name(upstream: &Upstream, all: &[Upstream]) -> String {
+    let name = |upstream: &Upstream| match &upstream.target {
+        UpstreamTarget::Service(service) => format!("upstream_{}", service.as_str().replace('/', "_")),
+        UpstreamTarget::Id(id) => {
+            format!("upstream_{}{}", id.trust_domain(), id.path()).replace('/', "_").replace('.', "-")
+        }
+    };
+    let own = name(upstream);
+    match all.iter().filter(|other| name(other) == own).count() {
+        // Replace dots, which Envoy treats as separators in metric names.
+        2.. => format!("{own}@{}", upstream.listen.to_string().replace('.', "-")),
+        _ => own,
+    }
+}
+
+/// Builds an Envoy TLS validation context that accepts only the identity of the upstream `target`.
+///
+/// The command can run without knowing the local trust domain, so the SAN pattern matches any trust domain. The
+/// SDS secret pins the trust domain instead: each of these secrets is a SPIFFE validator for exactly one trust domain.
+fn upstream_validation(target: &UpstreamTarget, datacenter: Option<&Name>) -> Value {
+    let (matcher, roots) = match target {
+        UpstreamTarget::Service(service) => {
+            let (namespace, service) = (regex::escape(service.namespace()), regex::escape(service.local()));
+            let datacenter = datacenter.map_or_else(|| "[^/]+".into(), |name| regex::escape(name.as_str()));
+            let regex = format!("spiffe://[^/]+/ns/{namespace}/dc/{datacenter}/svc/{service}");
+            (json!({ "safe_regex": { "regex": regex } }), ROOTS.to_owned())
+        }
+        UpstreamTarget::Id(id) => (json!({ "exact": id.as_str() }), format!("spiffe://{}", id.trust_domain())),
+    };
+    json!({
+        "default_validation_context": { "match_typed_subject_alt_names": [{ "san_type": "URI", "matcher": matcher }] },
+        "validation_context_sds_secret_config": secret(&roots),
+    })
+}

@@ -1,0 +1,125 @@
+//! Starts a gateway, reloads its route file, and stops it.
+
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+
+use carrack_api::http::serve::serve;
+use carrack_base::{
+    log,
+    network::{Network, Tcp, relay::RelayTcp},
+    open_files::OpenFileLimit,
+    system::SystemEntropy,
+    telemetry::{labels::Port, metrics::Metrics},
+    tls::acceptor::{Acceptor, ConnectionLimits},
+};
+use carrack_daemon::proxy::{
+    ProxyError,
+    gateway::{CONNECTIONS_MAX, Gateway, RouteTable, RouteTableError},
+    listen,
+};
+use tokio::{
+    sync::{Notify, watch},
+    task::{AbortHandle, JoinSet},
+    time::timeout,
+};
+
+use super::listeners::accept;
+
+/// The interval at which the route file is read.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a stopping gateway lets its open connections continue.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection takes two file descriptors, and more while it tries several addresses.
+const DESCRIPTORS_PER_CONNECTION: usize = 3;
+/// The process's open file limit is divided by this number to get the share of the metrics listener.
+const METRICS_SHARE_DIVISOR: usize = 16;
+
+#[derive(Clone, Debug)]
+pub struct GatewayOptions {
+    pub listen: SocketAddr,
+    pub route_file: PathBuf,
+    /// The listen address for `/metrics`, `/livez` and `/readyz`.
+    pub metrics: Option<SocketAddr>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum GatewayStartError {
+    #[error("cannot load the route file {}", path.display())]
+    Routes { path: PathBuf, source: RouteTableError },
+    #[error(transparent)]
+    Listen(#[from] ProxyError),
+}
+
+impl GatewayOptions {
+    /// Returns the route table, and the text of its file.
+    pub async fn read_routes(&self) -> Result<(RouteTable, String), GatewayStartError> {
+        let table = RouteTable::read_file(&self.route_file).await.and_then(|text| Ok((text.parse()?, text)));
+        table.map_err(|source| GatewayStartError::Routes { path: self.route_file.clone(), source })
+    }
+}
+
+/// A gateway with its listeners, which close when this value is dropped.
+pub struct RunningGateway {
+    gateway: Arc<Gateway>,
+    reload: Arc<Notify>,
+    accepting: AbortHandle,
+    tasks: JoinSet<()>,
+    /// The metrics listener runs while this sender exists.
+    _running: watch::Sender<bool>,
+}
+
+impl RunningGateway {
+    pub async fn start(options: &GatewayOptions) -> Result<Self, GatewayStartError> {
+        let ((table, text), open_files) = (options.read_routes().await?, OpenFileLimit::for_process());
+        let connections_max = open_files.divide_by(DESCRIPTORS_PER_CONNECTION).cap(CONNECTIONS_MAX);
+        let gateway = Gateway::new(Arc::new(RelayTcp), &table, connections_max);
+        let (mut tasks, reload, running) = (JoinSet::new(), Arc::new(Notify::new()), watch::Sender::new(false));
+        let accepting = tasks.spawn(gateway.clone().run(listen(&RelayTcp, options.listen).await?));
+        if let Some(address) = options.metrics {
+            let listener = Tcp.listen(address).await.map_err(|source| ProxyError::Listen { address, source })?;
+            let acceptor = Acceptor::plain(Port::Metrics, ConnectionLimits::HTTP, Arc::new(Metrics::unregistered()));
+            let acceptor = acceptor.with_fd_quota(open_files.divide_by(METRICS_SHARE_DIVISOR).for_one_port());
+            let accepted = accept(acceptor, listener, &mut tasks);
+            tasks.spawn(serve(gateway.monitoring_router(), accepted, running.subscribe(), Arc::new(SystemEntropy)));
+        }
+        tasks.spawn(watch_routes(gateway.clone(), options.route_file.clone(), text, reload.clone()));
+        Ok(Self { gateway, reload, accepting, tasks, _running: running })
+    }
+
+    /// Loads the route file without waiting for the next poll.
+    pub fn reload(&self) {
+        self.reload.notify_one();
+    }
+
+    /// Closes the listener, and waits a limited time for the open connections.
+    pub async fn stop(mut self) {
+        self.accepting.abort();
+        if timeout(DRAIN_TIMEOUT, self.gateway.wait_until_idle()).await.is_err() {
+            log::info!("resetting the connections that are still open");
+        }
+        self.tasks.shutdown().await;
+    }
+}
+
+async fn watch_routes(gateway: Arc<Gateway>, path: PathBuf, text: String, reload: Arc<Notify>) {
+    let (mut applied, mut previous) = (Ok(text.clone()), Ok(text));
+    loop {
+        let is_requested = timeout(POLL_INTERVAL, reload.notified()).await.is_ok();
+        let current = RouteTable::read_file(&path).await.map_err(|error| error.to_string());
+        // A change must be seen twice, because a file that is being written can be valid but incomplete.
+        if is_requested || (current == previous && current != applied) {
+            match current.clone().and_then(|text| text.parse::<RouteTable>().map_err(|error| error.to_string())) {
+                Ok(table) => {
+                    gateway.set_routes(&table);
+                    log::info!(routes = table.iter().len(), "reloaded the route file");
+                }
+                Err(error) => {
+                    gateway.mark_routes_outdated();
+                    let path = path.display();
+                    log::error!(%path, error, "cannot load the route file; the previous routes stay in use");
+                }
+            }
+            applied.clone_from(&current);
+        }
+        previous = current;
+    }
+}

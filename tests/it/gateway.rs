@@ -1,0 +1,180 @@
+//! `carrack gateway` with raw TCP clients and destinations: routing, refusals, reloads and shutdown.
+
+use std::{
+    fs,
+    io::{self, ErrorKind, Read, Write},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    thread,
+    time::Duration,
+};
+
+use carrack_tests::{
+    command::Carrack,
+    http::Http,
+    ports::free_address,
+    proxy::{Proxy, client_hello},
+    wait,
+};
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+const UNRECOGNIZED_NAME: &[u8] = &[21, 3, 3, 0, 2, 2, 112];
+
+struct Gateway {
+    process: Proxy,
+    address: SocketAddr,
+    monitoring: Http,
+    directory: TempDir,
+}
+
+impl Gateway {
+    fn start(address: SocketAddr, routes: &str) -> Self {
+        let (directory, metrics) = (tempfile::tempdir().expect("failed to create a directory"), free_address());
+        let file = directory.path().join("routes.toml");
+        fs::write(&file, format!("\u{feff}[routes]\r\n{routes}\r\n")).expect("failed to write the routes");
+        let process = Proxy::start_gateway(address, &file, &["--listen-metrics", &metrics.to_string()]);
+        Self { process, address, monitoring: Http::new(metrics), directory }
+    }
+
+    fn write_routes(&self, text: &str) {
+        fs::write(self.directory.path().join("routes.toml"), text).expect("failed to write the routes");
+    }
+
+    fn signal(&self, signal: Signal) {
+        let pid = i32::try_from(self.process.process_id()).ok().and_then(Pid::from_raw).expect("invalid process ID");
+        kill_process(pid, signal).expect("failed to send a signal");
+    }
+
+    fn send(&self, bytes: &[u8]) -> TcpStream {
+        let mut stream = TcpStream::connect(self.address).expect("failed to connect to the gateway");
+        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("failed to set the read timeout");
+        stream.set_nodelay(true).expect("failed to set TCP_NODELAY");
+        stream.write_all(bytes).expect("failed to write to the gateway");
+        stream
+    }
+
+    /// Returns the first byte of the response to a ClientHello, which identifies a [`destination`].
+    fn reach(&self, name: &str) -> Result<u8, ErrorKind> {
+        read_byte(&self.send(&client_hello(name)))
+    }
+
+    #[track_caller]
+    fn wait_for_metric(&self, line: &str) {
+        wait::until(line, || {
+            let text = self.monitoring.send("GET", "/metrics", None)?.body;
+            wait::holds(text.lines().any(|it| it.strip_prefix("carrack_gateway_") == Some(line)), || text.clone())
+        });
+    }
+}
+
+fn read_byte(mut stream: &TcpStream) -> Result<u8, ErrorKind> {
+    let mut byte = [0];
+    stream.read_exact(&mut byte).map(|()| byte[0]).map_err(|error| error.kind())
+}
+
+/// Starts a server that sends `id`, and then echoes everything. After a half-close, it sends `id` again.
+fn destination(id: u8) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
+    let address = listener.local_addr().expect("the listener has no address");
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            thread::spawn(move || {
+                (&stream).write_all(&[id])?;
+                io::copy(&mut &stream, &mut &stream)?;
+                (&stream).write_all(&[id])
+            });
+        }
+    });
+    address
+}
+
+#[test]
+fn a_hello_in_pieces_is_routed_unchanged_and_a_half_close_is_forwarded() {
+    let routes = format!("'web.dc1.test' = '{}'\n'*.dc1.test' = ['{}']", destination(1), destination(2));
+    let gateway = Gateway::start(free_address(), &routes);
+    assert_eq!(["WEB.dc1.test", "db.team.dc1.test"].map(|name| gateway.reach(name)), [Ok(1), Ok(2)]);
+
+    let hello = client_hello("web.dc1.test");
+    let record = |part: &[u8]| [&[22, 3, 1, 0, u8::try_from(part.len()).unwrap()], part].concat();
+    let sent = [hello[5..].chunks(50).flat_map(record).collect(), b"\x17\x03\x03\0\x05early".to_vec()].concat();
+    let (mut stream, mut received) = (gateway.send(&[]), Vec::new());
+    sent.chunks(23).for_each(|piece| stream.write_all(piece).unwrap());
+    stream.shutdown(Shutdown::Write).unwrap();
+    stream.read_to_end(&mut received).unwrap();
+    assert_eq!(received, [&[1], &sent[..], &[1]].concat());
+    gateway.wait_for_metric(r#"connections_total{route="web.dc1.test"} 2"#);
+    gateway.wait_for_metric(r#"open_connections{route="web.dc1.test"} 0"#);
+}
+
+#[test]
+fn unknown_names_other_protocols_and_slow_clients_are_refused_and_counted() {
+    let gateway = Gateway::start(
+        free_address(),
+        &format!("'up.test' = '{}'\n'down.test' = '{}'", destination(1), free_address()),
+    );
+    let slow = gateway.send(&client_hello("up.test")[..100]);
+    for name in ["localhost", "127.0.0.1"] {
+        let mut response = Vec::new();
+        gateway.send(&client_hello(name)).read_to_end(&mut response).unwrap();
+        assert_eq!(response, UNRECOGNIZED_NAME, "{name}");
+    }
+    drop(gateway.send(&[]));
+    let results = [read_byte(&gateway.send(b"GET / HTTP/1.1\r\n\r\n")), gateway.reach("down.test"), read_byte(&slow)];
+    assert_eq!(results, [Err(ErrorKind::ConnectionReset); 3]);
+    for reason in ["unknown_name", "missing_name", "closed", "not_tls", "unreachable", "slow"] {
+        gateway.wait_for_metric(&format!(r#"refused_connections_total{{reason="{reason}"}} 1"#));
+    }
+    gateway.process.wait_for_log("no route for localhost");
+    assert_eq!(gateway.reach("up.test"), Ok(1));
+}
+
+#[test]
+fn a_routing_loop_passes_through_each_gateway_once() {
+    let addresses = [(); 4].map(|()| free_address());
+    let routes = format!("'*.test' = {:?}", addresses.map(|address| address.to_string()));
+    let gateways = addresses.map(|address| Gateway::start(address, &routes));
+    assert_eq!(gateways[0].reach("web.test"), Err(ErrorKind::ConnectionReset));
+    for gateway in &gateways {
+        gateway.wait_for_metric(r#"refused_connections_total{reason="unreachable"} 1"#);
+        gateway.process.wait_for_log("for a loop");
+    }
+}
+
+#[test]
+fn a_gateway_that_is_dead_hung_or_lacks_the_route_is_skipped() {
+    let (hung, without_route) = (TcpListener::bind("127.0.0.1:0").unwrap(), Gateway::start(free_address(), ""));
+    let addresses = [free_address(), hung.local_addr().unwrap(), without_route.address, destination(1)];
+    let gateway = Gateway::start(free_address(), &format!("'*.test' = {:?}", addresses.map(|it| it.to_string())));
+    assert_eq!([(); 8].map(|()| gateway.reach("web.test")), [Ok(1); 8]);
+    assert!(!gateway.process.log().contains(&without_route.address.to_string()), "one name marked a gateway as down");
+}
+
+#[test]
+fn routes_are_reloaded_and_open_connections_outlast_a_reload_and_a_stop() {
+    let gateway = Gateway::start(free_address(), &format!("'a.test' = '{}'", destination(1)));
+    let hello = client_hello("a.test");
+    let mut open = gateway.send(&hello);
+    open.read_exact(&mut vec![0; 1 + hello.len()]).unwrap();
+
+    gateway.write_routes("[routes]\n'a.test' = 'no port'");
+    gateway.wait_for_metric("routes_outdated 1");
+    assert_eq!(gateway.reach("a.test"), Ok(1));
+    let file = gateway.directory.path().join("routes.toml").display().to_string();
+    let validated = Carrack::new(["gateway", "--validate", "--routes", &file]).run();
+    assert!(validated.code == Some(1) && validated.errors.contains("`a.test`"), "{}", validated.errors);
+
+    gateway.write_routes(&format!("[routes]\n'b.test' = '{}'", destination(2)));
+    gateway.signal(Signal::HUP);
+    gateway.wait_for_metric("routes_outdated 0");
+    assert_eq!(["a.test", "b.test"].map(|name| gateway.reach(name)), [Ok(UNRECOGNIZED_NAME[0]), Ok(2)]);
+
+    let readiness = || gateway.monitoring.send("GET", "/readyz", None).map(|response| response.status);
+    assert_eq!(readiness(), Ok(200));
+    gateway.signal(Signal::TERM);
+    wait::until("the listener to close", || wait::holds(TcpStream::connect(gateway.address).is_err(), String::new));
+    assert_eq!(readiness(), Ok(503));
+    open.write_all(b"x").unwrap();
+    assert_eq!(read_byte(&open), Ok(b'x'));
+    drop(open);
+    wait::until("the gateway to exit", || wait::holds(readiness().is_err(), String::new));
+}
