@@ -35,6 +35,16 @@ pub struct AgentToken {
     pub created: Revision,
 }
 
+/// The Kubernetes node on which an agent runs, according to the TokenReview at the agent's login.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProvenNode {
+    /// The auth method of the login. It identifies the cluster.
+    pub method: Name,
+    /// The agent's service account, as `namespace/name`.
+    pub account: String,
+    pub node: String,
+}
+
 /// The record of an agent that has joined the datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Agent {

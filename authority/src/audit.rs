@@ -115,7 +115,7 @@ impl Command {
             Self::CommitRestore { .. } => "backup.restore",
             Self::CreateJoinToken(_) | Self::CreateJoinTokenBy { .. } => "join-token.create",
             Self::Import(_) => "import.apply",
-            Self::CreateAgentToken(_) => "agent-token.create",
+            Self::CreateAgentToken(_) | Self::CreateAgentTokenForNode(..) => "agent-token.create",
             Self::CreateFederationToken(_) => "federation-token.create",
             Self::DeleteUnusedToken { .. } => "one-time-token.delete",
             Self::ActivateJoinSecret { .. } => "join-secret.activate",

@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use crate::{
     acl::{AccessorId, Policy, PolicyId, Role, RoleId, Token, annotations::AnnotatedObject, secrets::TokenSecretKey},
-    agent::{AgentToken, LaggingAgents},
+    agent::{AgentToken, LaggingAgents, ProvenNode},
     ca_config::CaConfig,
     crl::CrlCommand,
     exposure::Dismissal,
@@ -468,7 +468,6 @@ pub enum Command {
     /// that datacenter.
     ConfirmJwtKey {
         key: KeyId,
-        /// The confirming datacenter.
         datacenter: Name,
     },
     /// Revokes a JWT-SVID signing key. Tokens that it signed are no longer accepted.
@@ -597,4 +596,5 @@ pub enum Command {
     /// Records the roots that an operator has confirmed as trusted by a mesh.
     ConfirmMesh(MeshConfirmation),
     Crl(CrlCommand),
+    CreateAgentTokenForNode(AgentToken, Arc<ProvenNode>),
 }

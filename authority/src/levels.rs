@@ -162,6 +162,9 @@ pub const CRLS: FeatureLevel = FOURTH;
 pub const KEY_ENCRYPTION: FeatureLevel = FOURTH;
 /// The feature level from which an agent's own certificate can have the loopback names.
 pub const AGENT_HTTPS: FeatureLevel = FOURTH;
+/// The feature level from which an agent's Kubernetes node is recorded, and its socket can identify pods and systemd
+/// units.
+pub const SOCKET_WORKLOADS: FeatureLevel = FOURTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -320,6 +323,7 @@ impl Command {
             Self::EndHandbackHold | Self::RestoreRootKey { .. } => TAKEOVER_REPAIRS,
             Self::AnnounceProxies(_) | Self::ConfirmMesh(_) => MESH_TRUST,
             Self::Crl(_) => CRLS,
+            Self::CreateAgentTokenForNode(..) => SOCKET_WORKLOADS,
         }
     }
 }
@@ -406,6 +410,7 @@ impl StateRecord {
             Self::FormerTakeover(_) | Self::HandbackHold => TAKEOVER_REPAIRS,
             Self::MeshTrust(_) | Self::ProxyReport(..) => MESH_TRUST,
             Self::Crl(_) => CRLS,
+            Self::ProvenNode(..) => SOCKET_WORKLOADS,
         }
     }
 }

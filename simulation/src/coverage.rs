@@ -193,6 +193,10 @@ coverage_points! {
     OpenConnectionDenied = "a proxy closed an established connection after a deny",
     /// A proxy rejected an upstream's first datacenter, and reached the second through a gateway.
     FailedOverThroughGateway = "a proxy failed over to another datacenter through a gateway",
+    /// A pod received its service account's identity from its node's agent.
+    PodIdentified = "a pod received its identity from its node's agent",
+    /// An agent was refused the identity of a pod on another node.
+    ForeignPodRefused = "an agent was refused the identity of another node's pod",
     /// A datacenter was recovered from a backup, and the mesh worked again.
     DatacenterRecovered = "a datacenter was recovered from a backup",
     /// A secondary replaced a lost primary, and the mesh worked again.

@@ -127,6 +127,7 @@ impl DatacenterInvariants {
             Box::new(revocation::compromised_keys_retired::CompromisedKeysRetired::default()),
             Box::new(authorization::login_is_reviewed::LoginIsReviewed),
             Box::new(authorization::upstream_datacenter_matches::UpstreamDatacenterMatches),
+            Box::new(authorization::pod_is_on_proven_node::PodIsOnProvenNode),
             Box::new(authorization::namespace_is_contained::NamespaceIsContained),
             Box::new(issuance::dns_names_exclusive::DnsNamesExclusive::default()),
             Box::new(issuance::no_reissue_storm::NoReissueStorm::default()),

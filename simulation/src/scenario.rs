@@ -97,6 +97,10 @@ pub struct Scenario {
     /// Whether proxies also reach their upstreams by datacenter, through gateways. Older scenario files omit this field.
     #[serde(default)]
     pub has_gateways: bool,
+    /// Whether agents log in through Kubernetes, and identify the pods on their sockets. Older scenario files omit this
+    /// field.
+    #[serde(default)]
+    pub has_node_pods: bool,
     /// The faults to inject, sorted by start time.
     pub plan: Vec<PlannedFault>,
 }
@@ -170,6 +174,7 @@ impl Scenario {
             has_key_encryption: seed % KEY_ENCRYPTION_EVERY == KEY_ENCRYPTION_EVERY - 1,
             // A quarter of the seeds that have programs.
             has_gateways: seed % 32 == 28,
+            has_node_pods: seed % 64 == 53,
             plan: Vec::new(),
         };
         if takeover::is_takeover_seed(seed) {

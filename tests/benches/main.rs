@@ -19,6 +19,7 @@ mod logins;
 mod memory;
 mod namespaces;
 mod peers;
+mod pods;
 mod post_quantum;
 mod process;
 mod proxy;
@@ -57,6 +58,8 @@ enum Benchmark {
     Authorize(authorize::AuthorizeArguments),
     /// Login rate with the `jwt` and `kubernetes` auth methods
     Logins(logins::LoginsArguments),
+    /// Logins of many pods through their nodes' agents, and the requests that they cause at a real API server
+    Pods(pods::PodsArguments),
     /// Intention writes on three servers, and the blocking queries that they wake
     Intentions(intentions::IntentionsArguments),
     /// Cost of many agent streams on one server, and the time for a change to reach all of them
@@ -85,6 +88,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Tokens(arguments) => tokens::run(&arguments),
         Benchmark::Authorize(arguments) => authorize::run(&arguments),
         Benchmark::Logins(arguments) => logins::run(&arguments),
+        Benchmark::Pods(arguments) => pods::run(&arguments),
         Benchmark::Intentions(arguments) => intentions::run(&arguments),
         Benchmark::Agents(arguments) => agents::run(&arguments),
         Benchmark::Crls(arguments) => crls::run(&arguments),

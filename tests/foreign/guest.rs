@@ -13,7 +13,17 @@ fn the_package_serves_nginx_and_postgresql_under_systemd() {
 #[test]
 #[ignore = "run by .ci/full guest"]
 fn the_chart_issues_halts_updates_and_restores_under_a_kubelet() {
+    run_with_kubernetes("test_guest_chart.py");
+}
+
+#[test]
+#[ignore = "run by .ci/full guest"]
+fn pods_with_one_user_id_get_their_own_identities_from_the_charts_agent() {
+    run_with_kubernetes("test_guest_pods.py");
+}
+
+fn run_with_kubernetes(script: &str) {
     let server = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"];
     let others = [("helm", HELM), ("kubectl", apiserver::CLIENT), ("etcd", apiserver::ETCD)];
-    run("test_guest_chart.py", &[], &[&server.map(|name| (name, apiserver::SERVER))[..], &others].concat());
+    run(script, &[], &[&server.map(|name| (name, apiserver::SERVER))[..], &others].concat());
 }

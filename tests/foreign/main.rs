@@ -14,6 +14,7 @@ mod guest;
 mod host_life;
 mod identities;
 mod node_consul;
+mod node_pods;
 mod openapi;
 mod packaging;
 mod pod_certificates;

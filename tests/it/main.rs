@@ -63,6 +63,7 @@ mod server_ca;
 mod service_names;
 mod slow_links;
 mod socket;
+mod socket_workloads;
 mod spiffe_standards;
 mod startup;
 mod status_problems;

@@ -20,6 +20,7 @@ pub mod load;
 pub mod mesh;
 pub mod mesh_ca;
 pub mod needles;
+pub mod node_pods;
 pub mod openssl;
 pub mod platform;
 pub mod ports;

@@ -166,6 +166,11 @@ impl Acl {
         self.login_subjects.get(&accessor).map(|subject| &**subject)
     }
 
+    /// Returns the verified attributes of the login that created a token, as JSON.
+    pub fn login_attributes(&self, accessor: AccessorId) -> Option<&str> {
+        self.recorded_logins.get(&accessor).map(|login| &*login.attributes)
+    }
+
     /// Returns the accessor IDs of the tokens that were created by logins with `method`.
     pub fn login_tokens(&self, method: &Name) -> Vec<AccessorId> {
         self.logins.get(method).into_iter().flatten().copied().collect()

@@ -56,6 +56,7 @@ impl Command {
             | Self::RecordRemoteIssuer(_)
             | Self::RevokeLeaf { .. }
             | Self::CreateAgentToken(_)
+            | Self::CreateAgentTokenForNode(..)
             | Self::AdmitAgent { .. }
             | Self::RemoveAgent { .. }
             | Self::PutIntention { .. }

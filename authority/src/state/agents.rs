@@ -6,12 +6,15 @@ use std::sync::Arc;
 
 use super::{ApplyContext, State, check};
 use crate::{
-    agent::{AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AGENTS_MAX, Agent, AgentToken},
+    agent::{AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AGENTS_MAX, Agent, AgentToken, ProvenNode},
     id::{Digest, Revision},
     levels::readers::Reader,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
 };
+
+/// Maximum length of a Kubernetes node name, or of a service account with its namespace.
+const KUBERNETES_NAME_BYTES_MAX: usize = 320;
 
 impl State {
     /// Returns all agents, ordered by name.
@@ -65,6 +68,25 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    pub(super) fn create_agent_token_for_node(
+        &mut self,
+        change: &mut ApplyContext,
+        token: &AgentToken,
+        proven: &Arc<ProvenNode>,
+    ) -> Result<Outcome, Rejection> {
+        check::text("the agent's Kubernetes node", &proven.node, KUBERNETES_NAME_BYTES_MAX)?;
+        check::text("the agent's service account", &proven.account, KUBERNETES_NAME_BYTES_MAX)?;
+        if self.logins.method(&proven.method).is_none() {
+            return Err(check::not_found(format!("auth method `{}`", proven.method)));
+        }
+        let is_new = !self.agent_tokens.contains_key(&token.secret);
+        let outcome = self.create_agent_token(change, token)?;
+        if is_new {
+            self.logins.proven_nodes.insert(token.secret, proven.clone());
+        }
+        Ok(outcome)
+    }
+
     /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
     /// are kept so that an agent can retry its join after a lost response.
     fn evict_used_agent_token(&mut self) {
@@ -112,8 +134,12 @@ impl State {
         self.agent_tokens.insert(*secret, token);
         if let Some(former) = &former {
             self.agent_keys.remove(&former.public_key);
+            self.logins.proven_nodes.remove(&former.public_key);
             self.readers.remove(&Reader::Agent(former.public_key));
             change.touch(WatchKey::Agent(former.public_key));
+        }
+        if let Some(proven) = self.logins.proven_nodes.remove(secret) {
+            self.logins.proven_nodes.insert(public_key, proven);
         }
         let created = former.map_or(change.revision(), |former| former.created);
         let (joined_at, modified) = (change.now, change.revision());
@@ -136,6 +162,7 @@ impl State {
         self.remove_crl_subscribers_of(change, node);
         self.agents.remove(node);
         self.agent_keys.remove(&found.public_key);
+        self.logins.proven_nodes.remove(&found.public_key);
         self.readers.remove(&Reader::Agent(found.public_key));
         change.touch(WatchKey::Agent(found.public_key));
         change.touch(WatchKey::Agents);
@@ -148,6 +175,7 @@ impl State {
         let ended: Vec<Digest> = ended.map(|(secret, _)| *secret).collect();
         for secret in ended {
             self.agent_tokens.remove(&secret);
+            self.logins.proven_nodes.remove(&secret);
             change.touch(WatchKey::AgentTokens);
         }
     }

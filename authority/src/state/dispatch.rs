@@ -99,6 +99,7 @@ impl State {
             }
             Command::RevokeLeaf { serial, until, reason } => self.revoke_leaf(change, serial, *until, reason),
             Command::CreateAgentToken(token) => self.create_agent_token(change, token),
+            Command::CreateAgentTokenForNode(token, node) => self.create_agent_token_for_node(change, token, node),
             Command::AdmitAgent { secret, node, public_key } => self.admit_agent(change, secret, node, *public_key),
             Command::RemoveAgent { node, expected } => self.remove_agent(change, node, *expected),
             Command::PutIntention { expected, intention } => self.put_intention(change, *expected, intention),

@@ -20,6 +20,7 @@ impl State {
             | Command::PutLoginToken { .. }
             | Command::RecordLogin(_)
             | Command::CreateAgentToken(_)
+            | Command::CreateAgentTokenForNode(..)
             | Command::AdmitAgent { .. } => true,
             Command::PutToken { expected, .. }
             | Command::PutAnnotated { expected, .. }

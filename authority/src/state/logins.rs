@@ -80,6 +80,8 @@ impl State {
         if self.logins.pod_bundles.remove(name).is_some() {
             change.touch(WatchKey::Acknowledgements);
         }
+        // A new auth method with this name may belong to another cluster.
+        self.logins.retain_proven_nodes(|_, proven| proven.method != *name);
         let rules: Vec<Uuid> = self.logins.rules_for_method(name).map(|rule| rule.id).collect();
         for rule in rules {
             self.delete_binding_rule(change, &rule);

@@ -19,7 +19,7 @@ use crate::{
         annotations::{AclObjectId, Annotations},
         secrets::TokenSecretKey,
     },
-    agent::{Acknowledgement, Agent, AgentToken},
+    agent::{Acknowledgement, Agent, AgentToken, ProvenNode},
     ca_config::{StoredCaConfig, WrittenCaConfig},
     clock::ClusterClock,
     compromise::CompromisedServer,
@@ -237,6 +237,8 @@ pub enum StateRecord {
     /// The proxy certificates that another datacenter last reported.
     ProxyReport(Name, Arc<ProxyReport>),
     Crl(CrlStateRecord),
+    /// The Kubernetes node of an agent, by its key digest, or of an unused agent token, by its secret's digest.
+    ProvenNode(Digest, Arc<ProvenNode>),
 }
 
 /// An error for snapshot records that do not form a valid state.
@@ -386,6 +388,7 @@ impl State {
             Box::new(mesh_trust.cloned().map(StateRecord::MeshTrust).into_iter()),
             Box::new(self.proxy_reports.iter().map(|(name, it)| StateRecord::ProxyReport(name.clone(), it.clone()))),
             Box::new(self.crls.to_records().map(StateRecord::Crl)),
+            Box::new(self.logins.proven_nodes.iter().map(|(key, node)| StateRecord::ProvenNode(*key, node.clone()))),
         ];
         tables.into_iter().flatten()
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,
-    agent::{AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AgentToken},
+    agent::{AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AgentToken, ProvenNode},
     id::{FeatureLevel, Revision},
     issuance::{Grant, Holder, Issuance, Keeper},
     spiffe::{Identity, SpiffeId, SpiffePath},
@@ -163,4 +163,40 @@ fn agent_tokens_end_are_bounded_and_used_ones_give_way() {
     assert_eq!(restored.agent_by_key(&state.agent(&name("n1")).unwrap().public_key), state.agent(&name("n1")));
     propose(&mut state, START.plus(HOUR * 2), Command::SetHalt { halted: false }).into_result().unwrap();
     assert_eq!(tokens(&state), 0, "they have ended");
+}
+
+#[test]
+fn a_proven_node_belongs_only_to_the_key_that_used_the_logins_token() {
+    let mut state = issuing();
+    raise(&mut state);
+    let method = Box::new(crate::logins::method(None));
+    let proven = Arc::new(ProvenNode { method: method.name.clone(), account: "a/b".into(), node: "worker".into() });
+    let log_in = |state: &mut State, secret: &str| {
+        let token = agent_token(secret, "n1", START.plus(HOUR));
+        propose(state, START, Command::CreateAgentTokenForNode(token, proven.clone())).into_result()
+    };
+    let count = |state: &State| state.to_records().filter(|it| matches!(it, StateRecord::ProvenNode(..))).count();
+    assert!(log_in(&mut state, "no method").is_err());
+    assert_eq!(propose(&mut state, START, Command::PutAuthMethod { expected: Revision(0), method }), Outcome::Done);
+
+    log_in(&mut state, "first").unwrap();
+    join(&mut state, "first", "n1", "key").unwrap();
+    log_in(&mut state, "first").unwrap();
+    assert_eq!((state.logins().proven_node(&digest("key")), count(&state)), (Some(&proven), 1));
+    make(&mut state, "from an operator", "n1");
+    join(&mut state, "from an operator", "n1", "key").unwrap();
+    assert_eq!(count(&state), 0);
+
+    log_in(&mut state, "deleted").unwrap();
+    assert_eq!(propose(&mut state, START, Command::DeleteUnusedToken { secret: digest("deleted") }), Outcome::Done);
+    log_in(&mut state, "removed").unwrap();
+    join(&mut state, "removed", "n1", "second key").unwrap();
+    let expected = state.agent(&name("n1")).unwrap().modified;
+    assert_eq!(propose(&mut state, START, Command::RemoveAgent { node: name("n1"), expected }), Outcome::Done);
+    assert_eq!(count(&state), 0);
+
+    log_in(&mut state, "last").unwrap();
+    join(&mut state, "last", "n1", "third key").unwrap();
+    assert_eq!(propose(&mut state, START, Command::DeleteAuthMethod { name: name("platform") }), Outcome::Done);
+    assert_eq!(count(&state), 0);
 }

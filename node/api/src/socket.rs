@@ -58,8 +58,8 @@ impl Socket {
         api_state: Arc<AgentApiState>,
         share: FdQuota,
     ) -> io::Result<Self> {
+        let listener = Listener::new(sockets.listen(path, proof.inspection())?, share, api_state.metrics.clone());
         let callers = Callers::new(proof, api_state.link.clone(), api_state.state_cache.clone());
-        let listener = Listener::open(sockets, path, share, api_state.metrics.clone())?;
         Ok(Self { listener, identities: Arc::new(Identities::new(api_state, callers)) })
     }
 

@@ -1,6 +1,7 @@
 //! Host-level building blocks for every carrack process: configuration, the data directory, keys, TLS, sockets, logging
 //! and metrics.
 
+pub mod cgroup;
 pub mod config;
 pub mod crl_subscriptions;
 pub mod data_directory;

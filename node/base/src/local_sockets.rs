@@ -1,6 +1,8 @@
 //! Abstraction over Unix domain sockets, whose peers are identified by kernel credentials. The simulator has its own
 //! implementation.
 
+mod inspector;
+
 use std::{
     fmt, fs, io,
     os::unix::fs::{FileTypeExt, PermissionsExt},
@@ -9,35 +11,36 @@ use std::{
 
 use carrack_raft::ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
-use tokio::net::{UnixListener, UnixStream, unix::UCred};
+use tokio::{
+    net::{UnixListener, UnixStream, unix::UCred},
+    task::coop::unconstrained,
+};
 
-use crate::{log, os};
+use self::inspector::Inspector;
+use crate::{
+    cgroup::{Inspection, Workload},
+    log, os,
+};
 
 /// Socket file mode. Any user who can reach the file may connect, because authorization is based on the peer's
 /// credentials.
 const SOCKET_MODE: u32 = 0o666;
 
 /// The process at the other end of a Unix socket, as identified by the kernel.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Caller {
     pub uid: u32,
     pub gid: u32,
     /// The path of the caller's executable. Empty if this process cannot determine it, for example for lack of
     /// permission.
     pub path: String,
-}
-
-impl Caller {
-    fn from_credentials(known: &UCred) -> Self {
-        let path = known.pid().and_then(os::executable_path);
-        let path = path.and_then(|path| path.into_os_string().into_string().ok()).unwrap_or_default();
-        Self { uid: known.uid(), gid: known.gid(), path }
-    }
+    pub workload: Workload,
 }
 
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "user {}, {}", self.uid, if self.path.is_empty() { "unknown executable" } else { &self.path })
+        write!(f, "user {}, {}", self.uid, if self.path.is_empty() { "unknown executable" } else { &self.path })?;
+        if self.workload == Workload::Process { Ok(()) } else { write!(f, ", {}", self.workload) }
     }
 }
 
@@ -45,7 +48,7 @@ impl fmt::Display for Caller {
 pub trait LocalSockets: Send + Sync {
     /// Listens at `path`. Replaces a stale socket left by an earlier process, but fails if a running process is
     /// listening there.
-    fn listen(&self, path: &Path) -> io::Result<Box<dyn LocalListener>>;
+    fn listen(&self, path: &Path, inspection: Inspection) -> io::Result<Box<dyn LocalListener>>;
 
     fn connect(&self, path: &Path) -> BoxFuture<'static, io::Result<BoxedStream>>;
 }
@@ -63,10 +66,40 @@ pub struct UnixSockets;
 struct UnixSocketListener {
     listener: UnixListener,
     path: PathBuf,
+    inspector: Option<Inspector>,
+    /// When the listener last stopped waiting for a connection, in clock ticks since boot.
+    woke_at: u64,
+}
+
+impl UnixSocketListener {
+    /// Connections in the backlog keep the earlier `woke_at`, so a client that fills the backlog gains no time for its
+    /// process ID to be reused.
+    async fn next_stream(&mut self) -> io::Result<UnixStream> {
+        if let Some(queued) = unconstrained(self.listener.accept()).now_or_never() {
+            // The unconstrained call does not yield to other tasks.
+            tokio::task::coop::consume_budget().await;
+            return Ok(queued?.0);
+        }
+        let accepted = self.listener.accept().await;
+        self.woke_at = os::ticks_since_boot();
+        Ok(accepted?.0)
+    }
+
+    /// Returns `None` if the peer's process ID may have been reused.
+    fn identify(&self, peer: &UCred) -> Option<Caller> {
+        let path = peer.pid().and_then(os::executable_path);
+        let path = path.and_then(|path| path.into_os_string().into_string().ok()).unwrap_or_default();
+        let workload = match &self.inspector {
+            Some(inspector) => inspector.workload(peer.pid(), peer.uid(), self.woke_at)?,
+            None => Workload::Process,
+        };
+        Some(Caller { uid: peer.uid(), gid: peer.gid(), path, workload })
+    }
 }
 
 impl LocalSockets for UnixSockets {
-    fn listen(&self, path: &Path) -> io::Result<Box<dyn LocalListener>> {
+    fn listen(&self, path: &Path, inspection: Inspection) -> io::Result<Box<dyn LocalListener>> {
+        let inspector = (inspection.pods || inspection.units).then(|| Inspector::new(inspection)).transpose()?;
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
         }
@@ -79,7 +112,7 @@ impl LocalSockets for UnixSockets {
                  always empty"
             );
         }
-        Ok(Box::new(UnixSocketListener { listener, path: path.to_owned() }))
+        Ok(Box::new(UnixSocketListener { listener, path: path.to_owned(), inspector, woke_at: os::ticks_since_boot() }))
     }
 
     fn connect(&self, path: &Path) -> BoxFuture<'static, io::Result<BoxedStream>> {
@@ -92,9 +125,10 @@ impl LocalListener for UnixSocketListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedStream, Caller)>> {
         async {
             loop {
-                let (stream, _) = self.listener.accept().await?;
-                match stream.peer_cred() {
-                    Ok(known) => return Ok((Box::new(stream) as BoxedStream, Caller::from_credentials(&known))),
+                let stream = self.next_stream().await?;
+                match stream.peer_cred().map(|peer| self.identify(&peer)) {
+                    Ok(Some(caller)) => return Ok((Box::new(stream) as BoxedStream, caller)),
+                    Ok(None) => log::debug!("closed a connection to the Unix socket: its process may have been replaced"),
                     Err(error) => {
                         log::debug!(%error, "a connection to the Unix socket closed before its peer credentials could be read");
                     }
@@ -136,16 +170,16 @@ mod tests {
     async fn a_socket_takes_the_place_of_one_that_is_left_and_of_nothing_else() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("run/agent.sock");
-        let first = UnixSockets.listen(&path).unwrap();
-        let busy = UnixSockets.listen(&path).map(drop).unwrap_err();
+        let first = UnixSockets.listen(&path, Inspection::default()).unwrap();
+        let busy = UnixSockets.listen(&path, Inspection::default()).map(drop).unwrap_err();
         assert_eq!(busy.to_string(), "another process is listening on this socket");
         drop(first);
         assert!(!path.exists());
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         assert!(path.exists(), "whoever was killed leaves it");
-        drop(UnixSockets.listen(&path).unwrap());
+        drop(UnixSockets.listen(&path, Inspection::default()).unwrap());
         fs::write(&path, "text").unwrap();
-        assert!(UnixSockets.listen(&path).is_err());
+        assert!(UnixSockets.listen(&path, Inspection::default()).is_err());
         assert_eq!(fs::read(&path).unwrap(), b"text");
     }
 }

@@ -12,8 +12,16 @@ mod linux {
 
     use rustix::{
         io::Errno,
+        param::clock_ticks_per_second,
         process::{DumpableBehavior, Rlimit, set_dumpable_behavior},
+        time::{ClockId, clock_gettime},
     };
+
+    /// Returns the current time in the unit of a process's start time in `/proc/PID/stat`.
+    pub(crate) fn ticks_since_boot() -> u64 {
+        let (now, rate) = (clock_gettime(ClockId::Boottime), clock_ticks_per_second());
+        now.tv_sec.unsigned_abs() * rate + now.tv_nsec.unsigned_abs() * rate / 1_000_000_000
+    }
 
     /// Returns the path of a process's executable, or `None` if the process has exited or this process lacks the
     /// permission to inspect it.
@@ -45,6 +53,12 @@ mod fallback {
     /// requires a specific `unix.path` matches no caller.
     pub(crate) const fn executable_path(_pid: i32) -> Option<PathBuf> {
         None
+    }
+
+    /// Fallback for systems other than Linux, where callers are never inspected.
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) const fn ticks_since_boot() -> u64 {
+        0
     }
 
     /// Fallback for systems other than Linux. It always fails, so that the caller warns that debuggers are not blocked.

@@ -342,11 +342,11 @@ impl Agent {
 
     /// Starts serving workload identities to local programs on the agent's Unix socket.
     pub fn serve_socket(&self, settings: SocketSettings, ports: &AgentPorts) -> Result<(), AgentStartError> {
-        let SocketSettings { path, auth_method, bearer_token_file } = settings;
-        let method = auth_method.to_string();
+        let SocketSettings { path, auth_method, bearer_token_file, pod_auth_method, identifies_units } = settings;
+        let (method, pod_method) = (auth_method.to_string(), pod_auth_method.map(|name| name.to_string()));
         let proof = match bearer_token_file {
             Some(token_file) => CallerAuthentication::Platform { method, token_file },
-            None => CallerAuthentication::Kernel { method },
+            None => CallerAuthentication::Kernel { method, pod_method, identifies_units },
         };
         let share = ports.open_files.divide_by(SOCKET_SHARE_DIVISOR).for_one_port();
         let socket = Socket::open(&*ports.sockets, &path, proof, self.api_state.clone(), share);

@@ -152,6 +152,9 @@ agent:
   # The directory on each node for agent.sock. It belongs to root, so the agent runs as root without any capability.
   # With "", the agent has no socket and runs as a non-root user.
   socketDirectory: /run/carrack
+  # Gives each pod that connects to the socket the identity of its service account. The agent then runs with hostPID, and
+  # the servers can read all pods. See docs/guides/socket-identities.md, also for enabling it after the installation.
+  identifyPods: false
   # Replaces the security context of the agent's pod.
   podSecurityContext: {}
   extraArgs: []

@@ -4,4 +4,5 @@ pub(crate) mod deny_takes_effect;
 pub(crate) mod login_is_reviewed;
 pub(crate) mod namespace_is_contained;
 pub(crate) mod no_issue_after_delete;
+pub(crate) mod pod_is_on_proven_node;
 pub(crate) mod upstream_datacenter_matches;

@@ -179,6 +179,16 @@ pub enum ClientEvent {
         /// The upstream's datacenters.
         named: Vec<String>,
     },
+    /// A program in a pod's cgroup received a decision from an agent's socket.
+    PodDecided {
+        /// The number of the agent's datacenter.
+        datacenter: usize,
+        /// The Kubernetes node on which the agent runs.
+        agent_node: String,
+        pod: Box<crate::world::kubernetes::ScheduledPod>,
+        /// The SPIFFE IDs that the program received. Empty if it was refused.
+        identities: Vec<String>,
+    },
     /// A blocking query on a destination's intentions returned.
     BlockingQueryReturned {
         /// The number of the server's datacenter.
@@ -255,6 +265,7 @@ impl ClientEvent {
             | Self::Authorized { datacenter, .. }
             | Self::UpstreamReached { datacenter, .. }
             | Self::DatacenterReached { datacenter, .. }
+            | Self::PodDecided { datacenter, .. }
             | Self::BlockingQueryReturned { datacenter, .. }
             | Self::LoggedIn { datacenter, .. }
             | Self::HaltAcknowledged { datacenter, .. }

@@ -65,6 +65,7 @@ impl Scenario {
             has_crl_subscribers: false,
             has_key_encryption: false,
             has_gateways: false,
+            has_node_pods: false,
             plan: Vec::new(),
         };
         scenario.plan = plan_of_year(&scenario, Seed(seed));

@@ -6,6 +6,7 @@ mod convergence;
 mod crls;
 mod gateway;
 mod leaves;
+pub(super) mod pods;
 pub(super) mod programs;
 mod proxies;
 mod revoked_upstream;
@@ -59,6 +60,9 @@ pub(crate) async fn start_agent_workloads(shared: &Arc<RunContext>, agent: &Arc<
     if shared.scenario.has_programs() {
         tokio::task::spawn_local(programs::run(worker("programs")));
         tokio::task::spawn_local(proxies::run(worker("proxies")));
+    }
+    if shared.scenario.has_node_pods {
+        tokio::task::spawn_local(pods::run(worker("pods")));
     }
 }
 

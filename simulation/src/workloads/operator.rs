@@ -3,6 +3,7 @@
 //! datacenter can serve reads and writes.
 
 mod liveness;
+mod node_agents;
 mod revocation;
 mod rotation;
 mod scripted;
@@ -150,10 +151,18 @@ impl Operator {
 
     /// Gives every agent its token, and waits until each has joined.
     async fn join_agents(&mut self) -> Result<(), String> {
+        let has_node_pods = self.shared.scenario.has_node_pods;
+        for datacenter in (0..self.shared.scenario.datacenters()).filter(|_| has_node_pods) {
+            self.create_node_auth_method(datacenter).await?;
+        }
         for agent in self.shared.agents.values().cloned().collect::<Vec<_>>() {
-            let (path, body) = ("/v1/carrack/agent-token", json!({"NodeName": agent.name}));
+            let (method, path, body) = if has_node_pods {
+                ("POST", "/v1/carrack/agent-login", self.agent_login(&agent))
+            } else {
+                ("PUT", "/v1/carrack/agent-token", json!({"NodeName": agent.name}))
+            };
             let deadline = self.job_deadline();
-            let response = self.retry_until_success(agent.datacenter, deadline, "PUT", path, Some(body)).await?;
+            let response = self.retry_until_success(agent.datacenter, deadline, method, path, Some(body)).await?;
             let token: AgentTokenText =
                 response.json()["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
             let (what, bytes) = ("an agent token".to_owned(), token.secret.to_vec());

@@ -46,6 +46,8 @@ pub const HTTP_PORT: u16 = 8500;
 
 /// The Unix socket from which local programs obtain their identity.
 pub const SOCKET: &str = "/simulated/agent.sock";
+/// The auth method with which agents log in themselves and the pods of their nodes.
+pub const NODE_AUTH_METHOD: &str = "nodes";
 
 /// The host of a simulated agent, whether or not the agent is running.
 pub struct AgentHost {
@@ -288,7 +290,9 @@ impl AgentHost {
                 if shared.scenario.has_programs() {
                     let (path, auth_method) =
                         (SOCKET.into(), Name::parse("auth method", "unix").expect("the auth method name is invalid"));
-                    let socket = SocketSettings { path, auth_method, bearer_token_file: None };
+                    let pod_auth_method = Name::parse("auth method", NODE_AUTH_METHOD).ok();
+                    let pod_auth_method = pod_auth_method.filter(|_| shared.scenario.has_node_pods);
+                    let socket = SocketSettings { pod_auth_method, ..SocketSettings::new(path, auth_method) };
                     agent.serve_socket(socket, &ports).expect("failed to listen on the agent's Unix socket");
                     agent.report_traffic();
                 }

@@ -46,6 +46,23 @@ struct Cluster {
     signed: BTreeMap<String, ServiceAccountToken>,
     /// When the API server last handled a `TokenReview` for each token, in simulated microseconds.
     reviewed: BTreeMap<String, u64>,
+    /// The scheduled pods, by name.
+    pods: BTreeMap<String, ScheduledPod>,
+}
+
+/// A pod that is bound to a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScheduledPod {
+    pub uid: String,
+    pub account: String,
+    pub node: String,
+}
+
+impl ScheduledPod {
+    fn to_object(&self, name: &str) -> Value {
+        let metadata = json!({ "namespace": NAMESPACE, "name": name, "uid": self.uid });
+        json!({ "metadata": metadata, "spec": { "nodeName": self.node, "serviceAccountName": self.account } })
+    }
 }
 
 /// The way the simulated API server handles a request: correctly, or with one of several faults.
@@ -106,6 +123,16 @@ impl Kubernetes {
         {
             cluster.deleted.insert(uid, now);
         }
+    }
+
+    /// Creates a pod on a node, unless a pod with this name exists. Returns the pod.
+    pub fn schedule_pod(&self, datacenter: usize, name: &str, account: &str, node: &str) -> ScheduledPod {
+        let mut clusters = self.lock();
+        let pods = &mut clusters.0.entry(datacenter).or_default().pods;
+        let uid = format!("00000000-0000-4000-8000-{:012}", pods.len());
+        pods.entry(name.into())
+            .or_insert_with(|| ScheduledPod { uid, account: account.into(), node: node.into() })
+            .clone()
     }
 
     /// Signs a token for an existing service account.
@@ -175,6 +202,14 @@ impl Kubernetes {
         match path.rsplit('/').next().unwrap_or_default() {
             "selfsubjectaccessreviews" => (201, json!({ "status": { "allowed": true } })),
             "tokenreviews" => (201, json!({ "status": cluster.review(behavior, &body["spec"], now) })),
+            query if query.starts_with("pods?") => {
+                let on_node = cluster.pods.iter().filter(|(_, pod)| query.ends_with(&format!("%3D{}", pod.node)));
+                (200, json!({ "items": Vec::from_iter(on_node.map(|(name, pod)| pod.to_object(name))) }))
+            }
+            name if path.contains("/pods/") => match cluster.pods.get(name) {
+                Some(pod) => (200, pod.to_object(name)),
+                None => (404, json!({ "reason": "NotFound", "details": { "kind": "pods", "name": name } })),
+            },
             name => cluster.account(name),
         }
     }
@@ -195,6 +230,9 @@ impl Cluster {
         let mut user = json!({ "username": user, "uid": signed.uid });
         if let Some(pod) = &signed.pod {
             user["extra"] = json!({ "authentication.kubernetes.io/pod-name": [pod], "authentication.kubernetes.io/pod-uid": [pod] });
+            if let Some(scheduled) = self.pods.get(pod) {
+                user["extra"]["authentication.kubernetes.io/node-name"] = json!([scheduled.node]);
+            }
         }
         match behavior {
             ApiServerBehavior::ConfirmsNoAudience => json!({ "authenticated": true, "user": user }),

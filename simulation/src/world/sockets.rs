@@ -8,7 +8,10 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use carrack_base::local_sockets::{Caller, LocalListener, LocalSockets};
+use carrack_base::{
+    cgroup::{Inspection, Workload},
+    local_sockets::{Caller, LocalListener, LocalSockets},
+};
 use carrack_raft::ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::{io::duplex, sync::mpsc};
@@ -30,21 +33,28 @@ pub struct HostSockets {
 impl Default for HostSockets {
     /// Returns the sockets of a host without listeners, as seen by the root user.
     fn default() -> Self {
-        Self { listeners: Arc::default(), caller: Caller { uid: 0, gid: 0, path: "/usr/bin/agent".into() } }
+        Self { listeners: Arc::default(), caller: Caller { path: "/usr/bin/agent".into(), ..Caller::default() } }
     }
 }
 
 impl HostSockets {
     /// Returns the same sockets, as seen by a program that runs as `uid`.
     pub fn for_user(&self, uid: u32) -> Self {
-        Self { listeners: self.listeners.clone(), caller: Caller { uid, gid: uid, path: "/usr/bin/program".into() } }
+        let caller = Caller { uid, gid: uid, path: "/usr/bin/program".into(), workload: Workload::Process };
+        Self { listeners: self.listeners.clone(), caller }
+    }
+
+    /// Returns the same sockets, as seen by a program in the cgroup of this pod.
+    pub fn for_pod(&self, uid: &str) -> Self {
+        let workload = Workload::Pod { uid: uid.into(), container: "container".into() };
+        Self { listeners: self.listeners.clone(), caller: Caller { workload, ..self.caller.clone() } }
     }
 }
 
 struct SocketListener(mpsc::Receiver<Accepted>);
 
 impl LocalSockets for HostSockets {
-    fn listen(&self, path: &Path) -> io::Result<Box<dyn LocalListener>> {
+    fn listen(&self, path: &Path, _: Inspection) -> io::Result<Box<dyn LocalListener>> {
         let (sender, receiver) = mpsc::channel(BACKLOG);
         self.listeners.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned(), sender);
         Ok(Box::new(SocketListener(receiver)))

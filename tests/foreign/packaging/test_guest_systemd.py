@@ -49,6 +49,15 @@ def use_both_programs():
     return True
 
 
+def call_through_units():
+    """Requests the metrics of the backend's proxy, which stand in for an application, through both proxies."""
+    return "carrack_proxy" in guest.run("curl --max-time 60 127.0.0.1:9000/metrics", check=False).stdout
+
+
+def backend_serial():
+    return guest.shell("openssl s_client -connect 127.0.0.1:9001 >backend 2>&1 || true; openssl x509 -noout -serial -in backend")
+
+
 guest = Guest()
 package = Path(run(PACKAGING / "build", "deb", "--binary", CARRACK, "--out", ".").stdout.strip())
 shutil.copy(package, guest.path("/srv"))
@@ -106,10 +115,27 @@ guest.shell(f"(echo 'local all postgres peer'; cat) >{configuration}/pg_hba.conf
 wait("PostgreSQL", lambda: guest.shell("""cd /; sudo -u postgres psql --command "create user app password 'secret'" """))
 wait("both programs", use_both_programs)
 
+print("identify two units with dynamic users")
+settings, drop_in, rule = code_blocks("guides/socket-identities.md", "systemd units")
+guest.shell("sed -i 's,--listen-http ,--listen-socket /run/carrack/agent.sock --listen-http ,' /etc/carrack/agent.env")
+append("/etc/carrack/agent.toml", settings)
+append("/etc/systemd/system/carrack-agent.service.d/units.conf", drop_in)
+guest.shell("systemctl daemon-reload; systemctl restart carrack-agent")
+carrack("intention create --allow frontend backend")
+proxies = {"backend": "--listen 127.0.0.1:9001 --listen-metrics 127.0.0.1:9002 --to 127.0.0.1:9002", "frontend": "--upstream backend=127.0.0.1:9000@127.0.0.1:9001"}
+for name, flags in proxies.items():
+    guest.shell(TOKEN + rule.replace("web-1", "guest").replace("web", name))
+    guest.shell(f"systemd-run --unit {name} --property DynamicUser=yes carrack proxy {flags}")
+wait("mutual TLS between the units", call_through_units)
+
 print("rotate the root")
+backend_before, calls = backend_serial(), []
 before = wait("the programs to present their files", served_serials)
 processes = [unit_property(unit, "MainPID") for unit in ["nginx", "carrack-agent"]]
 guest.shell(f"{TOKEN}carrack ca rotate")
+wait("the backend's new certificate", lambda: calls.append(call_through_units()) or backend_serial() != backend_before)
+assert all(calls) and call_through_units(), calls
+guest.shell("systemctl stop frontend backend")
 wait("both programs to be reloaded", lambda: not set(served_serials()) & set(before))
 use_both_programs()
 assert [unit_property(unit, "MainPID") for unit in ["nginx", "carrack-agent"]] == processes

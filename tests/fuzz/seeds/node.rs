@@ -62,6 +62,11 @@ pub(crate) fn write_keyless_seeds() -> Result {
     let extensions = b"\0\x17\0\0\0\x0b\0\x09\0\0\x06a.test\0\x0d\0\x04\0\x02\x04\x03";
     let hello = [&b"\x16\x03\x01\0\x46\x01\0\0\x42\x03\x03"[..], &[7; 32], b"\0\0\x02\x13\x01\x01\0", extensions];
     write("client_hello", hello.concat())?;
+    let (pod, id) = ("pod9f1c0d52-7b0e-4c8a-8d0e-5a4f6b1c2d3e", "b".repeat(64));
+    let slices = format!("/kubepods.slice/kubepods-{}.slice/crio-{id}.scope", pod.replace('-', "_"));
+    for path in [format!("/../../../besteffort/{pod}/{id}"), slices, "/system.slice/api.service".into()] {
+        write("cgroup", format!("4:cpu,cpuacct:{path}\n1:name=systemd:{path}\n0::/\n"))?;
+    }
     write_frames()?;
     write_tokens()?;
     write_envelopes()

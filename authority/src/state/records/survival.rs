@@ -91,6 +91,7 @@ impl StateRecord {
             | Self::SuccessionKey(_)
             | Self::TokenSecretKey(_)
             | Self::Agent(_)
+            | Self::ProvenNode(..)
             | Self::Issuance(_)
             | Self::NamesOfIssuance(..)
             | Self::UnforwardedRevocation(_)

@@ -31,12 +31,18 @@ use carrack_daemon::{
         issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject},
         reconciler::PROPOSE_TIMEOUT,
     },
-    service::login::unix::{HostProgram, log_in_program},
+    service::{
+        ServiceError,
+        login::{
+            node_pods::log_in_pod,
+            unix::{HostProgram, log_in_program},
+        },
+    },
 };
 use carrack_proto::{
     agent::{
         Caller, CrlAdmission, CrlSubscriber, FollowRequest, FollowResponse, JoinRequest, LoggedIn, Nothing,
-        OwnCertificate, RenewRequest, Traffic, agents_server,
+        OwnCertificate, PodCaller, RenewRequest, Traffic, agents_server,
     },
     convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY, traffic_from_wire},
 };
@@ -212,6 +218,7 @@ impl agents_server::Agents for AgentsService {
         renew(RenewRequest) -> OwnCertificate;
         leave(Nothing) -> Nothing;
         log_in(Caller) -> LoggedIn;
+        log_in_pod(PodCaller) -> LoggedIn;
         report(Traffic) -> Nothing;
         subscribe_to_crls(CrlSubscriber) -> CrlAdmission;
         follow(Streaming<FollowRequest>) -> RpcStream<FollowResponse>;
@@ -276,10 +283,26 @@ impl AgentsService {
     async fn log_in(&self, request: Request<Caller>) -> Result<Response<LoggedIn>, Status> {
         let agent = authenticate_agent(&request, &self.context)?;
         let trail = audited_rpc::trail(&self.context, &request, AuditAction::Always("login"));
-        let Caller { auth_method, uid, gid, user, group, path } = request.into_inner();
-        let program = HostProgram { auth_method, uid, gid, user, group, path };
+        let Caller { auth_method, uid, gid, user, group, path, systemd_unit } = request.into_inner();
+        let program = HostProgram { auth_method, uid, gid, user, group, path, systemd_unit };
         let session = rpc_session(self.api_state.clone(), trail.clone());
-        let secret = log_in_program(&session, &agent.node, &program).await.map_err(HttpError::from).map_err(|error| {
+        self.finish_login(&trail, log_in_program(&session, &agent.node, &program).await)
+    }
+
+    async fn log_in_pod(&self, request: Request<PodCaller>) -> Result<Response<LoggedIn>, Status> {
+        let agent = authenticate_agent(&request, &self.context)?;
+        let trail = audited_rpc::trail(&self.context, &request, AuditAction::Always("login"));
+        let PodCaller { auth_method, pod_uid } = request.into_inner();
+        let session = rpc_session(self.api_state.clone(), trail.clone());
+        self.finish_login(&trail, log_in_pod(&session, &agent, &auth_method, &pod_uid).await)
+    }
+
+    fn finish_login(
+        &self,
+        trail: &RequestTrail,
+        secret: Result<uuid::Uuid, ServiceError>,
+    ) -> Result<Response<LoggedIn>, Status> {
+        let secret = secret.map_err(HttpError::from).map_err(|error| {
             let text = error.to_string();
             match error.status_and_code().0 {
                 StatusCode::FORBIDDEN => Status::permission_denied(text),
@@ -288,7 +311,7 @@ impl AgentsService {
                 _ => Status::unavailable(text),
             }
         });
-        let secret = audited_rpc::finish(&self.context, &trail, secret)?;
+        let secret = audited_rpc::finish(&self.context, trail, secret)?;
         Ok(Response::new(LoggedIn { secret: secret.as_bytes().to_vec().into() }))
     }
 

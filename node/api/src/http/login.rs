@@ -43,7 +43,8 @@ pub(crate) async fn login(request: RequestContext, body: LoginRequest) -> Reply<
 
 /// `POST /v1/carrack/agent-login`
 pub(crate) async fn agent_login(request: RequestContext, body: LoginRequest) -> Reply<JoinToken> {
-    agent_token(&request, login::agent::bound_node(&request, &body).await?, JOIN_TOKEN_TTL).await
+    let (name, proven) = login::agent::bound_node(&request, &body).await?;
+    agent_token(&request, name, proven, JOIN_TOKEN_TTL).await
 }
 
 /// `POST /v1/acl/logout`

@@ -1,6 +1,6 @@
 //! Logs in the programs that connect to the agent's socket, and caches a token for each. A program is identified by its
-//! Unix peer credentials or by the pod's platform token. The agent watches each token's permissions as it does for any
-//! other token, so deleting the token revokes the program's access immediately.
+//! Unix peer credentials and its cgroup, or by the pod's platform token. The agent watches each token's permissions as it
+//! does for any other token, so deleting the token revokes the program's access immediately.
 
 use std::{
     collections::BTreeMap,
@@ -11,6 +11,7 @@ use std::{
 
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use carrack_base::{
+    cgroup::{Inspection, Workload},
     input_file::read_text_blocking,
     leaf_files::{group_name, user_name},
     local_sockets::Caller,
@@ -18,6 +19,7 @@ use carrack_base::{
 };
 use carrack_daemon::{
     agent::{
+        log_limiter::LogLimiter,
         server_connection::ServerLink,
         state_cache::{CacheLookupError, StateCache},
     },
@@ -52,6 +54,9 @@ pub enum CallerAuthentication {
     Kernel {
         /// The name of the auth method.
         method: String,
+        /// The `kubernetes` auth method for callers in pods. If `None`, pods are not identified.
+        pod_method: Option<String>,
+        identifies_units: bool,
     },
     /// A token that the platform issued to the pod. Any caller that can reach the socket is treated as part of the pod.
     Platform {
@@ -60,6 +65,17 @@ pub enum CallerAuthentication {
         /// The file that contains the token.
         token_file: PathBuf,
     },
+}
+
+impl CallerAuthentication {
+    pub(super) fn inspection(&self) -> Inspection {
+        match self {
+            Self::Kernel { pod_method, identifies_units, .. } => {
+                Inspection { pods: pod_method.is_some(), units: *identifies_units }
+            }
+            Self::Platform { .. } => Inspection::default(),
+        }
+    }
 }
 
 /// The reason why a program has no identity.
@@ -104,17 +120,26 @@ pub(super) struct Callers {
     proof: CallerAuthentication,
     link: Arc<ServerLink>,
     state_cache: Arc<StateCache>,
-    logins: Mutex<BTreeMap<Caller, Arc<Login>>>,
+    /// Each login, with the time of its last use.
+    logins: Mutex<BTreeMap<Caller, (Instant, Arc<Login>)>>,
+    log_limiter: LogLimiter,
 }
 
 impl Callers {
     pub(super) fn new(proof: CallerAuthentication, link: Arc<ServerLink>, state_cache: Arc<StateCache>) -> Self {
-        Self { proof, link, state_cache, logins: Mutex::default() }
+        Self { proof, link, state_cache, logins: Mutex::default(), log_limiter: LogLimiter::default() }
     }
 
     /// Returns a program's token and its permissions. Logs the program in first if it has no token, or if its token has
     /// expired or was deleted.
     pub(super) async fn permissions(&self, caller: &Caller) -> Result<(Uuid, Arc<TokenPermissions>), IdentityError> {
+        if let Workload::Unidentified(why) = &caller.workload {
+            if let Some(suppressed) = self.log_limiter.admit("unidentified") {
+                log::info!(%caller, why, suppressed, "cannot identify a program connected to the agent's socket");
+            }
+            let text = format!("the agent cannot identify the calling program (user {}): {why}", caller.uid);
+            return Err(IdentityError::Denied(text));
+        }
         let login = self.login(caller);
         if let Some(known) = self.cached_permissions(&login).await {
             return known;
@@ -157,22 +182,30 @@ impl Callers {
     }
 
     fn login(&self, caller: &Caller) -> Arc<Login> {
-        // With a platform token, all callers share one login.
-        let caller = match self.proof {
-            CallerAuthentication::Kernel { .. } => caller.clone(),
-            _ => Caller { uid: 0, gid: 0, path: String::new() },
+        let key = match (&self.proof, &caller.workload) {
+            (CallerAuthentication::Platform { .. }, _) => Caller::default(),
+            // All containers and users of a pod share one login.
+            (_, Workload::Pod { uid, .. }) => {
+                Caller { workload: Workload::Pod { uid: uid.clone(), container: String::new() }, ..Caller::default() }
+            }
+            _ => caller.clone(),
         };
         let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
-        if logins.len() >= CALLERS_MAX && !logins.contains_key(&caller) {
-            // Evict the logins that are not in use. Those programs log in again on their next request.
-            logins.retain(|_, login| Arc::strong_count(login) > 1);
+        if logins.len() >= CALLERS_MAX && !logins.contains_key(&key) {
+            // Evict only the least recently used login, because a pod cannot log in while its API server is down.
+            let oldest = logins.iter().min_by_key(|(_, (used_at, _))| *used_at).map(|(key, _)| key.clone());
+            oldest.and_then(|oldest| logins.remove(&oldest));
         }
-        logins.entry(caller).or_default().clone()
+        let (used_at, login) = logins.entry(key).or_insert_with(|| (Instant::now(), Arc::default()));
+        *used_at = Instant::now();
+        login.clone()
     }
 
     async fn log_in(&self, caller: &Caller) -> Result<Uuid, IdentityError> {
         match &self.proof {
-            CallerAuthentication::Kernel { method } => self.log_in_with_peer_credentials(method, caller).await,
+            CallerAuthentication::Kernel { method, pod_method, .. } => {
+                self.log_in_with_peer_credentials(method, pod_method.as_deref(), caller).await
+            }
             CallerAuthentication::Platform { method, token_file } => {
                 // Read the file for each login, because the platform rotates the token.
                 let token = read_text_blocking(token_file, TOKEN_BYTES_MAX).map_err(|error| {
@@ -184,7 +217,12 @@ impl Callers {
         }
     }
 
-    async fn log_in_with_peer_credentials(&self, method: &str, caller: &Caller) -> Result<Uuid, IdentityError> {
+    async fn log_in_with_peer_credentials(
+        &self,
+        method: &str,
+        pod_method: Option<&str>,
+        caller: &Caller,
+    ) -> Result<Uuid, IdentityError> {
         let channel = self.link.channel(PERMISSIONS_TIMEOUT).await.ok_or_else(|| {
             let trouble = self
                 .state_cache
@@ -195,18 +233,23 @@ impl Callers {
                 "the agent cannot log in the calling program because no server is reachable: {trouble}"
             ))
         })?;
-        let question = agent::Caller {
-            auth_method: method.into(),
-            uid: caller.uid,
-            gid: caller.gid,
-            user: user_name(caller.uid).unwrap_or_default(),
-            group: group_name(caller.gid).unwrap_or_default(),
-            path: caller.path.clone(),
-        };
         let mut client = AgentsClient::new(channel);
-        let answered = call_with_timeout(LOGIN_TIMEOUT, question, |request| client.log_in(request))
-            .await
-            .map_err(map_login_status)?;
+        let response = if let Workload::Pod { uid, .. } = &caller.workload {
+            let pod = agent::PodCaller { auth_method: pod_method.unwrap_or_default().into(), pod_uid: uid.clone() };
+            call_with_timeout(LOGIN_TIMEOUT, pod, |request| client.log_in_pod(request)).await
+        } else {
+            let program = agent::Caller {
+                auth_method: method.into(),
+                uid: caller.uid,
+                gid: caller.gid,
+                user: user_name(caller.uid).unwrap_or_default(),
+                group: group_name(caller.gid).unwrap_or_default(),
+                path: caller.path.clone(),
+                systemd_unit: if let Workload::Unit(name) = &caller.workload { name.clone() } else { String::new() },
+            };
+            call_with_timeout(LOGIN_TIMEOUT, program, |request| client.log_in(request)).await
+        };
+        let answered = response.map_err(map_login_status)?;
         Uuid::from_slice(&answered.secret)
             .map_err(|_| IdentityError::Unavailable("the server's login response cannot be read".into()))
     }
@@ -241,8 +284,7 @@ fn map_login_status(status: Status) -> IdentityError {
     match status.code() {
         Code::PermissionDenied | Code::InvalidArgument => IdentityError::Denied(status.message().into()),
         Code::Unimplemented => IdentityError::Unavailable(
-            "this agent's server runs an older release that does not support login with Unix peer credentials; \
-             upgrade the server"
+            "this agent's server runs an older release that does not support this kind of login; upgrade the server"
                 .into(),
         ),
         _ => IdentityError::Unavailable(format!(

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     io,
-    path::Path,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
@@ -12,7 +11,8 @@ use std::{
 
 use async_stream::stream;
 use carrack_base::{
-    local_sockets::{Caller, LocalListener, LocalSockets},
+    cgroup::Workload,
+    local_sockets::{Caller, LocalListener},
     log,
     open_files::FdQuota,
     telemetry::metrics::Metrics,
@@ -28,7 +28,7 @@ use tonic::transport::server::Connected;
 
 use super::authority_header::AuthorityRewriter;
 
-/// Maximum number of connections per Unix user, so that one user cannot starve the others.
+/// Maximum number of connections per Unix user or pod, so that one cannot starve the others.
 const CONNECTIONS_PER_USER_MAX: usize = 1024;
 /// Maximum total number of connections.
 const CONNECTIONS_MAX: usize = 8192;
@@ -42,55 +42,65 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    pub(super) fn open(
-        sockets: &dyn LocalSockets,
-        path: &Path,
-        share: FdQuota,
-        metrics: Arc<Metrics>,
-    ) -> io::Result<Self> {
-        let open = Arc::new(ConnectionCounts { by_user: Mutex::default(), share });
-        Ok(Self { listener: sockets.listen(path)?, open, metrics })
+    pub(super) fn new(listener: Box<dyn LocalListener>, share: FdQuota, metrics: Arc<Metrics>) -> Self {
+        Self { listener, open: Arc::new(ConnectionCounts { by_owner: Mutex::default(), share }), metrics }
     }
 }
 
-/// The number of open connections of each Unix user.
+/// The unit of the connection limit. Many pods have the same user ID.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum ConnectionOwner {
+    User(u32),
+    Pod(String),
+}
+
+impl From<&Caller> for ConnectionOwner {
+    fn from(caller: &Caller) -> Self {
+        match &caller.workload {
+            Workload::Pod { uid, .. } => Self::Pod(uid.clone()),
+            _ => Self::User(caller.uid),
+        }
+    }
+}
+
+/// The number of open connections of each owner.
 struct ConnectionCounts {
-    by_user: Mutex<BTreeMap<u32, usize>>,
+    by_owner: Mutex<BTreeMap<ConnectionOwner, usize>>,
     share: FdQuota,
 }
 
 impl ConnectionCounts {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
-        self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ConnectionOwner, usize>> {
+        self.by_owner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Acquires a permit for one more connection of this user. Returns `None` if a limit is reached.
-    fn try_acquire(self: &Arc<Self>, user: u32) -> Option<SocketPermit> {
-        let mut by_user = self.lock();
-        let all: usize = by_user.values().sum();
-        let own = by_user.get(&user).copied().unwrap_or_default();
+    /// Acquires a permit for one more connection of this caller. Returns `None` if a limit is reached.
+    fn try_acquire(self: &Arc<Self>, caller: &Caller) -> Option<SocketPermit> {
+        let (mut by_owner, owner) = (self.lock(), ConnectionOwner::from(caller));
+        let all: usize = by_owner.values().sum();
+        let own = by_owner.get(&owner).copied().unwrap_or_default();
         if all >= CONNECTIONS_MAX || own >= CONNECTIONS_PER_USER_MAX || !self.share.try_acquire(all) {
             return None;
         }
-        by_user.insert(user, own + 1);
-        drop(by_user);
-        Some(SocketPermit { open: self.clone(), user })
+        by_owner.insert(owner.clone(), own + 1);
+        drop(by_owner);
+        Some(SocketPermit { open: self.clone(), owner })
     }
 }
 
 struct SocketPermit {
     open: Arc<ConnectionCounts>,
-    user: u32,
+    owner: ConnectionOwner,
 }
 
 impl Drop for SocketPermit {
     fn drop(&mut self) {
-        let mut by_user = self.open.lock();
-        self.open.share.release(by_user.values().sum());
-        if let Some(own) = by_user.get_mut(&self.user) {
+        let mut by_owner = self.open.lock();
+        self.open.share.release(by_owner.values().sum());
+        if let Some(own) = by_owner.get_mut(&self.owner) {
             *own -= 1;
             if *own == 0 {
-                by_user.remove(&self.user);
+                by_owner.remove(&self.owner);
             }
         }
     }
@@ -154,7 +164,7 @@ pub(super) fn accept(mut listener: Listener) -> impl Stream<Item = io::Result<So
                     continue;
                 }
             };
-            match listener.open.try_acquire(caller.uid) {
+            match listener.open.try_acquire(&caller) {
                 Some(place) => {
                     yield Ok(SocketConnection { stream, caller, authority: AuthorityRewriter::new(), _place: place });
                 }
@@ -179,10 +189,12 @@ mod tests {
 
     #[test]
     fn one_user_leaves_places_for_others() {
-        let open = Arc::new(ConnectionCounts { by_user: Mutex::default(), share: FdQuota::unlimited() });
-        let places: Vec<_> = (0..CONNECTIONS_PER_USER_MAX).map(|_| open.try_acquire(1000).unwrap()).collect();
-        assert!(open.try_acquire(1000).is_none() && open.try_acquire(1001).is_some());
+        let open = Arc::new(ConnectionCounts { by_owner: Mutex::default(), share: FdQuota::unlimited() });
+        let acquire = |uid, workload| open.try_acquire(&Caller { uid, workload, ..Caller::default() });
+        let places: Vec<_> = (0..CONNECTIONS_PER_USER_MAX).map(|_| acquire(1000, Workload::Process).unwrap()).collect();
+        assert!(acquire(1000, Workload::Process).is_none() && acquire(1001, Workload::Process).is_some());
+        assert!(acquire(1000, Workload::Pod { uid: "a".into(), container: "b".into() }).is_some());
         drop(places);
-        assert!(open.try_acquire(1000).is_some() && open.lock().is_empty());
+        assert!(acquire(1000, Workload::Process).is_some() && open.lock().is_empty());
     }
 }

@@ -58,6 +58,16 @@ pub struct SocketSettings {
     pub auth_method: Name,
     /// File with the pod's platform-signed token. If `None`, callers are identified by the socket's peer credentials.
     pub bearer_token_file: Option<PathBuf>,
+    /// The auth method for callers in pods. If `None`, pods are not identified.
+    pub pod_auth_method: Option<Name>,
+    pub identifies_units: bool,
+}
+
+impl SocketSettings {
+    /// Returns the settings of a socket that identifies callers only by their peer credentials.
+    pub const fn new(path: PathBuf, auth_method: Name) -> Self {
+        Self { path, auth_method, bearer_token_file: None, pod_auth_method: None, identifies_units: false }
+    }
 }
 
 impl AgentConfig {
@@ -101,7 +111,9 @@ impl AgentConfig {
         let path = self.socket.as_ref().map_or_else(|| text(&OFF), |socket| own_path(&socket.path));
         let proof = self.socket.iter().flat_map(|socket| {
             let file = socket.bearer_token_file.as_ref().map(|file| ("socket.bearer_token_file", own_path(file)));
-            [("socket.auth_method", text(&socket.auth_method))].into_iter().chain(file)
+            let pods = socket.pod_auth_method.as_ref().map(|method| ("socket.pod_auth_method", text(method)));
+            let units = socket.identifies_units.then_some(("socket.systemd_units", toml::Value::Boolean(true)));
+            [("socket.auth_method", text(&socket.auth_method))].into_iter().chain(file).chain(pods).chain(units)
         });
         let socket = [("listen.socket", path)].into_iter().chain(proof);
         let staleness = [("staleness_max", show::duration_limit(self.staleness_max))];
@@ -136,11 +148,22 @@ fn socket(reader: &mut Reader) -> Option<Option<SocketSettings>> {
         OFF => Ok(None),
         text => parse_socket_address(text).map(Some),
     });
-    let method =
-        reader.read("socket.auth_method", "use the name of an auth method", |text| Name::parse("auth method", text));
+    let mut read_method =
+        |name| reader.read(name, "use the name of an auth method", |text| Name::parse("auth method", text));
+    let (method, pod_auth_method) = (read_method("socket.auth_method"), read_method("socket.pod_auth_method"));
+    let identifies_units = reader.switch("socket.systemd_units");
     let bearer_token_file = reader.text("socket.bearer_token_file").map(PathBuf::from);
+    if bearer_token_file.is_some() && (pod_auth_method.is_some() || identifies_units == Some(true)) {
+        let why = "it gives every caller the same identity, so the socket cannot also identify pods or units";
+        reader.add_problem(
+            "socket.bearer_token_file",
+            why,
+            "remove it, or socket.pod_auth_method and socket.systemd_units",
+        );
+    }
     let Some(path) = path? else { return Some(None) };
-    Some(Some(SocketSettings { path, auth_method: method?, bearer_token_file }))
+    let (auth_method, identifies_units) = (method?, identifies_units?);
+    Some(Some(SocketSettings { path, auth_method, bearer_token_file, pod_auth_method, identifies_units }))
 }
 
 /// Returns the path in a socket address, which is either a SPIFFE-style URI (`unix:///run/carrack/agent.sock`) or a

@@ -156,6 +156,12 @@ keys! {
     "socket.bearer_token_file", "socket-bearer-token-file", "FILE", "":
         "File with the pod's platform-signed token, reread at each login; every client of listen.socket gets the \
          pod's identity";
+    "socket.pod_auth_method", "socket-pod-auth-method", "NAME", "":
+        "Identify the pods that connect to listen.socket by their cgroups, with the kubernetes auth method that this \
+         agent logged in with";
+    "socket.systemd_units", "socket-systemd-units", SWITCH, "false":
+        "Identify the systemd system unit of each program that connects to listen.socket, for the variable \
+         systemd.unit";
     "log.format", "log-format", "auto|pretty|json", "auto":
         "Log format; auto: pretty on a terminal, JSON otherwise";
     "log.level", "log-level", "FILTER", "info":

@@ -1,8 +1,9 @@
 //! Deletes the tokens from Kubernetes logins when their service account is deleted. The leader continuously checks, in
-//! small batches, that the accounts still exist.
+//! small batches, that the accounts still exist. It does the same for the pods that logged in through their node's agent.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -10,13 +11,16 @@ use std::{
 use carrack_authority::{Command, State, WatchKey, acl::AccessorId, spiffe::Name};
 use carrack_base::log;
 use carrack_integrations::auth::kubernetes::{
-    KUBERNETES, Kubernetes, KubernetesError, account::Account, settings::Settings,
+    KUBERNETES, Kubernetes, KubernetesError, account::Account, node_pods::PodKey, settings::Settings,
 };
 use carrack_raft::{AppliedState, Replica, error_chain::format_chain};
 use futures::future::{BoxFuture, FutureExt, join_all};
 use tokio::time::Instant;
 
-use crate::server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
+use crate::{
+    server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose},
+    service::login::node_pods::attested_pod,
+};
 
 /// The number of service accounts that are checked per batch, and the delay between batches. Together they limit the
 /// request rate.
@@ -31,11 +35,28 @@ const CONSECUTIVE_FAILURES_MAX: usize = 2 * BATCH_SIZE;
 /// The name of this task in `status`.
 pub const NAME: &str = "delete tokens of deleted service accounts";
 
-/// A service account that has logged in through an auth method, with the tokens from those logins.
+/// The subject of one check.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum LoginSource {
+    Account(Account),
+    /// The pods on this Kubernetes node.
+    Node(String),
+}
+
+impl fmt::Display for LoginSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Account(account) => write!(f, "{}/{}", account.namespace, account.name),
+            Self::Node(node) => write!(f, "the pods on {node}"),
+        }
+    }
+}
+
+/// The tokens from the logins of one source through an auth method. The tokens of a node each have a pod.
 struct AccountLogins {
     method: Name,
-    account: Account,
-    tokens: Vec<AccessorId>,
+    source: LoginSource,
+    tokens: Vec<(AccessorId, Option<PodKey>)>,
 }
 
 /// The progress of one pass over all service accounts.
@@ -47,17 +68,17 @@ struct Round {
     unanswered: BTreeMap<Name, usize>,
     /// The first postponed account of each method. The next round starts there, so failing accounts cannot starve later
     /// ones.
-    postponed: BTreeMap<Name, Account>,
+    postponed: BTreeMap<Name, LoginSource>,
     /// The error of each account's latest check. It is kept across rounds.
-    errors: BTreeMap<(Name, Account), String>,
+    errors: BTreeMap<(Name, LoginSource), String>,
 }
 
 impl Round {
     fn restart(&mut self, mut accounts: Vec<AccountLogins>) {
-        let present: BTreeSet<_> = accounts.iter().map(|seen| (seen.method.clone(), seen.account.clone())).collect();
+        let present: BTreeSet<_> = accounts.iter().map(|seen| (seen.method.clone(), seen.source.clone())).collect();
         self.errors.retain(|key, _| present.contains(key));
         let postponed = std::mem::take(&mut self.postponed);
-        accounts.sort_by_key(|seen| postponed.get(&seen.method).is_some_and(|first| seen.account < *first));
+        accounts.sort_by_key(|seen| postponed.get(&seen.method).is_some_and(|first| seen.source < *first));
         self.unanswered.clear();
         (self.begun, self.left) = (Some(Instant::now()), accounts.into());
     }
@@ -68,7 +89,7 @@ impl Round {
         if *unanswered >= CONSECUTIVE_FAILURES_MAX
             && let Some(next) = self.left.iter().find(|seen| seen.method == *method)
         {
-            self.postponed.insert(method.clone(), next.account.clone());
+            self.postponed.insert(method.clone(), next.source.clone());
             self.left.retain(|seen| seen.method != *method);
         }
     }
@@ -106,13 +127,13 @@ impl ServiceAccountsTask {
 
     async fn check_and_record(&self, state: &State, seen: AccountLogins) {
         let result = self.check(state, &seen).await;
-        let key = (seen.method, seen.account);
+        let key = (seen.method, seen.source);
         match result {
             Ok(()) => drop(self.round().errors.remove(&key)),
             Err(error) => {
                 let error = format_chain(&*error);
                 if self.round().errors.insert(key.clone(), error.clone()).as_ref() != Some(&error) {
-                    log::warn!(method = key.0.as_str(), account = %key.1, error, "cannot check whether a Kubernetes service account still exists");
+                    log::warn!(method = key.0.as_str(), account = %key.1, error, "cannot check whether a Kubernetes service account or pod still exists");
                 }
             }
         }
@@ -121,22 +142,23 @@ impl ServiceAccountsTask {
     async fn check(&self, state: &State, seen: &AccountLogins) -> Result<(), StepError> {
         let Some(method) = state.logins().method(&seen.method) else { return Ok(()) };
         let settings = Settings::from_stored(&method.config)?;
-        let exists = self.kubernetes.account_exists(&seen.method, &settings, &seen.account).await;
+        let orphans = self.orphaned_tokens(seen, &settings).await;
         self.round().record_response(
             &seen.method,
-            !matches!(exists, Err(KubernetesError::Unavailable(_) | KubernetesError::Busy)),
+            !matches!(orphans, Err(KubernetesError::Unavailable(_) | KubernetesError::Busy)),
         );
-        match exists {
-            Ok(true) | Err(KubernetesError::Busy) => Ok(()),
-            Ok(false) => {
-                let (method, count) = (seen.method.as_str(), seen.tokens.len());
-                log::info!(method, account = %seen.account, count, "a Kubernetes service account was deleted; deleting \
-                    the ACL tokens that were issued to it at login");
-                for &accessor in &seen.tokens {
+        match orphans {
+            Err(KubernetesError::Busy) => Ok(()),
+            Ok(orphans) if orphans.is_empty() => Ok(()),
+            Ok(orphans) => {
+                let (method, count) = (seen.method.as_str(), orphans.len());
+                log::info!(method, account = %seen.source, count, "a Kubernetes service account or pod was deleted; \
+                    deleting the ACL tokens that were issued to it at login");
+                for accessor in orphans {
                     let deleted = propose(&self.replica, Command::DeleteToken { accessor }).await;
                     deleted.map_err(|error| {
                         format!(
-                            "the service account was deleted, but deleting its tokens failed: {}",
+                            "the service account or pod was deleted, but deleting its tokens failed: {}",
                             format_chain(&*error)
                         )
                     })?;
@@ -148,6 +170,28 @@ impl ServiceAccountsTask {
             }
             Err(trouble) => Err(format!("the request to the Kubernetes API server failed: {trouble}").into()),
         }
+    }
+
+    /// Returns the tokens whose service account or pod no longer exists.
+    async fn orphaned_tokens(
+        &self,
+        seen: &AccountLogins,
+        settings: &Settings,
+    ) -> Result<Vec<AccessorId>, KubernetesError> {
+        let (method, mut tokens) = (&seen.method, Vec::from_iter(&seen.tokens));
+        match &seen.source {
+            LoginSource::Account(account) if self.kubernetes.account_exists(method, settings, account).await? => {
+                tokens.clear()
+            }
+            LoginSource::Account(_) => {}
+            LoginSource::Node(node) => {
+                let pods = seen.tokens.iter().filter_map(|(_, pod)| pod.as_ref()).collect();
+                let now = self.replica.cluster_time();
+                let stopped = self.kubernetes.stopped_pods(method, settings, (node, pods), now).await?;
+                tokens.retain(|(_, pod)| pod.as_ref().is_some_and(|pod| stopped.contains(pod)));
+            }
+        }
+        Ok(tokens.into_iter().map(|(accessor, _)| *accessor).collect())
     }
 }
 
@@ -166,11 +210,8 @@ impl Task for ServiceAccountsTask {
 
     fn persistent_errors(&self) -> Option<String> {
         let mut failures = ItemFailures::default();
-        for ((method, account), error) in &self.round().errors {
-            failures.add(
-                format_args!("{}/{}", account.namespace, account.name),
-                format_args!("auth method `{method}`: {error}"),
-            );
+        for ((method, source), error) in &self.round().errors {
+            failures.add(format_args!("{source}"), format_args!("auth method `{method}`: {error}"));
         }
         let summary = failures.summary()?;
         Some(format!("cannot check whether service accounts that have logged in still exist: {summary}"))
@@ -190,18 +231,21 @@ impl Task for ServiceAccountsTask {
     }
 }
 
-/// Returns the service accounts that have tokens from logins.
+/// Returns the service accounts and nodes that have tokens from logins.
 fn accounts_with_logins(state: &State) -> Vec<AccountLogins> {
-    let mut found: BTreeMap<(Name, Account), Vec<AccessorId>> = BTreeMap::new();
+    let mut found: BTreeMap<(Name, LoginSource), Vec<_>> = BTreeMap::new();
     for method in state.logins().methods().filter(|method| method.kind == KUBERNETES) {
         for accessor in state.acl().login_tokens(&method.name) {
             let token = state.acl().token(accessor, state.now()).filter(|token| method.owns_token(token));
-            if let Some(account) = token.and_then(|token| Account::from_description(&token.description)) {
-                found.entry((method.name.clone(), account)).or_default().push(accessor);
+            let Some(token) = token else { continue };
+            let account = Account::from_description(&token.description).map(|it| (LoginSource::Account(it), None));
+            let pod = attested_pod(state, accessor).map(|(node, pod)| (LoginSource::Node(node), Some(pod)));
+            for (source, pod) in account.into_iter().chain(pod) {
+                found.entry((method.name.clone(), source)).or_default().push((accessor, pod));
             }
         }
     }
-    found.into_iter().map(|((method, account), tokens)| AccountLogins { method, account, tokens }).collect()
+    found.into_iter().map(|((method, source), tokens)| AccountLogins { method, source, tokens }).collect()
 }
 
 #[cfg(test)]
@@ -212,7 +256,11 @@ mod tests {
         let of_method = |method: &'static str| {
             (0..3 * CONSECUTIVE_FAILURES_MAX).map(move |number| AccountLogins {
                 method: Name::parse("auth method", method).unwrap(),
-                account: Account { namespace: "shop".into(), name: format!("{number:03}"), uid: "uid".into() },
+                source: LoginSource::Account(Account {
+                    namespace: "shop".into(),
+                    name: format!("{number:03}"),
+                    uid: "uid".into(),
+                }),
                 tokens: Vec::new(),
             })
         };
@@ -232,7 +280,7 @@ mod tests {
                     up += 1;
                 } else {
                     down += 1;
-                    checked_while_down.insert(seen.account);
+                    checked_while_down.insert(seen.source);
                 }
             }
             assert_eq!((up, down), (3 * CONSECUTIVE_FAILURES_MAX, CONSECUTIVE_FAILURES_MAX));

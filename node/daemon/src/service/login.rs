@@ -11,6 +11,7 @@ pub mod initial;
 pub mod jwt_warnings;
 pub mod kubernetes;
 pub mod namespace_references;
+pub mod node_pods;
 pub mod pod;
 mod selector_fields;
 pub mod unix;
@@ -185,8 +186,9 @@ async fn create_token(
         modified: Revision::default(),
         ..permissions
     };
-    // A token with a maximum TTL is never extended, so its attributes are not needed again.
-    let is_recorded = view.state().supports(LOGIN_ATTRIBUTES) && method.max_token_ttl.is_none();
+    // A token with a maximum TTL is never extended, so its attributes are needed only to watch its pod.
+    let is_needed = method.max_token_ttl.is_none() || proof.fields[node_pods::ATTESTED] == true;
+    let is_recorded = view.state().supports(LOGIN_ATTRIBUTES) && is_needed;
     let attributes = Some(proof.fields.to_string()).filter(|text| is_recorded && text.len() <= ATTRIBUTES_BYTES_MAX);
     let index = match view.state().supports(AUDIT) {
         true if let Some(attributes) = attributes => {

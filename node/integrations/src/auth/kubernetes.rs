@@ -6,6 +6,7 @@ mod bodies;
 pub(crate) mod config_map;
 mod expiry;
 pub mod mesh;
+pub mod node_pods;
 mod permissions;
 mod pod;
 mod secret;
@@ -103,6 +104,7 @@ pub struct Kubernetes {
     servers: Mutex<BTreeMap<RemoteEndpoint, Arc<ApiServer>>>,
     tokens: Mutex<BTreeMap<Name, CachedReviewerToken>>,
     meshes: Meshes,
+    pod_lists: node_pods::PodLists,
 }
 
 /// The decrypted reviewer token of an auth method. It is reused while the method's sealed token is unchanged.
@@ -120,7 +122,16 @@ struct Reviewer {
 
 impl Kubernetes {
     pub fn new(keys: Arc<ServerKeys>, entropy: Arc<dyn Entropy>, pod: Pod, way: Arc<dyn ApiClientFactory>) -> Self {
-        Self { keys, entropy, pod, way, servers: Mutex::default(), tokens: Mutex::default(), meshes: Meshes::default() }
+        Self {
+            keys,
+            entropy,
+            pod,
+            way,
+            servers: Mutex::default(),
+            tokens: Mutex::default(),
+            meshes: Meshes::default(),
+            pod_lists: Mutex::default(),
+        }
     }
 
     /// Sets the service meshes whose proxies get certificates from this server.
@@ -252,8 +263,7 @@ impl Reviewer {
                 "{account} was deleted and recreated after this credential was issued"
             )));
         }
-        let annotated = found.metadata.annotations.and_then(|mut annotations| annotations.remove(ANNOTATION));
-        Ok(ReviewedIdentity { account, place, annotated: annotated.filter(|name| !name.is_empty()) })
+        Ok(ReviewedIdentity { account, place, annotated: found.annotated_name() })
     }
 
     async fn review(&self, shown: &str, audiences: &[String]) -> Result<(Account, BoundPod), KubernetesError> {
@@ -295,21 +305,8 @@ impl Reviewer {
 
     /// Fetches a service account by namespace and name. Returns `None` if it does not exist.
     async fn account(&self, account: &Account) -> Result<Option<ServiceAccount>, KubernetesError> {
-        let path = format!("/api/v1/namespaces/{}/serviceaccounts/{}", account.namespace, account.name);
-        let answer = self.server.request((&path, KubeApiRequest::Read), &self.token, self.deadline).await?;
-        if answer.status == StatusCode::NOT_FOUND {
-            // Make sure that the 404 comes from Kubernetes, and not from another server at this address.
-            let status: Status = answer.read("Kubernetes Status")?;
-            let is_account = status.details.is_some_and(|details| details.kind == "serviceaccounts");
-            let is_gone = status.reason == "NotFound" && is_account;
-            return if is_gone {
-                Ok(None)
-            } else {
-                Err(KubernetesError::Unavailable("the API server does not serve the serviceaccounts resource".into()))
-            };
-        }
-        self.check_status(answer.status, "get serviceaccounts")?;
-        let found: ServiceAccount = answer.read("ServiceAccount")?;
+        let found = self.get::<ServiceAccount>("serviceaccounts", &account.namespace, &account.name).await?;
+        let Some(found) = found else { return Ok(None) };
         let is_asked = found.metadata.namespace == account.namespace && found.metadata.name == account.name;
         if is_asked {
             Ok(Some(found))
@@ -318,6 +315,29 @@ impl Reviewer {
                 "the API server returned a different service account than requested".into(),
             ))
         }
+    }
+
+    /// Fetches an object of the core API group. Returns `None` if it does not exist.
+    async fn get<T: DeserializeOwned>(
+        &self,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<T>, KubernetesError> {
+        let path = format!("/api/v1/namespaces/{namespace}/{resource}/{name}");
+        let answer = self.server.request((&path, KubeApiRequest::Read), &self.token, self.deadline).await?;
+        if answer.status == StatusCode::NOT_FOUND {
+            // Make sure that the 404 comes from Kubernetes, and not from another server at this address.
+            let status: Status = answer.read("Kubernetes Status")?;
+            let is_gone = status.reason == "NotFound" && status.details.is_some_and(|details| details.kind == resource);
+            return if is_gone {
+                Ok(None)
+            } else {
+                Err(KubernetesError::Unavailable(format!("the API server does not serve the {resource} resource")))
+            };
+        }
+        self.check_status(answer.status, &format!("get {resource}"))?;
+        answer.read(if resource == "pods" { "Pod" } else { "ServiceAccount" }).map(Some)
     }
 
     fn check_status(&self, status: StatusCode, right: &str) -> Result<(), KubernetesError> {

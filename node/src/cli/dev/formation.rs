@@ -130,7 +130,7 @@ impl Dev {
             false => None,
             true => {
                 let host = Name::parse("node name", HOST).expect("the built-in node name is valid");
-                let made = create_agent_token(server.context(), host, STARTUP_TIMEOUT, None).await;
+                let made = create_agent_token(server.context(), host, None, STARTUP_TIMEOUT, None).await;
                 Some(made.map_err(|source| DevError::AgentToken { name: datacenter.clone(), source })?.0)
             }
         };
@@ -149,11 +149,8 @@ impl Dev {
         let started =
             Agent::start(options, AgentPorts { open_files: self.open_files(), ..AgentPorts::for_host() }).await;
         let agent = started.map_err(|source| DevError::Agent { name: datacenter.clone(), source: Box::new(source) })?;
-        let socket = SocketSettings {
-            path: self.socket(datacenter.as_str())?,
-            auth_method: Name::parse("auth method", UNIX).expect("the built-in auth method name is valid"),
-            bearer_token_file: None,
-        };
+        let auth_method = Name::parse("auth method", UNIX).expect("the built-in auth method name is valid");
+        let socket = SocketSettings::new(self.socket(datacenter.as_str())?, auth_method);
         let served = agent.serve_socket(socket, &AgentPorts::for_host());
         served.map_err(|source| DevError::Agent { name: datacenter.clone(), source: Box::new(source) })?;
         agent.report_traffic();

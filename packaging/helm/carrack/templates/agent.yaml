@@ -1,5 +1,8 @@
 {{- if and (include "carrack.enabled" .) .Values.agent.enabled }}
 {{- $socket := .Values.agent.socketDirectory }}
+{{- if and .Values.agent.identifyPods (not $socket) }}
+{{- fail "agent.identifyPods needs the agent's socket; set agent.socketDirectory" }}
+{{- end }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -21,6 +24,9 @@ spec:
       annotations: {{ toJson .Values.agent.podAnnotations }}
     spec:
       serviceAccountName: {{ include "carrack.name" . }}-agent
+      {{- if .Values.agent.identifyPods }}
+      hostPID: true
+      {{- end }}
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       securityContext:
         {{- if .Values.agent.podSecurityContext }}
@@ -46,6 +52,9 @@ spec:
         - "--listen-metrics={{ include "carrack.anyAddress" . }}:9103"
         {{- if $socket }}
         - --listen-socket=/run/carrack/agent.sock
+        {{- end }}
+        {{- if .Values.agent.identifyPods }}
+        - --socket-pod-auth-method=kubernetes
         {{- end }}
         {{- range .Values.agent.extraArgs }}
         - {{ quote . }}

@@ -18,6 +18,9 @@ data:
           {{- with .Values.auth.signerName }}
           "SignerName": {{ toJson . }},
           {{- end }}
+          {{- if and .Values.agent.enabled .Values.agent.identifyPods }}
+          "NodeAgentAccounts": ["{{ .Release.Namespace }}/{{ include "carrack.name" . }}-agent"],
+          {{- end }}
           "PublishServerCATo": {{ prepend .Values.auth.publishServerCATo .Release.Namespace | uniq | toJson }}
         }
       }],

@@ -18,6 +18,9 @@ metadata:
 rules:
 - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
 - {apiGroups: [""], resources: [serviceaccounts], verbs: [get]}
+{{- if and .Values.agent.enabled .Values.agent.identifyPods }}
+- {apiGroups: [""], resources: [pods], verbs: [get, list]}
+{{- end }}
 {{- with .Values.auth.signerName }}
 - {apiGroups: [certificates.k8s.io], resources: [podcertificaterequests], verbs: [get, list, watch]}
 - {apiGroups: [certificates.k8s.io], resources: [podcertificaterequests/status], verbs: [update]}

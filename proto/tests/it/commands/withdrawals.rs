@@ -5,6 +5,7 @@ use std::sync::Arc;
 use carrack_authority::{
     Command, WatchKey,
     acl::{AccessorId, PolicyId, RoleId},
+    agent::{AgentToken, ProvenNode},
     exposure::{
         CrossSignature, Dismissal, IssuerSummary, RemovalDecision, RemovedDatacenter, RevokedServer, RootWarning,
     },
@@ -90,7 +91,14 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::ConfirmMesh(MeshConfirmation::Linkerd(Some([ROOT].into()))),
         Command::ConfirmMesh(MeshConfirmation::Istio),
     ];
-    all.into_iter().chain(super::crls::commands()).collect()
+    let (secret, expires_at, created) = (Digest([53; 32]), Timestamp(54), Revision(55));
+    let token = AgentToken { secret, node: name("agent"), expires_at, consumed: None, created };
+    let for_node = Command::CreateAgentTokenForNode(token, proven_node());
+    all.into_iter().chain(super::crls::commands()).chain([for_node]).collect()
+}
+
+fn proven_node() -> Arc<ProvenNode> {
+    ProvenNode { method: name("k8s"), account: "carrack/agent".into(), node: "n1".into() }.into()
 }
 
 fn proxies() -> ProxyReport {
@@ -150,5 +158,6 @@ pub(crate) fn records() -> Vec<StateRecord> {
         .chain(decisions.map(|it| StateRecord::RemovedDatacenter(removed(it).into())))
         .chain(others)
         .chain(super::crls::records())
+        .chain([StateRecord::ProvenNode(Digest([56; 32]), proven_node())])
         .collect()
 }

@@ -335,6 +335,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::Migration(..)
         | StateRecord::Imported(..)
         | StateRecord::PodBundle(..)
+        | StateRecord::ProvenNode(..)
         | StateRecord::RootWarning(..)
         | StateRecord::RevokedServer(..)
         | StateRecord::UnforwardedRevocation(..)

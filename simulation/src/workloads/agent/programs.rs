@@ -35,7 +35,7 @@ pub(crate) const PROGRAMS_MAX: usize = 2;
 /// simulator.
 const FIRST_USER: u32 = 2_000_000_000;
 /// How long a program waits for its SVID. This includes the time that the agent needs to log in.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns the name and Unix UID of each service that has a simulated Workload API client.
 pub(super) fn programs(shared: &RunContext) -> Vec<(String, u32)> {

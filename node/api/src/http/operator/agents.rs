@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use carrack_authority::{
-    Command, State, WatchKey, id::Digest, levels::readers::Reader, redacted::Redacted, spiffe::Name,
+    Command, State, WatchKey, agent::ProvenNode, id::Digest, levels::readers::Reader, redacted::Redacted, spiffe::Name,
 };
 use carrack_client::cluster::{AgentEntry, JoinToken, JoinTokenRequest};
 use carrack_daemon::server::{
@@ -23,11 +23,16 @@ pub(crate) async fn create_token(request: RequestContext, body: JoinTokenRequest
         HttpError::BadRequest("NodeName is missing: an agent token must name the host that it is for".into())
     })?;
     let name = Name::parse("node name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
-    agent_token(&request, name, body.ttl.non_zero().unwrap_or(TOKEN_TTL_DEFAULT)).await
+    agent_token(&request, name, None, body.ttl.non_zero().unwrap_or(TOKEN_TTL_DEFAULT)).await
 }
 
 /// Creates a one-time agent token for a host, and returns it in a response.
-pub(crate) async fn agent_token(request: &RequestContext, name: Name, ttl: Duration) -> Reply<JoinToken> {
+pub(crate) async fn agent_token(
+    request: &RequestContext,
+    name: Name,
+    proven: Option<ProvenNode>,
+    ttl: Duration,
+) -> Reply<JoinToken> {
     let view = request.committed_view().await?;
     let warning = view.state().agent(&name).map(|agent| {
         format!(
@@ -36,7 +41,8 @@ pub(crate) async fn agent_token(request: &RequestContext, name: Name, ttl: Durat
             agent.joined_at
         )
     });
-    let (token, expires_at) = create_agent_token(&request.api_state.context, name, ttl, Some(&request.trail)).await?;
+    let (token, expires_at) =
+        create_agent_token(&request.api_state.context, name, proven, ttl, Some(&request.trail)).await?;
     let text = token.expose_text();
     let command = Zeroizing::new(format!("carrack agent --join {}", *text));
     let entry = JoinToken {

@@ -8,7 +8,7 @@ use std::{fmt, str::FromStr, time::Duration};
 use carrack_authority::{
     Command,
     acl::token::agent_secret_digest,
-    agent::{AGENT_TOKEN_TTL_MAX, AgentToken},
+    agent::{AGENT_TOKEN_TTL_MAX, AgentToken, ProvenNode},
     id::{Digest, Revision},
     spiffe::{Name, TrustDomain},
     time::Timestamp,
@@ -85,6 +85,7 @@ impl FromStr for AgentTokenText {
 pub async fn create_agent_token(
     context: &ServerContext,
     node: Name,
+    proven: Option<ProvenNode>,
     ttl: Duration,
     request: Option<&RequestTrail>,
 ) -> Result<(AgentTokenText, Timestamp), CreateTokenError> {
@@ -101,7 +102,11 @@ pub async fn create_agent_token(
     };
     let (secret, created) = (text.digest(), Revision::default());
     let token = AgentToken { secret, node, expires_at, consumed: None, created };
-    commit(context, Command::CreateAgentToken(token), request).await?;
+    let command = match proven {
+        Some(proven) => Command::CreateAgentTokenForNode(token, proven.into()),
+        None => Command::CreateAgentToken(token),
+    };
+    commit(context, command, request).await?;
     Ok((text, expires_at))
 }
 

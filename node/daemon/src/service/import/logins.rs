@@ -23,8 +23,8 @@ use crate::{
 };
 
 /// The settings of a `kubernetes` auth method that Consul does not have, except for `Timeout`, whose stored form differs.
-const CARRACK_KUBERNETES_SETTINGS: [&str; 4] =
-    ["BoundAudiences", "AllowServiceNameAnnotation", "PublishServerCATo", "SignerName"];
+const CARRACK_KUBERNETES_SETTINGS: [&str; 5] =
+    ["BoundAudiences", "AllowServiceNameAnnotation", "PublishServerCATo", "SignerName", "NodeAgentAccounts"];
 
 impl Planner<'_> {
     pub(super) fn logins(&mut self) {

@@ -1,18 +1,22 @@
 //! Lets an agent join with a platform credential. If a binding rule grants the agent a node identity, it receives the
 //! same one-time join token that an operator would otherwise create.
 
-use carrack_authority::spiffe::Name;
+use carrack_authority::{agent::ProvenNode, levels::SOCKET_WORKLOADS, spiffe::Name};
 use carrack_base::log;
 use carrack_client::acl::LoginRequest;
-use carrack_integrations::auth::binding_rules::BindingGrant;
+use carrack_integrations::auth::{binding_rules::BindingGrant, kubernetes::account::is_object_name};
 
 use super::{
     authenticate, bearer_token, dry_run::evaluate_rules, find_method, parse_method_name, verifier::VerifiedIdentity,
 };
 use crate::service::{ServiceError, Session};
 
-/// Verifies an agent's credential, and returns the node name that the binding rules grant it.
-pub async fn bound_node(session: &dyn Session, request: &LoginRequest) -> Result<Name, ServiceError> {
+/// Verifies an agent's credential, and returns the node name that the binding rules grant it. Also returns the
+/// Kubernetes node that the credential is bound to.
+pub async fn bound_node(
+    session: &dyn Session,
+    request: &LoginRequest,
+) -> Result<(Name, Option<ProvenNode>), ServiceError> {
     let (name, bearer) =
         (parse_method_name(request.auth_method.as_deref())?, bearer_token(request.bearer_token.as_ref())?);
     let view = session.committed_view().await?;
@@ -40,7 +44,7 @@ pub async fn bound_node(session: &dyn Session, request: &LoginRequest) -> Result
                 node = node.as_str(),
                 "authorized an agent to join with its platform credential"
             );
-            Ok(node.clone())
+            Ok((node.clone(), proven_node(&name, &proof).filter(|_| view.state().supports(SOCKET_WORKLOADS))))
         }
         [] => Err(ServiceError::PermissionDenied(format!(
             "no binding rule of the auth method `{name}` grants a node name to the agent's token; {}",
@@ -51,6 +55,13 @@ pub async fn bound_node(session: &dyn Session, request: &LoginRequest) -> Result
              an agent can have only one; delete one of the rules"
         ))),
     }
+}
+
+fn proven_node(method: &Name, proof: &VerifiedIdentity) -> Option<ProvenNode> {
+    let account = proof.account.as_ref()?;
+    let node = proof.fields["pod"]["node"].as_str().filter(|node| is_object_name(node))?;
+    let account = format!("{}/{}", account.namespace, account.name);
+    Some(ProvenNode { method: method.clone(), account, node: node.into() })
 }
 
 /// Recommends a binding rule that gives each agent a unique name. An agent that joins under a name that is in use

@@ -21,6 +21,7 @@ use super::{
     jwt_warnings,
     kubernetes::{self, SettingsDraft},
     quoted,
+    selector_fields::check_level,
     unix::UNIX,
     verifier::Platform,
 };
@@ -89,11 +90,12 @@ fn namespace_rules(list: Vec<NamespaceRuleEntry>) -> Result<Vec<NamespaceRule>, 
 }
 
 /// Rejects namespace rules that refer to variables that the auth method does not provide.
-fn check_namespace_rules(method: &AuthMethod) -> Result<(), ServiceError> {
+fn check_namespace_rules(state: &State, method: &AuthMethod) -> Result<(), ServiceError> {
     let platform = Platform::for_method(method)?;
     method.namespace_rules.iter().try_for_each(|rule| {
-        let checked = platform.check_selector(&rule.selector);
-        checked.and_then(|()| platform.check_name("BindNamespace", &rule.namespace))
+        platform.check_selector(&rule.selector)?;
+        platform.check_name("BindNamespace", &rule.namespace)?;
+        check_level(state, &rule.selector, &rule.namespace)
     })
 }
 
@@ -142,7 +144,7 @@ impl MethodDraft {
         if let Some(settings) = kubernetes {
             settings.apply(context, state, &mut method)?;
         }
-        check_namespace_rules(&method)?;
+        check_namespace_rules(state, &method)?;
         Ok(method)
     }
 

@@ -13,7 +13,7 @@ use carrack_authority::{
 use carrack_client::acl::{BindingRuleRequest, NODE_TEMPLATE, RuleEntry, SERVICE_TEMPLATE, TemplateVariables};
 use uuid::Uuid;
 
-use super::{quoted, unix::UNIX, verifier::Platform};
+use super::{quoted, selector_fields::check_level, unix::UNIX, verifier::Platform};
 use crate::service::{
     ServiceError,
     acl::{
@@ -149,6 +149,7 @@ impl RuleDraft {
         let platform = Platform::for_method(method)?;
         platform.check_selector(&self.selector)?;
         platform.check_name("BindName", &self.name)?;
+        check_level(state, &self.selector, &self.name)?;
         Ok(BindingRule {
             id,
             description: self.description,

@@ -5,14 +5,19 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use carrack_authority::{State, levels::POD_CERTIFICATES, login::AuthMethod, spiffe::Name};
+use carrack_authority::{
+    State,
+    levels::{POD_CERTIFICATES, SOCKET_WORKLOADS},
+    login::AuthMethod,
+    spiffe::Name,
+};
 use carrack_base::{json_body, jwt::token::UnverifiedToken, log};
 use carrack_client::value::GoDuration;
 use carrack_integrations::auth::{
     endpoint::RemoteEndpoint,
     kubernetes::{
         KUBERNETES, KubernetesError, TOKEN_BYTES_MAX,
-        account::is_namespace,
+        account::{is_namespace, is_object_name},
         decode_ca_pem,
         settings::{Settings, TIMEOUT_MAX, base_url},
         signer::check_signer_name,
@@ -36,6 +41,8 @@ const AUDIENCES_MAX: usize = 64;
 const OVERRIDES_MAX: usize = 1000;
 /// Maximum number of Kubernetes namespaces in `PublishServerCATo`.
 const SERVER_CA_NAMESPACES_MAX: usize = 256;
+/// Maximum number of `NodeAgentAccounts`.
+const NODE_AGENT_ACCOUNTS_MAX: usize = 64;
 /// Timeout for checking the reviewer token with Kubernetes when an auth method is written.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -82,6 +89,7 @@ struct Config {
     server_ca_namespaces: Vec<String>,
     #[serde(rename = "SignerName")]
     signer: Option<String>,
+    node_agent_accounts: Vec<String>,
 }
 
 impl SettingsDraft {
@@ -98,6 +106,7 @@ impl SettingsDraft {
             namespace_prefix,
             server_ca_namespaces,
             signer,
+            node_agent_accounts,
             ..
         } = config;
         let timeout = config.timeout.non_zero();
@@ -157,6 +166,7 @@ impl SettingsDraft {
                 "PublishServerCATo must contain at most {SERVER_CA_NAMESPACES_MAX} valid Kubernetes namespace names"
             )));
         }
+        check_node_agent_accounts(&node_agent_accounts)?;
         let token = token.map_or(Ok(TokenDraft::None), |token| TokenDraft::read(&token))?;
         let timeout_seconds = timeout.map(|timeout| timeout.as_secs());
         let settings = Settings {
@@ -171,6 +181,7 @@ impl SettingsDraft {
             namespace_overrides,
             server_ca_namespaces,
             signer,
+            node_agent_accounts,
             timeout_seconds,
         };
         Ok(Self { settings, token })
@@ -186,6 +197,9 @@ impl SettingsDraft {
             return Err(bad(text));
         }
         check_signer(state, &method.name, &settings)?;
+        if !settings.node_agent_accounts.is_empty() {
+            state.require(SOCKET_WORKLOADS)?;
+        }
         let former = state.logins().method(&method.name).filter(|former| former.kind == KUBERNETES);
         let former = former.and_then(|former| Settings::from_stored(&former.config).ok());
         let recipients = state.reviewer_token_recipients();
@@ -216,6 +230,21 @@ impl SettingsDraft {
         method.config = serde_json::to_string(&settings).map_err(|error| ServiceError::Internal(error.to_string()))?;
         Ok(())
     }
+}
+
+fn check_node_agent_accounts(accounts: &[String]) -> Result<(), ServiceError> {
+    if accounts.len() > NODE_AGENT_ACCOUNTS_MAX {
+        return Err(bad(format!("NodeAgentAccounts has more than {NODE_AGENT_ACCOUNTS_MAX} service accounts")));
+    }
+    let is_account = |text: &str| {
+        text.split_once('/').is_some_and(|(namespace, name)| is_namespace(namespace) && is_object_name(name))
+    };
+    accounts.iter().find(|text| !is_account(text)).map_or(Ok(()), |text| {
+        Err(bad(format!(
+            "NodeAgentAccounts contains {}; write a service account as NAMESPACE/NAME",
+            super::quoted(text)
+        )))
+    })
 }
 
 /// Refuses a second auth method for the same signer and API server, because each would deny the other's pods.

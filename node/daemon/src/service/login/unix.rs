@@ -13,7 +13,9 @@ use super::{LoginScope, create_token, find_method, parse_method_name, token_desc
 use crate::service::{ServiceError, Session};
 
 /// The variables that selectors and bind names can use for a socket client.
-pub const UNIX_VARIABLES: [&str; 6] = ["unix.uid", "unix.gid", "unix.user", "unix.group", "unix.path", "node.name"];
+pub const UNIX_VARIABLES: [&str; 7] =
+    ["unix.uid", "unix.gid", "unix.user", "unix.group", "unix.path", "node.name", SYSTEMD_UNIT];
+pub(super) const SYSTEMD_UNIT: &str = "systemd.unit";
 
 /// The built-in `unix` auth method, which is available before it is stored.
 static BUILT_IN: LazyLock<AuthMethod> = LazyLock::new(|| AuthMethod {
@@ -57,6 +59,8 @@ pub struct HostProgram {
     pub group: String,
     /// The path of the program's executable, or empty if it is unknown.
     pub path: String,
+    /// The program's systemd system unit, or empty if it has none.
+    pub systemd_unit: String,
 }
 
 impl HostProgram {
@@ -64,13 +68,22 @@ impl HostProgram {
         let unix = json!({
             "uid": self.uid.to_string(), "gid": self.gid.to_string(), "user": self.user, "group": self.group, "path": self.path,
         });
-        json!({ "unix": unix, "node": { "name": node.as_str() } })
+        let mut fields = json!({ "unix": unix, "node": { "name": node.as_str() } });
+        if !self.systemd_unit.is_empty() {
+            fields["systemd"] = json!({ "unit": self.systemd_unit });
+        }
+        fields
     }
 
     /// Returns the metadata for the token's description, so that `carrack acl token list` shows which program owns the
     /// token.
     fn token_meta(&self, node: &Name) -> Map<String, Value> {
-        let noted = [("node", node.to_string()), ("uid", self.uid.to_string()), ("path", self.path.clone())];
+        let noted = [
+            ("node", node.to_string()),
+            ("uid", self.uid.to_string()),
+            ("path", self.path.clone()),
+            ("unit", self.systemd_unit.clone()),
+        ];
         noted.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name.into(), text.into())).collect()
     }
 }
@@ -86,7 +99,10 @@ pub async fn log_in_program(session: &dyn Session, node: &Name, program: &HostPr
             method.name, method.kind
         )));
     }
-    let subject = format!("uid {} on {node}", program.uid);
+    let subject = match &*program.systemd_unit {
+        "" => format!("uid {} on {node}", program.uid),
+        unit => format!("uid {} on {node} in {unit}", program.uid),
+    };
     let proof = VerifiedIdentity { fields: program.fields(node), subject, account: None, note: None };
     let description = token_description(&program.token_meta(node))?;
     create_token(session, &view, method, proof, description, LoginScope::default()).await.map(|login| login.secret)

@@ -186,7 +186,7 @@ fn refused(method: &Name, why: &str) -> ServiceError {
 
 /// Converts a Kubernetes error to a service error. Each message states whether the caller's token or the reviewer token
 /// is at fault.
-fn map_kubernetes_error(method: &Name, error: &KubernetesError) -> ServiceError {
+pub(super) fn map_kubernetes_error(method: &Name, error: &KubernetesError) -> ServiceError {
     let text = match error {
         KubernetesError::TokenRejected(why) => return refused(method, why),
         KubernetesError::Busy => return ServiceError::Busy,

@@ -66,6 +66,13 @@ pub(super) struct ServiceAccount {
     pub(super) metadata: Metadata,
 }
 
+impl ServiceAccount {
+    /// Returns the service name from the account's annotation.
+    pub(super) fn annotated_name(self) -> Option<String> {
+        self.metadata.annotations?.remove(super::ANNOTATION).filter(|name| !name.is_empty())
+    }
+}
+
 #[derive(Deserialize)]
 pub(super) struct Metadata {
     pub(super) namespace: String,

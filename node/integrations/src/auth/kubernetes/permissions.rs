@@ -18,6 +18,12 @@ pub(super) const REQUIRED_PERMISSIONS: [ResourceAttributes; 2] = [
     ResourceAttributes { verb: "get", group: "", resource: "serviceaccounts" },
 ];
 
+/// The additional permissions for `NodeAgentAccounts`.
+const POD_PERMISSIONS: [ResourceAttributes; 2] = [
+    ResourceAttributes { verb: "get", group: "", resource: "pods" },
+    ResourceAttributes { verb: "list", group: "", resource: "pods" },
+];
+
 impl Kubernetes {
     /// Checks the permissions of the reviewer token. Fails if Kubernetes rejects the token or does not let it create
     /// TokenReviews.
@@ -27,7 +33,8 @@ impl Kubernetes {
     pub async fn check_reviewer(&self, method: &Name, settings: &Settings) -> Result<Option<String>, KubernetesError> {
         let reviewer = self.reviewer(method, settings).await?;
         let mut missing = Vec::new();
-        for right in REQUIRED_PERMISSIONS {
+        let identifies_pods = !settings.node_agent_accounts.is_empty();
+        for right in REQUIRED_PERMISSIONS.into_iter().chain(POD_PERMISSIONS.into_iter().filter(|_| identifies_pods)) {
             let body = SelfSubjectAccessReview::new(right);
             let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
             let asked = (path, post(&body)?);
@@ -55,6 +62,13 @@ impl Kubernetes {
 }
 
 pub(super) fn missing_permissions_message(missing: &[ResourceAttributes], token: &str) -> String {
+    // A separate role, so that applying the manifest for another auth method does not remove the permission.
+    let needs_pods = missing.iter().any(|right| right.resource == "pods");
+    let (role, pod_rule) = if needs_pods {
+        ("carrack-pod-reviewer", "- apiGroups: [\"\"]\n  resources: [pods]\n  verbs: [get, list]\n")
+    } else {
+        ("carrack-reviewer", "")
+    };
     let missing: Vec<String> = missing.iter().map(|right| format!("{} {}", right.verb, right.resource)).collect();
     let account = subject(token).and_then(|user| Account::from_username(&user, "any"));
     let (namespace, name) = account.map_or(("NAMESPACE".into(), "ACCOUNT".into()), |it| (it.namespace, it.name));
@@ -64,7 +78,7 @@ pub(super) fn missing_permissions_message(missing: &[ResourceAttributes], token:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: carrack-reviewer
+  name: {role}
 rules:
 - apiGroups: [authentication.k8s.io]
   resources: [tokenreviews]
@@ -72,15 +86,15 @@ rules:
 - apiGroups: [\"\"]
   resources: [serviceaccounts]
   verbs: [get]
----
+{pod_rule}---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: carrack-reviewer
+  name: {role}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
-  name: carrack-reviewer
+  name: {role}
 subjects:
 - kind: ServiceAccount
   namespace: {namespace}

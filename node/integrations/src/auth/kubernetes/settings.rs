@@ -51,6 +51,9 @@ pub struct Settings {
     /// The signer whose PodCertificateRequests the leader answers.
     #[serde(rename = "SignerName", skip_serializing_if = "Option::is_none")]
     pub signer: Option<String>,
+    /// The service accounts (`namespace/name`) of the agents that may log in the pods of their nodes.
+    #[serde(rename = "NodeAgentAccounts", skip_serializing_if = "Vec::is_empty")]
+    pub node_agent_accounts: Vec<String>,
     /// The time that a login may wait for Kubernetes, in seconds.
     #[serde(rename = "Timeout", skip_serializing_if = "Option::is_none")]
     pub timeout_seconds: Option<u64>,

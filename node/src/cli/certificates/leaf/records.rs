@@ -298,7 +298,8 @@ async fn revoke_all(
     }
     output.line(
         "\nAgents and `leaf get --renew` replace their revoked certificates within a minute. Anyone who has the \
-         ACL token can request new certificates, so delete the token to stop access. TLS peers that neither \
+         ACL token can request new certificates, so delete the token to stop access. A workload that logs in gets a \
+         new token, so also delete its pod or change its binding rule. TLS peers that neither \
          enforce CRLs nor call the `authorize` endpoint trust the revoked certificates until they expire.",
     )?;
     let enforcement = arguments.enforcement(serials, client, output).await;

@@ -1,0 +1,169 @@
+//! Determines the pod or the systemd unit of a process from `/proc/PID/cgroup` (cgroups(7)).
+//!
+//! A workload can create and name cgroups below its own. A path is therefore matched from its start, which the kubelet
+//! or systemd controls, and is never searched.
+
+use std::{collections::BTreeSet, fmt};
+
+use uuid::Uuid;
+
+/// The prefixes that container runtimes put before a container ID.
+const RUNTIME_PREFIXES: [&str; 4] = ["", "cri-containerd-", "crio-", "docker-"];
+const CONTAINER_ID_LENGTH: usize = 64;
+/// The number of hexadecimal digits in a pod UID.
+const POD_UID_DIGITS: usize = 32;
+/// The number of `..` components from a container's cgroup to the parent of its pod's cgroup.
+const LEVELS_TO_OTHER_PODS: usize = 2;
+/// Maximum number of characters of a path that a message quotes.
+const QUOTED_CHARACTERS_MAX: usize = 300;
+
+/// The kinds of workload to identify.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Inspection {
+    pub pods: bool,
+    pub units: bool,
+}
+
+/// The workload that a process belongs to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Workload {
+    /// The process belongs to no workload of an inspected kind.
+    #[default]
+    Process,
+    /// A service of the system's systemd instance, such as `nginx.service`.
+    Unit(String),
+    Pod {
+        uid: String,
+        container: String,
+    },
+    /// The workload cannot be determined, for this reason. The process must not get any identity.
+    Unidentified(String),
+}
+
+impl fmt::Display for Workload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Process => f.write_str("no pod or unit"),
+            Self::Unit(name) => write!(f, "unit {}", quoted(name)),
+            Self::Pod { uid, container } => write!(f, "pod {uid}, container {container}"),
+            Self::Unidentified(_) => f.write_str("unidentified cgroup"),
+        }
+    }
+}
+
+/// Returns the workload of the process whose cgroup file is `listing`. `own` is the reading process's cgroup file.
+pub fn identify(listing: &str, own: &str, inspection: Inspection) -> Workload {
+    let kubelet_root = own.split('\n').filter_map(parse_line).find_map(|(_, names)| {
+        let position = names.iter().position(|name| is_kubepods(name))?;
+        Some(names[..position].to_vec())
+    });
+    let mut lines = Vec::new();
+    for line in listing.split_terminator('\n') {
+        let Some((controllers, names)) = parse_line(line) else {
+            return Workload::Unidentified(format!("its cgroup file has the invalid line {}", quoted(line)));
+        };
+        // A hierarchy that the runtime does not manage leaves every process in the root cgroup.
+        if names == [""] {
+            continue;
+        }
+        let Some(workload) = classify(&names, kubelet_root.as_deref().unwrap_or_default(), inspection) else {
+            return Workload::Unidentified(format!(
+                "its cgroup {} may belong to a container, but is not where the kubelet puts the containers of pods; \
+                 static pods, the agent's own pod and containers outside of Kubernetes get no identity",
+                quoted(line)
+            ));
+        };
+        lines.push((matches!(controllers, "" | "name=systemd"), workload));
+    }
+    // With cgroup v1, systemd gives a unit its own cgroup only for the controllers that the unit uses.
+    if lines.iter().any(|(_, workload)| matches!(workload, Workload::Unit(_))) {
+        lines.retain(|(is_systemd, workload)| *is_systemd || *workload != Workload::Process);
+    }
+    let mut workloads: BTreeSet<_> = lines.into_iter().map(|(_, workload)| workload).collect();
+    match (workloads.pop_first(), workloads.first()) {
+        (Some(one), Some(other)) => Workload::Unidentified(format!("its cgroups conflict ({one}; {other})")),
+        (Some(workload), None) => workload,
+        (None, _) if inspection.pods => {
+            Workload::Unidentified("it is in the root cgroup, or in the agent's own container".into())
+        }
+        (None, _) => Workload::Process,
+    }
+}
+
+/// Splits `ID:CONTROLLERS:/PATH` into the controllers and the path's components.
+fn parse_line(line: &str) -> Option<(&str, Vec<&str>)> {
+    let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+    Some((controllers, path.strip_prefix('/')?.split('/').collect()))
+}
+
+/// Returns `None` for a path that may belong to a pod that cannot be identified.
+fn classify(path: &[&str], kubelet_root: &[&str], inspection: Inspection) -> Option<Workload> {
+    // In a cgroup namespace, the path is relative to the reader's cgroup, and omits the ancestors that both share.
+    let levels_up = path.iter().take_while(|name| **name == "..").count();
+    let names = &path[levels_up..];
+    if inspection.pods {
+        let names = names.strip_prefix(kubelet_root).filter(|_| levels_up == 0).unwrap_or(names);
+        let is_anchored = levels_up >= LEVELS_TO_OTHER_PODS || names.first().is_some_and(|name| is_kubepods(name));
+        if let Some(pod) = parse_pod(names).filter(|_| is_anchored) {
+            return Some(pod);
+        }
+        if (1..=LEVELS_TO_OTHER_PODS).contains(&levels_up) || path.iter().any(|name| resembles_container(name)) {
+            return None;
+        }
+    }
+    let unit = parse_unit(names).filter(|_| inspection.units && levels_up == 0);
+    Some(unit.map_or(Workload::Process, |name| Workload::Unit(name.into())))
+}
+
+/// Matches `[kubepods/][QOS/]POD/CONTAINER`, in the spelling of the cgroupfs driver or the systemd driver.
+fn parse_pod(names: &[&str]) -> Option<Workload> {
+    let mut names = names.iter().copied().peekable();
+    names.next_if(|name| is_kubepods(name));
+    names.next_if(|name| {
+        let class = name.strip_suffix(".slice").and_then(|slice| slice.rsplit_once("kubepods-"));
+        matches!(class.map_or(*name, |(_, class)| class), "burstable" | "besteffort")
+    });
+    let (pod, container) = (names.next()?, names.next()?);
+    let uid = match pod.strip_suffix(".slice") {
+        Some(slice) => {
+            slice.rsplit_once("-pod").filter(|(parents, _)| parents.contains("kubepods"))?.1.replace('_', "-")
+        }
+        None => pod.strip_prefix("pod")?.to_owned(),
+    };
+    let scope = container.strip_suffix(".scope").unwrap_or(container);
+    let container =
+        RUNTIME_PREFIXES.iter().filter_map(|prefix| scope.strip_prefix(prefix)).find(|id| is_container_id(id))?;
+    let is_uid = Uuid::try_parse(&uid).is_ok_and(|parsed| parsed.to_string() == uid);
+    is_uid.then(|| Workload::Pod { uid, container: container.into() })
+}
+
+/// Returns the first unit below the slices, if it is a service. Everything below `user.slice` belongs to users.
+fn parse_unit<'a>(names: &[&'a str]) -> Option<&'a str> {
+    let unit = names.iter().find(|name| name.strip_suffix(".slice").is_none())?;
+    // systemd adds an underscore to a name that could collide with one of the kernel's files.
+    let unit = unit.strip_prefix('_').unwrap_or(unit);
+    (names.first() != Some(&"user.slice") && unit.strip_suffix(".service").is_some()).then_some(unit)
+}
+
+fn is_kubepods(name: &str) -> bool {
+    name == "kubepods" || name.ends_with("kubepods.slice")
+}
+
+fn is_container_id(text: &str) -> bool {
+    text.len() == CONTAINER_ID_LENGTH && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+fn resembles_container(name: &str) -> bool {
+    let has_uid = |rest: &str| rest.bytes().filter(u8::is_ascii_hexdigit).count() >= POD_UID_DIGITS;
+    name.contains("kubepods")
+        || name.strip_prefix("pod").is_some_and(has_uid)
+        || name.split(|character: char| !character.is_ascii_hexdigit()).any(is_container_id)
+}
+
+/// Escapes and shortens text that the inspected process may have chosen.
+fn quoted(text: &str) -> String {
+    format!("{:?}", text.chars().take(QUOTED_CHARACTERS_MAX).collect::<String>())
+}
+
+#[cfg(test)]
+mod tests;

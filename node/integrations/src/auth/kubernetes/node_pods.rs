@@ -1,0 +1,249 @@
+//! Finds the pods of one node. Kubernetes cannot select a pod by its UID, so a cached list of the node's pods supplies the
+//! name. Every decision then uses a fresh read of that pod.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{spiffe::Name, time::Timestamp};
+use futures::TryStreamExt;
+use reqwest::StatusCode;
+use serde::Deserialize;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{
+    BoundPod, Kubernetes, KubernetesError, ReviewedIdentity, Reviewer,
+    account::{Account, is_namespace, is_object_name},
+    bodies::ServiceAccount,
+    settings::Settings,
+};
+
+/// How long a login waits for a new pod to appear in the API server's cache.
+const UNKNOWN_POD_WAIT: Duration = Duration::from_secs(3);
+/// Minimum interval between the lists for one node's logins.
+const LIST_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum size of the list of one node's pods.
+const LIST_BYTES_MAX: usize = 32 << 20;
+/// Maximum number of nodes whose lists are cached.
+const CACHED_LISTS_MAX: usize = 1024;
+
+/// The cached lists, by auth method and node. Concurrent logins on a node share one request through the inner lock.
+pub(super) type PodLists = Mutex<BTreeMap<(Name, String), Arc<tokio::sync::Mutex<CachedList>>>>;
+
+#[derive(Default)]
+pub(super) struct CachedList {
+    listed_at: Option<Instant>,
+    by_uid: BTreeMap<String, PodKey>,
+}
+
+/// The name and UID of a pod.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub struct PodKey {
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+}
+
+#[derive(Deserialize)]
+struct PodList {
+    items: Vec<PodObject>,
+}
+
+#[derive(Deserialize)]
+struct PodObject {
+    metadata: PodMetadata,
+    spec: PodSpec,
+    #[serde(default)]
+    status: PodStatus,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodMetadata {
+    namespace: String,
+    name: String,
+    uid: String,
+    /// The end of a deleted pod's grace period.
+    deletion_timestamp: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct PodSpec {
+    node_name: String,
+    service_account_name: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PodStatus {
+    phase: String,
+}
+
+impl PodObject {
+    fn key(&self) -> PodKey {
+        let PodMetadata { namespace, name, uid, .. } = &self.metadata;
+        PodKey { namespace: namespace.clone(), name: name.clone(), uid: uid.clone() }
+    }
+
+    /// A finalizer or an unreachable node can keep a deleted pod's object after its grace period.
+    fn is_running(&self, node: &str, now: Timestamp) -> bool {
+        // Both are RFC 3339 times in UTC with whole seconds, so they sort as text.
+        let now = now.floor_to_second().to_string();
+        self.spec.node_name == node
+            && !matches!(&*self.status.phase, "Succeeded" | "Failed")
+            && self.metadata.deletion_timestamp.as_ref().is_none_or(|end| *end > now)
+    }
+}
+
+impl Kubernetes {
+    /// Returns the identity of the pod with this UID, if it runs on this node.
+    pub async fn identify_pod(
+        &self,
+        method: &Name,
+        settings: &Settings,
+        (node, uid): (&str, &str),
+        now: Timestamp,
+    ) -> Result<ReviewedIdentity, KubernetesError> {
+        let reviewer = self.reviewer(method, settings).await?;
+        let refused = KubernetesError::TokenRejected;
+        let not_running = || refused(format!("no pod with this UID is running on the agent's node {node}"));
+        let key = reviewer.find_pod(&self.cached_list(method, node), node, uid).await?.ok_or_else(not_running)?;
+        let _permit = reviewer.server.acquire_permit(reviewer.deadline).await?;
+        let name = reviewer.running_pod(&key, node, now).await?.ok_or_else(not_running)?.spec.service_account_name;
+        let found = match is_object_name(&name) {
+            true => reviewer.get::<ServiceAccount>("serviceaccounts", &key.namespace, &name).await?,
+            false => None,
+        };
+        let identity = found.and_then(|found| {
+            let account = Account::new(&key.namespace, &name, &found.metadata.uid)?;
+            let place = BoundPod { pod: key.name.clone(), pod_uid: key.uid.clone(), node: node.into() };
+            Some(ReviewedIdentity { account, place, annotated: found.annotated_name() })
+        });
+        identity.ok_or_else(|| {
+            refused(format!("the service account of the pod {}/{} does not exist", key.namespace, key.name))
+        })
+    }
+
+    /// Returns those of `pods` that no longer run on the node.
+    pub async fn stopped_pods<'a>(
+        &self,
+        method: &Name,
+        settings: &Settings,
+        (node, pods): (&str, BTreeSet<&'a PodKey>),
+        now: Timestamp,
+    ) -> Result<BTreeSet<&'a PodKey>, KubernetesError> {
+        let reviewer = self.reviewer(method, settings).await?;
+        let listed = reviewer.list_pods(node).await?;
+        let running: BTreeSet<_> = listed.iter().filter(|pod| pod.is_running(node, now)).map(PodObject::key).collect();
+        let mut stopped = BTreeSet::new();
+        // The list comes from a cache, which may not have a new pod yet.
+        for pod in pods.into_iter().filter(|pod| !running.contains(pod)) {
+            match reviewer.running_pod(pod, node, now).await {
+                Ok(Some(_)) => {}
+                Ok(None) => drop(stopped.insert(pod)),
+                Err(error) if stopped.is_empty() => return Err(error),
+                // Keep the progress, in case the deadline is too short for all pods. The next check covers the others.
+                Err(_) => break,
+            }
+        }
+        Ok(stopped)
+    }
+
+    fn cached_list(&self, method: &Name, node: &str) -> Arc<tokio::sync::Mutex<CachedList>> {
+        let (mut lists, key) =
+            (self.pod_lists.lock().unwrap_or_else(PoisonError::into_inner), (method.clone(), node.into()));
+        if lists.len() >= CACHED_LISTS_MAX && !lists.contains_key(&key) {
+            lists.clear();
+        }
+        lists.entry(key).or_default().clone()
+    }
+}
+
+impl Reviewer {
+    async fn find_pod(
+        &self,
+        cache: &tokio::sync::Mutex<CachedList>,
+        node: &str,
+        uid: &str,
+    ) -> Result<Option<PodKey>, KubernetesError> {
+        let give_up_at = (Instant::now() + UNKNOWN_POD_WAIT).min(self.deadline - 2 * LIST_INTERVAL);
+        loop {
+            let mut list = timeout_at(self.deadline, cache.lock()).await.map_err(|_| timed_out())?;
+            if !list.by_uid.contains_key(uid) && list.listed_at.is_none_or(|at| at.elapsed() >= LIST_INTERVAL) {
+                let pods = self.list_pods(node).await?;
+                list.by_uid = pods.iter().map(|pod| (pod.metadata.uid.clone(), pod.key())).collect();
+                list.listed_at = Some(Instant::now());
+            }
+            let found = list.by_uid.get(uid).cloned();
+            drop(list);
+            if found.is_some() || Instant::now() >= give_up_at {
+                return Ok(found);
+            }
+            sleep(LIST_INTERVAL).await;
+        }
+    }
+
+    async fn running_pod(
+        &self,
+        key: &PodKey,
+        node: &str,
+        now: Timestamp,
+    ) -> Result<Option<PodObject>, KubernetesError> {
+        if !is_namespace(&key.namespace) || !is_object_name(&key.name) {
+            return Err(KubernetesError::Unavailable("the API server returned an invalid pod name".into()));
+        }
+        let pod = self.get::<PodObject>("pods", &key.namespace, &key.name).await?;
+        Ok(pod.filter(|pod| pod.metadata.uid == key.uid && pod.is_running(node, now)))
+    }
+
+    /// With `resourceVersion=0`, the API server uses its cache, which has an index by node, instead of scanning etcd.
+    async fn list_pods(&self, node: &str) -> Result<Vec<PodObject>, KubernetesError> {
+        let _permit = self.server.acquire_permit(self.deadline).await?;
+        let (path, unavailable) = (
+            format!("/api/v1/pods?resourceVersion=0&fieldSelector=spec.nodeName%3D{node}"),
+            KubernetesError::Unavailable,
+        );
+        let listing = async {
+            let (status, mut chunks) = self.server.client.stream(&path, &self.token).await.map_err(unavailable)?;
+            self.check_status(StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY), "list pods")?;
+            let mut body = Vec::new();
+            while let Some(chunk) = chunks.try_next().await.map_err(unavailable)? {
+                body.extend(chunk);
+                if body.len() > LIST_BYTES_MAX {
+                    return Err(unavailable(format!("the list of the pods on {node} exceeds {LIST_BYTES_MAX} bytes")));
+                }
+            }
+            // Omit the parse error, because a pod's specification can contain secrets.
+            serde_json::from_slice::<PodList>(&body)
+                .map_err(|_| unavailable("the response is not a valid PodList".into()))
+        };
+        Ok(timeout_at(self.deadline, listing).await.map_err(|_| timed_out())??.items)
+    }
+}
+
+fn timed_out() -> KubernetesError {
+    KubernetesError::Unavailable("the request timed out".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_runs_until_it_completes_or_its_grace_period_ends() {
+        let is_running = |node: &str, phase: &str, deleted: Option<&str>| {
+            let metadata = json!({ "namespace": "shop", "name": "web", "uid": "u", "deletionTimestamp": deleted });
+            let pod = json!({ "metadata": metadata, "spec": { "nodeName": node }, "status": { "phase": phase } });
+            serde_json::from_value::<PodObject>(pod).unwrap().is_running("n1", Timestamp(60_500))
+        };
+        assert!(is_running("n1", "Pending", None) && is_running("n1", "Running", Some("1970-01-01T00:01:01Z")));
+        assert!(!is_running("n1", "Running", Some("1970-01-01T00:01:00Z")));
+        assert!(!is_running("n1", "Succeeded", None) && !is_running("n1", "Failed", None));
+        assert!(!is_running("n2", "Running", None));
+    }
+}
