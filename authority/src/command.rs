@@ -41,7 +41,7 @@ use crate::{
     time::Timestamp,
     traffic::TrafficObservation,
     trust::{FederatedBundle, JwtKey},
-    x509::dns_name::DnsName,
+    x509::leaf_name::LeafName,
 };
 
 /// A requested change to the replicated state.
@@ -428,7 +428,7 @@ pub enum Command {
     /// Appends a signed leaf that has DNS names in addition to its SPIFFE ID to the issuance log.
     RecordNamedIssuance {
         issuance: Issuance,
-        names: BTreeSet<DnsName>,
+        names: BTreeSet<LeafName>,
     },
     /// Replaces the DNS names of a service.
     PutServiceNames {
@@ -437,7 +437,7 @@ pub enum Command {
         /// The service name, including its namespace.
         #[serde(deserialize_with = "service_name")]
         service: Name,
-        names: BTreeSet<DnsName>,
+        names: BTreeSet<LeafName>,
         /// Whether the service may claim names that belong to another service, or that may still be in another
         /// service's unexpired leaves.
         takes_over: bool,

@@ -165,6 +165,8 @@ pub const AGENT_HTTPS: FeatureLevel = FOURTH;
 /// The feature level from which an agent's Kubernetes node is recorded, and its socket can identify pods and systemd
 /// units.
 pub const SOCKET_WORKLOADS: FeatureLevel = FOURTH;
+/// The feature level from which a service can have a common name.
+pub const COMMON_NAMES: FeatureLevel = FOURTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.

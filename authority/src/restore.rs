@@ -14,7 +14,7 @@ use crate::{
     login::{AuthMethod, BindingRule},
     spiffe::{Name, service_name},
     time::Timestamp,
-    x509::dns_name::DnsName,
+    x509::leaf_name::LeafName,
 };
 
 /// Maximum number of chunks in one restore. Servers fill a chunk with 256 KiB of changes.
@@ -41,7 +41,7 @@ pub enum RestoreChange {
     PutBindingRule(Arc<BindingRule>),
     DeleteBindingRule(Uuid),
     /// Replaces a service's DNS names, and takes them from any service that has them now.
-    PutServiceNames(#[serde(deserialize_with = "service_name")] Name, BTreeSet<DnsName>),
+    PutServiceNames(#[serde(deserialize_with = "service_name")] Name, BTreeSet<LeafName>),
 }
 
 /// A consecutive part of the changes of one restore.

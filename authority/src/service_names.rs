@@ -1,5 +1,6 @@
 //! The DNS names of services, which a leaf may contain in addition to its SPIFFE ID for clients that verify host names.
-//! Each name belongs to exactly one service across all datacenters. Wildcards are not allowed.
+//! Each name belongs to exactly one service across all datacenters. Wildcards are not allowed. A service can also have
+//! one common name, which is owned like the DNS name with the same text.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,13 +14,14 @@ use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
 use crate::{
-    id::Revision,
+    id::{FeatureLevel, Revision},
+    levels::readers::is_readable,
     spiffe::{Name, service_name},
     time::Timestamp,
-    x509::dns_name::DnsName,
+    x509::leaf_name::LeafName,
 };
 
-/// Maximum number of DNS names of one service, and in one leaf.
+/// Maximum number of names of one service, and in one leaf.
 pub const NAMES_MAX: usize = 32;
 /// Maximum number of released names that are retained per service, so that the record fits in one replication update.
 /// Above the limit, the names that expire first are dropped.
@@ -50,9 +52,9 @@ pub struct ServiceNames {
     /// The service name, including its namespace.
     #[serde(deserialize_with = "service_name")]
     pub service: Name,
-    pub names: BTreeSet<DnsName>,
+    pub names: BTreeSet<LeafName>,
     /// The names that the service has released, each with the time until which its leaves may still contain the name.
-    pub released: BTreeMap<DnsName, Timestamp>,
+    pub released: BTreeMap<LeafName, Timestamp>,
     pub created: Revision,
     /// The revision of the last change. Leaves issued before it may contain different names.
     pub modified: Revision,
@@ -61,6 +63,18 @@ pub struct ServiceNames {
 impl ServiceNames {
     pub fn key(&self) -> ServiceNamesKey {
         ServiceNamesKey::new(&self.service)
+    }
+
+    pub fn common_name(&self) -> Option<&LeafName> {
+        self.names.iter().find(|name| name.as_common().is_some())
+    }
+
+    /// Removes the names that a datacenter at `level` cannot read.
+    #[must_use]
+    pub fn readable_at(mut self, level: FeatureLevel) -> Self {
+        self.names.retain(|name| is_readable(name, level));
+        self.released.retain(|name, _| is_readable(name, level));
+        self
     }
 
     /// Returns whether the record can be deleted, because it has no names and all its released names have expired.
@@ -73,7 +87,8 @@ impl ServiceNames {
 #[derive(Clone, Debug, Default)]
 pub struct NamedServices {
     pub(crate) by_key: OrdMap<ServiceNamesKey, Arc<ServiceNames>>,
-    owners: OrdMap<DnsName, ServiceNamesKey>,
+    /// The owner of each [`LeafName::host`].
+    owners: OrdMap<String, ServiceNamesKey>,
     by_change: OrdSet<(Revision, ServiceNamesKey)>,
 }
 
@@ -82,7 +97,7 @@ impl NamedServices {
         let key = record.key();
         self.delete(key);
         for name in &record.names {
-            self.owners.insert(name.clone(), key);
+            self.owners.insert(name.host().into(), key);
         }
         self.by_change.insert((record.modified, key));
         self.by_key.insert(key, record);
@@ -92,8 +107,8 @@ impl NamedServices {
         let gone = self.by_key.remove(&key)?;
         for name in &gone.names {
             // During a full sync, another service may already own the name.
-            if self.owners.get(name) == Some(&key) {
-                self.owners.remove(name);
+            if self.owners.get(name.host()) == Some(&key) {
+                self.owners.remove(name.host());
             }
         }
         self.by_change.remove(&(gone.modified, key));
@@ -109,20 +124,23 @@ impl NamedServices {
     }
 
     /// Returns the record of the service that owns `name`.
-    pub fn owner(&self, name: &DnsName) -> Option<&Arc<ServiceNames>> {
-        self.by_key.get(self.owners.get(name)?)
+    pub fn owner(&self, name: &LeafName) -> Option<&Arc<ServiceNames>> {
+        self.by_key.get(self.owners.get(name.host())?)
     }
 
     /// Finds a service other than `service` that has released `name` but may still have unexpired leaves with it.
     /// Returns its record and the time until which that is possible.
     pub fn former_owner(
         &self,
-        name: &DnsName,
+        name: &LeafName,
         service: &Name,
         now: Timestamp,
     ) -> Option<(&Arc<ServiceNames>, Timestamp)> {
         let others = self.by_key.values().filter(|record| record.service != *service);
-        let released = others.filter_map(|record| Some((record, *record.released.get(name)?)));
+        let released = others.flat_map(|record| {
+            let same_host = record.released.iter().filter(|(other, _)| other.host() == name.host());
+            same_host.map(move |(_, until)| (record, *until))
+        });
         released.filter(|(_, until)| *until > now).max_by_key(|(_, until)| *until)
     }
 

@@ -14,6 +14,7 @@ pub mod dns_constraints;
 pub mod dns_name;
 pub mod extension;
 pub mod facts;
+pub mod leaf_name;
 mod name;
 pub mod pem;
 pub mod public_key;

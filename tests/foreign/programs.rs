@@ -2,6 +2,7 @@
 //! `docs/guides/programs.md`. Clients connect continuously, and no connection may fail.
 
 pub(crate) mod host;
+mod logins;
 
 use std::{
     fs,

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use carrack_authority::x509::{CertificateFacts, pem};
+use carrack_authority::x509::{CertificateFacts, common_name, pem};
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
@@ -114,4 +114,59 @@ fn a_request_gets_the_names_of_its_service_and_of_no_other() {
     let log = IssuanceLog::of(cluster.any(), &cluster.token);
     log.check_chain();
     assert_eq!(log.by_serial().len(), 4);
+}
+
+#[test]
+fn a_common_name_reaches_a_secondarys_agent_and_is_never_taken_from_a_csr() {
+    let primary = Cluster::form(1);
+    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
+    let mut agent = Agent::new("agent", scratch.path());
+    agent.start(Some(&secondary.agent_token("web-1")));
+    agent.wait_until_ready();
+    let subject = |certificates: &Value| {
+        let leaf = pem::decode_certificates(certificates.as_str().unwrap()).unwrap();
+        common_name(&CertificateFacts::read(leaf[0].as_bytes()).unwrap().subject)
+    };
+    let wait_for = |expected: Option<&str>| {
+        for client in [agent.client(), primary.any().client()] {
+            wait::until("the cached leaf to have the subject", || {
+                let found =
+                    subject(&client.with_token(&primary.token).read("/v1/agent/connect/ca/leaf/web")?["CertPEM"]);
+                wait::holds(found.as_deref() == expected, || format!("{found:?}"))
+            });
+        }
+    };
+    wait_for(None);
+    let assigned = names(&primary, &["web", "--common-name", "app_user", "--dns", "web.internal"]);
+    assert_eq!((&assigned[0]["CommonName"], &assigned[0]["DNSNames"]), (&json!("app_user"), &json!(["web.internal"])));
+    wait_for(Some("app_user"));
+    assert_refused(&primary, &["db", "--common-name", "web.internal"], "the name belongs to service `web`");
+    assert_refused(&primary, &["db", "--dns", "CN=db"], "invalid label");
+
+    let client = primary.any().client().with_token(&primary.token);
+    let request = |service: &str, name: &str| {
+        let mut parameters = rcgen::CertificateParams::default();
+        parameters.distinguished_name.push(rcgen::DnType::CommonName, name);
+        parameters.subject_alt_names = vec![rcgen::SanType::URI(identity(&primary, service).try_into().unwrap())];
+        parameters.serialize_request(&rcgen::KeyPair::generate().unwrap()).unwrap().pem().unwrap()
+    };
+    for (service, requested, own, vault) in
+        [("web", "app_user", true, true), ("web", "postgres", true, false), ("db", "app_user", false, false)]
+    {
+        let csr = request(service, requested);
+        let signed = client.send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": csr }))).unwrap().json();
+        assert_eq!(subject(&signed["CertPEM"]), own.then(|| "app_user".into()), "{service} {requested}");
+        let signed =
+            client.send("PUT", &format!("/v1/pki/sign/{service}"), Some(&json!({ "csr": csr }))).unwrap().json();
+        assert_eq!(subject(&signed["data"]["certificate"]), vault.then(|| "app_user".into()), "{service} {requested}");
+    }
+    assert!(primary.carrack(&["issuance", "export", "--format=json"]).expect_output().contains("app_user"));
+
+    names(&primary, &["web", "--common-name", "other"]);
+    wait_for(Some("other"));
+    assert_refused(&primary, &["db", "--common-name", "app_user"], "may contain the name until");
+    names(&primary, &["db", "--common-name", "app_user", "--take-over"]);
+    assert_eq!(names(&primary, &["web", "--no-common-name"])[0]["DNSNames"], json!(["web.internal"]));
+    wait_for(None);
 }

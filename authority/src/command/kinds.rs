@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::Command;
-use crate::{acl::Token, crl::CrlCommand, issuance::Issuance, x509::dns_name::DnsName};
+use crate::{acl::Token, crl::CrlCommand, issuance::Issuance, x509::leaf_name::LeafName};
 
 impl Command {
     /// Returns the leaf that this command records, with its DNS names.
-    pub const fn leaf(&self) -> Option<(&Issuance, &BTreeSet<DnsName>)> {
-        const NONE: &BTreeSet<DnsName> = &BTreeSet::new();
+    pub const fn leaf(&self) -> Option<(&Issuance, &BTreeSet<LeafName>)> {
+        const NONE: &BTreeSet<LeafName> = &BTreeSet::new();
         match self {
             Self::RecordIssuance(issuance) => Some((issuance, NONE)),
             Self::RecordNamedIssuance { issuance, names } => Some((issuance, names)),

@@ -9,19 +9,20 @@ use std::collections::BTreeSet;
 use sha2::{Digest as _, Sha256};
 
 use super::record::{Grant, Holder, Issuance, Keeper};
-use crate::{id::Digest, spiffe::Identity, time::Timestamp, x509::dns_name::DnsName};
+use crate::{id::Digest, spiffe::Identity, time::Timestamp, x509::leaf_name::LeafName};
 
 /// The chain head before the first record.
 pub const EMPTY_HEAD: Digest = Digest([0; 32]);
 
-/// Computes the chain head after one more record. `names` are the leaf's DNS names.
+/// Computes the chain head after one more record. It covers the DNS names in `names`. A common name is covered
+/// only through the certificate's digest, so that older releases can verify the chain.
 pub fn link(
     head: &Digest,
     sequence: u64,
     index: u64,
     recorded_at: Timestamp,
     issuance: &Issuance,
-    names: &BTreeSet<DnsName>,
+    names: &BTreeSet<LeafName>,
 ) -> Digest {
     ChainLink { sequence, index, recorded_at, issuance, name: &issuance.identity.to_string(), names }.next_head(head)
 }
@@ -34,7 +35,7 @@ pub(super) struct ChainLink<'a> {
     pub(super) issuance: &'a Issuance,
     /// The leaf's identity as text.
     pub(super) name: &'a str,
-    pub(super) names: &'a BTreeSet<DnsName>,
+    pub(super) names: &'a BTreeSet<LeafName>,
 }
 
 impl ChainLink<'_> {
@@ -42,7 +43,8 @@ impl ChainLink<'_> {
     pub(super) fn next_head(&self, head: &Digest) -> Digest {
         let issuance = self.issuance;
         let mut hash = Sha256::new();
-        hash.update(if self.names.is_empty() { b"carrack issuance v1\0" } else { b"carrack issuance v2\0" });
+        let names = Vec::from_iter(self.names.iter().filter_map(LeafName::as_dns));
+        hash.update(if names.is_empty() { b"carrack issuance v1\0" } else { b"carrack issuance v2\0" });
         hash.update(head.0);
         for number in [self.sequence, self.index, self.recorded_at.0] {
             hash.update(number.to_be_bytes());
@@ -61,9 +63,9 @@ impl ChainLink<'_> {
         hash.update(issuance.issuer.0);
         holder(&mut hash, &issuance.holder);
         hash.update(issuance.deadline.0.to_be_bytes());
-        if !self.names.is_empty() {
-            hash.update(length(self.names.len()));
-            self.names.iter().for_each(|name| bytes(&mut hash, name.as_str().as_bytes()));
+        if !names.is_empty() {
+            hash.update(length(names.len()));
+            names.iter().for_each(|name| bytes(&mut hash, name.as_bytes()));
         }
         Digest(hash.finalize().into())
     }

@@ -17,7 +17,7 @@ use crate::{
     mesh::MeshKind,
     spiffe::Identity,
     time::Timestamp,
-    x509::dns_name::DnsName,
+    x509::leaf_name::LeafName,
 };
 
 /// The number of expired records after which one log entry stops removing more. It exceeds what one entry can add, so
@@ -96,7 +96,7 @@ pub struct IssuanceLog {
     /// The sequence numbers of the records of Linkerd and Istio proxies.
     proxies: OrdSet<(MeshKind, u64)>,
     /// The DNS names of the leaves that have any, by sequence number.
-    names: OrdMap<u64, Arc<BTreeSet<DnsName>>>,
+    names: OrdMap<u64, Arc<BTreeSet<LeafName>>>,
 }
 
 impl Default for IssuanceLog {
@@ -129,7 +129,13 @@ impl IssuanceLog {
 
     /// Appends an already validated leaf with its DNS names, and supersedes the holder's previous leaf for the same
     /// identity.
-    pub(crate) fn append(&mut self, index: u64, now: Timestamp, issuance: &Issuance, names: &BTreeSet<DnsName>) -> u64 {
+    pub(crate) fn append(
+        &mut self,
+        index: u64,
+        now: Timestamp,
+        issuance: &Issuance,
+        names: &BTreeSet<LeafName>,
+    ) -> u64 {
         let sequence = self.length + 1;
         let name = issuance.identity.to_string();
         let hash = ChainLink { sequence, index, recorded_at: now, issuance, name: &name, names }.next_head(&self.head);
@@ -173,7 +179,7 @@ impl IssuanceLog {
 
     /// Restores a leaf's DNS names from a snapshot, before the leaf's record. Returns whether the leaf already had
     /// names.
-    pub(crate) fn restore_names(&mut self, sequence: u64, names: BTreeSet<DnsName>) -> bool {
+    pub(crate) fn restore_names(&mut self, sequence: u64, names: BTreeSet<LeafName>) -> bool {
         self.names.insert(sequence, Arc::new(names)).is_some()
     }
 
@@ -417,12 +423,12 @@ impl IssuanceLog {
     }
 
     /// Returns the DNS names of an unexpired leaf, if it has any.
-    pub fn names_of(&self, sequence: u64) -> Option<&BTreeSet<DnsName>> {
+    pub fn names_of(&self, sequence: u64) -> Option<&BTreeSet<LeafName>> {
         self.names.get(&sequence).map(|names| &**names)
     }
 
     /// Returns the unexpired leaves that have DNS names, ordered by sequence number.
-    pub fn named(&self) -> impl Iterator<Item = (u64, &BTreeSet<DnsName>)> {
+    pub fn named(&self) -> impl Iterator<Item = (u64, &BTreeSet<LeafName>)> {
         self.names.iter().map(|(sequence, names)| (*sequence, &**names))
     }
 

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use rcgen::{CertificateParams, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType};
+use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType};
 
 use super::check_local;
 use crate::{
@@ -18,9 +18,11 @@ use crate::{
     time::Timestamp,
     x509::{
         authority::{CertificateAuthority, IssueError, SignedCertificate, Subject},
+        common_name,
         csr::VerifiedCsr,
-        dns_name::{DnsName, LOCALHOST},
+        dns_name::LOCALHOST,
         facts::CertificateFacts,
+        leaf_name::LeafName,
         request::ia5,
     },
 };
@@ -86,12 +88,12 @@ impl LeafIssuer {
         self.sign_with(profile, &BTreeSet::new())
     }
 
-    /// Signs a leaf that has DNS names in addition to its SPIFFE ID. The caller must have verified that the names
+    /// Signs a leaf that has DNS names or a common name in addition to its SPIFFE ID. The caller must have verified that the names
     /// belong to the service.
     pub fn sign_with(
         &self,
         profile: &LeafProfile<'_>,
-        dns_names: &BTreeSet<DnsName>,
+        dns_names: &BTreeSet<LeafName>,
     ) -> Result<SignedCertificate, IssueError> {
         let LeafProfile { csr, serial, now, clocks, ttl } = *profile;
         check_local(csr.identity(), &self.trust_domain, &self.datacenter)?;
@@ -102,7 +104,10 @@ impl LeafIssuer {
             Identity::LinkerdDns(_) => SanType::DnsName(ia5(&name)?),
         }];
         for name in dns_names {
-            template.subject_alt_names.push(SanType::DnsName(ia5(name.as_str())?));
+            match name.as_common() {
+                Some(common) => template.distinguished_name.push(DnType::CommonName, common),
+                None => template.subject_alt_names.push(SanType::DnsName(ia5(name.as_str())?)),
+            }
         }
         let addresses = ip_addresses(csr.identity(), dns_names);
         template.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
@@ -117,7 +122,7 @@ impl LeafIssuer {
 }
 
 /// Returns the IP addresses in a leaf. Only an agent's certificate for `localhost` has any.
-pub fn ip_addresses(identity: &Identity, dns_names: &BTreeSet<DnsName>) -> &'static [IpAddr] {
+pub fn ip_addresses(identity: &Identity, dns_names: &BTreeSet<LeafName>) -> &'static [IpAddr] {
     let is_agent = matches!(identity, Identity::Spiffe(SpiffeId { path: SpiffePath::Agent { .. }, .. }));
     if is_agent && dns_names.iter().any(|name| name.as_str() == LOCALHOST) {
         &[IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]
@@ -126,11 +131,14 @@ pub fn ip_addresses(identity: &Identity, dns_names: &BTreeSet<DnsName>) -> &'sta
     }
 }
 
-fn has_only_names(facts: &CertificateFacts, identity: &Identity, name: &str, dns_names: &BTreeSet<DnsName>) -> bool {
-    match identity {
-        Identity::Spiffe(_) => facts.uris == [name] && facts.dns_names.iter().eq(dns_names.iter().map(DnsName::as_str)),
+fn has_only_names(facts: &CertificateFacts, identity: &Identity, name: &str, dns_names: &BTreeSet<LeafName>) -> bool {
+    let has_alternative_names = match identity {
+        Identity::Spiffe(_) => {
+            facts.uris == [name] && facts.dns_names.iter().eq(dns_names.iter().filter_map(LeafName::as_dns))
+        }
         Identity::LinkerdDns(_) => facts.dns_names == [name] && facts.uris.is_empty(),
-    }
+    };
+    has_alternative_names && common_name(&facts.subject).as_deref() == dns_names.iter().find_map(LeafName::as_common)
 }
 
 /// Returns the template for end-entity certificates: an empty subject (which makes the SAN extension critical),

@@ -10,12 +10,12 @@ use crate::{
     spiffe::{Identity, Name},
     x509::{
         dns_constraints::DnsConstraints,
-        dns_name::DnsName,
+        leaf_name::{COMMON_NAME_PREFIX, LeafName},
         supplied::{SuppliedCertificates, SuppliedError},
     },
 };
 
-/// The DNS names that leaves contain. Each maps to its service, or to `None` for a Linkerd identity.
+/// The names that leaves contain, in the text form of [`LeafName`]. Each maps to its service, or to `None` for a Linkerd identity.
 #[derive(Clone, Debug, Default)]
 pub struct NamesInUse(BTreeMap<String, Option<Name>>);
 
@@ -56,14 +56,18 @@ impl NamesInUse {
     }
 
     fn check_constraints(&self, constraints: &DnsConstraints) -> Result<(), String> {
-        let mut violations =
-            self.0.iter().filter_map(|(name, service)| Some((name, service, constraints.check(name).err()?)));
+        let mut violations = self.0.iter().filter_map(|(name, service)| {
+            Some((name, service, constraints.check(name.trim_start_matches(COMMON_NAME_PREFIX)).err()?))
+        });
         let Some((name, service, violation)) = violations.next() else { return Ok(()) };
         let others = match violations.count() {
             0 => String::new(),
             count => format!(" ({} names are affected)", count + 1),
         };
         let remedy = match service {
+            Some(service) if name.starts_with(COMMON_NAME_PREFIX) => {
+                format!("remove the common name with `carrack service names {service} --no-common-name`, or")
+            }
             Some(service) => format!("remove the DNS name with `carrack service names {service} --remove {name}`, or"),
             None => "the DNS name is a Linkerd identity, so".into(),
         };
@@ -74,8 +78,8 @@ impl NamesInUse {
 }
 
 /// Rejects a name that the active root, or a root that is about to become active, does not allow.
-pub fn check_name_under_roots(state: &State, name: &DnsName) -> Result<(), String> {
-    let checked = issuing_constraints(state)?.iter().try_for_each(|constraints| constraints.check(name.as_str()));
+pub fn check_name_under_roots(state: &State, name: &LeafName) -> Result<(), String> {
+    let checked = issuing_constraints(state)?.iter().try_for_each(|constraints| constraints.check(name.host()));
     checked.map_err(|violation| {
         format!("{violation}; a certificate with this name would not verify, so choose another name")
     })

@@ -1,5 +1,5 @@
 //! Finds the feature level that a value needs by walking it with a serde serializer. The walk detects newer enum
-//! variants and namespaced names at any depth, so commands and records need no traversal code of their own.
+//! variants, namespaced names and common names at any depth, so commands and records need no traversal code.
 
 use std::fmt;
 
@@ -11,8 +11,8 @@ use serde::{
     },
 };
 
-use super::{FIRST, LATER_VARIANTS, NAMESPACES};
-use crate::id::FeatureLevel;
+use super::{COMMON_NAMES, FIRST, LATER_VARIANTS, NAMESPACES};
+use crate::{id::FeatureLevel, x509::leaf_name::COMMON_NAME_PREFIX};
 
 /// Returns the highest feature level that any enum variant nested in `value` needs.
 pub(super) fn level<T: Serialize + ?Sized>(value: &T) -> FeatureLevel {
@@ -25,7 +25,7 @@ pub(super) fn level_among<T: Serialize + ?Sized>(later: &[(&str, &str, FeatureLe
     if later.is_empty() {
         return FIRST;
     }
-    let mut newest = LevelScanner { later, level: FIRST, is_in_name: false };
+    let mut newest = LevelScanner { later, level: FIRST, newtype: "" };
     // Ignore errors: a value that cannot be serialized is rejected when it is written.
     drop(value.serialize(&mut newest));
     newest.level
@@ -34,8 +34,8 @@ pub(super) fn level_among<T: Serialize + ?Sized>(later: &[(&str, &str, FeatureLe
 struct LevelScanner<'a> {
     later: &'a [(&'a str, &'a str, FeatureLevel)],
     level: FeatureLevel,
-    /// Whether the next string belongs to a [`Name`](crate::spiffe::Name).
-    is_in_name: bool,
+    /// The name of the newtype struct that the next string belongs to.
+    newtype: &'static str,
 }
 
 impl LevelScanner<'_> {
@@ -88,8 +88,10 @@ impl<'a, 'b> Serializer for &'a mut LevelScanner<'b> {
     }
 
     fn serialize_str(self, text: &str) -> ScanResult {
-        if self.is_in_name && text.contains('/') {
-            self.level = self.level.max(NAMESPACES);
+        match self.newtype {
+            "Name" if text.contains('/') => self.level = self.level.max(NAMESPACES),
+            "DnsName" if text.starts_with(COMMON_NAME_PREFIX) => self.level = self.level.max(COMMON_NAMES),
+            _ => {}
         }
         Ok(())
     }
@@ -112,9 +114,9 @@ impl<'a, 'b> Serializer for &'a mut LevelScanner<'b> {
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, value: &T) -> ScanResult {
-        self.is_in_name = name == "Name";
+        self.newtype = name;
         let done = value.serialize(&mut *self);
-        self.is_in_name = false;
+        self.newtype = "";
         done
     }
 

@@ -70,6 +70,10 @@ impl Change {
                 deleted.extend(unread.filter(|_| page.is_none()).map(PolicyId));
                 Self::Policies { page, put, deleted }.readable_at(level)
             }
+            Self::PoliciesAndRoles { page, put, roles, names, keys, bundles, deleted } => {
+                let names = names.into_iter().map(|record| record.readable_at(level)).collect();
+                Self::PoliciesAndRoles { page, put, roles, names, keys, bundles, deleted }
+            }
             Self::Tokens { page, mut put, mut deleted } => {
                 let gone = put.extract_if(.., |token| !is_token_readable(token, level)).map(|token| token.accessor);
                 deleted.extend(gone.filter(|_| page.is_none()));
@@ -82,7 +86,7 @@ impl Change {
             }
             Self::Withdrawals(all) if level < EXPOSURE => Self::RevokedIssuers(all.issuers),
             Self::RevocationsAndTombstones { page, put, .. } if level < TOMBSTONES => Self::Revocations { page, put },
-            // These variants contain only level 1 types, except for the last three, whose levels are checked above.
+            // These variants contain only level 1 types, except for the last two, whose levels are checked above.
             whole @ (Self::Nothing
             | Self::Ca(_)
             | Self::CaAndSwitches(..)
@@ -90,7 +94,6 @@ impl Change {
             | Self::DatacentersAndServers(_)
             | Self::Revocations { .. }
             | Self::RevokedIssuers(_)
-            | Self::PoliciesAndRoles { .. }
             | Self::RevocationsAndTombstones { .. }
             | Self::Withdrawals(_)) => whole,
         }
@@ -148,6 +151,16 @@ impl State {
         }
         self.require(KEY_IDENTIFIERS)?;
         self.require_readers(KEY_IDENTIFIERS)
+    }
+
+    /// Checks that all other datacenters support the level `needs`. The error names those that do not.
+    pub fn require_datacenters(&self, needs: FeatureLevel) -> Result<(), Rejection> {
+        match self.require_readers(needs) {
+            Err(Rejection::ReadersTooOld { datacenters, .. }) if !datacenters.is_empty() => {
+                Err(Rejection::ReadersTooOld { needs, datacenters, agents: Vec::new(), more: 0 })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks that all other datacenters and agents support the level `needs`. The error names those that do not.

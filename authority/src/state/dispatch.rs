@@ -10,11 +10,11 @@ use crate::{
     join_secret::Retirement,
     levels::NAMESPACE_LIMITS,
     outcome::{Outcome, Rejection},
-    x509::dns_name::DnsName,
+    x509::leaf_name::LeafName,
 };
 
 /// The DNS names of a leaf that has only a SPIFFE ID.
-const NO_NAMES: BTreeSet<DnsName> = BTreeSet::new();
+const NO_NAMES: BTreeSet<LeafName> = BTreeSet::new();
 
 impl State {
     pub(super) fn decide(

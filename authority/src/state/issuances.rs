@@ -19,7 +19,10 @@ use crate::{
     redacted::Redacted,
     root::RootPhase,
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
-    x509::dns_name::{DnsName, LINKERD_SERVICE},
+    x509::{
+        dns_name::{DnsName, LINKERD_SERVICE},
+        leaf_name::LeafName,
+    },
 };
 
 impl State {
@@ -28,7 +31,7 @@ impl State {
         change: &mut ApplyContext,
         proposer: NodeId,
         issuance: &Issuance,
-        names: &BTreeSet<DnsName>,
+        names: &BTreeSet<LeafName>,
     ) -> Result<Outcome, Rejection> {
         if let Some(found) = self.issuances.find(&issuance.serial) {
             let is_duplicate = found.issuance.certificate == issuance.certificate;

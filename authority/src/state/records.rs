@@ -51,7 +51,7 @@ use crate::{
     tombstone::Tombstone,
     traffic::Flow,
     trust::{BundleVersion, FederatedBundle, JwtKey},
-    x509::dns_name::DnsName,
+    x509::leaf_name::LeafName,
 };
 
 /// The snapshot header: counters and other values that belong to no table.
@@ -165,7 +165,7 @@ pub enum StateRecord {
     AuthMethod(Arc<AuthMethod>),
     BindingRule(Arc<BindingRule>),
     /// The DNS names of a recorded leaf, keyed by its sequence number. This record precedes the leaf's record.
-    NamesOfIssuance(u64, BTreeSet<DnsName>),
+    NamesOfIssuance(u64, BTreeSet<LeafName>),
     /// The DNS names assigned to a service.
     ServiceNames(Arc<ServiceNames>),
     /// An external CA provider.

@@ -9,12 +9,15 @@ use crate::{
     federation::{Page, Table},
     id::Revision,
     issuance::{Grant, Issuance},
-    levels::{AGENT_HTTPS, SERVICE_NAMES},
+    levels::{AGENT_HTTPS, COMMON_NAMES, SERVICE_NAMES},
     outcome::{Outcome, Rejection, WatchKey},
     service_names::{NAMED_SERVICES_MAX, NAMES_MAX, NamedServices, RELEASED_MAX, ServiceNames, ServiceNamesKey},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
-    x509::dns_name::{DnsName, LOCALHOST},
+    x509::{
+        dns_name::{DnsName, LOCALHOST},
+        leaf_name::LeafName,
+    },
 };
 
 impl State {
@@ -28,7 +31,7 @@ impl State {
         change: &mut ApplyContext,
         expected: Revision,
         service: &Name,
-        names: &BTreeSet<DnsName>,
+        names: &BTreeSet<LeafName>,
         takes_over: bool,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("the DNS name list of service `{service}`");
@@ -47,11 +50,11 @@ impl State {
         if former.is_none() {
             change.check_not_recreated(&what(), ServiceNamesKey::new(service).0)?;
         }
-        check::at_most("DNS names of a service", names.len(), NAMES_MAX)?;
+        self.check_name_list(service, names)?;
         if !names.is_empty() {
             self.check_namespace(service.namespace())?;
         }
-        let new: Vec<&DnsName> = names.iter().filter(|name| !has.is_some_and(|has| has.contains(*name))).collect();
+        let new: Vec<&LeafName> = names.iter().filter(|name| !has.is_some_and(|has| has.contains(*name))).collect();
         for name in &new {
             self.check_new_name(change, service, name, takes_over)?;
         }
@@ -70,21 +73,33 @@ impl State {
         &mut self,
         change: &mut ApplyContext,
         service: &Name,
-        names: &BTreeSet<DnsName>,
+        names: &BTreeSet<LeafName>,
     ) -> Result<(), Rejection> {
         self.require_primary("a service's DNS names")?;
         self.require_readers(SERVICE_NAMES)?;
         self.check_namespace(service.namespace())?;
-        check::at_most("DNS names of a service", names.len(), NAMES_MAX)?;
+        self.check_name_list(service, names)?;
         self.assign_names(change, service, names);
         check::at_most("services with DNS names", self.named_services.count(), NAMED_SERVICES_MAX)
     }
 
+    fn check_name_list(&self, service: &Name, names: &BTreeSet<LeafName>) -> Result<(), Rejection> {
+        check::at_most("DNS names of a service", names.len(), NAMES_MAX)?;
+        let common = Vec::from_iter(names.iter().filter(|name| name.as_common().is_some()));
+        check::at_most("common names of a service", common.len(), 1)?;
+        let former = self.named_services.for_service(service).and_then(|record| record.common_name());
+        if common.first().is_some_and(|name| former != Some(*name)) {
+            self.require(COMMON_NAMES)?;
+            self.require_datacenters(COMMON_NAMES)?;
+        }
+        Ok(())
+    }
+
     /// Replaces a service's DNS names, and removes them from the other services that have them.
-    fn assign_names(&mut self, change: &mut ApplyContext, service: &Name, names: &BTreeSet<DnsName>) {
+    fn assign_names(&mut self, change: &mut ApplyContext, service: &Name, names: &BTreeSet<LeafName>) {
         for name in names {
             if let Some(owner) = self.named_services.owner(name).filter(|owner| owner.service != *service).cloned() {
-                let left = owner.names.iter().filter(|other| *other != name).cloned().collect();
+                let left = owner.names.iter().filter(|other| other.host() != name.host()).cloned().collect();
                 self.write_names(change, &owner.service, left);
             }
         }
@@ -97,15 +112,16 @@ impl State {
         &self,
         change: &ApplyContext,
         service: &Name,
-        name: &DnsName,
+        name: &LeafName,
         takes_over: bool,
     ) -> Result<(), Rejection> {
-        let refused = |reason: String| Err(check::invalid(format!("the DNS name `{name}`"), reason));
-        if name.clone().into_linkerd().is_ok() {
+        let refused = |reason: String| Err(check::invalid(name.describe(), reason));
+        if name.host().parse().and_then(DnsName::into_linkerd).is_ok() {
             return refused("the name has the form of a Linkerd proxy's identity".into());
         }
         if let Some(owner) = self.named_services.owner(name) {
             return match takes_over {
+                _ if owner.service == *service => Ok(()),
                 true if owner.modified == change.revision() => {
                     Err(change.same_entry_conflict(format!("the DNS name list of service `{}`", owner.service)))
                 }
@@ -130,7 +146,7 @@ impl State {
 
     /// Writes a service's DNS names. Removed names are remembered for as long as the service's certificates may contain
     /// them.
-    fn write_names(&mut self, change: &mut ApplyContext, service: &Name, names: BTreeSet<DnsName>) {
+    fn write_names(&mut self, change: &mut ApplyContext, service: &Name, names: BTreeSet<LeafName>) {
         let former = self.named_services.for_service(service).cloned();
         let created = former.as_ref().map_or(change.revision(), |former| former.created);
         let mut released = former.as_ref().map(|former| former.released.clone()).unwrap_or_default();
@@ -164,7 +180,7 @@ impl State {
 
     /// Returns the latest time at which a certificate of the service may contain the name. Certificates from other
     /// datacenters are unknown here, so a full `LeafCertTTL` is assumed for them.
-    fn last_expiry_with_name(&self, service: &Name, name: &DnsName) -> Timestamp {
+    fn last_expiry_with_name(&self, service: &Name, name: &LeafName) -> Timestamp {
         let own = self.cluster.as_ref().map(|cluster| {
             SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), service.clone())
         });
@@ -195,7 +211,7 @@ impl State {
     }
 
     /// Rejects a leaf with a DNS name that is not assigned to its service.
-    pub(super) fn check_names_of_leaf(&self, issuance: &Issuance, names: &BTreeSet<DnsName>) -> Result<(), Rejection> {
+    pub(super) fn check_names_of_leaf(&self, issuance: &Issuance, names: &BTreeSet<LeafName>) -> Result<(), Rejection> {
         check::at_most("DNS names in a certificate", names.len(), NAMES_MAX)?;
         let checked = self.check_names_of(&issuance.identity, &issuance.grant, names);
         checked.map_err(|reason| Rejection::GrantRefused { reason })
@@ -203,8 +219,8 @@ impl State {
 
     /// Checks that all of these DNS names are assigned to the identity, or that an agent requests `localhost` for its
     /// own certificate. The error is a message for the user.
-    pub fn check_names_of(&self, identity: &Identity, grant: &Grant, names: &BTreeSet<DnsName>) -> Result<(), String> {
-        if matches!(grant, Grant::Agent(_)) && names.iter().map(DnsName::as_str).eq([LOCALHOST]) {
+    pub fn check_names_of(&self, identity: &Identity, grant: &Grant, names: &BTreeSet<LeafName>) -> Result<(), String> {
+        if matches!(grant, Grant::Agent(_)) && names.iter().map(LeafName::as_str).eq([LOCALHOST]) {
             return self.require(AGENT_HTTPS).map_err(|rejection| rejection.to_string());
         }
         let service = match identity {
@@ -215,6 +231,9 @@ impl State {
         let foreign = names.iter().find(|name| !own.is_some_and(|own| own.contains(*name)));
         let Some(name) = foreign else { return Ok(()) };
         Err(match service {
+            _ if name.as_common().is_some() => {
+                format!("{} is not assigned to {identity}; retry the request", name.describe())
+            }
             Some(service) => format!(
                 "the DNS name `{name}` is not assigned to service `{service}`; if no other service has it, assign \
                  it with `carrack service names {service} --dns {name}`"

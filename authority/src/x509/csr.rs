@@ -2,7 +2,7 @@
 //! specific error.
 //!
 //! Only the public key and the SANs are used. A request for anything that the CA does not grant is rejected, not
-//! silently dropped. The subject is ignored, because X509-SVID gives it no meaning and most tools cannot omit it.
+//! silently dropped. The subject is never copied, because X509-SVID gives it no meaning and most tools cannot omit it.
 
 use std::collections::BTreeSet;
 
@@ -140,6 +140,7 @@ pub struct VerifiedCsr {
     public_key: PublicKey,
     identity: Identity,
     dns_names: BTreeSet<DnsName>,
+    common_name: Option<String>,
 }
 
 impl VerifiedCsr {
@@ -150,8 +151,8 @@ impl VerifiedCsr {
         request.check_requested_extensions(LEAF_KEY_USAGES, true)?;
         request.expect_no_ca()?;
         let (identity, dns_names) = leaf_names(&request.extensions)?;
-        let public_key = request.verify_signature()?;
-        Ok(Self { public_key, identity, dns_names })
+        let common_name = super::common_name(&Der::from(request.subject));
+        Ok(Self { public_key: request.verify_signature()?, identity, dns_names, common_name })
     }
 
     /// Verifies a PEM-encoded CSR.
@@ -166,7 +167,7 @@ impl VerifiedCsr {
 
     /// Creates a verified CSR for a key whose possession a trusted party, such as a Kubernetes API server, has verified.
     pub const fn for_attested_key(public_key: PublicKey, identity: Identity) -> Self {
-        Self { public_key, identity, dns_names: BTreeSet::new() }
+        Self { public_key, identity, dns_names: BTreeSet::new(), common_name: None }
     }
 
     /// Returns the public key, for which the sender has proven possession.
@@ -182,6 +183,11 @@ impl VerifiedCsr {
     /// Returns the DNS names requested in addition to the SPIFFE ID.
     pub const fn dns_names(&self) -> &BTreeSet<DnsName> {
         &self.dns_names
+    }
+
+    /// Returns the common name in the CSR's subject, escaped and shortened. It is only compared with a service's own.
+    pub fn common_name(&self) -> Option<&str> {
+        self.common_name.as_deref()
     }
 }
 
@@ -335,6 +341,7 @@ fn single_uri<'a>(names: &'a [AlternativeName], allowed: &'static str) -> Result
 /// A well-formed CSR with an acceptable key, whose signature has not been verified yet.
 struct ParsedCsr<'a> {
     info: &'a [u8],
+    subject: &'a [u8],
     public_key: PublicKey,
     extensions: Extensions,
     algorithm: &'a [u8],
@@ -352,8 +359,8 @@ impl<'a> ParsedCsr<'a> {
         let algorithm = fields.expect(tag::SEQUENCE, "signature algorithm")?.content;
         let signature = fields.expect(tag::BIT_STRING, "signature")?.bit_octets("signature")?;
         fields.finish("CSR")?;
-        let (public_key, extensions) = read_info(info)?;
-        Ok(Self { info: info.whole, public_key, extensions, algorithm, signature })
+        let (subject, public_key, extensions) = read_info(info)?;
+        Ok(Self { info: info.whole, subject, public_key, extensions, algorithm, signature })
     }
 
     fn expect_no_ca(&self) -> Result<(), CsrError> {
@@ -404,16 +411,16 @@ impl<'a> ParsedCsr<'a> {
     }
 }
 
-fn read_info(info: Element<'_>) -> Result<(PublicKey, Extensions), CsrError> {
+fn read_info(info: Element<'_>) -> Result<(&[u8], PublicKey, Extensions), CsrError> {
     let mut fields = info.inside();
     if !fields.expect(tag::INTEGER, "version")?.unsigned("version")?.is_empty() {
         return Err(CsrError::Version);
     }
-    fields.expect(tag::SEQUENCE, "subject")?;
+    let subject = fields.expect(tag::SEQUENCE, "subject")?.whole;
     let public_key = PublicKey::from_spki(fields.expect(tag::SEQUENCE, "public key")?.whole)?;
     let attributes = fields.expect(tag::context_constructed(0), "attributes")?;
     fields.finish("request information")?;
-    Ok((public_key, read_attributes(attributes)?))
+    Ok((subject, public_key, read_attributes(attributes)?))
 }
 
 fn read_attributes(attributes: Element<'_>) -> Result<Extensions, CsrError> {

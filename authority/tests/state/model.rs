@@ -15,7 +15,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     state::StateRecord,
     time::Timestamp,
-    x509::dns_name::DnsName,
+    x509::leaf_name::LeafName,
 };
 use proptest::prelude::*;
 
@@ -134,7 +134,7 @@ impl Model {
         index: u64,
         sequence: u64,
         proposer: NodeId,
-        (issuance, names): (&Issuance, &BTreeSet<DnsName>),
+        (issuance, names): (&Issuance, &BTreeSet<LeafName>),
     ) {
         if let Some(found) = before.issuances().find(&issuance.serial) {
             assert_eq!((found.sequence, found.issuance.certificate), (sequence, issuance.certificate));
@@ -250,7 +250,7 @@ fn check_lookups(state: &State, records: &[&IssuanceRecord]) {
 /// A name is one service's, and the one who gave it up last is known while a leaf with it lives.
 fn check_names(state: &State) {
     let table = state.named_services();
-    let mut owners: BTreeMap<&DnsName, &Name> = BTreeMap::new();
+    let mut owners: BTreeMap<&LeafName, &Name> = BTreeMap::new();
     for record in table.all() {
         assert!(!record.names.is_empty() || !record.released.is_empty());
         for name in &record.names {

@@ -10,7 +10,7 @@ use carrack_authority::{
     levels::readers::Reader,
     revocation::REASON_BYTES_MAX,
     service_names::{NAMES_MAX, RELEASED_MAX},
-    x509::dns_name::DnsName,
+    x509::leaf_name::LeafName,
 };
 
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     world::*,
 };
 
-fn dns(names: &[&str]) -> BTreeSet<DnsName> {
+fn dns(names: &[&str]) -> BTreeSet<LeafName> {
     names.iter().map(|name| name.parse().unwrap()).collect()
 }
 
@@ -166,4 +166,42 @@ fn secondaries_follow_names_and_decide_by_them() {
     while follow(&primary, &mut dc2, Table::Policies) {}
     let owner = dc2.named_services().owner(&"web.internal".parse().unwrap()).map(|owner| owner.service.clone());
     assert_eq!((owner, names(&dc2, "web")), (Some(name("db")), Some(dns(&[]))));
+}
+
+#[test]
+fn a_common_name_is_owned_and_released_like_the_dns_name_with_its_text() {
+    let mut state = begun();
+    give(&mut state, "web", &["CN=app", "web.internal"]);
+    give(&mut state, "web", &["CN=app", "app", "web.internal"]);
+    for name in ["app", "CN=app", "CN=web.internal"] {
+        let taken = put(&state, "db", &[name], false);
+        assert!(refused(&mut state, taken).contains("the name belongs to service `web`"), "{name}");
+    }
+    let two = put(&state, "db", &["CN=one", "CN=two"], false);
+    assert!(refused(&mut state, two).contains("common names of a service"));
+    assert!(matches!(record(&mut state, 1, "web", &["CN=app"]), Outcome::Recorded { .. }));
+    assert!(matches!(record(&mut state, 2, "web", &["CN=web.internal"]), Outcome::Rejected(_)));
+    assert!(matches!(record(&mut state, 3, "db", &["CN=app"]), Outcome::Rejected(_)));
+
+    give(&mut state, "web", &["web.internal"]);
+    let early = put(&state, "db", &["app"], false);
+    assert!(refused(&mut state, early).contains("may contain the name until"));
+    let moved = put(&state, "db", &["CN=web.internal"], true);
+    done(&mut state, moved);
+    assert_eq!(state.named_services().for_service(&name("web")).unwrap().names, dns(&[]));
+}
+
+#[test]
+fn a_common_name_needs_level_4_in_every_datacenter_and_is_withheld_from_an_older_one() {
+    let mut primary = begun();
+    admit_dc2(&mut primary);
+    let reader = Reader::Datacenter(name("dc2"), SECONDARY);
+    done(&mut primary, Command::AnnounceReader { reader: reader.clone(), reads: FeatureLevel(3) });
+    let command = put(&primary, "web", &["CN=app", "web.internal"], false);
+    assert_eq!(command.level(), FeatureLevel(4));
+    assert!(refused(&mut primary, command.clone()).contains("dc2"));
+    done(&mut primary, Command::AnnounceReader { reader, reads: FeatureLevel(4) });
+    done(&mut primary, command);
+    let record = primary.named_services().for_service(&name("web")).unwrap();
+    assert_eq!((**record).clone().readable_at(FeatureLevel(3)).names, dns(&["web.internal"]));
 }

@@ -8,9 +8,9 @@ use carrack_authority::{
     spiffe::Identity,
     time::Timestamp,
     x509::{
-        CertificateFacts,
+        CertificateFacts, common_name,
         extension::{KeyUsages, Purpose},
-        pem,
+        name_text, pem,
     },
 };
 
@@ -73,15 +73,17 @@ fn was_any_clock_behind(shared: &RunContext) -> bool {
 /// Describes how a leaf differs from the request or from the leaf profile, if it does.
 pub fn find_mismatch(facts: &CertificateFacts, identity: &Identity, key: &PublicKey) -> Option<String> {
     let has_both_purposes = [Purpose::ClientAuth, Purpose::ServerAuth].iter().all(|it| facts.purposes.contains(it));
-    // DNS names are checked by `dns_names_exclusive`.
+    // DNS names and the common name are checked by `dns_names_exclusive`.
+    let has_only_common_name =
+        common_name(&facts.subject).is_some_and(|name| name_text(&facts.subject) == format!("CN={name}"));
     let what = if facts.uris != [identity.to_string()] || !facts.ip_addresses.is_empty() {
         format!("the URIs {:?}, DNS names {:?} and IP addresses {:?}", facts.uris, facts.dns_names, facts.ip_addresses)
     } else if facts.public_key != *key {
         "a different public key than the request".into()
     } else if facts.is_ca || facts.key_usages != Some(KeyUsages::DIGITAL_SIGNATURE) || !has_both_purposes {
         format!("CA={}, key usages {:?} and extended key usages {:?}", facts.is_ca, facts.key_usages, facts.purposes)
-    } else if !facts.has_empty_subject() {
-        "a non-empty subject".into()
+    } else if !facts.has_empty_subject() && !has_only_common_name {
+        "a subject that is not a single common name".into()
     } else {
         return None;
     };

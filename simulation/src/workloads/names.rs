@@ -48,6 +48,12 @@ async fn change(worker: &mut Worker, service: &str, name: &str) {
     worker.client.set_token(worker.shared.operator_token());
     let takes_over = worker.random.random_ratio(1, 4);
     let body = match worker.random.random_ratio(2, 3) {
+        // The choice draws no random number, so that the other seeds' runs stay the same.
+        true if worker.shared.scenario.seed % 32 == 19
+            && (worker.shared.clock.micros() / 1_000_000).is_multiple_of(2) =>
+        {
+            json!({ "Service": service, "CommonName": name, "TakeOver": takes_over })
+        }
         true => json!({ "Service": service, "Add": [name], "TakeOver": takes_over }),
         false => json!({ "Service": service, "Remove": [name] }),
     };

@@ -105,7 +105,7 @@ impl Host {
 
 /// The PostgreSQL binaries. PostgreSQL refuses to run as root, so `user` is the UID and GID of `postgres` in that case.
 pub(crate) struct Postgres {
-    programs: PathBuf,
+    pub(super) programs: PathBuf,
     pub(crate) user: Option<(u32, u32)>,
 }
 

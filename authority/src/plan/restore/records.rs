@@ -12,7 +12,7 @@ use crate::{
     restore::RestoreChange,
     spiffe::Name,
     time::Timestamp,
-    x509::dns_name::DnsName,
+    x509::leaf_name::LeafName,
 };
 
 /// A record that a restore compares with its version in the backup.
@@ -138,7 +138,7 @@ impl Restorable for BindingRule {
 
 /// A service and its DNS names.
 #[derive(Clone, PartialEq)]
-pub(super) struct DnsNames(pub(super) Name, pub(super) BTreeSet<DnsName>);
+pub(super) struct DnsNames(pub(super) Name, pub(super) BTreeSet<LeafName>);
 
 impl Restorable for DnsNames {
     type Key = Name;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use carrack_authority::{Command, State, x509::dns_name::DnsName};
+use carrack_authority::{Command, State, x509::leaf_name::LeafName};
 
 use super::{Chooser, SERVICES};
 use crate::world::name;
@@ -10,7 +10,7 @@ use crate::world::name;
 const NAMES: [&str; 3] = ["web.internal", "db.internal", "web.shop.serviceaccount.identity.linkerd.example.org"];
 
 impl Chooser<'_> {
-    fn names(&mut self) -> BTreeSet<DnsName> {
+    fn names(&mut self) -> BTreeSet<LeafName> {
         let count = self.below(3);
         (0..count).map(|_| self.of(&NAMES).parse().unwrap()).collect()
     }

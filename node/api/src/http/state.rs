@@ -95,8 +95,8 @@ impl ApiState {
         tokio::join!(self.leaves.run_renewals(), self.recheck_leaves_on_change());
     }
 
-    /// Rechecks the cached certificates whenever the roots or revocations change. A certificate is renewed immediately
-    /// if it is revoked, or if its root or issuer must no longer be used.
+    /// Rechecks the cached certificates whenever the roots, revocations or names change. A certificate is renewed early
+    /// if it is revoked, if its names have changed, or if its root or issuer must no longer be used.
     async fn recheck_leaves_on_change(&self) {
         let replica = &self.context.replica;
         loop {
@@ -107,6 +107,7 @@ impl ApiState {
                 changed = roots => changed,
                 changed = issuers => changed,
                 changed = wait(WatchKey::Revocations) => changed,
+                changed = wait(WatchKey::ServiceNames) => changed,
             };
             if changed.is_err() {
                 // The watcher limit is reached, so fall back to polling.

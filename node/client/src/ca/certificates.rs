@@ -31,10 +31,16 @@ pub struct HaltRequest {
 pub struct ServiceNamesRequest {
     /// Required. The service name, as `web` or `NAMESPACE/web`.
     pub service: Option<String>,
-    /// The DNS names to add. `Add` or `Remove` must have a name.
+    /// The DNS names to add. `Add` or `Remove` must have a name, unless the common name changes.
     pub add: Vec<String>,
     /// The DNS names to remove. A name cannot be in both lists.
     pub remove: Vec<String>,
+    /// Replaces the common name in the subject of the service's certificates.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub common_name: Option<String>,
+    /// Removes the common name. It cannot be combined with `CommonName`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub remove_common_name: bool,
     /// Assigns a name even if another service owns it, or still has unexpired certificates with it.
     pub take_over: bool,
 }
@@ -109,6 +115,9 @@ pub struct IssuanceEntry {
     /// The certificate's additional DNS names. Omitted if there are none.
     #[serde(rename = "DNSNames", skip_serializing_if = "Vec::is_empty", default)]
     pub dns_names: Vec<String>,
+    /// The common name in the certificate's subject. `Hash` covers it only through `CertificateDigest`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub common_name: Option<String>,
     /// The credential that authorized the certificate: `token ACCESSOR_ID`, `review AUTH_METHOD DIGEST` (a Kubernetes
     /// token review), `serviceaccount AUTH_METHOD NAMESPACE/NAME` (a pod certificate), `agent NODE_NAME` or `server
     /// NODE_ID`.
@@ -146,6 +155,8 @@ pub struct ServiceNamesEntry {
     pub service: String,
     #[serde(rename = "DNSNames")]
     pub dns_names: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub common_name: Option<String>,
     /// The removed names that the service's certificates may still contain.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub released: Vec<ReleasedDnsName>,
@@ -158,6 +169,9 @@ pub struct ServiceNamesEntry {
 pub struct ReleasedDnsName {
     #[serde(rename = "DNSName")]
     pub dns_name: String,
+    /// Whether `DNSName` was the service's common name.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_common_name: bool,
     pub until: String,
 }
 

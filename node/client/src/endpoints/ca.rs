@@ -155,7 +155,7 @@ endpoints! {
         [number("after", "Continues after this `Sequence`."), number("limit", "The page size, at most 1000."), INDEX, WAIT];
     /// Lists the DNS names of services.
     LIST_SERVICE_NAMES: GET "/v1/carrack/service-names" () -> Vec<ServiceNamesEntry>, BLOCKING;
-    /// Adds and removes DNS names of a service.
+    /// Adds and removes DNS names of a service, and sets its common name.
     CHANGE_SERVICE_NAMES: PUT "/v1/carrack/service-names" (ServiceNamesRequest) -> ServiceNamesEntry;
 }
 

@@ -1,6 +1,6 @@
 //! Protobuf conversions for the DNS names of services, which are replicated between datacenters.
 
-use carrack_authority::{id::Revision, service_names::ServiceNames, time::Timestamp, x509::dns_name::DnsName};
+use carrack_authority::{id::Revision, service_names::ServiceNames, time::Timestamp, x509::leaf_name::LeafName};
 
 use super::{MalformedMessage, malformed_field, service_from_wire};
 use crate::wan;
@@ -17,7 +17,7 @@ pub(super) fn service_names_to_wire(record: &ServiceNames) -> wan::ServiceNames 
 }
 
 pub(super) fn service_names_from_wire(record: &wan::ServiceNames) -> Result<ServiceNames, MalformedMessage> {
-    let name = |text: &String| text.parse::<DnsName>().map_err(|error| malformed_field("DNS name", error));
+    let name = |text: &String| text.parse::<LeafName>().map_err(|error| malformed_field("DNS name", error));
     Ok(ServiceNames {
         service: service_from_wire("service name in a DNS name record", &record.service)?,
         names: record.names.iter().map(name).collect::<Result<_, _>>()?,

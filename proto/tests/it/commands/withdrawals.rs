@@ -94,7 +94,10 @@ pub(crate) fn commands() -> Vec<Command> {
     let (secret, expires_at, created) = (Digest([53; 32]), Timestamp(54), Revision(55));
     let token = AgentToken { secret, node: name("agent"), expires_at, consumed: None, created };
     let for_node = Command::CreateAgentTokenForNode(token, proven_node());
-    all.into_iter().chain(super::crls::commands()).chain([for_node]).collect()
+    let names = ["CN=app".parse().expect("it is valid")].into();
+    let common_name =
+        Command::PutServiceNames { expected: Revision(57), service: name("web"), names, takes_over: false };
+    all.into_iter().chain(super::crls::commands()).chain([for_node, common_name]).collect()
 }
 
 fn proven_node() -> Arc<ProvenNode> {

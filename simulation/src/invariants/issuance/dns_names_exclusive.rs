@@ -1,7 +1,7 @@
 //! Invariant: each DNS name belongs to one service. A certificate contains only its own service's names, and exactly
 //! the names in its issuance record. A service cannot get a name that is in another service's unexpired certificate,
 //! unless an operator explicitly forces it. See CVE-2022-25243, in which Vault issued certificates for names that the
-//! role did not allow.
+//! role did not allow. A common name counts as the DNS name with the same text.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use carrack_authority::{
     issuance::Issuance,
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
-    x509::{CertificateFacts, dns_name::DnsName},
+    x509::{CertificateFacts, common_name, leaf_name::LeafName},
 };
 
 use crate::{
@@ -27,7 +27,7 @@ const NAME: &str = "dns_names_exclusive";
 #[derive(Default)]
 pub(crate) struct DnsNamesExclusive {
     /// The DNS names in the issuance record of each leaf that has any, by certificate digest.
-    recorded: BTreeMap<Digest, BTreeSet<DnsName>>,
+    recorded: BTreeMap<Digest, BTreeSet<LeafName>>,
 }
 
 impl Invariant for DnsNamesExclusive {
@@ -37,7 +37,7 @@ impl Invariant for DnsNamesExclusive {
         // After an operator forces a DNS name over to a service, the same log entry may repeat that assignment.
         let mut taken_over = BTreeSet::new();
         // Within one log entry, a service may gain a DNS name, get a leaf with it, and lose the name again.
-        let mut assigned: BTreeSet<(&Name, &DnsName)> = BTreeSet::new();
+        let mut assigned: BTreeSet<(&Name, &LeafName)> = BTreeSet::new();
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             if let (Command::PutServiceNames { service, names, .. }, Outcome::Done) = (&proposal.command, outcome) {
                 assigned.extend(names.iter().map(|name| (service, name)));
@@ -86,14 +86,16 @@ impl Invariant for DnsNamesExclusive {
             return;
         };
         let Ok(facts) = CertificateFacts::read(certificate.as_bytes()) else { return };
-        let recorded = self.recorded.get(&certificate.digest()).into_iter().flatten().map(DnsName::as_str);
-        if facts.uris.is_empty() || recorded.clone().eq(facts.dns_names.iter().map(String::as_str)) {
+        let recorded = self.recorded.get(&certificate.digest()).into_iter().flatten().map(LeafName::as_str);
+        let subject = common_name(&facts.subject).map(|name| format!("CN={name}"));
+        let found = Vec::from_iter(subject.iter().chain(&facts.dns_names).map(String::as_str));
+        if facts.uris.is_empty() || recorded.clone().eq(found.iter().copied()) {
             return;
         }
         let recorded: Vec<&str> = recorded.collect();
         let text = format!(
-            "leaf {} has the DNS names {:?}, expected {recorded:?} as in its issuance record",
-            facts.serial, facts.dns_names
+            "leaf {} has the DNS names {found:?}, expected {recorded:?} as in its issuance record",
+            facts.serial
         );
         context.shared.violate(NAME, text);
     }
@@ -109,13 +111,13 @@ pub(crate) fn service_of(issuance: &Issuance) -> Option<&Name> {
 
 fn check_names_owned(
     states: &[&State],
-    assigned: &BTreeSet<(&Name, &DnsName)>,
+    assigned: &BTreeSet<(&Name, &LeafName)>,
     issuance: &Issuance,
-    names: &BTreeSet<DnsName>,
+    names: &BTreeSet<LeafName>,
 ) -> Result<(), String> {
     let service = service_of(issuance).ok_or("a leaf has DNS names although its identity is not a service")?;
     let records: Vec<_> = states.iter().filter_map(|state| state.named_services().for_service(service)).collect();
-    let has = |name: &DnsName| {
+    let has = |name: &LeafName| {
         records.iter().any(|record| record.names.contains(name)) || assigned.contains(&(service, name))
     };
     match names.iter().find(|name| !has(name)) {
@@ -125,11 +127,18 @@ fn check_names_owned(
 }
 
 /// Checks that no DNS name that is newly assigned to `service` is in an unexpired, unrevoked leaf of another service.
-fn check_names_unused(before: &State, service: &Name, names: &BTreeSet<DnsName>, now: Timestamp) -> Result<(), String> {
+fn check_names_unused(
+    before: &State,
+    service: &Name,
+    names: &BTreeSet<LeafName>,
+    now: Timestamp,
+) -> Result<(), String> {
     let had = before.named_services().for_service(service).map(|record| record.names.clone()).unwrap_or_default();
-    let names: BTreeSet<DnsName> = names.difference(&had).cloned().collect();
+    let names = Vec::from_iter(names.iter().filter(|name| had.iter().all(|own| own.host() != name.host())));
     for (sequence, others) in before.issuances().named() {
-        let Some(name) = names.intersection(others).next() else { continue };
+        let Some(name) = names.iter().find(|name| others.iter().any(|other| other.host() == name.host())) else {
+            continue;
+        };
         let Some(record) = before.issuances().after(sequence - 1).next() else { continue };
         let issuance = &record.issuance;
         let is_used = issuance.not_after > now && before.revocations().find_by_serial(&issuance.serial).is_none();
@@ -145,7 +154,9 @@ fn check_names_unused(before: &State, service: &Name, names: &BTreeSet<DnsName>,
 }
 
 /// Returns a DNS name that is assigned to two services.
-fn find_shared_name(state: &State) -> Option<&DnsName> {
-    let mut seen = BTreeSet::new();
-    state.named_services().all().flat_map(|record| &record.names).find(|name| !seen.insert(*name))
+fn find_shared_name(state: &State) -> Option<&LeafName> {
+    let mut owners = BTreeMap::new();
+    state.named_services().all().find_map(|record| {
+        record.names.iter().find(|name| *owners.entry(name.host()).or_insert(&record.service) != &record.service)
+    })
 }

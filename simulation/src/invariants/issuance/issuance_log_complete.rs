@@ -10,7 +10,7 @@ use carrack_authority::{
     id::{Digest, Serial},
     issuance::{EMPTY_HEAD, Issuance, link},
     time::Timestamp,
-    x509::{CertificateFacts, dns_name::DnsName},
+    x509::{CertificateFacts, leaf_name::LeafName},
 };
 
 use crate::invariants::{
@@ -114,7 +114,7 @@ impl IssuanceLogComplete {
     fn record(
         &mut self,
         (index, now): (u64, Timestamp),
-        (issuance, names): (&Issuance, &BTreeSet<DnsName>),
+        (issuance, names): (&Issuance, &BTreeSet<LeafName>),
         sequence: u64,
     ) -> Result<(), String> {
         let serial = issuance.serial;

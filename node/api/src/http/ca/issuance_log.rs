@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use carrack_authority::{State, WatchKey, issuance::IssuanceRecord, x509::dns_name::DnsName};
+use carrack_authority::{State, WatchKey, issuance::IssuanceRecord, x509::leaf_name::LeafName};
 use carrack_client::ca::{IssuanceEntry, IssuanceLogPage};
 use tokio::time::Instant;
 
@@ -39,13 +39,14 @@ fn page(state: &State, after: u64, limit: usize) -> IssuanceLogPage {
     IssuanceLogPage { head: log.head().to_string(), length: log.length(), records }
 }
 
-fn record(record: &IssuanceRecord, dns_names: Option<&BTreeSet<DnsName>>) -> IssuanceEntry {
+fn record(record: &IssuanceRecord, dns_names: Option<&BTreeSet<LeafName>>) -> IssuanceEntry {
     let issuance = &record.issuance;
     IssuanceEntry {
         sequence: record.sequence,
         serial: issuance.serial.to_string(),
         identity: issuance.identity.to_string(),
-        dns_names: dns_names.into_iter().flatten().map(ToString::to_string).collect(),
+        dns_names: dns_names.into_iter().flatten().filter_map(LeafName::as_dns).map(Into::into).collect(),
+        common_name: dns_names.into_iter().flatten().find_map(LeafName::as_common).map(Into::into),
         grant: issuance.grant.to_string(),
         public_key_digest: issuance.public_key.to_string(),
         certificate_digest: issuance.certificate.to_string(),

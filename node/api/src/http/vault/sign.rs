@@ -11,7 +11,7 @@ use carrack_authority::{
     root::Ca,
     spiffe::{Identity, SpiffeId},
     time::{Timestamp, format_go_duration},
-    x509::{CertificateFacts, csr::CSR_BYTES_MAX, pem},
+    x509::{CertificateFacts, common_name, csr::CSR_BYTES_MAX, pem},
 };
 use carrack_base::config::duration;
 use carrack_client::vault::{VaultResponse, VaultSignRequest, VaultSignResponse};
@@ -79,7 +79,10 @@ impl SignOptions {
         });
         let is_given = |name: &String| {
             let mut addresses = facts.ip_addresses.iter().map(ToString::to_string);
-            facts.uris.contains(name) || facts.dns_names.contains(name) || addresses.any(|own| own == *name)
+            facts.uris.contains(name)
+                || facts.dns_names.contains(name)
+                || common_name(&facts.subject).as_ref() == Some(name)
+                || addresses.any(|own| own == *name)
         };
         let missing = self.names.iter().find(|name| !is_given(name)).map(|name| {
             format!(

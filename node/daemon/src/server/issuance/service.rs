@@ -32,7 +32,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, SpiffePath, TrustDomain},
     time::Timestamp,
     x509::{
-        dns_constraints::DnsConstraints, dns_name::DnsName, facts::CertificateFacts, served_chain::ParentCertificates,
+        dns_constraints::DnsConstraints, facts::CertificateFacts, leaf_name::LeafName, served_chain::ParentCertificates,
     },
 };
 use carrack_base::{
@@ -114,9 +114,9 @@ pub struct IssueRequest {
 /// Selects which of a service's registered DNS names are added to its leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DnsNameSelection {
-    /// Only the names that the CSR requests.
+    /// Only the DNS names that the CSR requests, and the service's common name if the CSR has it too.
     Requested,
-    /// All registered names, unless the CSR requests specific ones.
+    /// The common name, and all registered DNS names unless the CSR requests specific ones.
     All,
 }
 
@@ -389,7 +389,7 @@ impl IssuanceService {
         signed
     }
 
-    async fn record(&self, issuance: &Issuance, names: BTreeSet<DnsName>) -> Result<(u64, u64), IssueError> {
+    async fn record(&self, issuance: &Issuance, names: BTreeSet<LeafName>) -> Result<(u64, u64), IssueError> {
         let began = Instant::now();
         let (identity, issuance) = (issuance.identity.clone(), issuance.clone());
         let command = match names.is_empty() {

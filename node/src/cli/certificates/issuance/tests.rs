@@ -29,6 +29,7 @@ fn printed(sequence: u64, before: Digest) -> IssuanceEntry {
         serial: issuance.serial.to_string(),
         identity: issuance.identity.to_string(),
         dns_names: Vec::new(),
+        common_name: None,
         grant: issuance.grant.to_string(),
         public_key_digest: issuance.public_key.to_string(),
         certificate_digest: issuance.certificate.to_string(),

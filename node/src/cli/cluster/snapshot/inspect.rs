@@ -121,7 +121,10 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
         ("Intentions", state.intentions().count()),
         ("AuthMethods", state.logins().methods().count()),
         ("BindingRules", state.logins().rules().count()),
-        ("DNSNames", state.named_services().all().map(|record| record.names.len()).sum()),
+        (
+            "DNSNames",
+            state.named_services().all().flat_map(|record| &record.names).filter_map(|name| name.as_dns()).count(),
+        ),
     ];
     let lost_tokens = recovered.iter().flat_map(|it| &it.reviewer_tokens).filter(|(_, token)| token.is_none());
     let mut warnings: Vec<String> = lost_tokens

@@ -38,7 +38,10 @@ use carrack_authority::{
         ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BundleEndpoint, BundleProfile, BundleVersion, FederatedBundle, JwtKey,
         PUBLIC_KEY_BYTES_MAX, URL_BYTES_MAX,
     },
-    x509::dns_name::{DNS_LABEL_BYTES_MAX, DNS_NAME_BYTES_MAX, DnsName},
+    x509::{
+        dns_name::{DNS_LABEL_BYTES_MAX, DNS_NAME_BYTES_MAX},
+        leaf_name::LeafName,
+    },
 };
 
 use super::*;
@@ -81,10 +84,10 @@ fn spiffe_id(number: u32) -> SpiffeId {
     SpiffeId::service(trust_domain(0), longest_name(0), service(number))
 }
 
-fn dns_names(owner: u32, count: usize) -> BTreeSet<DnsName> {
+fn dns_names(owner: u32, count: usize) -> BTreeSet<LeafName> {
     let label = text(owner, DNS_LABEL_BYTES_MAX);
     let rest = DNS_NAME_BYTES_MAX - 3 * (DNS_LABEL_BYTES_MAX + 1);
-    let name = |number| format!("{}.{label}.{label}.{label}", text(number, rest)).parse::<DnsName>().unwrap();
+    let name = |number| format!("{}.{label}.{label}.{label}", text(number, rest)).parse::<LeafName>().unwrap();
     numbers(count).map(name).collect()
 }
 

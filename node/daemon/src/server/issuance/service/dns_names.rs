@@ -8,20 +8,20 @@ use carrack_authority::{
     issuance::Grant,
     leaf::ip_addresses,
     spiffe::{Identity, SpiffeId, SpiffePath},
-    x509::{VerifiedCsr, dns_constraints::DnsConstraints, dns_name::DnsName},
+    x509::{VerifiedCsr, dns_constraints::DnsConstraints, leaf_name::LeafName},
 };
 use carrack_base::log;
 
 use super::{DnsNameSelection, IssueError};
 
-/// Returns the DNS names to add to the leaf for `csr`, under a root with these `constraints`.
+/// Returns the DNS names and the common name to add to the leaf for `csr`, under a root with these `constraints`.
 pub(super) fn select(
     state: &State,
     constraints: &DnsConstraints,
     csr: &VerifiedCsr,
     grant: &Grant,
     wanted: DnsNameSelection,
-) -> Result<BTreeSet<DnsName>, IssueError> {
+) -> Result<BTreeSet<LeafName>, IssueError> {
     let check = |name: &str| {
         constraints.check(name).map_err(|violation| {
             IssueError::ForeignDnsName(format!(
@@ -32,29 +32,30 @@ pub(super) fn select(
     if let Identity::LinkerdDns(name) = csr.identity() {
         check(name)?;
     }
-    let requested = csr.dns_names();
-    if !requested.is_empty() {
-        requested.iter().try_for_each(|name| check(name.as_str()))?;
-        state.check_names_of(csr.identity(), grant, requested).map_err(IssueError::ForeignDnsName)?;
-        if constraints.constrains_ip_addresses && !ip_addresses(csr.identity(), requested).is_empty() {
-            return Err(IssueError::ForeignDnsName(
-                "the CA has name constraints on IP addresses, so it cannot certify the loopback addresses".into(),
-            ));
-        }
-        return Ok(requested.clone());
+    let mut names: BTreeSet<LeafName> = csr.dns_names().iter().map(LeafName::from).collect();
+    names.iter().try_for_each(|name| check(name.as_str()))?;
+    state.check_names_of(csr.identity(), grant, &names).map_err(IssueError::ForeignDnsName)?;
+    if constraints.constrains_ip_addresses && !ip_addresses(csr.identity(), &names).is_empty() {
+        return Err(IssueError::ForeignDnsName(
+            "the CA has name constraints on IP addresses, so it cannot certify the loopback addresses".into(),
+        ));
     }
     let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = csr.identity() else {
-        return Ok(BTreeSet::new());
+        return Ok(names);
     };
-    let record = state.named_services().for_service(service).filter(|_| wanted == DnsNameSelection::All);
-    let mut names = BTreeSet::new();
-    for name in record.iter().flat_map(|record| &record.names) {
-        match constraints.check(name.as_str()) {
+    let is_added = |name: &&LeafName| match name.as_common() {
+        Some(common) => wanted == DnsNameSelection::All || csr.common_name() == Some(common),
+        None => wanted == DnsNameSelection::All && csr.dns_names().is_empty(),
+    };
+    for name in
+        state.named_services().for_service(service).into_iter().flat_map(|record| &record.names).filter(is_added)
+    {
+        match constraints.check(name.host()) {
             Ok(()) => names.extend([name.clone()]),
             // An older release or a rollback can leave a registered name that violates the root's name constraints.
             // Refusing the leaf would cut the service off from the mesh.
             Err(violation) => {
-                log::warn!(%service, %violation, "omitted a service's registered DNS name from its certificate, \
+                log::warn!(%service, %violation, "omitted a service's registered name from its certificate, \
                     because the name violates the root's name constraints")
             }
         }

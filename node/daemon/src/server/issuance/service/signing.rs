@@ -14,7 +14,7 @@ use carrack_authority::{
     x509::{
         authority,
         csr::{CsrError, CsrLimits, VerifiedCsr},
-        dns_name::DnsName,
+        leaf_name::LeafName,
     },
 };
 use carrack_base::keys::secret::{KeyFactory, SecretKey};
@@ -62,7 +62,7 @@ impl LeafSubject {
 /// A signed leaf whose record is not committed yet.
 pub(super) struct SignedLeaf {
     pub(super) issuance: Issuance,
-    pub(super) names: BTreeSet<DnsName>,
+    pub(super) names: BTreeSet<LeafName>,
     pub(super) certificate: Der,
     pub(super) key: Option<SecretKey>,
 }
