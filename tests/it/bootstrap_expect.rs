@@ -109,7 +109,7 @@ fn expect_problem(server: &Server, token: &str, text: &str) {
 fn three_servers_form_one_datacenter_and_survive_the_loss_of_the_founders_disk() {
     let mut site = Site::new(3, &[]);
     site.servers[..2].iter_mut().for_each(|server| server.start(Start::Again));
-    expect_waiting(&site.servers[0], &format!("{}: ", site.servers[2].grpc));
+    site.servers[..2].iter().for_each(|server| expect_waiting(server, &format!("{}: ", site.servers[2].grpc)));
     assert!(site.servers[1].stop().success(), "the waiting server did not exit cleanly on SIGTERM");
     site.start_all();
     let root = site.wait_for_voters(TOKEN);
