@@ -77,7 +77,7 @@ pub struct AgentApiState {
     pub staleness_max: Option<Duration>,
     /// The authorization decisions that have not been reported to a server yet.
     pub traffic: Traffic,
-    /// `None` if `listen.https` is off.
+    /// `None` if `listen.https` is disabled.
     pub https_problem: Option<HttpsProblem>,
 }
 

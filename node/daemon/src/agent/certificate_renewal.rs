@@ -63,7 +63,7 @@ pub struct CertificateRenewalTask {
     pub state_cache: Arc<StateCache>,
     pub key_maker: Arc<dyn KeyFactory>,
     pub entropy: Arc<dyn Entropy>,
-    /// `None` if `listen.https` is off.
+    /// `None` if `listen.https` is disabled.
     pub https_problem: Option<HttpsProblem>,
 }
 

@@ -91,7 +91,7 @@ impl Inbound {
             let inbound = self.clone();
             async move {
                 if let Err(error) = inbound.serve(stream).await {
-                    log::debug!(%from, %error, "an inbound connection ended with an error");
+                    log::debug!(%from, %error, "an inbound connection failed");
                 }
             }
         };

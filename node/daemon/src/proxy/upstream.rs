@@ -103,7 +103,7 @@ impl Outbound {
                 log::info!(service = name, "resetting a connection because the upstream's certificate has expired");
             }
             relayed = relay(&mut program, &mut *service) => if let Err(error) = relayed {
-                log::debug!(service = name, %error, "a connection to an upstream service ended with an error");
+                log::debug!(service = name, %error, "a connection to an upstream service failed");
             }
         }
     }
