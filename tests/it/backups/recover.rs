@@ -311,8 +311,9 @@ fn a_revoked_datacenter_stays_revoked_after_a_recovery_and_a_removed_one_is_repo
     recover(&mut primary, &operator, &backup, "new");
     point_to(&mut survivor, &primary);
     wait_for_problems(&primary, |problems| problems.contains("the revoked datacenter dc3 can sign under it"));
-    let members = run_json(&primary, &["federation", "list"]).to_string();
-    assert!(!members.contains("dc3") && members.contains("dc4"), "{members}");
+    let members = run_json(&primary, &["federation", "list"]);
+    let names = members["Datacenters"].as_array().into_iter().flatten().map(|it| text(it, "Name"));
+    assert_eq!(Vec::from_iter(names), ["dc2", "dc4"], "{members}");
 
     primary.carrack(&["federation", "remove", "dc4"]).expect_output();
     revoke_and_confirm(&primary);
