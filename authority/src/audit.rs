@@ -181,13 +181,14 @@ impl Command {
             Self::DeleteBindingRule { .. } => "binding-rule.delete",
             Self::PutIntention { .. } | Self::PutServiceIntentions { .. } => "intention.write",
             Self::DeleteIntention { .. } | Self::DeleteServiceIntentions { .. } => "intention.delete",
-            Self::PutServiceNames { .. } => "dns-names.write",
+            Self::PutServiceNames { .. } | Self::AssignNames(_) => "dns-names.write",
             Self::PublishJwtKey(_) => "jwt-key.publish",
             Self::DeleteJwtKey { .. } => "jwt-key.revoke",
             Self::PutFederatedBundle { .. } => "bundle.write",
             Self::DeleteFederatedBundle { .. } => "bundle.delete",
             Self::RecordIssuance(_)
             | Self::RecordNamedIssuance { .. }
+            | Self::RecordLeaf(..)
             | Self::RequestServerCertificate { .. }
             | Self::RequestIssuer(_)
             | Self::AnnounceServersOf { .. }

@@ -36,12 +36,13 @@ use crate::{
     revocation::Revocation,
     root::{Ca, CrossCert, NewRoot, SealedKey},
     rotation::{RotationControl, RotationRequest, Standing},
+    service_names::NameAssignment,
     spiffe::{Name, TrustDomain, service_name},
     takeover::{HandbackPart, RootKeyLocation},
     time::Timestamp,
     traffic::TrafficObservation,
     trust::{FederatedBundle, JwtKey},
-    x509::leaf_name::LeafName,
+    x509::{dns_name::DnsName, leaf_name::LeafName},
 };
 
 /// A requested change to the replicated state.
@@ -75,7 +76,6 @@ pub enum Command {
     },
     /// Records the server certificate that the leader signed for a pending request.
     RecordServerCertificate {
-        /// The requesting server.
         node: NodeId,
         /// The revision of the pending request.
         expected: Revision,
@@ -189,7 +189,6 @@ pub enum Command {
     AnnounceServersOf {
         /// The reporting datacenter, which the proposing server has authenticated.
         datacenter: Name,
-        /// The reporting datacenter's cluster ID.
         cluster: Uuid,
         servers: KnownServers,
     },
@@ -198,7 +197,6 @@ pub enum Command {
     AdmitAgent {
         /// The digest of the token's secret.
         secret: Digest,
-        /// The agent's node name.
         node: Name,
         /// SHA-256 of the agent's SubjectPublicKeyInfo.
         public_key: Digest,
@@ -271,7 +269,6 @@ pub enum Command {
     /// Records the certificate with which the active root cross-signs a prepared root.
     #[serde(rename = "BridgeRoot")]
     CrossSignRoot {
-        /// The prepared root.
         root: KeyId,
         /// The revision of the prepared root's record, for compare-and-set.
         expected: Revision,
@@ -327,7 +324,6 @@ pub enum Command {
     /// datacenter.
     AnnounceStanding {
         datacenter: Name,
-        /// The reporting datacenter's cluster ID.
         cluster: Uuid,
         standing: Box<Standing>,
     },
@@ -368,21 +364,18 @@ pub enum Command {
     },
     /// Records an operator's report that a server is compromised. The leader then carries out the response.
     ReportCompromise {
-        /// The server's datacenter.
         datacenter: Name,
         node: NodeId,
         reason: String,
     },
     /// Marks the response to a compromised server as complete.
     CloseCompromise {
-        /// The server's datacenter.
         datacenter: Name,
         node: NodeId,
     },
     /// Creates a join token and records its creator.
     CreateJoinTokenBy {
         token: JoinToken,
-        /// The ACL token that created the join token.
         maker: AccessorId,
     },
     /// Creates or updates a role.
@@ -428,7 +421,7 @@ pub enum Command {
     /// Appends a signed leaf that has DNS names in addition to its SPIFFE ID to the issuance log.
     RecordNamedIssuance {
         issuance: Issuance,
-        names: BTreeSet<LeafName>,
+        names: BTreeSet<DnsName>,
     },
     /// Replaces the DNS names of a service.
     PutServiceNames {
@@ -437,7 +430,7 @@ pub enum Command {
         /// The service name, including its namespace.
         #[serde(deserialize_with = "service_name")]
         service: Name,
-        names: BTreeSet<LeafName>,
+        names: BTreeSet<DnsName>,
         /// Whether the service may claim names that belong to another service, or that may still be in another
         /// service's unexpired leaves.
         takes_over: bool,
@@ -498,7 +491,6 @@ pub enum Command {
     StageRestore(Arc<RestoreChunk>),
     /// Applies all staged changes of a restore atomically.
     CommitRestore {
-        /// The ID of the restore.
         restore: Uuid,
         /// The number of chunks that must have been staged.
         chunks: u64,
@@ -597,4 +589,8 @@ pub enum Command {
     ConfirmMesh(MeshConfirmation),
     Crl(CrlCommand),
     CreateAgentTokenForNode(AgentToken, Arc<ProvenNode>),
+    /// Like [`Self::RecordNamedIssuance`], with a common name.
+    RecordLeaf(Issuance, BTreeSet<LeafName>),
+    /// Like [`Self::PutServiceNames`], with a common name.
+    AssignNames(NameAssignment),
 }

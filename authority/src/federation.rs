@@ -26,7 +26,7 @@ use crate::{
     revocation::{Revocation, RevokedIssuer},
     root::Root,
     rotation::TaintedRoot,
-    service_names::ServiceNames,
+    service_names::{AssignedNames, ServiceNames},
     spiffe::{Name, TrustDomain},
     time::Timestamp,
     tombstone::Tombstone,
@@ -304,9 +304,41 @@ pub enum Change {
     Withdrawals(Box<Withdrawals>),
     /// Like [`Self::Revocations`], for a batch that has tombstones.
     RevocationsAndTombstones { page: Option<Page>, put: Vec<Revocation>, tombstones: Vec<Tombstone> },
+    /// Like [`Self::PoliciesAndRoles`], for a batch that has a common name.
+    PoliciesAndNames {
+        page: Option<Page>,
+        put: Vec<Policy>,
+        roles: Vec<Role>,
+        names: Vec<AssignedNames>,
+        keys: Vec<JwtKey>,
+        bundles: Vec<FederatedBundle>,
+        deleted: Vec<PolicyId>,
+    },
 }
 
 impl Change {
+    /// Converts [`Self::PoliciesAndNames`] to the variant with the lowest feature level that can hold its records.
+    #[must_use]
+    pub fn into_oldest_form(self) -> Self {
+        let Self::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted } = self else { return self };
+        if roles.is_empty() && names.is_empty() && keys.is_empty() && bundles.is_empty() {
+            return Self::Policies { page, put, deleted };
+        }
+        match names.iter().map(AssignedNames::only_dns_names).collect() {
+            Some(names) => Self::PoliciesAndRoles { page, put, roles, names, keys, bundles, deleted },
+            None => Self::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted },
+        }
+    }
+
+    /// Returns the created or updated names of services.
+    pub fn assigned_names(&self) -> Vec<AssignedNames> {
+        match self {
+            Self::PoliciesAndRoles { names, .. } => names.iter().map(AssignedNames::from).collect(),
+            Self::PoliciesAndNames { names, .. } => names.clone(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns a batch of the revocations table, in the form that every release can read if it has no tombstones.
     pub fn revocations(page: Option<Page>, put: Vec<Revocation>, tombstones: Vec<Tombstone>) -> Self {
         match tombstones.is_empty() {

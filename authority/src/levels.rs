@@ -177,6 +177,7 @@ impl FeatureLevel {
 /// records themselves are in the `match` expressions below.
 const LATER_VARIANTS: VariantLevels = &[
     ("Actor", "ResolvedToken", AUDIT_ACTORS),
+    ("Change", "PoliciesAndNames", COMMON_NAMES),
     ("Change", "PoliciesAndRoles", ROLES),
     ("Change", "RevocationsAndTombstones", TOMBSTONES),
     ("Change", "Withdrawals", EXPOSURE),
@@ -196,6 +197,7 @@ const LATER_VARIANTS: VariantLevels = &[
     ("Party", "Foreign", FOREIGN_SOURCES),
     ("Resource", "Audit", AUDIT),
     ("Resource", "Namespace", NAMESPACES),
+    ("RestoreChange", "AssignNames", COMMON_NAMES),
     ("RotationCause", "FollowsProvider", EXTERNAL_ROOTS),
     ("RotationCause", "LostKey", TAKEOVER),
     ("RotationCause", "NotYetValid", CLOCKS),
@@ -326,6 +328,7 @@ impl Command {
             Self::AnnounceProxies(_) | Self::ConfirmMesh(_) => MESH_TRUST,
             Self::Crl(_) => CRLS,
             Self::CreateAgentTokenForNode(..) => SOCKET_WORKLOADS,
+            Self::RecordLeaf(..) | Self::AssignNames(_) => COMMON_NAMES,
         }
     }
 }
@@ -413,6 +416,7 @@ impl StateRecord {
             Self::MeshTrust(_) | Self::ProxyReport(..) => MESH_TRUST,
             Self::Crl(_) => CRLS,
             Self::ProvenNode(..) => SOCKET_WORKLOADS,
+            Self::LeafNames(..) | Self::AssignedNames(_) => COMMON_NAMES,
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     login::{AuthMethod, BindingRule},
     spiffe::{Name, service_name},
     time::Timestamp,
-    x509::leaf_name::LeafName,
+    x509::{dns_name::DnsName, leaf_name::LeafName},
 };
 
 /// Maximum number of chunks in one restore. Servers fill a chunk with 256 KiB of changes.
@@ -41,7 +41,9 @@ pub enum RestoreChange {
     PutBindingRule(Arc<BindingRule>),
     DeleteBindingRule(Uuid),
     /// Replaces a service's DNS names, and takes them from any service that has them now.
-    PutServiceNames(#[serde(deserialize_with = "service_name")] Name, BTreeSet<LeafName>),
+    PutServiceNames(#[serde(deserialize_with = "service_name")] Name, BTreeSet<DnsName>),
+    /// Like [`Self::PutServiceNames`], with a common name.
+    AssignNames(#[serde(deserialize_with = "service_name")] Name, BTreeSet<LeafName>),
 }
 
 /// A consecutive part of the changes of one restore.

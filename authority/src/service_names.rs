@@ -15,10 +15,13 @@ use uuid::Uuid;
 
 use crate::{
     id::{FeatureLevel, Revision},
-    levels::readers::is_readable,
+    levels::COMMON_NAMES,
     spiffe::{Name, service_name},
     time::Timestamp,
-    x509::leaf_name::LeafName,
+    x509::{
+        dns_name::DnsName,
+        leaf_name::{LeafName, leaf_names, only_dns_names},
+    },
 };
 
 /// Maximum number of names of one service, and in one leaf.
@@ -46,9 +49,37 @@ impl ServiceNamesKey {
     }
 }
 
-/// The DNS names of one service.
+/// The stored form of [`AssignedNames`] without a common name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceNames {
+    #[serde(deserialize_with = "service_name")]
+    pub service: Name,
+    pub names: BTreeSet<DnsName>,
+    pub released: BTreeMap<DnsName, Timestamp>,
+    pub created: Revision,
+    pub modified: Revision,
+}
+
+impl From<&ServiceNames> for AssignedNames {
+    fn from(ServiceNames { service, names, released, created, modified }: &ServiceNames) -> Self {
+        let released = released.iter().map(|(name, until)| (name.into(), *until)).collect();
+        Self { service: service.clone(), names: leaf_names(names), released, created: *created, modified: *modified }
+    }
+}
+
+/// Replaces the names of a service. The fields are those of [`Command::PutServiceNames`](crate::Command).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NameAssignment {
+    pub expected: Revision,
+    #[serde(deserialize_with = "service_name")]
+    pub service: Name,
+    pub names: BTreeSet<LeafName>,
+    pub takes_over: bool,
+}
+
+/// The DNS names and the common name of one service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AssignedNames {
     /// The service name, including its namespace.
     #[serde(deserialize_with = "service_name")]
     pub service: Name,
@@ -60,7 +91,7 @@ pub struct ServiceNames {
     pub modified: Revision,
 }
 
-impl ServiceNames {
+impl AssignedNames {
     pub fn key(&self) -> ServiceNamesKey {
         ServiceNamesKey::new(&self.service)
     }
@@ -72,9 +103,23 @@ impl ServiceNames {
     /// Removes the names that a datacenter at `level` cannot read.
     #[must_use]
     pub fn readable_at(mut self, level: FeatureLevel) -> Self {
-        self.names.retain(|name| is_readable(name, level));
-        self.released.retain(|name, _| is_readable(name, level));
+        if level < COMMON_NAMES {
+            self.names.retain(|name| name.as_dns().is_some());
+            self.released.retain(|name, _| name.as_dns().is_some());
+        }
         self
+    }
+
+    /// Returns the record in its released form, or `None` if it has a current or released common name.
+    pub fn only_dns_names(&self) -> Option<ServiceNames> {
+        let released = self.released.iter().map(|(name, until)| Some((name.to_dns()?, *until)));
+        Some(ServiceNames {
+            service: self.service.clone(),
+            names: only_dns_names(&self.names)?,
+            released: released.collect::<Option<_>>()?,
+            created: self.created,
+            modified: self.modified,
+        })
     }
 
     /// Returns whether the record can be deleted, because it has no names and all its released names have expired.
@@ -86,14 +131,14 @@ impl ServiceNames {
 /// The DNS names of all services. Cloning is cheap: the maps are persistent.
 #[derive(Clone, Debug, Default)]
 pub struct NamedServices {
-    pub(crate) by_key: OrdMap<ServiceNamesKey, Arc<ServiceNames>>,
+    pub(crate) by_key: OrdMap<ServiceNamesKey, Arc<AssignedNames>>,
     /// The owner of each [`LeafName::host`].
     owners: OrdMap<String, ServiceNamesKey>,
     by_change: OrdSet<(Revision, ServiceNamesKey)>,
 }
 
 impl NamedServices {
-    pub(crate) fn put(&mut self, record: Arc<ServiceNames>) {
+    pub(crate) fn put(&mut self, record: Arc<AssignedNames>) {
         let key = record.key();
         self.delete(key);
         for name in &record.names {
@@ -103,7 +148,7 @@ impl NamedServices {
         self.by_key.insert(key, record);
     }
 
-    pub(crate) fn delete(&mut self, key: ServiceNamesKey) -> Option<Arc<ServiceNames>> {
+    pub(crate) fn delete(&mut self, key: ServiceNamesKey) -> Option<Arc<AssignedNames>> {
         let gone = self.by_key.remove(&key)?;
         for name in &gone.names {
             // During a full sync, another service may already own the name.
@@ -115,16 +160,16 @@ impl NamedServices {
         Some(gone)
     }
 
-    pub fn for_service(&self, service: &Name) -> Option<&Arc<ServiceNames>> {
+    pub fn for_service(&self, service: &Name) -> Option<&Arc<AssignedNames>> {
         self.find_by_key(ServiceNamesKey::new(service))
     }
 
-    pub fn find_by_key(&self, key: ServiceNamesKey) -> Option<&Arc<ServiceNames>> {
+    pub fn find_by_key(&self, key: ServiceNamesKey) -> Option<&Arc<AssignedNames>> {
         self.by_key.get(&key)
     }
 
     /// Returns the record of the service that owns `name`.
-    pub fn owner(&self, name: &LeafName) -> Option<&Arc<ServiceNames>> {
+    pub fn owner(&self, name: &LeafName) -> Option<&Arc<AssignedNames>> {
         self.by_key.get(self.owners.get(name.host())?)
     }
 
@@ -135,7 +180,7 @@ impl NamedServices {
         name: &LeafName,
         service: &Name,
         now: Timestamp,
-    ) -> Option<(&Arc<ServiceNames>, Timestamp)> {
+    ) -> Option<(&Arc<AssignedNames>, Timestamp)> {
         let others = self.by_key.values().filter(|record| record.service != *service);
         let released = others.flat_map(|record| {
             let same_host = record.released.iter().filter(|(other, _)| other.host() == name.host());
@@ -145,18 +190,18 @@ impl NamedServices {
     }
 
     /// Returns all records, ordered by key.
-    pub fn all(&self) -> impl Iterator<Item = &Arc<ServiceNames>> {
+    pub fn all(&self) -> impl Iterator<Item = &Arc<AssignedNames>> {
         self.by_key.values()
     }
 
     /// Returns the records whose keys sort after `key`, in order.
-    pub fn after(&self, key: Option<ServiceNamesKey>) -> impl Iterator<Item = &Arc<ServiceNames>> {
+    pub fn after(&self, key: Option<ServiceNamesKey>) -> impl Iterator<Item = &Arc<AssignedNames>> {
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_key.range((start, Bound::Unbounded)).map(|(_, record)| record)
     }
 
     /// Returns all records, most recently changed first.
-    pub fn latest(&self) -> impl Iterator<Item = &Arc<ServiceNames>> {
+    pub fn latest(&self) -> impl Iterator<Item = &Arc<AssignedNames>> {
         self.by_change.iter().rev().filter_map(|(_, key)| self.by_key.get(key))
     }
 

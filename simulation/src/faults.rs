@@ -194,7 +194,7 @@ impl LeaderStep {
     ];
 
     /// Returns the step that `command` represents, if any.
-    pub const fn from_command(command: &Command) -> Option<Self> {
+    pub fn from_command(command: &Command) -> Option<Self> {
         match command {
             Command::AdmitServer(_) => Some(Self::Admitted),
             Command::RequestIssuer(_) => Some(Self::IssuerRequested),
@@ -204,7 +204,7 @@ impl LeaderStep {
             Command::RecordServerCertificate { .. } => Some(Self::CertificateRecorded),
             Command::RequestRemoval { .. } => Some(Self::RemovalRequested),
             Command::RemoveServer { .. } => Some(Self::Removed),
-            Command::RecordIssuance(_) | Command::RecordNamedIssuance { .. } => Some(Self::LeafRecorded),
+            command if command.issuance().is_some() => Some(Self::LeafRecorded),
             Command::RecordRemoteIssuer(_) => Some(Self::RemoteIssuerRecorded),
             Command::ReplicateFromPrimary(_) => Some(Self::Followed),
             Command::StartRotation(_) => Some(Self::RotationBegun),

@@ -3,15 +3,63 @@
 use std::collections::BTreeSet;
 
 use super::Command;
-use crate::{acl::Token, crl::CrlCommand, issuance::Issuance, x509::leaf_name::LeafName};
+use crate::{
+    acl::Token,
+    crl::CrlCommand,
+    issuance::Issuance,
+    service_names::NameAssignment,
+    x509::leaf_name::{LeafName, leaf_names, only_dns_names},
+};
+
+impl From<NameAssignment> for Command {
+    /// Returns the variant with the lowest feature level that can hold the names.
+    fn from(assignment: NameAssignment) -> Self {
+        let Some(names) = only_dns_names(&assignment.names) else { return Self::AssignNames(assignment) };
+        let NameAssignment { expected, service, takes_over, .. } = assignment;
+        Self::PutServiceNames { expected, service, names, takes_over }
+    }
+}
 
 impl Command {
-    /// Returns the leaf that this command records, with its DNS names.
-    pub const fn leaf(&self) -> Option<(&Issuance, &BTreeSet<LeafName>)> {
-        const NONE: &BTreeSet<LeafName> = &BTreeSet::new();
+    /// Returns the variant with the lowest feature level that can record a leaf with these names.
+    pub fn for_leaf(issuance: Issuance, names: BTreeSet<LeafName>) -> Self {
+        match only_dns_names(&names) {
+            Some(names) if names.is_empty() => Self::RecordIssuance(issuance),
+            Some(names) => Self::RecordNamedIssuance { issuance, names },
+            None => Self::RecordLeaf(issuance, names),
+        }
+    }
+
+    /// Returns the leaf that this command records.
+    pub fn issuance(&self) -> Option<&Issuance> {
         match self {
-            Self::RecordIssuance(issuance) => Some((issuance, NONE)),
-            Self::RecordNamedIssuance { issuance, names } => Some((issuance, names)),
+            Self::RecordIssuance(issuance)
+            | Self::RecordNamedIssuance { issuance, .. }
+            | Self::RecordLeaf(issuance, _) => Some(issuance),
+            _ => None,
+        }
+    }
+
+    /// Returns the leaf that this command records, with its names.
+    pub fn leaf(&self) -> Option<(&Issuance, BTreeSet<LeafName>)> {
+        let names = match self {
+            Self::RecordNamedIssuance { names, .. } => leaf_names(names),
+            Self::RecordLeaf(_, names) => names.clone(),
+            _ => BTreeSet::new(),
+        };
+        Some((self.issuance()?, names))
+    }
+
+    /// Returns the change of a service's names that this command requests.
+    pub fn name_assignment(&self) -> Option<NameAssignment> {
+        match self {
+            Self::PutServiceNames { expected, service, names, takes_over } => Some(NameAssignment {
+                expected: *expected,
+                service: service.clone(),
+                names: leaf_names(names),
+                takes_over: *takes_over,
+            }),
+            Self::AssignNames(assignment) => Some(assignment.clone()),
             _ => None,
         }
     }
@@ -88,6 +136,8 @@ impl Command {
             | Self::DeleteBindingRule { .. }
             | Self::RecordNamedIssuance { .. }
             | Self::PutServiceNames { .. }
+            | Self::RecordLeaf(..)
+            | Self::AssignNames(_)
             | Self::PutExternalProvider { .. }
             | Self::PutRequestedRoot { .. }
             | Self::DeleteRequestedRoot { .. }
@@ -147,6 +197,7 @@ impl Command {
             self,
             Self::RecordIssuance(_)
                 | Self::RecordNamedIssuance { .. }
+                | Self::RecordLeaf(..)
                 | Self::AdmitServer(_)
                 | Self::AnnounceServer { .. }
                 | Self::AdmitDatacenter(_)

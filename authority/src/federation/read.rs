@@ -15,7 +15,7 @@ use crate::{
     parameters::Parameters,
     revocation::{Revocation, RevocationKey},
     root::{Ca, Root},
-    service_names::{ServiceNames, ServiceNamesKey},
+    service_names::{AssignedNames, ServiceNamesKey},
     spiffe::Name,
     time::Timestamp,
     tombstone::{Tombstone, Withdrawn},
@@ -271,7 +271,7 @@ fn names_bytes(all: &[Name]) -> usize {
 enum PolicyRecord {
     Policy(Policy),
     Role(Role),
-    Names(ServiceNames),
+    Names(AssignedNames),
     Key(JwtKey),
     Bundle(FederatedBundle),
 }
@@ -285,7 +285,7 @@ impl Record for PolicyRecord {
         let policy = state.acl().policy(PolicyId(key)).map(|policy| Self::Policy(Policy::clone(policy)));
         let role = || state.acl().role(RoleId(key)).map(|role| Self::Role(Role::clone(role)));
         let names =
-            || state.named_services().find_by_key(ServiceNamesKey(key)).map(|it| Self::Names(ServiceNames::clone(it)));
+            || state.named_services().find_by_key(ServiceNamesKey(key)).map(|it| Self::Names(AssignedNames::clone(it)));
         let key_of_jwts = || state.jwt_keys.get(&key).map(|it| Self::Key(JwtKey::clone(it)));
         let bundle = || state.federated_bundles.get(&key).map(|it| Self::Bundle(FederatedBundle::clone(it)));
         policy.or_else(role).or_else(names).or_else(key_of_jwts).or_else(bundle)
@@ -296,7 +296,7 @@ impl Record for PolicyRecord {
         let policies = policies.map(|policy| (policy.id.0, Self::Policy(Policy::clone(policy))));
         let roles = state.acl().roles_after(key.map(RoleId)).map(|role| (role.id.0, Self::Role(Role::clone(role))));
         let names = state.named_services().after(key.map(ServiceNamesKey));
-        let names = names.map(|it| (it.key().0, Self::Names(ServiceNames::clone(it))));
+        let names = names.map(|it| (it.key().0, Self::Names(AssignedNames::clone(it))));
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
         let keys = state.jwt_keys.range((start, Bound::Unbounded));
         let keys = keys.map(|(key, it)| (*key, Self::Key(JwtKey::clone(it))));
@@ -344,12 +344,7 @@ impl Record for PolicyRecord {
             }
         }
         let (put, deleted) = (policies, deleted.into_iter().map(PolicyId).collect());
-        // Prefer `Change::Policies`, which every release can read.
-        if roles.is_empty() && names.is_empty() && keys.is_empty() && bundles.is_empty() {
-            Change::Policies { page, put, deleted }
-        } else {
-            Change::PoliciesAndRoles { page, put, roles, names, keys, bundles, deleted }
-        }
+        Change::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted }.into_oldest_form()
     }
 }
 

@@ -1,5 +1,5 @@
 //! Finds the feature level that a value needs by walking it with a serde serializer. The walk detects newer enum
-//! variants, namespaced names and common names at any depth, so commands and records need no traversal code.
+//! variants and namespaced names at any depth, so commands and records need no traversal code of their own.
 
 use std::fmt;
 
@@ -11,8 +11,8 @@ use serde::{
     },
 };
 
-use super::{COMMON_NAMES, FIRST, LATER_VARIANTS, NAMESPACES};
-use crate::{id::FeatureLevel, x509::leaf_name::COMMON_NAME_PREFIX};
+use super::{FIRST, LATER_VARIANTS, NAMESPACES};
+use crate::id::FeatureLevel;
 
 /// Returns the highest feature level that any enum variant nested in `value` needs.
 pub(super) fn level<T: Serialize + ?Sized>(value: &T) -> FeatureLevel {
@@ -25,7 +25,7 @@ pub(super) fn level_among<T: Serialize + ?Sized>(later: &[(&str, &str, FeatureLe
     if later.is_empty() {
         return FIRST;
     }
-    let mut newest = LevelScanner { later, level: FIRST, newtype: "" };
+    let mut newest = LevelScanner { later, level: FIRST, is_in_name: false };
     // Ignore errors: a value that cannot be serialized is rejected when it is written.
     drop(value.serialize(&mut newest));
     newest.level
@@ -34,8 +34,8 @@ pub(super) fn level_among<T: Serialize + ?Sized>(later: &[(&str, &str, FeatureLe
 struct LevelScanner<'a> {
     later: &'a [(&'a str, &'a str, FeatureLevel)],
     level: FeatureLevel,
-    /// The name of the newtype struct that the next string belongs to.
-    newtype: &'static str,
+    /// Whether the next string belongs to a [`Name`](crate::spiffe::Name).
+    is_in_name: bool,
 }
 
 impl LevelScanner<'_> {
@@ -88,10 +88,8 @@ impl<'a, 'b> Serializer for &'a mut LevelScanner<'b> {
     }
 
     fn serialize_str(self, text: &str) -> ScanResult {
-        match self.newtype {
-            "Name" if text.contains('/') => self.level = self.level.max(NAMESPACES),
-            "DnsName" if text.starts_with(COMMON_NAME_PREFIX) => self.level = self.level.max(COMMON_NAMES),
-            _ => {}
+        if self.is_in_name && text.contains('/') {
+            self.level = self.level.max(NAMESPACES);
         }
         Ok(())
     }
@@ -114,9 +112,9 @@ impl<'a, 'b> Serializer for &'a mut LevelScanner<'b> {
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, value: &T) -> ScanResult {
-        self.newtype = name;
+        self.is_in_name = name == "Name";
         let done = value.serialize(&mut *self);
-        self.newtype = "";
+        self.is_in_name = false;
         done
     }
 

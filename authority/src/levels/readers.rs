@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
-    EXPOSURE, FIRST, KEY_IDENTIFIERS, PERMISSIONS, READERS, ROLES, SERVICE_NAMES, TOKEN_DIGESTS, TOMBSTONES, TRUST,
-    nested,
+    COMMON_NAMES, EXPOSURE, FIRST, KEY_IDENTIFIERS, PERMISSIONS, READERS, ROLES, SERVICE_NAMES, TOKEN_DIGESTS,
+    TOMBSTONES, TRUST, nested,
 };
 use crate::{
     Command, State,
@@ -16,6 +16,7 @@ use crate::{
     federation::{Change, Datacenter},
     id::{Digest, FeatureLevel, KeyId, Serial},
     outcome::Rejection,
+    service_names::ServiceNamesKey,
     spiffe::Name,
     trust::ReplicatedRecord,
     x509::CertificateFacts,
@@ -63,16 +64,17 @@ impl Change {
                 if level < ROLES.max(SERVICE_NAMES).max(TRUST) =>
             {
                 let roles = roles.into_iter().map(|role| role.id.0);
-                let unread = roles.chain(names.into_iter().map(|record| record.key().0));
+                let unread = roles.chain(names.into_iter().map(|record| ServiceNamesKey::new(&record.service).0));
                 let unread = unread
                     .chain(keys.iter().map(ReplicatedRecord::key))
                     .chain(bundles.iter().map(ReplicatedRecord::key));
                 deleted.extend(unread.filter(|_| page.is_none()).map(PolicyId));
                 Self::Policies { page, put, deleted }.readable_at(level)
             }
-            Self::PoliciesAndRoles { page, put, roles, names, keys, bundles, deleted } => {
+            Self::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted } if level < COMMON_NAMES => {
                 let names = names.into_iter().map(|record| record.readable_at(level)).collect();
-                Self::PoliciesAndRoles { page, put, roles, names, keys, bundles, deleted }
+                let batch = Self::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted };
+                batch.into_oldest_form().readable_at(level)
             }
             Self::Tokens { page, mut put, mut deleted } => {
                 let gone = put.extract_if(.., |token| !is_token_readable(token, level)).map(|token| token.accessor);
@@ -86,7 +88,7 @@ impl Change {
             }
             Self::Withdrawals(all) if level < EXPOSURE => Self::RevokedIssuers(all.issuers),
             Self::RevocationsAndTombstones { page, put, .. } if level < TOMBSTONES => Self::Revocations { page, put },
-            // These variants contain only level 1 types, except for the last two, whose levels are checked above.
+            // These variants contain only level 1 types, except for the last four, whose levels are checked above.
             whole @ (Self::Nothing
             | Self::Ca(_)
             | Self::CaAndSwitches(..)
@@ -94,6 +96,8 @@ impl Change {
             | Self::DatacentersAndServers(_)
             | Self::Revocations { .. }
             | Self::RevokedIssuers(_)
+            | Self::PoliciesAndRoles { .. }
+            | Self::PoliciesAndNames { .. }
             | Self::RevocationsAndTombstones { .. }
             | Self::Withdrawals(_)) => whole,
         }

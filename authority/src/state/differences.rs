@@ -90,7 +90,7 @@ impl State {
         found.table(both.map(|it| &it.acl.roles), StateRecord::Role);
         found.table(both.map(|it| &it.acl.policies), StateRecord::Policy);
         found.table(both.map(|it| &it.intentions.by_key), StateRecord::Intention);
-        found.table(both.map(|it| &it.named_services.by_key), StateRecord::ServiceNames);
+        found.table(both.map(|it| &it.named_services.by_key), StateRecord::for_assigned_names);
         found.table(both.map(|it| &it.federated_bundles), StateRecord::FederatedBundle);
         found.table(both.map(|it| &it.jwt_keys), StateRecord::JwtKey);
         found.value(both.map(|it| it.acl.secret_key.clone()), StateRecord::TokenSecretKey);

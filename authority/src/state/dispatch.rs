@@ -10,7 +10,7 @@ use crate::{
     join_secret::Retirement,
     levels::NAMESPACE_LIMITS,
     outcome::{Outcome, Rejection},
-    x509::leaf_name::LeafName,
+    x509::leaf_name::{LeafName, leaf_names},
 };
 
 /// The DNS names of a leaf that has only a SPIFFE ID.
@@ -68,9 +68,15 @@ impl State {
             Command::RequestIssuer(request) => self.request_issuer(change, proposer, request),
             Command::RecordIssuer(signed) => self.record_issuer(change, signed),
             Command::RecordIssuance(issuance) => self.record_issuance(change, proposer, issuance, &NO_NAMES),
-            Command::RecordNamedIssuance { issuance, names } => self.record_issuance(change, proposer, issuance, names),
+            Command::RecordNamedIssuance { issuance, names } => {
+                self.record_issuance(change, proposer, issuance, &leaf_names(names))
+            }
+            Command::RecordLeaf(issuance, names) => self.record_issuance(change, proposer, issuance, names),
+            Command::AssignNames(it) => {
+                self.put_service_names(change, it.expected, &it.service, &it.names, it.takes_over)
+            }
             Command::PutServiceNames { expected, service, names, takes_over } => {
-                self.put_service_names(change, *expected, service, names, *takes_over)
+                self.put_service_names(change, *expected, service, &leaf_names(names), *takes_over)
             }
             Command::PutExternalProvider { expected, provider } => {
                 self.put_external_provider(change, *expected, provider)

@@ -14,6 +14,7 @@ impl State {
         match command {
             Command::RecordIssuance(_)
             | Command::RecordNamedIssuance { .. }
+            | Command::RecordLeaf(..)
             | Command::NoteFlows(_)
             | Command::StageRestore(_)
             | Command::Import(_)
@@ -31,6 +32,7 @@ impl State {
             | Command::PutFederatedBundle { expected, .. }
             | Command::PutIntention { expected, .. }
             | Command::PutServiceNames { expected, .. } => is_new(expected),
+            Command::AssignNames(assignment) => is_new(&assignment.expected),
             Command::PutServiceIntentions { destination, .. } => !self.intentions.has_destination(destination),
             Command::Bootstrap(_)
             | Command::RaiseFeatureLevel { .. }

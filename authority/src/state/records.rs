@@ -44,14 +44,17 @@ use crate::{
     revocation::{Revocation, RevokedIssuer},
     root::{Ca, NewRoot, Root},
     rotation::{Fence, LastRotation, PendingActivation, ReportedStanding, Rotation, TaintedRoot},
-    service_names::ServiceNames,
+    service_names::{AssignedNames, ServiceNames},
     spiffe::Name,
     takeover::{ReplicaPosition, Takeover},
     time::Timestamp,
     tombstone::Tombstone,
     traffic::Flow,
     trust::{BundleVersion, FederatedBundle, JwtKey},
-    x509::leaf_name::LeafName,
+    x509::{
+        dns_name::DnsName,
+        leaf_name::{LeafName, only_dns_names},
+    },
 };
 
 /// The snapshot header: counters and other values that belong to no table.
@@ -165,7 +168,7 @@ pub enum StateRecord {
     AuthMethod(Arc<AuthMethod>),
     BindingRule(Arc<BindingRule>),
     /// The DNS names of a recorded leaf, keyed by its sequence number. This record precedes the leaf's record.
-    NamesOfIssuance(u64, BTreeSet<LeafName>),
+    NamesOfIssuance(u64, BTreeSet<DnsName>),
     /// The DNS names assigned to a service.
     ServiceNames(Arc<ServiceNames>),
     /// An external CA provider.
@@ -239,6 +242,21 @@ pub enum StateRecord {
     Crl(CrlStateRecord),
     /// The Kubernetes node of an agent, by its key digest, or of an unused agent token, by its secret's digest.
     ProvenNode(Digest, Arc<ProvenNode>),
+    /// Like [`Self::NamesOfIssuance`], with a common name.
+    LeafNames(u64, BTreeSet<LeafName>),
+    /// Like [`Self::ServiceNames`], with a common name.
+    AssignedNames(Arc<AssignedNames>),
+}
+
+impl StateRecord {
+    fn for_leaf_names((sequence, names): (u64, &BTreeSet<LeafName>)) -> Self {
+        let released_form = only_dns_names(names).map(|names| Self::NamesOfIssuance(sequence, names));
+        released_form.unwrap_or_else(|| Self::LeafNames(sequence, names.clone()))
+    }
+
+    pub(super) fn for_assigned_names(record: Arc<AssignedNames>) -> Self {
+        record.only_dns_names().map_or(Self::AssignedNames(record), |record| Self::ServiceNames(record.into()))
+    }
 }
 
 /// An error for snapshot records that do not form a valid state.
@@ -292,9 +310,7 @@ impl State {
             Box::new(roots(Ca::Server)),
             Box::new(self.issuers.values().cloned().map(StateRecord::Issuer)),
             Box::new(self.issuer_requests.values().cloned().map(StateRecord::IssuerRequest)),
-            Box::new(
-                self.issuances.named().map(|(sequence, names)| StateRecord::NamesOfIssuance(sequence, names.clone())),
-            ),
+            Box::new(self.issuances.named().map(StateRecord::for_leaf_names)),
             Box::new(self.issuances.after(sequence).cloned().map(StateRecord::Issuance)),
             Box::new(self.acl.policies().cloned().map(StateRecord::Policy)),
             Box::new(self.acl.roles().cloned().map(StateRecord::Role)),
@@ -342,7 +358,7 @@ impl State {
             Box::new(self.compromised.values().cloned().map(StateRecord::CompromisedServer)),
             Box::new(self.join_token_makers.iter().map(|(secret, maker)| StateRecord::JoinTokenBy(*secret, *maker))),
             Box::new(self.admitted_by.iter().map(|(node, maker)| StateRecord::AdmittedBy(*node, *maker))),
-            Box::new(self.named_services.all().cloned().map(StateRecord::ServiceNames)),
+            Box::new(self.named_services.all().cloned().map(StateRecord::for_assigned_names)),
             Box::new(self.outside_providers.values().cloned().map(StateRecord::ExternalProvider)),
             Box::new(self.requested_root.iter().cloned().map(StateRecord::RequestedRoot)),
             Box::new(self.jwt_keys.values().cloned().map(StateRecord::JwtKey)),

@@ -72,10 +72,11 @@ impl State {
                 self.replicate_names(change, page.as_ref(), &[], deleted);
                 self.replicate_trust(change, page.as_ref(), (&[], &[]), deleted);
             }
-            federation::Change::PoliciesAndRoles { page, put, roles, names, keys, bundles, deleted } => {
+            federation::Change::PoliciesAndRoles { page, put, roles, keys, bundles, deleted, .. }
+            | federation::Change::PoliciesAndNames { page, put, roles, keys, bundles, deleted, .. } => {
                 self.replicate_policies(change, page.as_ref(), put, deleted);
                 self.replicate_roles(change, page.as_ref(), roles, deleted);
-                self.replicate_names(change, page.as_ref(), names, deleted);
+                self.replicate_names(change, page.as_ref(), &heard.assigned_names(), deleted);
                 self.replicate_trust(change, page.as_ref(), (keys, bundles), deleted);
             }
             federation::Change::Tokens { page, put, deleted } => {
@@ -136,10 +137,14 @@ impl State {
                 })
             }
             (federation::Change::Policies { put, .. }, Table::Policies) => self.check_replicated_policies(put),
-            (federation::Change::PoliciesAndRoles { put, roles, names, keys, bundles, .. }, Table::Policies) => {
+            (
+                batch @ (federation::Change::PoliciesAndRoles { put, roles, keys, bundles, .. }
+                | federation::Change::PoliciesAndNames { put, roles, keys, bundles, .. }),
+                Table::Policies,
+            ) => {
                 self.check_replicated_policies(put)?;
                 self.check_replicated_roles(roles)?;
-                self.check_replicated_names(names)?;
+                self.check_replicated_names(&batch.assigned_names())?;
                 self.check_replicated_trust(keys, bundles)
             }
             (federation::Change::Tokens { put, .. }, Table::Tokens) => {

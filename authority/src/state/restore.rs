@@ -13,6 +13,7 @@ use crate::{
     restore::{
         FORMER_SERVER_ROOTS_MAX, RESTORE_CHUNKS_MAX, RestoreChange, RestoreChunk, STAGED_RESTORE_TTL, StagedChunk,
     },
+    x509::leaf_name::leaf_names,
 };
 
 impl State {
@@ -165,7 +166,10 @@ impl State {
                 self.delete_binding_rule(change, id);
                 Ok(())
             }
-            RestoreChange::PutServiceNames(service, names) => self.restore_service_names(change, service, names),
+            RestoreChange::PutServiceNames(service, names) => {
+                self.restore_service_names(change, service, &leaf_names(names))
+            }
+            RestoreChange::AssignNames(service, names) => self.restore_service_names(change, service, names),
         }
     }
 

@@ -11,7 +11,7 @@ use crate::{
     issuance::{Grant, Issuance},
     levels::{AGENT_HTTPS, COMMON_NAMES, SERVICE_NAMES},
     outcome::{Outcome, Rejection, WatchKey},
-    service_names::{NAMED_SERVICES_MAX, NAMES_MAX, NamedServices, RELEASED_MAX, ServiceNames, ServiceNamesKey},
+    service_names::{AssignedNames, NAMED_SERVICES_MAX, NAMES_MAX, NamedServices, RELEASED_MAX, ServiceNamesKey},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
     x509::{
@@ -159,7 +159,7 @@ impl State {
         {
             released.remove(&first);
         }
-        let record = ServiceNames { service: service.clone(), names, released, created, modified: change.revision() };
+        let record = AssignedNames { service: service.clone(), names, released, created, modified: change.revision() };
         let key = record.key();
         if record.is_obsolete(change.ended_by) {
             self.remove_service_names(change, key);
@@ -247,7 +247,7 @@ impl State {
         })
     }
 
-    pub(super) fn check_replicated_names(&self, put: &[ServiceNames]) -> Result<(), Rejection> {
+    pub(super) fn check_replicated_names(&self, put: &[AssignedNames]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, records that the primary has deleted may still be present here.
         let new = put.iter().filter(|record| self.named_services.for_service(&record.service).is_none()).count();
         check::at_most("services with DNS names", self.named_services.count() + new, 2 * NAMED_SERVICES_MAX)?;
@@ -262,7 +262,7 @@ impl State {
         &mut self,
         change: &mut ApplyContext,
         page: Option<&Page>,
-        put: &[ServiceNames],
+        put: &[AssignedNames],
         deleted: &[PolicyId],
     ) {
         let mut gone: Vec<ServiceNamesKey> = deleted.iter().map(|id| ServiceNamesKey(id.0)).collect();
@@ -280,7 +280,7 @@ impl State {
             let found = self.named_services.for_service(&heard.service).cloned();
             let first = (change.revision(), change.revision());
             let (created, modified) = found.as_ref().map_or(first, |found| (found.created, found.modified));
-            let mut record = ServiceNames { created, modified, ..heard.clone() };
+            let mut record = AssignedNames { created, modified, ..heard.clone() };
             if found.as_deref() == Some(&record) {
                 continue;
             }

@@ -120,7 +120,7 @@ impl State {
                 let count = intentions.len().saturating_sub(self.intentions.for_destination(destination).count());
                 add(SharedTable::Intentions, destination.namespace(), count)
             }
-            Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. } => {
+            command if let Some(issuance) = command.issuance() => {
                 let namespace = issuance.namespace()?;
                 add(SharedTable::Certificates, namespace, self.issuances.find(&issuance.serial).is_none().into())
             }

@@ -60,7 +60,7 @@ pub enum DnsNameError {
 
 /// A validated DNS name that this CA can put in a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-pub struct DnsName(Arc<str>);
+pub struct DnsName(pub(super) Arc<str>);
 
 /// Validates on deserialization, so that stored or forwarded values cannot bypass the syntax check.
 impl<'de> Deserialize<'de> for DnsName {

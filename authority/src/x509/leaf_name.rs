@@ -1,6 +1,6 @@
 //! The names that an operator can assign to a service: DNS names, and one common name for the subject.
 
-use std::{fmt, str::FromStr, sync::Arc};
+use std::{collections::BTreeSet, fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 
@@ -25,10 +25,8 @@ pub enum LeafNameError {
 
 /// A DNS name, or a common name. A DNS name is stored as its text, and a common name as `CN=` and its text.
 ///
-/// This is the stored type `DnsName` of feature levels 2 and 3, with the same encoding for DNS names. A value with a
-/// common name needs [`COMMON_NAMES`](crate::levels::COMMON_NAMES), as a namespaced `Name` needs its own level.
+/// The types of feature levels 2 and 3 have only a [`DnsName`]. They are still used whenever there is no common name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-#[serde(rename = "DnsName")]
 pub struct LeafName(Arc<str>);
 
 impl LeafName {
@@ -52,6 +50,10 @@ impl LeafName {
         self.as_common().is_none().then_some(&self.0)
     }
 
+    pub fn to_dns(&self) -> Option<DnsName> {
+        self.as_dns().map(|_| DnsName(self.0.clone()))
+    }
+
     pub fn as_common(&self) -> Option<&str> {
         self.0.strip_prefix(COMMON_NAME_PREFIX)
     }
@@ -67,9 +69,18 @@ impl LeafName {
     }
 }
 
+/// Returns the names in their released form, or `None` if one of them is a common name.
+pub fn only_dns_names(names: &BTreeSet<LeafName>) -> Option<BTreeSet<DnsName>> {
+    names.iter().map(LeafName::to_dns).collect()
+}
+
+pub fn leaf_names(names: &BTreeSet<DnsName>) -> BTreeSet<LeafName> {
+    names.iter().map(LeafName::from).collect()
+}
+
 impl From<&DnsName> for LeafName {
     fn from(name: &DnsName) -> Self {
-        Self(name.as_str().into())
+        Self(name.0.clone())
     }
 }
 

@@ -112,8 +112,8 @@ impl Model {
             (Outcome::Recorded { sequence }, Command::RecordIssuance(issuance)) => {
                 self.check_recorded(&before, index, *sequence, proposal.proposer, (issuance, &BTreeSet::new()));
             }
-            (Outcome::Recorded { sequence }, Command::RecordNamedIssuance { issuance, names }) => {
-                self.check_recorded(&before, index, *sequence, proposal.proposer, (issuance, names));
+            (Outcome::Recorded { sequence }, command) if let Some((issuance, names)) = command.leaf() => {
+                self.check_recorded(&before, index, *sequence, proposal.proposer, (issuance, &names));
             }
             (Outcome::Admitted { node }, Command::AdmitServer(_)) => {
                 let is_new = before.member(*node).is_none();

@@ -5,11 +5,12 @@ use std::{collections::BTreeSet, time::Duration};
 use carrack_authority::{
     Command, Outcome, State, WatchKey,
     federation::Table,
+    federation::{Cursor, next_update},
     id::{FeatureLevel, Revision},
     issuance::EMPTY_HEAD,
-    levels::readers::Reader,
+    levels::readers::{Reader, is_readable},
     revocation::REASON_BYTES_MAX,
-    service_names::{NAMES_MAX, RELEASED_MAX},
+    service_names::{NAMES_MAX, NameAssignment, RELEASED_MAX},
     x509::leaf_name::LeafName,
 };
 
@@ -26,7 +27,7 @@ fn dns(names: &[&str]) -> BTreeSet<LeafName> {
 fn put(state: &State, service: &str, names: &[&str], takes_over: bool) -> Command {
     let found = state.named_services().for_service(&name(service)).filter(|found| !found.names.is_empty());
     let expected = found.map_or_else(Revision::default, |found| found.modified);
-    Command::PutServiceNames { expected, service: name(service), names: dns(names), takes_over }
+    NameAssignment { expected, service: name(service), names: dns(names), takes_over }.into()
 }
 
 fn give(state: &mut State, service: &str, names: &[&str]) {
@@ -36,7 +37,7 @@ fn give(state: &mut State, service: &str, names: &[&str]) {
 
 /// A leaf of a service with these names, as the log decides on it.
 fn record(state: &mut State, number: u64, service: &str, names: &[&str]) -> Outcome {
-    let command = Command::RecordNamedIssuance { issuance: issuance(number, service, state.now()), names: dns(names) };
+    let command = Command::for_leaf(issuance(number, service, state.now()), dns(names));
     propose(state, state.now(), command)
 }
 
@@ -122,7 +123,7 @@ fn a_name_that_went_through_two_services_waits_for_both() {
     let taken = put(&state, "db", &["web.internal"], true);
     done(&mut state, taken);
     let later = START.plus(HOUR);
-    let named = Command::RecordNamedIssuance { issuance: issuance(2, "db", later), names: dns(&["web.internal"]) };
+    let named = Command::for_leaf(issuance(2, "db", later), dns(&["web.internal"]));
     assert_eq!(propose(&mut state, later, named), Outcome::Recorded { sequence: 2 });
     give(&mut state, "db", &[]);
     let back = put(&state, "db", &["web.internal"], false);
@@ -202,6 +203,11 @@ fn a_common_name_needs_level_4_in_every_datacenter_and_is_withheld_from_an_older
     assert!(refused(&mut primary, command.clone()).contains("dc2"));
     done(&mut primary, Command::AnnounceReader { reader, reads: FeatureLevel(4) });
     done(&mut primary, command);
-    let record = primary.named_services().for_service(&name("web")).unwrap();
-    assert_eq!((**record).clone().readable_at(FeatureLevel(3)).names, dns(&["web.internal"]));
+    let change = next_update(&primary, Table::Policies, &Cursor::default()).unwrap().change;
+    assert_eq!(change.assigned_names()[0].names, dns(&["CN=app", "web.internal"]));
+    let older = change.readable_at(FeatureLevel(3));
+    assert!(is_readable(&older, FeatureLevel(3)));
+    assert_eq!(older.assigned_names()[0].names, dns(&["web.internal"]));
+    let restored = State::from_records(primary.to_records()).unwrap();
+    assert!(restored.named_services().all().eq(primary.named_services().all()));
 }

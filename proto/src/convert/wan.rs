@@ -135,13 +135,14 @@ pub fn follow_response_to_wire(
             keys: Vec::new(),
             bundles: Vec::new(),
         })),
-        Change::PoliciesAndRoles { page, put, roles, names, keys, bundles, deleted } => {
+        batch @ (Change::PoliciesAndRoles { page, put, roles, keys, bundles, deleted, .. }
+        | Change::PoliciesAndNames { page, put, roles, keys, bundles, deleted, .. }) => {
             Some(wan::follow_response::Change::Policies(wan::PoliciesChange {
                 page: page.as_ref().map(page_to_wire),
                 put: put.iter().map(policy_to_wire).collect(),
                 deleted: deleted.iter().map(|id| uuid_to_wire(id.0)).collect(),
                 roles: roles.iter().map(role_to_wire).collect(),
-                names: names.iter().map(service_names_to_wire).collect(),
+                names: batch.assigned_names().iter().map(service_names_to_wire).collect(),
                 keys: keys.iter().map(jwt_key_to_wire).collect(),
                 bundles: bundles.iter().map(bundle_to_wire).collect(),
             }))
@@ -197,10 +198,7 @@ pub fn follow_response_from_wire(
             let names: Vec<_> = change.names.iter().map(service_names_from_wire).collect::<Result<_, _>>()?;
             let keys: Vec<_> = change.keys.iter().map(jwt_key_from_wire).collect::<Result<_, _>>()?;
             let bundles: Vec<_> = change.bundles.iter().map(bundle_from_wire).collect::<Result<_, _>>()?;
-            match roles.is_empty() && names.is_empty() && keys.is_empty() && bundles.is_empty() {
-                true => Change::Policies { page, put, deleted },
-                false => Change::PoliciesAndRoles { page, put, roles, names, keys, bundles, deleted },
-            }
+            Change::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted }.into_oldest_form()
         }
         Some(wan::follow_response::Change::Tokens(change)) => Change::Tokens {
             page: change.page.as_ref().map(page_from_wire).transpose()?,

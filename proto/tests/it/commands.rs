@@ -6,6 +6,7 @@
 mod agents;
 mod annotations;
 mod audit;
+mod common_names;
 mod crls;
 mod golden;
 mod import;
@@ -530,7 +531,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_of_each_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 109, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 111, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -542,7 +543,7 @@ fn an_entry_of_schema_1() {
 #[test]
 fn records_of_each_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 86, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 88, "a new kind of record needs its golden bytes");
 }
 
 #[test]

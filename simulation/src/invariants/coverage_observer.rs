@@ -167,10 +167,10 @@ impl CoverageObserver {
                 None => CoveragePoint::RotationAbandoned,
             }),
             (Command::DeleteToken { accessor }, Outcome::Done) => drop(self.deleted.insert(*accessor)),
-            (
-                Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
-                Outcome::Rejected(Rejection::GrantRefused { .. }),
-            ) if matches!(&*issuance.grant, Grant::Token(accessor) if self.deleted.contains(accessor)) => {
+            (command, Outcome::Rejected(Rejection::GrantRefused { .. }))
+                if let Some(issuance) = command.issuance()
+                    && matches!(&*issuance.grant, Grant::Token(accessor) if self.deleted.contains(accessor)) =>
+            {
                 context.shared.mark(CoveragePoint::TokenDeletedInFlight);
             }
             _ => {}

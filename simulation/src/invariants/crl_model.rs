@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
-    Command, Outcome, State,
+    Outcome, State,
     crl::subscriber::SubscriberId,
     id::{KeyId, NodeId, Revision, Serial},
     root::Ca,
@@ -155,7 +155,7 @@ impl CrlModel {
             history.recorded_at = history.recorded_at.min(now);
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
-            if let Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. } = &proposal.command
+            if let Some(issuance) = proposal.command.issuance()
                 && matches!(outcome, Outcome::Recorded { .. })
                 && let Some(issuer) = self.issuers.get_mut(&issuance.issuer)
             {

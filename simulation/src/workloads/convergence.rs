@@ -14,7 +14,7 @@ use carrack_authority::{
     },
     revocation::Revocation,
     root::{Ca, Root, RootPhase},
-    service_names::ServiceNames,
+    service_names::AssignedNames,
     time::Timestamp,
 };
 
@@ -131,7 +131,7 @@ pub(crate) fn first_difference(
             let names = |state: &State| -> BTreeMap<_, _> {
                 let named = state.named_services().all().filter(|_| level >= SERVICE_NAMES);
                 named
-                    .map(|it| (it.service.clone(), ServiceNames { created, modified, ..ServiceNames::clone(it) }))
+                    .map(|it| (it.service.clone(), AssignedNames { created, modified, ..AssignedNames::clone(it) }))
                     .collect()
             };
             policy

@@ -12,7 +12,7 @@ use crate::{
     restore::RestoreChange,
     spiffe::Name,
     time::Timestamp,
-    x509::leaf_name::LeafName,
+    x509::leaf_name::{LeafName, only_dns_names},
 };
 
 /// A record that a restore compares with its version in the backup.
@@ -154,7 +154,10 @@ impl Restorable for DnsNames {
         self.clone()
     }
     fn put(self) -> RestoreChange {
-        RestoreChange::PutServiceNames(self.0, self.1)
+        match only_dns_names(&self.1) {
+            Some(names) => RestoreChange::PutServiceNames(self.0, names),
+            None => RestoreChange::AssignNames(self.0, self.1),
+        }
     }
     fn delete(&self) -> RestoreChange {
         RestoreChange::PutServiceNames(self.0.clone(), BTreeSet::new())

@@ -19,6 +19,7 @@ use crate::{
     rotation::{PendingActivation, ReportedStanding},
     spiffe::Name,
     trust::{FederatedBundle, JwtKey},
+    x509::leaf_name::leaf_names,
 };
 
 impl State {
@@ -142,10 +143,16 @@ impl State {
                 ensure_unique("the submitted text of the CA configuration", self.written_config.replace(written))
             }
             StateRecord::NamesOfIssuance(sequence, names) => {
+                self.put_record(StateRecord::LeafNames(sequence, leaf_names(&names)), holders)
+            }
+            StateRecord::LeafNames(sequence, names) => {
                 let former = self.issuances.restore_names(sequence, names);
                 ensure_unique("the DNS name list of an issuance record", former.then_some(()))
             }
             StateRecord::ServiceNames(record) => {
+                self.put_record(StateRecord::AssignedNames(Arc::new((&*record).into())), holders)
+            }
+            StateRecord::AssignedNames(record) => {
                 let former = self.named_services.find_by_key(record.key()).cloned();
                 self.named_services.put(record);
                 ensure_unique("the DNS name list of a service", former)

@@ -54,7 +54,9 @@ impl StateRecord {
                 (false, true, false, Deletions)
             }
             // Permissions. Handing back either a change or a deletion could grant access.
-            Self::Policy(_) | Self::Role(_) | Self::Intention(_) | Self::ServiceNames(_) => (true, true, true, Never),
+            Self::Policy(_) | Self::Role(_) | Self::Intention(_) | Self::ServiceNames(_) | Self::AssignedNames(_) => {
+                (true, true, true, Never)
+            }
             Self::SourceOrder(..) | Self::AuthMethod(_) | Self::BindingRule(_) => (false, true, true, Never),
             // The header has the CA configuration, and the datacenter's record has the halt flag.
             Self::Head(_) | Self::ReplicatedIssuer(..) | Self::PendingActivation(_) => (true, true, false, Derived),
@@ -94,6 +96,7 @@ impl StateRecord {
             | Self::ProvenNode(..)
             | Self::Issuance(_)
             | Self::NamesOfIssuance(..)
+            | Self::LeafNames(..)
             | Self::UnforwardedRevocation(_)
             | Self::Flow(_)
             | Self::Clock(_)

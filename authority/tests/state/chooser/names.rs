@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use carrack_authority::{Command, State, x509::leaf_name::LeafName};
+use carrack_authority::{Command, State, service_names::NameAssignment, x509::leaf_name::LeafName};
 
 use super::{Chooser, SERVICES};
 use crate::world::name;
@@ -19,10 +19,10 @@ impl Chooser<'_> {
         let service = name(self.of(&SERVICES));
         let found = state.named_services().for_service(&service).filter(|found| !found.names.is_empty());
         let expected = self.expected(found.map(|found| found.modified));
-        Command::PutServiceNames { expected, service, names: self.names(), takes_over: self.once_in(3) }
+        NameAssignment { expected, service, names: self.names(), takes_over: self.once_in(3) }.into()
     }
 
     pub(super) fn named_issuance(&mut self, state: &State) -> Command {
-        Command::RecordNamedIssuance { issuance: self.issuance(state), names: self.names() }
+        Command::for_leaf(self.issuance(state), self.names())
     }
 }

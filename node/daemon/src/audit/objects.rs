@@ -66,6 +66,7 @@ fn access_control(record: &StateRecord, state: &State) -> Option<Object> {
         StateRecord::TokenSecretKey(it) => {
             ("token-secrets".into(), json!({ "Readable": true, "SealedTo": recipients(Some(&it.sealed)) }))
         }
+        StateRecord::AssignedNames(it) => (format!("dns-names/{}", it.service), json!({ "Names": texts(&it.names) })),
         StateRecord::ServiceNames(it) => (format!("dns-names/{}", it.service), json!({ "Names": texts(&it.names) })),
         _ => return None,
     })

@@ -1,11 +1,11 @@
 //! Protobuf conversions for the DNS names of services, which are replicated between datacenters.
 
-use carrack_authority::{id::Revision, service_names::ServiceNames, time::Timestamp, x509::leaf_name::LeafName};
+use carrack_authority::{id::Revision, service_names::AssignedNames, time::Timestamp, x509::leaf_name::LeafName};
 
 use super::{MalformedMessage, malformed_field, service_from_wire};
 use crate::wan;
 
-pub(super) fn service_names_to_wire(record: &ServiceNames) -> wan::ServiceNames {
+pub(super) fn service_names_to_wire(record: &AssignedNames) -> wan::ServiceNames {
     let released = record.released.iter();
     wan::ServiceNames {
         service: record.service.to_string(),
@@ -16,9 +16,9 @@ pub(super) fn service_names_to_wire(record: &ServiceNames) -> wan::ServiceNames 
     }
 }
 
-pub(super) fn service_names_from_wire(record: &wan::ServiceNames) -> Result<ServiceNames, MalformedMessage> {
+pub(super) fn service_names_from_wire(record: &wan::ServiceNames) -> Result<AssignedNames, MalformedMessage> {
     let name = |text: &String| text.parse::<LeafName>().map_err(|error| malformed_field("DNS name", error));
-    Ok(ServiceNames {
+    Ok(AssignedNames {
         service: service_from_wire("service name in a DNS name record", &record.service)?,
         names: record.names.iter().map(name).collect::<Result<_, _>>()?,
         released: record

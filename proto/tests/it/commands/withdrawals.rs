@@ -94,10 +94,7 @@ pub(crate) fn commands() -> Vec<Command> {
     let (secret, expires_at, created) = (Digest([53; 32]), Timestamp(54), Revision(55));
     let token = AgentToken { secret, node: name("agent"), expires_at, consumed: None, created };
     let for_node = Command::CreateAgentTokenForNode(token, proven_node());
-    let names = ["CN=app".parse().expect("it is valid")].into();
-    let common_name =
-        Command::PutServiceNames { expected: Revision(57), service: name("web"), names, takes_over: false };
-    all.into_iter().chain(super::crls::commands()).chain([for_node, common_name]).collect()
+    all.into_iter().chain(super::crls::commands()).chain([for_node]).chain(super::common_names::commands()).collect()
 }
 
 fn proven_node() -> Arc<ProvenNode> {
@@ -162,5 +159,6 @@ pub(crate) fn records() -> Vec<StateRecord> {
         .chain(others)
         .chain(super::crls::records())
         .chain([StateRecord::ProvenNode(Digest([56; 32]), proven_node())])
+        .chain(super::common_names::records())
         .collect()
 }

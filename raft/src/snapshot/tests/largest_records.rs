@@ -293,6 +293,8 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::BindingRule(..)
         | StateRecord::NamesOfIssuance(..)
         | StateRecord::ServiceNames(..)
+        | StateRecord::LeafNames(..)
+        | StateRecord::AssignedNames(..)
         | StateRecord::ExternalProvider(..)
         | StateRecord::RequestedRoot(..)
         | StateRecord::JwtKey(..)

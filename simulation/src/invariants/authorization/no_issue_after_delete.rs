@@ -101,7 +101,8 @@ impl Invariant for NoIssueAfterDelete {
                         Change::Policies { page, deleted, .. } => {
                             replicate_roles(&mut tokens.roles, page.as_ref(), &[], deleted);
                         }
-                        Change::PoliciesAndRoles { page, roles, deleted, .. } => {
+                        Change::PoliciesAndRoles { page, roles, deleted, .. }
+                        | Change::PoliciesAndNames { page, roles, deleted, .. } => {
                             replicate_roles(&mut tokens.roles, page.as_ref(), roles, deleted);
                         }
                         _ => {}
@@ -121,10 +122,10 @@ impl Invariant for NoIssueAfterDelete {
                         }
                     }
                 }
-                (
-                    Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
-                    Outcome::Recorded { .. },
-                ) if self.recorded.insert(issuance.serial) => {
+                (command, Outcome::Recorded { .. })
+                    if let Some(issuance) = command.issuance()
+                        && self.recorded.insert(issuance.serial) =>
+                {
                     let now = applied.after.now();
                     let result = match &*issuance.grant {
                         Grant::Agent(node) => check_agent(tokens, issuance, node),

@@ -120,14 +120,12 @@ impl SecondaryMirrorsPrimary {
                 self.issuer_expiries.insert((context.datacenter, facts.public_key.id), facts.not_after);
                 Ok(())
             }
-            (
-                Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
-                Outcome::Recorded { .. },
-            ) => self.check_issuer_unexpired(
-                context.datacenter,
-                issuance,
-                applied.before.clock().to_cluster_time(applied.commands.stamp),
-            ),
+            (command, Outcome::Recorded { .. }) if let Some(issuance) = command.issuance() => self
+                .check_issuer_unexpired(
+                    context.datacenter,
+                    issuance,
+                    applied.before.clock().to_cluster_time(applied.commands.stamp),
+                ),
             _ => Ok(()),
         }
     }

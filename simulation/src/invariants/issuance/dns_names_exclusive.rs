@@ -9,6 +9,7 @@ use carrack_authority::{
     Command, Outcome, State,
     id::Digest,
     issuance::Issuance,
+    service_names::NameAssignment,
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
     x509::{CertificateFacts, common_name, leaf_name::LeafName},
@@ -37,26 +38,32 @@ impl Invariant for DnsNamesExclusive {
         // After an operator forces a DNS name over to a service, the same log entry may repeat that assignment.
         let mut taken_over = BTreeSet::new();
         // Within one log entry, a service may gain a DNS name, get a leaf with it, and lose the name again.
-        let mut assigned: BTreeSet<(&Name, &LeafName)> = BTreeSet::new();
+        let mut assigned: BTreeSet<(Name, LeafName)> = BTreeSet::new();
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
-            if let (Command::PutServiceNames { service, names, .. }, Outcome::Done) = (&proposal.command, outcome) {
-                assigned.extend(names.iter().map(|name| (service, name)));
+            let assignment = proposal.command.name_assignment();
+            if let (Some(NameAssignment { service, names, .. }), Outcome::Done) = (&assignment, outcome) {
+                assigned.extend(names.iter().map(|name| (service.clone(), name.clone())));
             }
             let result = match (&proposal.command, outcome) {
-                (Command::RecordNamedIssuance { issuance, names }, Outcome::Recorded { .. }) => {
+                (command, Outcome::Recorded { .. })
+                    if let Some((issuance, names)) = command.leaf()
+                        && !names.is_empty() =>
+                {
                     // A retried issuance was checked when it was first recorded. Its DNS names may since have moved to
                     // another service.
                     if self.recorded.insert(issuance.certificate, names.clone()).is_some() {
                         continue;
                     }
                     context.shared.mark(CoveragePoint::NamedLeafIssued);
-                    check_names_owned(&[&applied.before, &applied.after], &assigned, issuance, names)
+                    check_names_owned(&[&applied.before, &applied.after], &assigned, issuance, &names)
                 }
-                (Command::PutServiceNames { service, names, takes_over: false, .. }, Outcome::Done) => {
+                (_, Outcome::Done)
+                    if let Some(NameAssignment { service, names, takes_over: false, .. }) = &assignment =>
+                {
                     is_changed = true;
                     check_names_unused(&applied.before, service, &(names - &taken_over), now)
                 }
-                (Command::PutServiceNames { names, .. }, Outcome::Done) => {
+                (_, Outcome::Done) if let Some(NameAssignment { names, .. }) = &assignment => {
                     is_changed = true;
                     taken_over.extend(names.iter().cloned());
                     Ok(())
@@ -111,14 +118,14 @@ pub(crate) fn service_of(issuance: &Issuance) -> Option<&Name> {
 
 fn check_names_owned(
     states: &[&State],
-    assigned: &BTreeSet<(&Name, &LeafName)>,
+    assigned: &BTreeSet<(Name, LeafName)>,
     issuance: &Issuance,
     names: &BTreeSet<LeafName>,
 ) -> Result<(), String> {
     let service = service_of(issuance).ok_or("a leaf has DNS names although its identity is not a service")?;
     let records: Vec<_> = states.iter().filter_map(|state| state.named_services().for_service(service)).collect();
     let has = |name: &LeafName| {
-        records.iter().any(|record| record.names.contains(name)) || assigned.contains(&(service, name))
+        records.iter().any(|record| record.names.contains(name)) || assigned.contains(&(service.clone(), name.clone()))
     };
     match names.iter().find(|name| !has(name)) {
         Some(name) => Err(format!("a leaf for {service} has DNS name {name}, which is not assigned to that service")),

@@ -55,8 +55,8 @@ impl Invariant for IssuanceLogComplete {
             if let (Command::SetTimeBack { .. }, Outcome::Done) = (&proposal.command, outcome) {
                 now = applied.after.now();
             }
-            if let (Some(leaf), Outcome::Recorded { sequence }) = (proposal.command.leaf(), outcome)
-                && let Err(text) = self.record((applied.index, now), leaf, *sequence)
+            if let (Some((issuance, names)), Outcome::Recorded { sequence }) = (proposal.command.leaf(), outcome)
+                && let Err(text) = self.record((applied.index, now), (issuance, &names), *sequence)
             {
                 context.shared.violate(NAME, format!("entry {}: {text}", applied.index));
             }

@@ -125,10 +125,10 @@ impl NoIssuanceWhileHalted {
             (Command::ReplicateFromPrimary(update), Outcome::Done) if update.table == Table::Ca => {
                 self.check_replication(context, applied, update)
             }
-            (
-                Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
-                Outcome::Recorded { .. },
-            ) if self.recorded.insert(issuance.serial) => {
+            (command, Outcome::Recorded { .. })
+                if let Some(issuance) = command.issuance()
+                    && self.recorded.insert(issuance.serial) =>
+            {
                 if is_halted {
                     return Err(format!("leaf {} was recorded during a halt", issuance.serial));
                 }

@@ -58,10 +58,9 @@ impl Invariant for NoReissueStorm {
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             let result = match (&proposal.command, outcome) {
-                (
-                    Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
-                    Outcome::Recorded { .. },
-                ) => self.count(context, issuance, &applied.after),
+                (command, Outcome::Recorded { .. }) if let Some(issuance) = command.issuance() => {
+                    self.count(context, issuance, &applied.after)
+                }
                 (Command::RecordIssuer(signed), Outcome::Done) => {
                     let issuer = applied.after.issuers().find(|issuer| issuer.certificate == signed.certificate);
                     self.add((signed.node, issuer.map(|issuer| issuer.root)), now, signed.not_after)

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
-use carrack_authority::{Command, id::Serial, time::Timestamp};
+use carrack_authority::{id::Serial, time::Timestamp};
 use carrack_daemon::agent::leaf_cache::CachedLeafInfo;
 
 use crate::{
@@ -32,8 +32,7 @@ pub(crate) struct RenewalsJittered {
 impl Invariant for RenewalsJittered {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         for proposal in &applied.commands.proposals {
-            if let Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. } = &proposal.command
-            {
+            if let Some(issuance) = proposal.command.issuance() {
                 context.shared.book().recorded_at.entry(issuance.serial).or_insert_with(|| context.shared.clock.now());
             }
         }

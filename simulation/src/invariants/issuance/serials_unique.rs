@@ -30,10 +30,9 @@ impl Invariant for SerialsUnique {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             let certificate = match (&proposal.command, outcome) {
-                (
-                    Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
-                    Outcome::Recorded { .. },
-                ) => Some((issuance.serial, issuance.certificate)),
+                (command, Outcome::Recorded { .. }) if let Some(issuance) = command.issuance() => {
+                    Some((issuance.serial, issuance.certificate))
+                }
                 (Command::RecordIssuer(signed), Outcome::Done) => read(&signed.certificate),
                 (Command::RecordServerCertificate { certificate, .. }, Outcome::Done) => read(&certificate.certificate),
                 (Command::PublishRoot { root, .. }, Outcome::Done) => read(&root.certificate),

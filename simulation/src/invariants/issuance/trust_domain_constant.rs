@@ -2,7 +2,7 @@
 //! domain names one security domain); X509-SVID section 4.1 (a signing certificate belongs to one trust domain).
 
 use carrack_authority::{
-    Command, Outcome,
+    Outcome,
     spiffe::{Identity, TrustDomain},
 };
 
@@ -24,10 +24,7 @@ impl Invariant for TrustDomainConstant {
             self.compare(context, &cluster.trust_domain, &format!("entry {}", applied.index));
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
-            if let (
-                Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
-                Outcome::Recorded { .. },
-            ) = (&proposal.command, outcome)
+            if let (Some(issuance), Outcome::Recorded { .. }) = (proposal.command.issuance(), outcome)
                 && let Identity::Spiffe(id) = &*issuance.identity
             {
                 self.compare(context, &id.trust_domain, &format!("the leaf {}", issuance.serial));
@@ -68,6 +65,8 @@ impl TrustDomainConstant {
 
 #[cfg(test)]
 mod tests {
+    use carrack_authority::Command;
+
     use super::*;
     use crate::invariants::testing::{InvariantFixture, applied, issuance_of};
 

@@ -42,7 +42,7 @@ impl Invariant for StaleLeaderHarmless {
             }
             // The invariant cannot see the state between the commands of one log entry, so it stops comparing revisions
             // after a command that may change one.
-            is_untouched &= command.leaf().is_some();
+            is_untouched &= command.issuance().is_some();
         }
     }
 }

@@ -6,7 +6,7 @@ use carrack_authority::{
     Command, Rejection, State, WatchKey,
     id::Revision,
     leaf::check_name_under_roots,
-    service_names::ServiceNames,
+    service_names::{AssignedNames, NameAssignment},
     spiffe::Name,
     x509::{dns_name::DnsName, leaf_name::LeafName},
 };
@@ -23,7 +23,7 @@ use crate::http::{
 /// The maximum number of attempts when a change conflicts with concurrent writes.
 const ATTEMPTS_MAX: usize = 8;
 
-fn entry(record: &ServiceNames, state: &State) -> ServiceNamesEntry {
+fn entry(record: &AssignedNames, state: &State) -> ServiceNamesEntry {
     let released = record.released.iter().filter(|(_, until)| **until > state.now());
     ServiceNamesEntry {
         service: record.service.to_string(),
@@ -95,12 +95,12 @@ impl DnsNamesUpdate {
         let found = state.named_services().for_service(&self.service).filter(|found| !found.names.is_empty());
         let mut had = found.map(|found| found.names.clone()).unwrap_or_default();
         had.retain(|name| !self.replaces_common_name || name.as_common().is_none());
-        Command::PutServiceNames {
+        Command::from(NameAssignment {
             expected: found.map_or_else(Revision::default, |found| found.modified),
             service: self.service.clone(),
             names: had.difference(&self.remove).chain(&self.add).cloned().collect(),
             takes_over: self.takes_over,
-        }
+        })
     }
 }
 

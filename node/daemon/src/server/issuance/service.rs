@@ -391,11 +391,7 @@ impl IssuanceService {
 
     async fn record(&self, issuance: &Issuance, names: BTreeSet<LeafName>) -> Result<(u64, u64), IssueError> {
         let began = Instant::now();
-        let (identity, issuance) = (issuance.identity.clone(), issuance.clone());
-        let command = match names.is_empty() {
-            true => Command::RecordIssuance(issuance),
-            false => Command::RecordNamedIssuance { issuance, names },
-        };
+        let (identity, command) = (issuance.identity.clone(), Command::for_leaf(issuance.clone(), names));
         let proposed = self.replica.propose(command, began + ISSUE_TIMEOUT).await.map_err(map_propose_error)?;
         self.metrics.observe_commit(began.elapsed());
         match proposed.outcome {

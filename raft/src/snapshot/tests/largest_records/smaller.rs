@@ -39,8 +39,8 @@ use carrack_authority::{
         PUBLIC_KEY_BYTES_MAX, URL_BYTES_MAX,
     },
     x509::{
-        dns_name::{DNS_LABEL_BYTES_MAX, DNS_NAME_BYTES_MAX},
-        leaf_name::LeafName,
+        dns_name::{DNS_LABEL_BYTES_MAX, DNS_NAME_BYTES_MAX, DnsName},
+        leaf_name::leaf_names,
     },
 };
 
@@ -84,10 +84,10 @@ fn spiffe_id(number: u32) -> SpiffeId {
     SpiffeId::service(trust_domain(0), longest_name(0), service(number))
 }
 
-fn dns_names(owner: u32, count: usize) -> BTreeSet<LeafName> {
+fn dns_names(owner: u32, count: usize) -> BTreeSet<DnsName> {
     let label = text(owner, DNS_LABEL_BYTES_MAX);
     let rest = DNS_NAME_BYTES_MAX - 3 * (DNS_LABEL_BYTES_MAX + 1);
-    let name = |number| format!("{}.{label}.{label}.{label}", text(number, rest)).parse::<LeafName>().unwrap();
+    let name = |number| format!("{}.{label}.{label}.{label}", text(number, rest)).parse::<DnsName>().unwrap();
     numbers(count).map(name).collect()
 }
 
@@ -395,7 +395,7 @@ async fn the_largest_issuances_come_back_with_their_names() {
     let (mut table, mut hash) = (Vec::new(), EMPTY_HEAD);
     for number in 1..=EACH / 3 {
         let (sequence, issuance, names) = (u64::from(number), issuance(number), dns_names(number, NAMES_MAX));
-        hash = link(&hash, sequence, 1, AT, &issuance, &names);
+        hash = link(&hash, sequence, 1, AT, &issuance, &leaf_names(&names));
         let record = IssuanceRecord { issuance, sequence, recorded_at: AT, index: 1, hash, superseded_by: None };
         table.extend([StateRecord::NamesOfIssuance(sequence, names), StateRecord::Issuance(record)]);
     }
