@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Command, State,
     acl::AccessorId,
+    acme::AcmeCommand,
     crl::CrlCommand,
     federation::Change,
     id::{RequestId, Revision},
@@ -164,7 +165,9 @@ impl Command {
             Self::SetRotationPeriod { .. } => "rotation.schedule",
             Self::RecordIssuer(_) | Self::RecordRemoteIssuer(_) => "issuer.sign",
             Self::RevokeIssuer { .. } => "issuer.revoke",
-            Self::RevokeLeaf { .. } | Self::RevokeLeaves(_) => "certificate.revoke",
+            Self::RevokeLeaf { .. } | Self::RevokeLeaves(_) | Self::Acme(AcmeCommand::Revoke { .. }) => {
+                "certificate.revoke"
+            }
             Self::BootstrapAcl { .. } => "token.bootstrap",
             Self::PutToken { .. } | Self::PutLoginToken { .. } | Self::RecordLogin(_) => "token.write",
             Self::ExtendLogins { .. } => "token.extend",
@@ -186,7 +189,11 @@ impl Command {
             Self::DeleteJwtKey { .. } => "jwt-key.revoke",
             Self::PutFederatedBundle { .. } => "bundle.write",
             Self::DeleteFederatedBundle { .. } => "bundle.delete",
+            Self::Acme(AcmeCommand::CreateCredential(_)) => "acme-credential.create",
+            Self::Acme(AcmeCommand::ResealKey { .. }) => "acme-key.reseal",
+            Self::Acme(AcmeCommand::CreateAccount(_) | AcmeCommand::UpdateAccount { .. }) => "acme-account.write",
             Self::RecordIssuance(_)
+            | Self::Acme(AcmeCommand::CreateOrder(_) | AcmeCommand::Finalize(_))
             | Self::RecordNamedIssuance { .. }
             | Self::RecordLeaf(..)
             | Self::RequestServerCertificate { .. }

@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use crate::{
     acl::{AccessorId, Policy, PolicyId, Role, RoleId, Token, annotations::AnnotatedObject, secrets::TokenSecretKey},
+    acme::AcmeCommand,
     agent::{AgentToken, LaggingAgents, ProvenNode},
     ca_config::CaConfig,
     crl::CrlCommand,
@@ -593,4 +594,5 @@ pub enum Command {
     RecordLeaf(Issuance, BTreeSet<LeafName>),
     /// Like [`Self::PutServiceNames`], with a common name.
     AssignNames(NameAssignment),
+    Acme(AcmeCommand),
 }

@@ -167,6 +167,8 @@ pub const AGENT_HTTPS: FeatureLevel = FOURTH;
 pub const SOCKET_WORKLOADS: FeatureLevel = FOURTH;
 /// The feature level from which a service can have a common name.
 pub const COMMON_NAMES: FeatureLevel = FOURTH;
+/// The feature level from which servers serve ACME.
+pub const ACME: FeatureLevel = FOURTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -329,6 +331,7 @@ impl Command {
             Self::Crl(_) => CRLS,
             Self::CreateAgentTokenForNode(..) => SOCKET_WORKLOADS,
             Self::RecordLeaf(..) | Self::AssignNames(_) => COMMON_NAMES,
+            Self::Acme(_) => ACME,
         }
     }
 }
@@ -417,6 +420,7 @@ impl StateRecord {
             Self::Crl(_) => CRLS,
             Self::ProvenNode(..) => SOCKET_WORKLOADS,
             Self::LeafNames(..) | Self::AssignedNames(_) => COMMON_NAMES,
+            Self::Acme(_) => ACME,
         }
     }
 }

@@ -2,6 +2,7 @@
 //! clock, uses no randomness and performs no I/O.
 
 pub mod acl;
+pub mod acme;
 pub mod agent;
 pub mod audit;
 pub mod backoff;

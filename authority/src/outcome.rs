@@ -292,7 +292,7 @@ pub enum Rejection {
     },
     /// Other datacenters or agents are too old to interpret the change correctly. Only a peer that knows the newer
     /// command can receive this rejection.
-    #[error("this operation needs feature level {needs} in every datacenter and agent: install a newer carrack {}", describe_outdated_readers(datacenters, agents, *more))]
+    #[error("this operation needs feature level {needs}: install a newer carrack {}", describe_outdated_readers(datacenters, agents, *more))]
     ReadersTooOld {
         /// The level that every datacenter and agent must support.
         needs: FeatureLevel,

@@ -3,6 +3,7 @@
 
 mod acknowledgements;
 mod acl;
+mod acme;
 mod agents;
 mod annotations;
 mod apply_context;
@@ -323,6 +324,7 @@ impl State {
         self.restore_shadowed_tokens(&mut change);
         self.publish_issuer_changes(&mut change);
         self.maintain_crls(&mut change);
+        self.mark_exposed_acme_credentials();
         self.release_hold_if_synced(&mut change);
         self.update_bundle_sequence(&change);
         for key in &change.touched {
@@ -362,6 +364,7 @@ impl State {
         self.expire_staged_restore(change);
         self.expire_takeover(change);
         self.tombstones.expire(now);
+        self.acl.acme.expire(now);
     }
 
     /// Returns the time before which expired records are deleted. It is behind cluster time while that is unreliable.

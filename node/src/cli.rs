@@ -132,6 +132,9 @@ pub enum Command {
     /// Manage the DNS names in services' certificates
     #[command(subcommand)]
     Service(service::ServiceCommand),
+    /// Let ACME clients, such as Caddy, Traefik and certbot, obtain certificates
+    #[command(subcommand)]
+    Acme(certificates::acme::AcmeCommand),
     /// Request JWT-SVIDs and manage their signing keys
     #[command(subcommand)]
     Jwt(jwt::JwtCommand),
@@ -342,6 +345,7 @@ async fn run_remote_command(command: &Command, client: &Client, output: &mut Out
         Command::Ca(command) => command.run(client, output).await,
         Command::Leaf(command) => command.run(client, output).await,
         Command::Service(command) => command.run(client, output).await,
+        Command::Acme(command) => command.run(client, output).await,
         Command::Jwt(command) => command.run(client, output).await,
         Command::Bundle(command) => command.run(client, output).await,
         Command::Edges(arguments) => arguments.run(client, output).await,

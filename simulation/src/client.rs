@@ -14,11 +14,11 @@ use carrack_base::{
     },
 };
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
-use carrack_daemon::server::grpc_client::connect;
+use carrack_daemon::server::{acme, grpc_client::connect};
 use carrack_raft::ports::BoxedStream;
 use futures::{TryFutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::{Request, client::conn::http1::SendRequest};
+use hyper::{HeaderMap, Request, client::conn::http1::SendRequest};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::{
@@ -67,6 +67,7 @@ pub struct ApiResponse {
     pub index: Option<u64>,
     /// Whether an agent served the response from its cache.
     pub is_cached: bool,
+    pub headers: HeaderMap,
     /// The HTTP body.
     pub body: Bytes,
 }
@@ -183,6 +184,9 @@ impl Client {
         if let Some(token) = &self.token {
             request = request.header("X-Consul-Token", token);
         }
+        if call.path.starts_with(acme::PREFIX) {
+            request = request.header("content-type", "application/jose+json");
+        }
         if let Some(secret) = &self.bootstrap_secret {
             request = request.header(BOOTSTRAP_SECRET, secret);
         }
@@ -197,13 +201,14 @@ impl Client {
         let reason = response.headers().get(ERROR_REASON);
         let reason = reason.and_then(|reason| ErrorReason::from_response(Some(reason.as_bytes()), status, ""));
         let is_cached = response.headers().get("X-Cache").is_some_and(|cache| cache == "HIT");
+        let headers = response.headers().clone();
         let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(|error| RequestFailure::NoAnswer(error.to_string()))?.to_bytes();
         let what = format!("the response from {host} to {} {}", call.method, call.path);
         let scanned =
             if matches!(self.transport, ClientTransport::Loopback) { without_key(&body) } else { body.clone() };
         self.shared.saw(Observation::Client(ClientEvent::ResponseReceived { what, body: scanned }));
-        Ok(ApiResponse { status, code, reason, index, is_cached, body })
+        Ok(ApiResponse { status, code, reason, index, is_cached, headers, body })
     }
 
     async fn stream(&self, host: &str) -> std::io::Result<BoxedStream> {

@@ -197,6 +197,10 @@ coverage_points! {
     PodIdentified = "a pod received its identity from its node's agent",
     /// An agent was refused the identity of a pod on another node.
     ForeignPodRefused = "an agent was refused the identity of another node's pod",
+    /// An ACME client downloaded a certificate.
+    AcmeLeafIssued = "an ACME client downloaded a certificate",
+    /// A server refused an ACME request that had already been accepted.
+    AcmeReplayRefused = "a replayed ACME request was refused",
     /// A datacenter was recovered from a backup, and the mesh worked again.
     DatacenterRecovered = "a datacenter was recovered from a backup",
     /// A secondary replaced a lost primary, and the mesh worked again.

@@ -127,6 +127,7 @@ impl DatacenterInvariants {
             Box::new(revocation::compromised_keys_retired::CompromisedKeysRetired::default()),
             Box::new(authorization::login_is_reviewed::LoginIsReviewed),
             Box::new(authorization::upstream_datacenter_matches::UpstreamDatacenterMatches),
+            Box::new(authorization::acme_is_single_use::AcmeIsSingleUse::default()),
             Box::new(authorization::pod_is_on_proven_node::PodIsOnProvenNode),
             Box::new(authorization::namespace_is_contained::NamespaceIsContained),
             Box::new(issuance::dns_names_exclusive::DnsNamesExclusive::default()),

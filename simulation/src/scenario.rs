@@ -246,6 +246,11 @@ impl Scenario {
         matches!(self.seed % 16, 3 | 11)
     }
 
+    /// Returns whether clients obtain certificates through ACME. These runs also have DNS names.
+    pub const fn has_acme(&self) -> bool {
+        self.seed % 32 == 27
+    }
+
     /// Returns whether workloads request JWT-SVIDs.
     pub const fn has_jwts(&self) -> bool {
         matches!(self.seed % 16, 2 | 14)

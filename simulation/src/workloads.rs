@@ -1,6 +1,7 @@
 //! The simulated clients, each of which runs its workloads until the simulation run ends. The `progress` module detects
 //! when the cluster has formed, has recovered from its faults, and has become idle.
 
+mod acme;
 mod agent;
 mod attacker;
 mod authorization;
@@ -102,12 +103,14 @@ async fn run_client(shared: Arc<RunContext>, number: usize) -> turmoil::Result {
     let upgrade =
         (is_first && shared.scenario.is_upgraded()).then(|| tokio::task::spawn_local(upgrade::run(worker("upgrade"))));
     let names = shared.scenario.has_dns_names().then(|| tokio::task::spawn_local(names::run(worker("names"))));
+    let acme =
+        shared.scenario.has_acme().then(|| tokio::task::spawn_local(acme::run(worker("acme"), worker("acme replica"))));
     let svids = shared.scenario.has_jwts().then(|| tokio::task::spawn_local(svids::run(worker("svids"))));
     let creates_binding_rules = is_first && shared.scenario.has_programs();
     let programs = creates_binding_rules.then(|| tokio::task::spawn_local(agent::programs::bind(worker("programs"))));
     let writes_large_records = number == 0 && shared.scenario.has_large_records();
     let large = writes_large_records.then(|| tokio::task::spawn_local(large_records::run(worker("large records"))));
-    for task in tasks.into_iter().chain(upgrade).chain(names).chain(svids).chain(programs).chain(large) {
+    for task in tasks.into_iter().chain(upgrade).chain(names).chain(acme).chain(svids).chain(programs).chain(large) {
         task.await?;
     }
     Ok(())

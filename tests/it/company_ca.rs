@@ -102,6 +102,7 @@ fn names_outside_the_constraints_of_any_ca_in_the_chain_are_refused() {
     );
     company.wait_until_trusted(&cluster);
     assert_refused(&cluster, &["service", "names", "db", "--dns", "db.hr.corp.example"], "excludes `hr.corp.example`");
+    assert_refused(&cluster, &["service", "names", "db", "--common-name", "db.internal"], "permits only names under");
     let served = fs::read_to_string(company.path("db/chain.pem")).expect("failed to read db/chain.pem");
     assert!(
         !served.contains(&fs::read_to_string(company.path("root.pem")).expect("failed to read root.pem")),

@@ -1,6 +1,7 @@
 //! Integration tests, one topic per module. Most run the built binary; a few run servers inside the test process.
 
 mod acl;
+mod acme;
 mod address_changes;
 mod advisories;
 mod agent;

@@ -40,7 +40,8 @@ pub enum San<'a> {
 }
 
 /// A P-256 key that signs CSRs.
-pub struct CsrKey(Arc<dyn Signer>);
+#[derive(Clone)]
+pub struct CsrKey(pub(crate) Arc<dyn Signer>);
 
 impl CsrKey {
     /// Generates a key.

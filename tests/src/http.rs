@@ -102,8 +102,13 @@ impl Http {
 
     /// Posts a form whose fields are already URL-encoded.
     pub fn post_form(&self, path: &str, form: &str) -> Result<HttpResponse, String> {
-        let request = self.client.post(format!("{}{path}", self.base)).body(form.to_owned());
-        runtime().block_on(self.execute(request.header("content-type", "application/x-www-form-urlencoded")))
+        self.post(path, "application/x-www-form-urlencoded", form)
+    }
+
+    /// Posts a body with this media type.
+    pub fn post(&self, path: &str, media_type: &str, body: &str) -> Result<HttpResponse, String> {
+        let request = self.client.post(format!("{}{path}", self.base)).body(body.to_owned());
+        runtime().block_on(self.execute(request.header("content-type", media_type)))
     }
 
     async fn execute(&self, mut request: reqwest::RequestBuilder) -> Result<HttpResponse, String> {

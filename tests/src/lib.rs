@@ -1,6 +1,7 @@
 //! The harness that runs real `carrack` processes for the black-box tests and benchmarks. Tests wait for conditions
 //! with a timeout. When a test fails, the harness prints the servers' logs.
 
+pub mod acme;
 pub mod agent;
 pub mod apiserver;
 pub mod binary;

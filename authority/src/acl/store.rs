@@ -11,6 +11,7 @@ use super::{
     secrets::TokenSecretKey,
 };
 use crate::{
+    acme::Acme,
     id::{Digest, Revision},
     login::Login,
     spiffe::Name,
@@ -46,6 +47,8 @@ pub struct Acl {
     /// The annotations that are not empty, including those of auth methods and binding rules.
     pub(crate) annotations: OrdMap<AclObjectId, Arc<Annotations>>,
     pub(crate) secret_key: Option<Arc<TokenSecretKey>>,
+    /// The ACME records, which are here because deleting a token deletes its credential.
+    pub(crate) acme: Acme,
 }
 
 impl Acl {
@@ -68,6 +71,7 @@ impl Acl {
         self.login_subjects.remove(&accessor);
         self.recorded_logins.remove(&accessor);
         self.due_logins.remove(&accessor);
+        self.acme.delete_credential(accessor);
         self.annotations.remove(&AclObjectId::Token(accessor));
         self.remove_token_record(accessor)
     }

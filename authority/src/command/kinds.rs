@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::Command;
 use crate::{
     acl::Token,
+    acme::AcmeCommand,
     crl::CrlCommand,
     issuance::Issuance,
     service_names::NameAssignment,
@@ -36,6 +37,7 @@ impl Command {
             Self::RecordIssuance(issuance)
             | Self::RecordNamedIssuance { issuance, .. }
             | Self::RecordLeaf(issuance, _) => Some(issuance),
+            Self::Acme(AcmeCommand::Finalize(finalization)) => Some(&finalization.issuance),
             _ => None,
         }
     }
@@ -45,6 +47,7 @@ impl Command {
         let names = match self {
             Self::RecordNamedIssuance { names, .. } => leaf_names(names),
             Self::RecordLeaf(_, names) => names.clone(),
+            Self::Acme(AcmeCommand::Finalize(finalization)) => finalization.names.clone(),
             _ => BTreeSet::new(),
         };
         Some((self.issuance()?, names))
@@ -69,6 +72,7 @@ impl Command {
         match self {
             Self::PutToken { token, .. } | Self::PutLoginToken { token, .. } => Some(token),
             Self::RecordLogin(login) => Some(&login.token),
+            Self::Acme(AcmeCommand::CreateCredential(new)) => Some(&new.token),
             _ => None,
         }
     }
@@ -168,6 +172,7 @@ impl Command {
             | Self::AnnounceProxies(_)
             | Self::ConfirmMesh(_)
             | Self::NoteFlows(_) => true,
+            Self::Acme(command) => !matches!(command, AcmeCommand::ResealKey { .. }),
             Self::Crl(command) => !matches!(command, CrlCommand::ReleaseIssuers(_)),
             Self::Bootstrap(_)
             | Self::RecordServerCertificate { .. }
@@ -198,6 +203,10 @@ impl Command {
             Self::RecordIssuance(_)
                 | Self::RecordNamedIssuance { .. }
                 | Self::RecordLeaf(..)
+                | Self::Acme(
+                    AcmeCommand::CreateAccount(_) | AcmeCommand::UpdateAccount { .. } | AcmeCommand::CreateOrder(_)
+                )
+                | Self::Acme(AcmeCommand::Finalize(_) | AcmeCommand::Revoke { .. })
                 | Self::AdmitServer(_)
                 | Self::AnnounceServer { .. }
                 | Self::AdmitDatacenter(_)

@@ -453,7 +453,7 @@ impl IssuanceLog {
     }
 
     /// Returns the unexpired records of the leaves that one credential (grant) authorized, in order.
-    pub fn for_grant<'a>(&'a self, grant: &Grant) -> impl Iterator<Item = &'a IssuanceRecord> {
+    pub fn for_grant<'a>(&'a self, grant: &Grant) -> impl Iterator<Item = &'a IssuanceRecord> + use<'a> {
         let grant = Arc::new(grant.clone());
         let records = self.by_grant.pages_of(&grant).flat_map(|page| self.records.page(page));
         records.filter(move |record| record.issuance.grant == grant)

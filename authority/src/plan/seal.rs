@@ -6,6 +6,7 @@ use std::{fmt, sync::Arc};
 use crate::{
     State,
     acl::secrets::TokenSecretKey,
+    acme::AcmeKey,
     external_ca::{ExternalProvider, RequestedRoot},
     id::NodeId,
     root::{Ca, Root, SealedKey},
@@ -21,6 +22,7 @@ pub enum SealedRecord {
     /// A root that is waiting for a company CA's signature, whose private key is sealed.
     RequestedRoot(Arc<RequestedRoot>),
     TokenSecretKey(Arc<TokenSecretKey>),
+    AcmeKey(Arc<AcmeKey>),
 }
 
 impl SealedRecord {
@@ -29,6 +31,7 @@ impl SealedRecord {
         match self {
             Self::Root(_, root) => root.made.sealed_key.as_ref(),
             Self::TokenSecretKey(key) => Some(&key.sealed),
+            Self::AcmeKey(key) => Some(&key.sealed),
             Self::Provider(provider) => Some(&provider.settings),
             Self::RequestedRoot(requested) => requested.sealed_key.as_ref(),
         }
@@ -41,6 +44,7 @@ impl fmt::Display for SealedRecord {
             Self::Root(Ca::Mesh, root) => write!(f, "the key of root {}", root.made.id),
             Self::Root(Ca::Server, root) => write!(f, "the key of the server CA's root {}", root.made.id),
             Self::TokenSecretKey(_) => f.write_str("the key for token secrets"),
+            Self::AcmeKey(_) => f.write_str("the key for ACME credentials"),
             Self::Provider(provider) => write!(f, "the settings of the CA provider `{}`", provider.id),
             Self::RequestedRoot(requested) => write!(f, "the key of the requested root {}", requested.key),
         }
@@ -63,7 +67,12 @@ pub fn sealed_records(state: &State) -> impl Iterator<Item = SealedRecord> + '_ 
     let roots = roots.flat_map(|ca| state.roots(ca).bundle().into_iter().map(move |root| SealedRecord::Root(ca, root)));
     let providers = state.external_providers().cloned().map(SealedRecord::Provider);
     let token_key = state.acl().secret_key().cloned().map(SealedRecord::TokenSecretKey);
-    roots.chain(providers).chain(state.requested_root().cloned().map(SealedRecord::RequestedRoot)).chain(token_key)
+    let acme_key = state.acme().key().cloned().map(SealedRecord::AcmeKey);
+    roots
+        .chain(providers)
+        .chain(state.requested_root().cloned().map(SealedRecord::RequestedRoot))
+        .chain(token_key)
+        .chain(acme_key)
 }
 
 /// Returns the secrets that must be resealed.

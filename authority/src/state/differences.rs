@@ -3,7 +3,7 @@
 use imbl::{OrdMap, ordmap::DiffItem};
 
 use super::{State, StateRecord};
-use crate::{crl::CrlStateRecord, exposure::CrossSignature, root::Ca};
+use crate::{acme::AcmeRecord, crl::CrlStateRecord, exposure::CrossSignature, root::Ca};
 
 /// A record before and after a command. A missing side means that the record was created or deleted.
 pub type RecordChange = (Option<StateRecord>, Option<StateRecord>);
@@ -20,6 +20,16 @@ impl Differences {
             DiffItem::Update { old: (_, old), new: (_, new) } => (record(old), record(new)),
             DiffItem::Remove(_, old) => (record(old), None),
         }));
+    }
+
+    fn acme(&mut self, both: [&State; 2]) {
+        let both = both.map(State::acme);
+        self.value(both.map(|it| it.key.clone()), |it| StateRecord::Acme(AcmeRecord::Key(it)));
+        self.table(both.map(|it| &it.credentials), |it| StateRecord::Acme(AcmeRecord::Credential(it)));
+        // The record of a deleted credential stands for its accounts, of which there can be thousands.
+        if both[0].credentials.len() <= both[1].credentials.len() {
+            self.table(both.map(|it| &it.accounts), |it| StateRecord::Acme(AcmeRecord::Account(it)));
+        }
     }
 
     fn value<V: PartialEq>(&mut self, [old, new]: [Option<V>; 2], wrap: fn(V) -> StateRecord) {
@@ -95,6 +105,7 @@ impl State {
         found.table(both.map(|it| &it.jwt_keys), StateRecord::JwtKey);
         found.value(both.map(|it| it.acl.secret_key.clone()), StateRecord::TokenSecretKey);
         found.table(both.map(|it| &it.acl.tokens), StateRecord::Token);
+        found.acme(both);
         found.0
     }
 }

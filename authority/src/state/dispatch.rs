@@ -189,6 +189,7 @@ impl State {
             Command::DismissLostServers => Ok(self.dismiss_lost_servers(change)),
             Command::AnnounceProxies(announcement) => self.announce_proxies(change, announcement),
             Command::ConfirmMesh(confirmation) => self.confirm_mesh(change, confirmation),
+            Command::Acme(command) => self.apply_acme_command(change, proposer, command),
             Command::Crl(command) => self.apply_crl_command(change, command),
             Command::EndHandbackHold => Ok(self.end_handback_hold(change)),
             Command::RestoreRootKey { root, key } => self.restore_root_key(change, root, key),

@@ -2,7 +2,7 @@
 //! all others are still accepted.
 
 use super::State;
-use crate::{command::Command, id::Revision};
+use crate::{acme::AcmeCommand, command::Command, id::Revision};
 
 impl State {
     /// Returns whether a command adds a leaf record or another record that persists until it is deleted.
@@ -32,6 +32,10 @@ impl State {
             | Command::PutFederatedBundle { expected, .. }
             | Command::PutIntention { expected, .. }
             | Command::PutServiceNames { expected, .. } => is_new(expected),
+            Command::Acme(command) => !matches!(
+                command,
+                AcmeCommand::ResealKey { .. } | AcmeCommand::UpdateAccount { .. } | AcmeCommand::Revoke { .. }
+            ),
             Command::AssignNames(assignment) => is_new(&assignment.expected),
             Command::PutServiceIntentions { destination, .. } => !self.intentions.has_destination(destination),
             Command::Bootstrap(_)

@@ -19,6 +19,7 @@ use crate::{
         annotations::{AclObjectId, Annotations},
         secrets::TokenSecretKey,
     },
+    acme::AcmeRecord,
     agent::{Acknowledgement, Agent, AgentToken, ProvenNode},
     ca_config::{StoredCaConfig, WrittenCaConfig},
     clock::ClusterClock,
@@ -246,6 +247,7 @@ pub enum StateRecord {
     LeafNames(u64, BTreeSet<LeafName>),
     /// Like [`Self::ServiceNames`], with a common name.
     AssignedNames(Arc<AssignedNames>),
+    Acme(AcmeRecord),
 }
 
 impl StateRecord {
@@ -405,6 +407,7 @@ impl State {
             Box::new(self.proxy_reports.iter().map(|(name, it)| StateRecord::ProxyReport(name.clone(), it.clone()))),
             Box::new(self.crls.to_records().map(StateRecord::Crl)),
             Box::new(self.logins.proven_nodes.iter().map(|(key, node)| StateRecord::ProvenNode(*key, node.clone()))),
+            Box::new(self.acl.acme.to_records().map(StateRecord::Acme)),
         ];
         tables.into_iter().flatten()
     }

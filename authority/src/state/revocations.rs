@@ -105,6 +105,7 @@ impl State {
             self.record_for_replication(change, Table::Revocations, revocation.key().0);
         }
         self.note_revoked_leaf(change, serial);
+        self.ban_compromised_acme_key(serial, reason);
         self.revocations.put(Arc::new(revocation));
         change.touch(WatchKey::Revocations);
     }
@@ -157,6 +158,7 @@ impl State {
             }
             revocation.modified = change.revision();
             self.note_revoked_leaf(change, &revocation.serial);
+            self.ban_compromised_acme_key(&revocation.serial, &revocation.reason);
             self.revocations.put(Arc::new(revocation));
             change.touch(WatchKey::Revocations);
         }

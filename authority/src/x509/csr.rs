@@ -155,6 +155,34 @@ impl VerifiedCsr {
         Ok(Self { public_key: request.verify_signature()?, identity, dns_names, common_name })
     }
 
+    /// Verifies the CSR of an ACME client, which may omit the SPIFFE ID `id`. Its common name counts as a DNS name if it
+    /// is one of the `ordered` names (RFC 8555 section 7.4).
+    pub fn verify_for_order(der: &[u8], id: &SpiffeId, ordered: &BTreeSet<DnsName>) -> Result<Self, CsrError> {
+        let request = ParsedCsr::read(der, &CsrLimits::default())?;
+        request.check_requested_extensions(LEAF_KEY_USAGES, true)?;
+        request.expect_no_ca()?;
+        let common_name = super::common_name(&Der::from(request.subject));
+        let is_common_name =
+            |name: &&DnsName| common_name.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(name.as_str()));
+        let mut dns_names: BTreeSet<DnsName> = ordered.iter().filter(is_common_name).cloned().collect();
+        for name in request.extensions.names.iter().flatten() {
+            match name {
+                AlternativeName::Dns(name) => drop(dns_names.insert(name.to_ascii_lowercase().parse()?)),
+                AlternativeName::Uri(uri) if *uri == id.to_string() => {}
+                name => {
+                    let allowed = "only the order's DNS names and the service's SPIFFE ID are accepted";
+                    return Err(CsrError::UnexpectedName { name: name.clone(), allowed });
+                }
+            }
+        }
+        Ok(Self {
+            public_key: request.verify_signature()?,
+            identity: Identity::Spiffe(id.clone()),
+            dns_names,
+            common_name,
+        })
+    }
+
     /// Verifies a PEM-encoded CSR.
     pub fn verify_pem(text: &str, limits: &CsrLimits) -> Result<Self, CsrError> {
         Self::verify(from_pem(text)?.as_bytes(), limits)

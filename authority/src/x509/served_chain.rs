@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     key::Der,
-    root::{CrossCert, Root},
+    root::{CrossCert, Root, RootSet},
     time::Timestamp,
 };
 
@@ -32,6 +32,11 @@ impl ParentCertificates {
         let above_former = former.map(servable_certificates).transpose()?.unwrap_or_default();
         let bridge = root.bridge.clone().map(|bridge| (bridge, above_former));
         Ok(Self { bridge, own: servable_certificates(root)? })
+    }
+
+    /// Like [`Self::new`], for one of `roots`.
+    pub fn among(roots: &RootSet, root: &Root) -> Result<Self, CertificateError> {
+        Self::new(root, root.bridge.as_ref().and_then(|bridge| roots.find(&bridge.signed_by)).map(|former| &**former))
     }
 
     /// Returns the chain for a leaf that expires at `leaf_ends_at`. The issuer comes first, then the cross-signed

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod acknowledgements;
+mod acme;
 mod agents;
 mod audit;
 mod banned_roots;

@@ -32,7 +32,12 @@ pub use self::{
 
 /// Returns the router for one listener.
 pub fn router(api_state: &Arc<ApiState>, listener: Listener) -> axum::Router {
-    dispatch::router(api_state, listener)
+    let router = dispatch::router(api_state, listener);
+    match listener {
+        Listener::Https => crate::acme::mount(router, &api_state.context),
+        Listener::Peers => crate::acme::mount_for_peers(router, &api_state.context),
+        _ => router,
+    }
 }
 
 pub(crate) fn server_context(api_state: &ApiState) -> Arc<carrack_daemon::server::context::ServerContext> {

@@ -1,6 +1,7 @@
-//! The client-facing APIs: HTTP, gRPC, the agent's socket and the CA protocols of other service meshes. Untrusted input
-//! is parsed into validated types here, before any other code uses it.
+//! The client-facing APIs: HTTP, gRPC, ACME, the agent's socket and the CA protocols of other service meshes. Untrusted
+//! input is parsed into validated types here, before any other code uses it.
 
+mod acme;
 mod audited_rpc;
 pub mod grpc;
 pub mod http;

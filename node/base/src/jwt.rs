@@ -3,6 +3,7 @@
 
 pub mod algorithm;
 pub mod document;
+pub mod flattened;
 pub mod jwk;
 pub mod key_set;
 pub mod svid;

@@ -7,6 +7,7 @@
 #![doc = concat!("```no_run\n", include_str!("../examples/roots.rs"), "```")]
 
 pub mod acl;
+pub mod acme;
 pub mod audit;
 pub mod backup;
 pub mod ca;

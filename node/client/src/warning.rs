@@ -14,6 +14,8 @@ pub enum WarningCode {
     PostQuantumCrossSignature,
     MeshTrustAnchors,
     ZeroLeafTtl,
+    AcmeSetup,
+    AcmeTrustAnchors,
     #[serde(other)]
     Other,
 }

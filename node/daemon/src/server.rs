@@ -1,6 +1,7 @@
 //! The components of a server: issuance, reconciliation of its own state, and communication with other servers and
 //! datacenters. The `startup` crate assembles them.
 
+pub mod acme;
 pub mod agent_feed;
 pub mod cluster;
 pub mod context;

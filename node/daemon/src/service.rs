@@ -2,6 +2,7 @@
 //! every caller. A service writes only through its [`Session`], which authorizes and audits each command.
 
 pub mod acl;
+pub mod acme;
 pub mod ca_config;
 pub mod ca_status;
 pub mod compromise;

@@ -65,6 +65,7 @@ pub(super) struct BoundListeners {
     bundle: Option<Box<dyn Listen>>,
     shares: ListenerFdQuotas,
     http_connections: Option<usize>,
+    https_address: Option<SocketAddr>,
     /// The operator's certificate for the HTTPS listener.
     https_identity: Option<Arc<ServerIdentity>>,
 }
@@ -93,6 +94,7 @@ impl BoundListeners {
                 STANDARD_LISTENER_COUNT + [listen.linkerd, listen.istio, listen.bundle].into_iter().flatten().count(),
             ),
             http_connections: listen.http_connections,
+            https_address: listen.https,
             https_identity,
         })
     }
@@ -157,6 +159,9 @@ impl BoundListeners {
         }
         let plain = |port, limits| Acceptor::plain(port, limits, metrics.clone());
         let https = self.https_identity.unwrap_or_else(|| identity.clone());
+        if let Some(address) = self.https_address {
+            context.acme.listener.get_or_init(|| (https.clone(), address));
+        }
         let https =
             Acceptor::public(Port::Https, https, clock, Alpn::Http2OrHttp1, ConnectionLimits::HTTP, metrics.clone());
         for (listener, acceptor, kind) in [

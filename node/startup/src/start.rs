@@ -374,6 +374,7 @@ impl ServerBuilder {
             metrics: metrics.clone(),
             issuance_service: Arc::new(issuance_service),
             svids: self.svids(opened, channels),
+            acme: Default::default(),
             bundle_errors: Arc::default(),
             bundle_leaf: self.config.listen.bundle.map(|_| Arc::new(ListenerLeaf::for_bundle_endpoint())),
             refresh_hint: self.config.bundle.refresh_hint,

@@ -3,6 +3,7 @@
 //! new one is written with `UPDATE_EXPECT=1`.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod acme;
 mod agents;
 mod annotations;
 mod audit;
@@ -531,7 +532,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_of_each_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 111, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 112, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -543,7 +544,7 @@ fn an_entry_of_schema_1() {
 #[test]
 fn records_of_each_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 88, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 89, "a new kind of record needs its golden bytes");
 }
 
 #[test]

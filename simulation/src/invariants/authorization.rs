@@ -1,5 +1,6 @@
 //! Invariants of tokens, logins, namespaces and intentions.
 
+pub(crate) mod acme_is_single_use;
 pub(crate) mod deny_takes_effect;
 pub(crate) mod login_is_reviewed;
 pub(crate) mod namespace_is_contained;

@@ -179,6 +179,13 @@ pub enum ClientEvent {
         /// The upstream's datacenters.
         named: Vec<String>,
     },
+    /// An ACME client received a response to a signed request.
+    AcmeResponse {
+        datacenter: usize,
+        /// The nonce of the request.
+        nonce: String,
+        is_accepted: bool,
+    },
     /// A program in a pod's cgroup received a decision from an agent's socket.
     PodDecided {
         /// The number of the agent's datacenter.
@@ -266,6 +273,7 @@ impl ClientEvent {
             | Self::UpstreamReached { datacenter, .. }
             | Self::DatacenterReached { datacenter, .. }
             | Self::PodDecided { datacenter, .. }
+            | Self::AcmeResponse { datacenter, .. }
             | Self::BlockingQueryReturned { datacenter, .. }
             | Self::LoggedIn { datacenter, .. }
             | Self::HaltAcknowledged { datacenter, .. }

@@ -44,6 +44,10 @@ pub(crate) fn write_jose_seeds(root: &Der, key: &TestSigner, subject: &SpiffeId)
     write("jwks", pem::encode("PUBLIC KEY", &key.public_key().spki))?;
     let mut jwk = jwk::for_oidc(key.public_key());
     write("jwks", json!({ "keys": [jwk] }).to_string())?;
+    write(
+        "acme",
+        json!({ "alg": jwk["alg"], "jwk": jwk, "nonce": "a", "url": "https://a/acme/new-account" }).to_string(),
+    )?;
     jwk["key_ops"] = json!(["verify"]);
     write("jwks", json!({ "keys": [jwk, { "kty": "oct", "use": "enc" }] }).to_string())?;
     let audiences = &["carrack".into()];
@@ -67,6 +71,7 @@ pub(crate) fn write_keyless_seeds() -> Result {
     for path in [format!("/../../../besteffort/{pod}/{id}"), slices, "/system.slice/api.service".into()] {
         write("cgroup", format!("4:cpu,cpuacct:{path}\n1:name=systemd:{path}\n0::/\n"))?;
     }
+    write("acme", r#"{"protected":"eyJhbGciOiJIUzI1NiIsImtpZCI6ImEifQ","payload":"e30","signature":"AAAA"}"#)?;
     write_frames()?;
     write_tokens()?;
     write_envelopes()

@@ -6,6 +6,7 @@ use uuid::Uuid;
 
 use super::{super::State, InvalidSnapshot, StateRecord, contradiction, ensure_unique, no_history};
 use crate::{
+    acme::AcmeRecord,
     agent::{Acknowledgement, Agent},
     clock::ClusterClock,
     federation::{Datacenter, KnownServers, Table},
@@ -241,6 +242,11 @@ impl State {
             StateRecord::ProxyReport(name, report) => {
                 ensure_unique("the proxy report of a datacenter", self.proxy_reports.insert(name, report))
             }
+            StateRecord::Acme(AcmeRecord::Credential(it)) if !self.acl.tokens.contains_key(&it.id) => {
+                Err(contradiction("an ACME credential", "its token does not exist"))
+            }
+            StateRecord::Acme(record) => (self.acl.acme.restore(record).then_some(()))
+                .ok_or_else(|| contradiction("an ACME record", "it appears twice, or its owner does not exist")),
             StateRecord::Crl(record) => ensure_unique("a CRL record", self.crls.restore(record).then_some(())),
             StateRecord::PrimaryHalted(is_halted) => {
                 self.is_primary_halted = is_halted;

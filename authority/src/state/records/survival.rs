@@ -92,6 +92,7 @@ impl StateRecord {
             | Self::FormerServerRoot(_)
             | Self::SuccessionKey(_)
             | Self::TokenSecretKey(_)
+            | Self::Acme(_)
             | Self::Agent(_)
             | Self::ProvenNode(..)
             | Self::Issuance(_)

@@ -1,5 +1,6 @@
 //! Handlers for roots, rotation, signing, revocation and trust bundles.
 
+pub(crate) mod acme_credentials;
 pub(crate) mod configuration;
 pub(crate) mod crls;
 pub(crate) mod dns_names;

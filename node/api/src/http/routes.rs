@@ -30,8 +30,8 @@ pub use super::request::context::{NamespaceUse, Route, ServerRead};
 use super::{
     acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, token_secrets, tokens},
     ca::{
-        configuration, crls, dns_names, issuance_log, jwt_svids, leaf_revocations, leaves, recovery_key,
-        revoked_issuers, root_export, roots, rotation, sign, trust_bundles,
+        acme_credentials, configuration, crls, dns_names, issuance_log, jwt_svids, leaf_revocations, leaves,
+        recovery_key, revoked_issuers, root_export, roots, rotation, sign, trust_bundles,
     },
     embedded_agent, import,
     intention::{authorize, config_entries, reads, traffic, writes},
@@ -417,6 +417,9 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
             .audited_if_denied("certificate.issue")
             .any_namespace()
             .needs(&["service:write"]),
+        route(&LIST_ACME_CREDENTIALS, AclReadScoped, acme_credentials::list),
+        route(&CREATE_ACME_CREDENTIAL, AclWriteScoped, acme_credentials::create).audited("acme-credential.create"),
+        route(&DELETE_ACME_CREDENTIAL, AclWriteScoped, acme_credentials::delete).audited("acme-credential.delete"),
         route(&EXPLAIN_INTENTION, AnyToken, reads::explain).scoped().needs(&["intention:read"]),
         route(&SET_HALT, OperatorWrite, sign::halt).audited("issuance.halt"),
         route(&LIST_LEAVES, OperatorRead, leaves::list).scoped(),

@@ -30,6 +30,7 @@ pub const UNSUPPORTED_PREFIXES: &[(&str, &str)] = &[
     ("/v1/acl/templated-policy", "templated policy operations other than list, read and preview"),
     ("/v1/acl", "this part of Consul's ACL API"),
     ("/v1/internal", "Consul's internal routes"),
+    ("/acme", "ACME at this address; use the HTTPS port of a server"),
     ("/ui", "the web UI at this address; only servers serve it, unless ui.disabled is set"),
     // Vault routes. carrack implements only those that cert-manager needs.
     ("/v1/sys/", "this part of Vault's API; the health check is at /v1/sys/health"),

@@ -27,7 +27,7 @@ pub const fn algorithm(kind: KeyKind) -> &'static str {
 }
 
 /// Returns the JWK members that hold the key type and key material, without `kid` or `use`.
-pub(crate) fn key_members(key: &PublicKey) -> Map<String, Value> {
+pub fn key_members(key: &PublicKey) -> Map<String, Value> {
     let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
     let value = match key.numbers() {
         KeyNumbers::Ec { x, y } => {

@@ -62,8 +62,13 @@ pub fn sign(signer: &dyn Signer, claims: &Claims<'_>) -> Result<String, SignerEr
     if let Some(issuer) = claims.issuer {
         body["iss"] = issuer.into();
     }
-    let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
-    let signed = format!("{}.{}", text(header.to_string().as_bytes()), text(body.to_string().as_bytes()));
+    sign_compact(signer, &header, body.to_string().as_bytes())
+}
+
+/// Signs a JWS in compact serialization.
+pub fn sign_compact(signer: &dyn Signer, header: &Value, payload: &[u8]) -> Result<String, SignerError> {
+    let (key, text) = (signer.public_key(), |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes));
+    let signed = format!("{}.{}", text(header.to_string().as_bytes()), text(payload));
     let signature = signer.sign(signed.as_bytes())?;
     let signature = match key.kind {
         KeyKind::EcP256 => ecdsa_der_to_jws(&signature, 32),

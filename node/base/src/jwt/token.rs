@@ -1,6 +1,6 @@
 //! Parses JWTs in compact serialization (RFC 7515, RFC 7519). `serde_json` limits the nesting of headers and claims to
 //! 128 levels. Unknown header parameters may have any JSON type. Keys and URLs in a header (`jwk`, `jku`, `x5c`, `x5u`)
-//! are never used.
+//! are never used to verify a JWT.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 use super::{algorithm::Algorithm, printable};
 
 /// Base64url with optional padding. RFC 7515 omits padding, but some issuers send it.
-const BASE64_URL: GeneralPurpose = GeneralPurpose::new(
+pub const BASE64_URL: GeneralPurpose = GeneralPurpose::new(
     &alphabet::URL_SAFE,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
@@ -93,6 +93,10 @@ impl<'a> UnverifiedToken<'a> {
     /// Returns a header parameter, or null if it is absent.
     pub fn header(&self, name: &str) -> &Value {
         self.header.get(name).unwrap_or(&Value::Null)
+    }
+
+    pub(super) fn into_header(self) -> Map<String, Value> {
+        self.header
     }
 
     pub(super) fn header_names(&self) -> impl Iterator<Item = &str> {

@@ -131,7 +131,7 @@ impl VerifyingKey {
                 _ => Err(KeyError::Member("e")),
             },
             ExternalKey::Ed25519(_) | ExternalKey::Other(_) => {
-                Err(KeyError::Unsupported("a JWT-SVID key that is neither RSA nor ECDSA".into()))
+                Err(KeyError::Unsupported("a key that is neither RSA nor ECDSA".into()))
             }
         }
     }

@@ -32,7 +32,7 @@ use super::{
     expiry::WatchedCertificate,
     labels::{
         CertificateLabels, DatacenterLabels, IssuanceOutcome, NodeLabels, OutcomeLabels, Port, PortAndReasonLabels,
-        PortLabels, Queue, QueueLabels, RaftRole, ReasonLabels, RoleLabels, TableLabels,
+        PortLabels, Queue, QueueLabels, RaftRole, ReasonLabels, RoleLabels, ServiceLabels, TableLabels,
     },
 };
 
@@ -63,6 +63,7 @@ pub struct Metrics {
     halted: Gauge,
     silent_datacenters: Family<DatacenterLabels, Gauge>,
     overdue_agents: Gauge,
+    overdue_acme_certificates: Family<ServiceLabels, Gauge>,
     log_time_ahead: Gauge,
     followed_revision: Family<TableLabels, Gauge>,
     followed_lag: Family<TableLabels, Gauge>,
@@ -199,6 +200,7 @@ impl Metrics {
             halted: Gauge::default(),
             silent_datacenters: Family::default(),
             overdue_agents: Gauge::default(),
+            overdue_acme_certificates: Family::default(),
             log_time_ahead: Gauge::default(),
             followed_revision: Family::default(),
             followed_lag: Family::default(),
@@ -286,6 +288,8 @@ impl Metrics {
         let help =
             "Agents that have not renewed their own certificate in time, so their workloads' certificates will expire";
         registry.register("overdue_agents", help, self.overdue_agents.clone());
+        let help = "ACME certificates in use that are past 80 % of their lifetime, for up to 100 services";
+        registry.register("overdue_acme_certificates", help, self.overdue_acme_certificates.clone());
         let help = "Seconds by which cluster time is ahead of the clocks of a majority of the servers";
         registry.register("log_time_ahead_seconds", help, self.log_time_ahead.clone());
     }
@@ -424,6 +428,13 @@ impl Metrics {
     /// Sets the number of agents that have stopped renewing certificates.
     pub fn set_overdue_agents(&self, count: usize) {
         self.overdue_agents.set(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+
+    pub fn set_overdue_acme_certificates(&self, counts: impl IntoIterator<Item = (String, i64)>) {
+        self.overdue_acme_certificates.clear();
+        for (service, count) in counts.into_iter().take(100) {
+            self.overdue_acme_certificates.get_or_create(&ServiceLabels { service }).set(count);
+        }
     }
 
     /// Sets how far cluster time is ahead of the servers' clocks.

@@ -281,6 +281,13 @@ problems! {
     AgentOverdue = "agent_overdue", Warning, Datacenter, "5m":
         "An agent has stopped renewing its own certificate, so the certificates of its workloads will expire.",
         "Start the agent, and read its log. If the host no longer exists, run `carrack agent remove NAME`.";
+    AcmeCertificateOverdue = "acme_certificate_overdue", Warning, Datacenter, "5m":
+        "An ACME client has not renewed a certificate that is past 80 % of its lifetime.",
+        "Check the client's [renewal schedule](../guides/acme.md#renewal) and its log. If the client no longer exists, \
+         run `carrack leaf revoke SERIAL`.";
+    AcmeCredentialExposed = "acme_credential_exposed", Warning, Datacenter, "0s":
+        "A compromised server had access to the MAC keys of ACME credentials, so an attacker can obtain certificates.",
+        "[Replace each credential](../guides/acme.md#replacing-a-credential) after the server has been removed.";
     AgentFilesFailing = "agent_files_failing", Warning, Datacenter, "5m":
         "An agent cannot update its certificate files, or its reload hook fails, so a program's certificate will expire.",
         "Run `carrack agent cache` on that host for the cause. See [reload \

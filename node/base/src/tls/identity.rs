@@ -17,10 +17,11 @@ use rustls::{
     SignatureScheme,
     client::ResolvesClientCert,
     crypto::aws_lc_rs::sign::any_supported_type,
-    pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject},
+    pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, pem::PemObject},
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
+use webpki::EndEntityCert;
 use zeroize::Zeroizing;
 
 use crate::{
@@ -144,6 +145,22 @@ impl ServerIdentity {
     pub fn issuer(&self) -> Option<KeyId> {
         let key = self.key()?;
         CertificateFacts::read(key.cert.get(1)?.as_ref()).ok().map(|facts| facts.public_key.id)
+    }
+
+    /// Returns whether the certificate is valid for a DNS name or an IP address, which may be in brackets.
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        let name = ServerName::try_from(host.trim_matches(['[', ']'])).ok();
+        let verify = |leaf: &EndEntityCert<'_>| leaf.verify_is_valid_for_subject_name(&name?).ok();
+        self.with_leaf(verify).is_some()
+    }
+
+    /// Returns the certificate's first DNS name that is not a wildcard.
+    pub fn first_dns_name(&self) -> Option<String> {
+        self.with_leaf(|leaf| leaf.valid_dns_names().find(|name| !name.starts_with('*')).map(str::to_owned))
+    }
+
+    fn with_leaf<T>(&self, read: impl FnOnce(&EndEntityCert<'_>) -> Option<T>) -> Option<T> {
+        read(&EndEntityCert::try_from(self.key()?.cert.first()?).ok()?)
     }
 
     fn key(&self) -> Option<Arc<CertifiedKey>> {

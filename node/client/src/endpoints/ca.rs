@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{BLOCKING, HASH, INDEX, WAIT, flag, number, text};
-use crate::{Parameter, backup::*, ca::*, endpoint::endpoints, value::Text};
+use crate::{Parameter, acme::*, backup::*, ca::*, endpoint::endpoints, value::Text};
 
 const PEM: Parameter = flag("pem", "Returns only the certificates, in PEM format.");
 const ALLOW_POST_QUANTUM: Parameter = flag("allow-post-quantum", "Confirms a rotation to an ML-DSA root.");
@@ -141,6 +141,12 @@ endpoints! {
     SIGN_CSR: PUT "/v1/carrack/sign" (SignRequest) -> SignedCertificate;
     /// Returns a service's certificate with its private key, to a client on the same host.
     READ_AGENT_LEAF: GET "/v1/agent/connect/ca/leaf/{service}" () -> AgentLeaf, [INDEX, HASH, WAIT];
+    /// Lists this datacenter's ACME credentials.
+    LIST_ACME_CREDENTIALS: GET "/v1/carrack/acme/credentials" () -> Vec<AcmeCredentialEntry>;
+    /// Creates an ACME credential for a service, together with its local token.
+    CREATE_ACME_CREDENTIAL: PUT "/v1/carrack/acme/credential" (AcmeCredentialRequest) -> NewAcmeCredential;
+    /// Deletes an ACME credential with its token and its accounts. Its certificates stay valid.
+    DELETE_ACME_CREDENTIAL: DELETE "/v1/carrack/acme/credential/{id}" () -> bool;
     /// Halts or resumes certificate issuance. A halt in the primary applies to all datacenters, and a halt in a
     /// secondary only to that secondary.
     SET_HALT: PUT "/v1/carrack/halt" (HaltRequest) -> bool;

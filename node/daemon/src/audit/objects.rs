@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     State,
+    acme::AcmeRecord,
     crl::CrlStateRecord,
     id::{Digest, KeyId},
     mesh::LinkerdAnchors,
@@ -65,6 +66,17 @@ fn access_control(record: &StateRecord, state: &State) -> Option<Object> {
         }
         StateRecord::TokenSecretKey(it) => {
             ("token-secrets".into(), json!({ "Readable": true, "SealedTo": recipients(Some(&it.sealed)) }))
+        }
+        StateRecord::Acme(AcmeRecord::Key(it)) => {
+            ("acme-key".into(), json!({ "SealedTo": recipients(Some(&it.sealed)) }))
+        }
+        StateRecord::Acme(AcmeRecord::Credential(it)) => {
+            (format!("acme-credential/{}", it.id), json!({ "Service": it.service.as_str() }))
+        }
+        StateRecord::Acme(AcmeRecord::Account(it)) => {
+            let (credential, key) = (it.credential.to_string(), it.key.thumbprint().to_string());
+            let value = json!({ "Credential": credential, "KeyThumbprint": key, "Deactivated": it.is_deactivated });
+            (format!("acme-account/{}", it.id), value)
         }
         StateRecord::AssignedNames(it) => (format!("dns-names/{}", it.service), json!({ "Names": texts(&it.names) })),
         StateRecord::ServiceNames(it) => (format!("dns-names/{}", it.service), json!({ "Names": texts(&it.names) })),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use carrack_authority::{
     Command, WatchKey,
     acl::secrets::TokenSecretKey,
+    acme::AcmeCommand,
     external_ca::{ExternalProvider, RequestedRoot},
     plan::{
         renew::RECHECK_INTERVAL,
@@ -83,6 +84,7 @@ pub(crate) fn reseal_command(record: SealedRecord, anew: SealedKey) -> Command {
             let resealed = TokenSecretKey { sealed: anew, ..*key };
             Command::SetTokenSecretKey { expected: key.modified, key: Some(Box::new(resealed)) }
         }
+        SealedRecord::AcmeKey(key) => Command::Acme(AcmeCommand::ResealKey { expected: key.modified, sealed: anew }),
         SealedRecord::Provider(provider) => {
             let (expected, provider) = (provider.modified, ExternalProvider::clone(&provider));
             let provider = Box::new(ExternalProvider { settings: anew, ..provider });

@@ -30,6 +30,7 @@ use tokio::{sync::watch, time::Instant};
 use uuid::Uuid;
 
 use super::{
+    acme::AcmeService,
     agent_feed::{
         connections::ConnectedAgents, overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics,
     },
@@ -77,6 +78,7 @@ pub struct ServerContext {
     pub metrics: Arc<Metrics>,
     /// The service that issues leaf certificates.
     pub issuance_service: Arc<IssuanceService>,
+    pub acme: AcmeService,
     /// The keys and the issuer URL for signing JWT-SVIDs.
     pub svids: JwtSvidIssuer,
     /// The result of the last fetch of each federated trust domain's bundle.

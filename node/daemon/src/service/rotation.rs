@@ -35,7 +35,7 @@ use carrack_raft::error_chain::format_chain;
 use self::cross_signing::{probe_cross_signing, provider_accepts_next_root, will_cross_sign};
 use super::compromise::exposure::key_id;
 use crate::{
-    server::monitoring::meshes::rotation_warnings,
+    server::{acme, monitoring::meshes::rotation_warnings},
     service::{ServiceError, Session},
 };
 
@@ -100,6 +100,7 @@ pub(super) fn review_next_root(
     warnings.extend(Warning::for_root_key(next.key_kind()).filter(|_| active.key_kind != next.key_kind()));
     let meshes = rotation_warnings(state, active.id, next, is_cross_signed, session.now());
     warnings.extend(meshes.into_iter().map(|message| Warning::new(WarningCode::MeshTrustAnchors, message)));
+    warnings.extend(acme::monitoring::rotation_warning(state));
     Ok(warnings)
 }
 

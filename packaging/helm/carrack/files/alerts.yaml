@@ -434,6 +434,22 @@ groups:
         annotations:
           summary: "An agent has stopped renewing its own certificate, so the certificates of its workloads will expire."
           runbook_url: docs/operations/troubleshooting.md#agent_overdue
+      - alert: CarrackAcmeCertificateOverdue
+        expr: max without (instance, pod) (carrack_problems{code="acme_certificate_overdue"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An ACME client has not renewed a certificate that is past 80 % of its lifetime."
+          runbook_url: docs/operations/troubleshooting.md#acme_certificate_overdue
+      - alert: CarrackAcmeCredentialExposed
+        expr: max without (instance, pod) (carrack_problems{code="acme_credential_exposed"}) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "A compromised server had access to the MAC keys of ACME credentials, so an attacker can obtain certificates."
+          runbook_url: docs/operations/troubleshooting.md#acme_credential_exposed
       - alert: CarrackAgentFilesFailing
         expr: max without (instance, pod) (carrack_problems{code="agent_files_failing"}) > 0
         for: 5m

@@ -94,7 +94,12 @@ pub(crate) fn commands() -> Vec<Command> {
     let (secret, expires_at, created) = (Digest([53; 32]), Timestamp(54), Revision(55));
     let token = AgentToken { secret, node: name("agent"), expires_at, consumed: None, created };
     let for_node = Command::CreateAgentTokenForNode(token, proven_node());
-    all.into_iter().chain(super::crls::commands()).chain([for_node]).chain(super::common_names::commands()).collect()
+    all.into_iter()
+        .chain(super::crls::commands())
+        .chain([for_node])
+        .chain(super::common_names::commands())
+        .chain(super::acme::commands())
+        .collect()
 }
 
 fn proven_node() -> Arc<ProvenNode> {
@@ -160,5 +165,6 @@ pub(crate) fn records() -> Vec<StateRecord> {
         .chain(super::crls::records())
         .chain([StateRecord::ProvenNode(Digest([56; 32]), proven_node())])
         .chain(super::common_names::records())
+        .chain(super::acme::records())
         .collect()
 }

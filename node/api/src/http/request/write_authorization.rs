@@ -8,6 +8,7 @@
 use carrack_authority::{
     Command, State,
     acl::{Role, Token},
+    acme::AcmeCommand,
     crl::CrlCommand,
     id::Revision,
     spiffe::Name,
@@ -51,6 +52,7 @@ pub(crate) fn authorize(
             return authorize(&object.object.clone().into_command(*expected), right, caller, state);
         }
         Command::PutLoginToken { token, .. } => require_for_token(token)?,
+        Command::Acme(AcmeCommand::CreateCredential(new)) => require_for_token(&new.token)?,
         Command::RecordLogin(new) => require_for_token(&new.token)?,
         Command::PutToken { expected, token } => {
             require_for_token(token)?;

@@ -117,6 +117,7 @@ fn fill(metrics: &Metrics) {
     metrics.set_queue_depth(Queue::Signing, 0);
     metrics.set_problems("dc1", &[]);
     metrics.count_audit_record("changes");
+    metrics.set_overdue_acme_certificates([("web".to_owned(), 1)]);
     metrics.set_datacenter_report_ages([("dc2".to_owned(), Duration::ZERO)].into_iter());
     metrics.watch_certificates(vec![WatchedCertificate {
         kind: CertificateKind::Root,

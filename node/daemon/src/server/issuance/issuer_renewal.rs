@@ -309,8 +309,7 @@ impl OwnIssuerTask {
             self.issuance_service.clear_issuer();
             return Ok(());
         };
-        let former = root.bridge.as_ref().and_then(|bridge| state.roots(Ca::Mesh).find(&bridge.signed_by));
-        let above = ParentCertificates::new(root, former.map(|former| &**former))?;
+        let above = ParentCertificates::among(state.roots(Ca::Mesh), root)?;
         if self.issuance_service.is_active_issuer(&issuer.id, &above) {
             return Ok(());
         }

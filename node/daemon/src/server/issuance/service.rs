@@ -10,7 +10,6 @@ pub mod jwt_svid;
 mod signing;
 
 use std::{
-    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -22,6 +21,7 @@ use arc_swap::ArcSwapOption;
 use carrack_authority::{
     Command, Outcome, Rejection, State,
     acl::Token,
+    acme::{AcmeCommand, Finalization},
     error_text::variant_words,
     id::{KeyId, NodeId, Revision},
     issuance::{Grant, Issuance, Keeper, Review, SLOT_BYTES_MAX, ServiceAccount},
@@ -31,9 +31,7 @@ use carrack_authority::{
     root::{Ca, Root},
     spiffe::{Identity, Name, SpiffeId, SpiffePath, TrustDomain},
     time::Timestamp,
-    x509::{
-        dns_constraints::DnsConstraints, facts::CertificateFacts, leaf_name::LeafName, served_chain::ParentCertificates,
-    },
+    x509::{dns_constraints::DnsConstraints, facts::CertificateFacts, served_chain::ParentCertificates},
 };
 use carrack_base::{
     config::{UNLIMITED, duration},
@@ -290,9 +288,17 @@ impl IssuanceService {
         }
         let leaf_ttl = state.ca_config().config.leaf_ttl;
         let ttl = request.ttl.map_or(leaf_ttl, |ttl| ttl.min(leaf_ttl));
+        let order = if let LeafSubject::AcmeOrder { order, .. } = request.subject { Some(order) } else { None };
         let SignedLeaf { issuance, names, certificate, key } =
             self.sign(active, applied.clone(), request, now, ttl).await?;
-        let (sequence, index) = self.record(&issuance, names).await?;
+        let command = match order {
+            Some(order) => {
+                let (issuance, certificate) = (issuance.clone(), certificate.clone());
+                Command::Acme(AcmeCommand::Finalize(Box::new(Finalization { order, issuance, names, certificate })))
+            }
+            None => Command::for_leaf(issuance.clone(), names),
+        };
+        let (sequence, index) = self.record(&issuance.identity, command).await?;
         let chain = active.chain(issuance.not_after);
         let named_at = Revision(state.index());
         Ok(RecordedLeaf { issuance, certificate, key, chain, sequence, index, named_at })
@@ -389,16 +395,15 @@ impl IssuanceService {
         signed
     }
 
-    async fn record(&self, issuance: &Issuance, names: BTreeSet<LeafName>) -> Result<(u64, u64), IssueError> {
+    async fn record(&self, identity: &Identity, command: Command) -> Result<(u64, u64), IssueError> {
         let began = Instant::now();
-        let (identity, command) = (issuance.identity.clone(), Command::for_leaf(issuance.clone(), names));
         let proposed = self.replica.propose(command, began + ISSUE_TIMEOUT).await.map_err(map_propose_error)?;
         self.metrics.observe_commit(began.elapsed());
         match proposed.outcome {
             Outcome::Recorded { sequence } => Ok((sequence, proposed.index)),
             Outcome::Rejected(rejection) => {
                 self.metrics.count_rejection(rejection.code());
-                Err(map_rejection(rejection, &self.replica.state().state, &identity))
+                Err(map_rejection(rejection, &self.replica.state().state, identity))
             }
             other => Err(IssueError::Unavailable(format!("unexpected result: {}", variant_words(&other)))),
         }

@@ -21,12 +21,12 @@ use carrack_raft::{Role, Status};
 use tokio::{sync::watch, time::Instant};
 
 use super::{alerts, supplied_certificates};
-use crate::server::{cluster::clock_problems, context::ServerContext};
+use crate::server::{acme, cluster::clock_problems, context::ServerContext};
 
 /// The refresh interval of metrics that are not updated by events. It is half of a typical scrape interval.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The interval between scans of all agent certificates. It is long because there may be 100,000 agents.
+/// The interval between scans of all agent and ACME certificates. It is long because there may be 100,000 agents.
 const AGENT_SCAN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Refreshes the metrics until `stopped` becomes `true`.
@@ -54,6 +54,9 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
             let now = context.replica.cluster_time();
             context.overdue_agents.check(&context.replica.state().state, now);
             context.metrics.set_overdue_agents(context.overdue_agents.past_grace(now).len());
+            context
+                .metrics
+                .set_overdue_acme_certificates(acme::monitoring::overdue_counts(&context.replica.state().state, now));
             look_at_agents = Instant::now() + AGENT_SCAN_INTERVAL;
         }
         let pause = tokio::time::timeout(REFRESH_INTERVAL, stopped.wait_for(|stopped| *stopped));

@@ -60,6 +60,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::RootCompromised.each(compromised));
     problems.extend(exposure::problems(state));
     problems.extend(crate::service::crl::problems(state, context.now()));
+    problems.extend(crate::server::acme::monitoring::problems(state, context.now()));
     problems.extend(meshes::problems(context, state));
     problems.extend(Code::RotationStalled.each(alerts::stalled_rotation(context, state)));
     problems.extend(takeover::problems(state));

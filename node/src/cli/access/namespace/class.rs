@@ -20,7 +20,12 @@ use crate::cli::{
     agent::AgentCommand,
     ca::CaCommand,
     certificates::{
-        bundle::BundleCommand, issuance::IssuanceCommand, jwt::JwtCommand, leaf::LeafCommand, service::ServiceCommand,
+        acme::{AcmeCommand, CredentialCommand},
+        bundle::BundleCommand,
+        issuance::IssuanceCommand,
+        jwt::JwtCommand,
+        leaf::LeafCommand,
+        service::ServiceCommand,
     },
     client::connection::{ConnectionArgs, namespace_variable},
     cluster::{
@@ -97,6 +102,9 @@ impl NamespaceClass {
             | Command::Config(ConfigCommand::Validate { .. } | ConfigCommand::Show(_)) => Shared,
             Command::Leaf(LeafCommand::Get(_) | LeafCommand::List(_) | LeafCommand::Revoke(_))
             | Command::Service(ServiceCommand::Names(_))
+            | Command::Acme(AcmeCommand::Credential(
+                CredentialCommand::Create { .. } | CredentialCommand::List | CredentialCommand::Delete { .. },
+            ))
             | Command::Jwt(JwtCommand::Get(_))
             | Command::Sign(_)
             | Command::Login(_)

@@ -18,6 +18,7 @@ use carrack_authority::{
     },
 };
 use carrack_base::keys::secret::{KeyFactory, SecretKey};
+use uuid::Uuid;
 
 use super::{ActiveIssuer, ISSUE_TIMEOUT, IssuanceCredential, IssueError, IssueRequest, dns_names};
 
@@ -33,6 +34,8 @@ pub enum LeafSubject {
     NewKey { factory: Arc<dyn KeyFactory>, kind: KeyKind, id: SpiffeId },
     /// A pod's key, whose possession Kubernetes has verified. `lifetime_max` includes the backdating.
     PodKey { key: PublicKey, id: SpiffeId, lifetime_max: Duration },
+    /// The verified CSR of an ACME order. The certificate is stored in that order when it is recorded.
+    AcmeOrder { csr: VerifiedCsr, order: Uuid },
 }
 
 /// Runs the same check as for the name in a CSR. A record with an invalid ID could not be decoded.
@@ -52,6 +55,7 @@ impl LeafSubject {
                 let (key, signer) = generated.map_err(|error| IssueError::Unavailable(error.to_string()))?;
                 Ok((VerifiedCsr::for_local_key(&*signer, identity), Some(key)))
             }
+            Self::AcmeOrder { csr, .. } => Ok((csr.clone(), None)),
             Self::PodKey { key, id, .. } => {
                 Ok((VerifiedCsr::for_attested_key(key.clone(), checked_identity(id)?), None))
             }
@@ -95,7 +99,7 @@ pub(super) fn sign_leaf(
                 lifetime_max.saturating_sub(backdating.map_err(|error| IssueError::Unavailable(error.to_string()))?),
             )
         }
-        LeafSubject::Csr(_) | LeafSubject::NewKey { .. } => ttl,
+        LeafSubject::Csr(_) | LeafSubject::NewKey { .. } | LeafSubject::AcmeOrder { .. } => ttl,
     };
     let profile = LeafProfile { csr: &csr, serial, now, clocks, ttl };
     let names = dns_names::select(state, &active.constraints, &csr, &grant, request.dns_names)?;

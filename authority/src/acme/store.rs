@@ -1,0 +1,294 @@
+//! Indexed storage for the ACME records, with the usage of each credential.
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use uuid::Uuid;
+
+use super::{
+    ACCOUNTS_MAX, ACCOUNTS_PER_CREDENTIAL_MAX, ACME_REVOCATIONS_MAX, AccountKey, AcmeAccount, AcmeCredential, AcmeKey,
+    AcmeOrder, AcmeRecord, AcmeRevocation, CREDENTIALS_MAX, ORDER_BYTES_MAX, ORDER_BYTES_PER_CREDENTIAL_MAX,
+    REVOCATIONS_PER_CREDENTIAL_MAX,
+};
+use crate::{
+    acl::{AccessorId, namespace::share},
+    id::{Digest, Serial},
+    outcome::Rejection,
+    spiffe::{DEFAULT_NAMESPACE, Name},
+    time::Timestamp,
+};
+
+/// Maximum number of expired records of one kind that a log entry removes, so that a mass expiry cannot stall the log.
+const EXPIRED_PER_ENTRY_MAX: usize = 8192;
+const LAST_TIME: Timestamp = Timestamp(u64::MAX);
+
+/// A quantity that is limited per credential, per namespace and per datacenter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Resource {
+    Credentials,
+    Accounts,
+    OrderBytes,
+    Revocations,
+}
+
+impl Resource {
+    /// Returns the resource's name, its limit per credential and its limit per datacenter.
+    const fn limits(self) -> (&'static str, usize, usize) {
+        match self {
+            Self::Credentials => ("ACME credentials", 1, CREDENTIALS_MAX),
+            Self::Accounts => ("ACME accounts in use", ACCOUNTS_PER_CREDENTIAL_MAX, ACCOUNTS_MAX),
+            Self::OrderBytes => ("bytes of unexpired ACME orders", ORDER_BYTES_PER_CREDENTIAL_MAX, ORDER_BYTES_MAX),
+            Self::Revocations => ("ACME revocations", REVOCATIONS_PER_CREDENTIAL_MAX, ACME_REVOCATIONS_MAX),
+        }
+    }
+}
+
+/// The amount of each [`Resource`].
+type Usage = [usize; 4];
+
+/// The credential that a record is charged to. The order keeps the credentials of a namespace together.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Owner {
+    namespace: String,
+    credential: AccessorId,
+}
+
+impl Owner {
+    pub(crate) fn new(credential: AccessorId, service: &Name) -> Self {
+        Self { namespace: service.namespace().into(), credential }
+    }
+}
+
+/// A limit that an addition would exceed.
+pub(crate) struct ExceededLimit {
+    pub(crate) rejection: Rejection,
+    /// The credentials that share the limit.
+    credentials: Vec<AccessorId>,
+}
+
+/// The ACME records of a datacenter. Cloning is cheap: the maps are persistent.
+#[derive(Clone, Debug, Default)]
+pub struct Acme {
+    pub(crate) key: Option<Arc<AcmeKey>>,
+    pub(crate) credentials: OrdMap<AccessorId, Arc<AcmeCredential>>,
+    pub(crate) accounts: OrdMap<Uuid, Arc<AcmeAccount>>,
+    accounts_by_key: OrdMap<Digest, Uuid>,
+    /// Each credential's accounts, by `busy_until`.
+    accounts_by_credential: OrdSet<(AccessorId, Timestamp, Uuid)>,
+    orders: OrdMap<Uuid, Arc<AcmeOrder>>,
+    orders_by_account: OrdSet<(Uuid, Timestamp, Uuid)>,
+    orders_by_expiry: OrdSet<(Timestamp, Uuid)>,
+    revocations: OrdMap<(Timestamp, Serial), Arc<AcmeRevocation>>,
+    compromised_keys: OrdSet<(Digest, Serial)>,
+    usage: OrdMap<Owner, Usage>,
+    total: Usage,
+}
+
+impl Acme {
+    pub const fn key(&self) -> Option<&Arc<AcmeKey>> {
+        self.key.as_ref()
+    }
+
+    pub fn credential(&self, id: AccessorId) -> Option<&Arc<AcmeCredential>> {
+        self.credentials.get(&id)
+    }
+
+    pub fn credentials(&self) -> impl Iterator<Item = &Arc<AcmeCredential>> {
+        self.credentials.values()
+    }
+
+    pub fn account(&self, id: Uuid) -> Option<&Arc<AcmeAccount>> {
+        self.accounts.get(&id)
+    }
+
+    pub fn account_by_key(&self, key: &AccountKey) -> Option<&Arc<AcmeAccount>> {
+        self.account(*self.accounts_by_key.get(&key.thumbprint())?)
+    }
+
+    /// Returns a credential's accounts, the longest idle first.
+    pub fn accounts_of(&self, credential: AccessorId) -> impl Iterator<Item = &Arc<AcmeAccount>> {
+        let range = (credential, Timestamp::EPOCH, Uuid::nil())..=(credential, LAST_TIME, Uuid::max());
+        self.accounts_by_credential.range(range).filter_map(|(.., id)| self.accounts.get(id))
+    }
+
+    /// Returns an order, which may have expired without having been removed yet.
+    pub fn order(&self, id: Uuid) -> Option<&Arc<AcmeOrder>> {
+        self.orders.get(&id)
+    }
+
+    /// Returns an account's orders, oldest first.
+    pub fn orders_of(&self, account: Uuid) -> impl Iterator<Item = &Arc<AcmeOrder>> {
+        let range = (account, Timestamp::EPOCH, Uuid::nil())..=(account, LAST_TIME, Uuid::max());
+        self.orders_by_account.range(range).filter_map(|(.., id)| self.orders.get(id))
+    }
+
+    /// Returns whether a leaf with this SubjectPublicKeyInfo digest was revoked because its key was compromised.
+    pub fn is_compromised(&self, key: Digest) -> bool {
+        self.compromised_keys.range((key, Serial([0; 20]))..).next().is_some_and(|(found, _)| *found == key)
+    }
+
+    pub(crate) fn owner(&self, credential: AccessorId) -> Option<Owner> {
+        Some(Owner::new(credential, &self.credential(credential)?.service))
+    }
+
+    /// Checks the limits of the credential, of its namespace and of the datacenter, in that order.
+    pub(crate) fn check_capacity(
+        &self,
+        owner: &Owner,
+        resource: Resource,
+        added: usize,
+    ) -> Result<(), Box<ExceededLimit>> {
+        let (noun, own_max, total_max) = resource.limits();
+        let amount = |usage: &Usage| usage[resource as usize];
+        let exceeded = |scope: &str, limit: usize, credentials| {
+            let rejection = Rejection::LimitReached { what: format!("{noun} {scope}"), limit: limit as u64 };
+            Err(Box::new(ExceededLimit { rejection, credentials }))
+        };
+        if self.usage.get(owner).map_or(0, amount) + added > own_max {
+            return exceeded("of this credential", own_max, vec![owner.credential]);
+        }
+        let total = amount(&self.total) + added;
+        if owner.namespace != DEFAULT_NAMESPACE && total > share(total_max) {
+            let first = Owner { credential: AccessorId(Uuid::nil()), ..owner.clone() };
+            let namespace = || self.usage.range(first.clone()..).take_while(|(it, _)| it.namespace == owner.namespace);
+            if namespace().map(|(_, usage)| amount(usage)).sum::<usize>() + added > share(total_max) {
+                let scope = format!("in the namespace `{}`", owner.namespace);
+                return exceeded(&scope, share(total_max), namespace().map(|(it, _)| it.credential).collect());
+            }
+        }
+        if total > total_max {
+            return exceeded("in this datacenter", total_max, self.credentials.keys().copied().collect());
+        }
+        Ok(())
+    }
+
+    /// Returns the longest-idle account under `limit` that has neither an unexpired leaf nor an unexpired order.
+    pub(crate) fn evictable_account(&self, limit: &ExceededLimit, now: Timestamp) -> Option<Uuid> {
+        let candidates = limit.credentials.iter().filter_map(|credential| self.accounts_of(*credential).next());
+        candidates.filter(|it| it.busy_until < now).min_by_key(|it| it.busy_until).map(|it| it.id)
+    }
+
+    fn charge(&mut self, owner: Option<Owner>, resource: Resource, added: usize, removed: usize) {
+        let Some(owner) = owner else { return };
+        let usage = self.usage.entry(owner.clone()).or_default();
+        for usage in [&mut *usage, &mut self.total] {
+            usage[resource as usize] = (usage[resource as usize] + added).saturating_sub(removed);
+        }
+        if *usage == Usage::default() {
+            self.usage.remove(&owner);
+        }
+    }
+
+    pub(crate) fn put_credential(&mut self, credential: Arc<AcmeCredential>) {
+        let id = credential.id;
+        if self.credentials.insert(id, credential).is_none() {
+            self.charge(self.owner(id), Resource::Credentials, 1, 0);
+        }
+    }
+
+    /// Deletes a credential with its accounts and orders. Its revocations stay.
+    pub(crate) fn delete_credential(&mut self, id: AccessorId) {
+        let Some(owner) = self.owner(id) else { return };
+        Vec::from_iter(self.accounts_of(id).map(|it| it.id)).into_iter().for_each(|it| self.delete_account(it));
+        self.charge(Some(owner), Resource::Credentials, 0, 1);
+        self.credentials.remove(&id);
+    }
+
+    pub(crate) fn put_account(&mut self, account: Arc<AcmeAccount>) {
+        self.remove_account_record(account.id);
+        self.charge(self.owner(account.credential), Resource::Accounts, 1, 0);
+        self.accounts_by_key.insert(account.key.thumbprint(), account.id);
+        self.accounts_by_credential.insert((account.credential, account.busy_until, account.id));
+        self.accounts.insert(account.id, account);
+    }
+
+    pub(crate) fn delete_account(&mut self, id: Uuid) {
+        Vec::from_iter(self.orders_of(id).map(|it| it.id)).into_iter().for_each(|it| self.delete_order(it));
+        self.remove_account_record(id);
+    }
+
+    fn remove_account_record(&mut self, id: Uuid) {
+        let Some(account) = self.accounts.remove(&id) else { return };
+        self.charge(self.owner(account.credential), Resource::Accounts, 0, 1);
+        self.accounts_by_key.remove(&account.key.thumbprint());
+        self.accounts_by_credential.remove(&(account.credential, account.busy_until, id));
+    }
+
+    fn owner_of_order(&self, order: &AcmeOrder) -> Option<Owner> {
+        self.owner(self.account(order.account)?.credential)
+    }
+
+    pub(crate) fn put_order(&mut self, order: Arc<AcmeOrder>) {
+        self.delete_order(order.id);
+        self.charge(self.owner_of_order(&order), Resource::OrderBytes, order.bytes(), 0);
+        self.orders_by_account.insert((order.account, order.expires_at, order.id));
+        self.orders_by_expiry.insert((order.expires_at, order.id));
+        self.orders.insert(order.id, order);
+    }
+
+    pub(crate) fn delete_order(&mut self, id: Uuid) {
+        let Some(order) = self.orders.remove(&id) else { return };
+        self.charge(self.owner_of_order(&order), Resource::OrderBytes, 0, order.bytes());
+        self.orders_by_account.remove(&(order.account, order.expires_at, id));
+        self.orders_by_expiry.remove(&(order.expires_at, id));
+    }
+
+    /// Stores a revocation. An operator's revocations ignore the quotas, so the one that expires first makes room.
+    pub(crate) fn put_revocation(&mut self, revocation: Arc<AcmeRevocation>) {
+        let key = (revocation.until, revocation.serial);
+        self.delete_revocation(key);
+        if self.revocations.len() >= 2 * ACME_REVOCATIONS_MAX
+            && let Some((first, _)) = self.revocations.get_min()
+        {
+            self.delete_revocation(*first);
+        }
+        self.charge(Some(Owner::new(revocation.credential, &revocation.service)), Resource::Revocations, 1, 0);
+        self.compromised_keys.extend(revocation.compromised_key.map(|digest| (digest, revocation.serial)));
+        self.revocations.insert(key, revocation);
+    }
+
+    fn delete_revocation(&mut self, key: (Timestamp, Serial)) {
+        let Some(revocation) = self.revocations.remove(&key) else { return };
+        self.charge(Some(Owner::new(revocation.credential, &revocation.service)), Resource::Revocations, 0, 1);
+        revocation.compromised_key.map(|digest| self.compromised_keys.remove(&(digest, revocation.serial)));
+    }
+
+    pub(crate) fn expire(&mut self, now: Timestamp) {
+        let orders = self.orders_by_expiry.iter().take_while(|(at, _)| *at <= now).take(EXPIRED_PER_ENTRY_MAX);
+        Vec::from_iter(orders.map(|(_, id)| *id)).into_iter().for_each(|id| self.delete_order(id));
+        let revocations = self.revocations.keys().take_while(|(at, _)| *at < now).take(EXPIRED_PER_ENTRY_MAX);
+        Vec::from_iter(revocations.copied()).into_iter().for_each(|key| self.delete_revocation(key));
+    }
+
+    pub fn to_records(&self) -> impl Iterator<Item = AcmeRecord> + '_ {
+        (self.key.iter().cloned().map(AcmeRecord::Key))
+            .chain(self.credentials.values().cloned().map(AcmeRecord::Credential))
+            .chain(self.accounts.values().cloned().map(AcmeRecord::Account))
+            .chain(self.orders.values().cloned().map(AcmeRecord::Order))
+            .chain(self.revocations.values().cloned().map(AcmeRecord::Revocation))
+    }
+
+    /// Restores a snapshot record. Returns `false` if it is a duplicate, or if the record that it refers to is missing.
+    pub(crate) fn restore(&mut self, record: AcmeRecord) -> bool {
+        match record {
+            AcmeRecord::Key(key) if self.key.is_none() => self.key = Some(key),
+            AcmeRecord::Credential(it) if self.key.is_some() && self.credential(it.id).is_none() => {
+                self.put_credential(it)
+            }
+            AcmeRecord::Account(it)
+                if self.credential(it.credential).is_some()
+                    && self.account(it.id).or(self.account_by_key(&it.key)).is_none() =>
+            {
+                self.put_account(it)
+            }
+            AcmeRecord::Order(it) if self.account(it.account).is_some() && self.order(it.id).is_none() => {
+                self.put_order(it)
+            }
+            AcmeRecord::Revocation(it) if !self.revocations.contains_key(&(it.until, it.serial)) => {
+                self.put_revocation(it)
+            }
+            _ => return false,
+        }
+        true
+    }
+}

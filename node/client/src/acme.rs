@@ -1,0 +1,44 @@
+//! The requests and responses for ACME credentials.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{value::Secret, warning::Warnings};
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct AcmeCredentialRequest {
+    /// The service whose identity and DNS names the credential grants, as `web` or `NAMESPACE/web`.
+    pub service: Option<String>,
+    pub description: Option<String>,
+}
+
+/// A credential for external account binding (EAB).
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct AcmeCredentialEntry {
+    /// The EAB key ID. It is also the accessor ID of the credential's local token.
+    #[serde(rename = "KeyID")]
+    pub key_id: String,
+    pub service: String,
+    pub description: String,
+    pub create_time: String,
+    pub accounts: usize,
+    /// The number of unexpired certificates that are neither superseded nor revoked.
+    pub certificates_in_use: usize,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(default)]
+pub struct NewAcmeCredential {
+    #[serde(flatten)]
+    pub credential: AcmeCredentialEntry,
+    /// The directory on the responding server, or `null` if that server has no HTTPS listener.
+    #[serde(rename = "DirectoryURL")]
+    pub directory_url: Option<String>,
+    /// The EAB MAC key in base64url. It is returned only once.
+    #[serde(rename = "MACKey")]
+    pub mac_key: Secret,
+    #[serde(flatten)]
+    pub warnings: Warnings,
+}

@@ -1,0 +1,96 @@
+//! `carrack acme credential`: manages the credentials with which ACME clients register their accounts.
+
+use carrack_client::{
+    Preserved,
+    acme::{AcmeCredentialEntry, AcmeCredentialRequest, NewAcmeCredential},
+    endpoints::{CREATE_ACME_CREDENTIAL, DELETE_ACME_CREDENTIAL, LIST_ACME_CREDENTIALS},
+};
+use clap::Subcommand;
+use serde_json::json;
+
+use crate::cli::{
+    access::namespace::scope::{ServiceArg, ServiceNameFormat},
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
+
+/// The subcommands of `carrack acme`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum AcmeCommand {
+    /// Manage the credentials for external account binding (EAB), each of which stands for one service
+    #[command(subcommand)]
+    Credential(CredentialCommand),
+}
+
+/// The subcommands of `carrack acme credential`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum CredentialCommand {
+    /// Create a credential, and print the directory URL, key ID and MAC key as environment variables
+    Create {
+        /// Name of the service, whose identity and DNS names the credential grants
+        #[arg(value_name = "SERVICE")]
+        service: ServiceArg,
+        /// Human-readable description
+        #[arg(long, value_name = "TEXT")]
+        description: Option<String>,
+    },
+    /// List the credentials of this datacenter
+    List,
+    /// Delete a credential and its accounts. Its certificates stay valid
+    Delete {
+        /// Key ID of the credential
+        #[arg(value_name = "KEY_ID")]
+        id: String,
+    },
+}
+
+impl AcmeCommand {
+    pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let Self::Credential(command) = self;
+        match command {
+            CredentialCommand::Create { service, description } => {
+                let service = Some(service.to_string());
+                create(&AcmeCredentialRequest { service, description: description.clone() }, client, output).await
+            }
+            CredentialCommand::List => list(client, output).await,
+            CredentialCommand::Delete { id } => {
+                client.send(DELETE_ACME_CREDENTIAL.request().variable(id)).await?;
+                if output.format() == Format::Json {
+                    return output.json(&json!({ "Deleted": id }));
+                }
+                output.line(&format!(
+                    "Deleted the credential and its accounts. To revoke its certificates, run `carrack leaf revoke \
+                     --accessor {}`.",
+                    visible(id)
+                ))
+            }
+        }
+    }
+}
+
+async fn create(body: &AcmeCredentialRequest, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let created: Preserved<NewAcmeCredential> = client.send_as(CREATE_ACME_CREDENTIAL.with_body(body)).await?.value;
+    if output.format() == Format::Json {
+        return output.json(&created);
+    }
+    output.line(&format!("ACME_DIRECTORY={}", visible(created.directory_url.as_deref().unwrap_or_default())))?;
+    output.line(&format!("ACME_KEY_ID={}", visible(&created.credential.key_id)))?;
+    output.line(&format!("ACME_MAC_KEY={}", visible(created.mac_key.expose())))?;
+    output.note("The MAC key is shown only once. It grants the service's identity in the mesh, so keep it secret.");
+    created.warnings.messages.iter().for_each(|warning| output.note(warning));
+    Ok(())
+}
+
+async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let entries: Vec<Preserved<AcmeCredentialEntry>> = client.send_as(LIST_ACME_CREDENTIALS.request()).await?.value;
+    if output.format() == Format::Json {
+        return output.json(&entries);
+    }
+    let spelling = ServiceNameFormat::for_user(client).await;
+    let rows = entries.into_iter().map(|Preserved { value: it, .. }| {
+        let [accounts, certificates] = [it.accounts, it.certificates_in_use].map(|count| count.to_string());
+        [it.key_id, spelling.format(&it.service), accounts, certificates, it.create_time, it.description]
+    });
+    output.table(["Key ID", "Service", "Accounts", "Certificates in use", "Created", "Description"], rows)
+}
