@@ -1,6 +1,7 @@
 //! Programs that load their certificate from files serve TLS during a root rotation, with the configurations from
 //! `docs/guides/programs.md`. Clients connect continuously, and no connection may fail.
 
+mod acme;
 pub(crate) mod host;
 mod logins;
 
