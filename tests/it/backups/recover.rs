@@ -312,7 +312,7 @@ fn a_revoked_datacenter_stays_revoked_after_a_recovery_and_a_removed_one_is_repo
     point_to(&mut survivor, &primary);
     wait_for_problems(&primary, |problems| problems.contains("the revoked datacenter dc3 can sign under it"));
     let members = run_json(&primary, &["federation", "list"]);
-    let names = members["Datacenters"].as_array().into_iter().flatten().map(|it| text(it, "Name"));
+    let names = members.as_array().into_iter().flatten().map(|it| text(it, "Name"));
     assert_eq!(Vec::from_iter(names), ["dc2", "dc4"], "{members}");
 
     primary.carrack(&["federation", "remove", "dc4"]).expect_output();
