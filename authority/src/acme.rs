@@ -43,8 +43,9 @@ pub const CONTACT_BYTES_MAX: usize = 128;
 pub const REPLACES_BYTES_MAX: usize = 128;
 /// The revocation reason after which the key is refused.
 pub const KEY_COMPROMISE: &str = "keyCompromise";
+/// The start of the slot of every ACME leaf.
+pub const SLOT_PREFIX: &str = "acme:";
 
-const SLOT_PREFIX: &str = "acme:";
 /// An estimate of an order's fixed fields and index entries.
 const ORDER_OVERHEAD_BYTES: usize = 320;
 
@@ -167,7 +168,8 @@ pub enum AcmeCommand {
     CreateOrder(Box<AcmeOrder>),
     /// Appends a leaf to the issuance log and stores it in its order, atomically.
     Finalize(Box<Finalization>),
-    /// Revokes a leaf that was issued through ACME.
+    /// Revokes a leaf that was issued through ACME. For a compromised key, it also revokes that service's other ACME
+    /// leaves with the key.
     Revoke {
         serial: Serial,
         reason: String,
@@ -182,6 +184,8 @@ pub enum AcmeRecord {
     Account(Arc<AcmeAccount>),
     Order(Arc<AcmeOrder>),
     Revocation(Arc<AcmeRevocation>),
+    /// An exposed credential that was deleted, and the time when its last leaf expires.
+    DeletedCredential(Timestamp, Arc<AcmeCredential>),
 }
 
 impl Issuance {

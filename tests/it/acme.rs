@@ -119,6 +119,41 @@ fn an_order_spans_three_servers_and_follows_halts_revocations_and_rotations() {
         cluster.carrack(&["acme", "credential", "delete", new["KeyID"].as_str().unwrap()]).expect_output();
         wait::holds(is_old_named && !is_new_named, || problems)
     });
+    let id = credential["KeyID"].as_str().unwrap();
+    for (command, remains) in [(["acme", "credential", "delete"], true), (["leaf", "revoke", "--accessor"], false)] {
+        cluster.carrack(&[&command[..], &[id]].concat()).expect_output();
+        cluster.wait_until_caught_up();
+        let problems = cluster.any().status(&cluster.token).unwrap()["Problems"].to_string();
+        assert_eq!(problems.contains(&format!("deleted ACME credential {id}")), remains, "{problems}");
+    }
+}
+
+#[test]
+fn a_compromised_key_is_banned_and_none_of_its_certificates_is_overlooked() {
+    let cluster = Cluster::form(1);
+    let mut client = registered(&cluster, &create_credential(&cluster, "web"));
+    let keys = [(); 3].map(|()| CsrKey::generate());
+    let [by_client, by_operator, unaffected] =
+        keys.each_ref().map(|key| [(); 2].map(|()| leaf(&client.obtain(NAME, key, json!({})))));
+    let is_revoked = |(_, facts): &(Der, CertificateFacts)| {
+        cluster.carrack(&["leaf", "revoked", "--format", "json"]).expect_output().contains(&facts.serial.to_string())
+    };
+    // The first revocation has no reason, so the second one must not be refused as a repetition.
+    for (reason, status, revokes_both) in [(0, 200, false), (1, 200, true), (1, 400, true)] {
+        let revocation = json!({ "certificate": encode(by_client[1].0.as_bytes()), "reason": reason });
+        assert_eq!(client.post("revoke-certificate", &revocation).status, status);
+        assert_eq!(by_client.each_ref().map(is_revoked), [revokes_both, true]);
+    }
+    let order = client.order(NAME, json!({})).json();
+    expect_problem(&client.finalize(&order, &keys[0], &[San::Dns(NAME)]), 400, "badCSR", "compromised");
+
+    let [older, newer] = by_operator.map(|(_, facts)| facts.serial.to_string());
+    for (serial, names_older) in [(&newer, true), (&older, false)] {
+        cluster.carrack(&["leaf", "revoke", serial, "--reason", "keyCompromise"]).expect_output();
+        let problems = cluster.any().status(&cluster.token).unwrap()["Problems"].to_string();
+        assert_eq!(problems.contains(&format!("carrack leaf revoke {older}")), names_older, "{problems}");
+    }
+    assert!(!unaffected.iter().any(is_revoked));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Indexed storage for the ACME records, with the usage of each credential.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
 use uuid::Uuid;
@@ -71,6 +71,8 @@ pub(crate) struct ExceededLimit {
 pub struct Acme {
     pub(crate) key: Option<Arc<AcmeKey>>,
     pub(crate) credentials: OrdMap<AccessorId, Arc<AcmeCredential>>,
+    /// The exposed credentials that were deleted, by the expiry of their last leaf.
+    deleted_credentials: OrdMap<(Timestamp, AccessorId), Arc<AcmeCredential>>,
     pub(crate) accounts: OrdMap<Uuid, Arc<AcmeAccount>>,
     accounts_by_key: OrdMap<Digest, Uuid>,
     /// Each credential's accounts, by `busy_until`.
@@ -95,6 +97,16 @@ impl Acme {
 
     pub fn credentials(&self) -> impl Iterator<Item = &Arc<AcmeCredential>> {
         self.credentials.values()
+    }
+
+    /// Returns the exposed credentials that were deleted, but may still have unexpired leaves.
+    pub fn deleted_credentials(&self) -> impl Iterator<Item = &Arc<AcmeCredential>> {
+        self.deleted_credentials.values()
+    }
+
+    /// Returns the services that have a revocation for a compromised key.
+    pub fn services_with_compromised_keys(&self) -> BTreeSet<&Name> {
+        self.revocations.values().filter(|it| it.compromised_key.is_some()).map(|it| &it.service).collect()
     }
 
     pub fn account(&self, id: Uuid) -> Option<&Arc<AcmeAccount>> {
@@ -189,9 +201,15 @@ impl Acme {
     /// Deletes a credential with its accounts and orders. Its revocations stay.
     pub(crate) fn delete_credential(&mut self, id: AccessorId) {
         let Some(owner) = self.owner(id) else { return };
+        let busy_until = self.accounts_of(id).map(|it| it.busy_until).max();
         Vec::from_iter(self.accounts_of(id).map(|it| it.id)).into_iter().for_each(|it| self.delete_account(it));
         self.charge(Some(owner), Resource::Credentials, 0, 1);
-        self.credentials.remove(&id);
+        if let Some((until, credential)) = busy_until.zip(self.credentials.remove(&id).filter(|it| it.is_exposed)) {
+            self.deleted_credentials.insert((until, id), credential);
+        }
+        if self.deleted_credentials.len() > CREDENTIALS_MAX {
+            self.deleted_credentials = self.deleted_credentials.without_min().1;
+        }
     }
 
     pub(crate) fn put_account(&mut self, account: Arc<AcmeAccount>) {
@@ -258,6 +276,9 @@ impl Acme {
         Vec::from_iter(orders.map(|(_, id)| *id)).into_iter().for_each(|id| self.delete_order(id));
         let revocations = self.revocations.keys().take_while(|(at, _)| *at < now).take(EXPIRED_PER_ENTRY_MAX);
         Vec::from_iter(revocations.copied()).into_iter().for_each(|key| self.delete_revocation(key));
+        while self.deleted_credentials.get_min().is_some_and(|((until, _), _)| *until < now) {
+            self.deleted_credentials = self.deleted_credentials.without_min().1;
+        }
     }
 
     pub fn to_records(&self) -> impl Iterator<Item = AcmeRecord> + '_ {
@@ -266,6 +287,7 @@ impl Acme {
             .chain(self.accounts.values().cloned().map(AcmeRecord::Account))
             .chain(self.orders.values().cloned().map(AcmeRecord::Order))
             .chain(self.revocations.values().cloned().map(AcmeRecord::Revocation))
+            .chain(self.deleted_credentials.iter().map(|(key, it)| AcmeRecord::DeletedCredential(key.0, it.clone())))
     }
 
     /// Restores a snapshot record. Returns `false` if it is a duplicate, or if the record that it refers to is missing.
@@ -286,6 +308,9 @@ impl Acme {
             }
             AcmeRecord::Revocation(it) if !self.revocations.contains_key(&(it.until, it.serial)) => {
                 self.put_revocation(it)
+            }
+            AcmeRecord::DeletedCredential(until, it) => {
+                return self.deleted_credentials.insert((until, it.id), it).is_none();
             }
             _ => return false,
         }

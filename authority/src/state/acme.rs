@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::{ApplyContext, State, check, roots::check_sealed_key};
+use super::{ApplyContext, Cluster, State, check, roots::check_sealed_key};
 use crate::{
     acme::{
         Acme, AcmeAccount, AcmeCommand, AcmeCredential, AcmeKey, AcmeOrder, AcmeRevocation, COMPROMISED_KEY_TTL,
@@ -12,12 +12,13 @@ use crate::{
         ORDERS_PER_ACCOUNT_MAX, Owner, REPLACES_BYTES_MAX, Resource,
     },
     id::{Digest, NodeId, Revision, Serial},
-    issuance::{Grant, IssuanceRecord},
+    issuance::{Grant, Issuance, IssuanceRecord},
     levels::ACME,
     outcome::{Outcome, Rejection, WatchKey},
-    revocation::Revocation,
+    revocation::{REVOCATIONS_PER_BATCH_MAX, Revocation},
     root::SealedKey,
     service_names::NAMES_MAX,
+    spiffe::{Identity, Name, SpiffeId},
     time::Timestamp,
     x509::{facts::CERTIFICATE_BYTES_MAX, leaf_name::LeafName},
 };
@@ -30,6 +31,15 @@ impl State {
     /// Returns the leaves of an ACME credential that are neither superseded nor revoked.
     pub fn acme_leaves_in_use(&self, credential: &AcmeCredential) -> impl Iterator<Item = &IssuanceRecord> + use<'_> {
         self.issuances.for_grant(&Grant::Token(credential.id)).filter(|record| self.issuances.is_in_use(record))
+    }
+
+    /// Returns a service's ACME leaves that are neither expired nor revoked, including the superseded ones.
+    pub fn valid_acme_leaves(&self, service: &Name) -> impl Iterator<Item = &Issuance> + use<'_> {
+        let id = |own: &Cluster| SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
+        let identity = self.cluster.as_deref().map(|own| Arc::new(Identity::Spiffe(id(own))));
+        let records = identity.into_iter().flat_map(|identity| self.issuances.for_identity(&identity));
+        let leaves = records.map(|record| &record.issuance);
+        leaves.filter(|leaf| leaf.acme_owner().is_some() && self.revocations.find_by_serial(&leaf.serial).is_none())
     }
 
     pub(super) fn apply_acme_command(
@@ -201,14 +211,22 @@ impl State {
     }
 
     fn revoke_acme_leaf(&mut self, change: &mut ApplyContext, serial: &Serial, reason: &str) -> Result<(), Rejection> {
-        if self.revocations.find_by_serial(serial).is_some() {
-            return Ok(());
-        }
         let record = self.acme_revocation(serial, reason).ok_or_else(|| check::not_found("the ACME certificate"))?;
-        self.check_acme_capacity(&Owner::new(record.credential, &record.service), Resource::Revocations, 1)?;
-        let not_after = self.issuances.find(serial).map_or(record.until, |leaf| leaf.issuance.not_after);
-        self.revoke_leaves(change, &[Revocation::new(*serial, not_after, reason)])?;
-        self.acl.acme.put_revocation(Arc::new(record));
+        let bans_key = record.compromised_key.is_some_and(|key| !self.acme().is_compromised(key));
+        let requested = self.issuances.find(serial).map(|leaf| &leaf.issuance);
+        let requested = requested.filter(|_| bans_key || self.revocations.find_by_serial(serial).is_none());
+        let with_same_key = record.compromised_key.iter().flat_map(|key| {
+            self.valid_acme_leaves(&record.service)
+                .filter(move |leaf| leaf.public_key == *key && leaf.serial != *serial)
+        });
+        // The status reports any leaves that do not fit into the batch.
+        let leaves = requested.into_iter().chain(with_same_key).take(REVOCATIONS_PER_BATCH_MAX);
+        let batch = Vec::from_iter(leaves.map(|leaf| Revocation::new(leaf.serial, leaf.not_after, reason)));
+        self.check_acme_capacity(&Owner::new(record.credential, &record.service), Resource::Revocations, batch.len())?;
+        self.revoke_leaves(change, &batch)?;
+        for record in Vec::from_iter(batch.iter().filter_map(|it| self.acme_revocation(&it.serial, reason))) {
+            self.acl.acme.put_revocation(Arc::new(record));
+        }
         Ok(())
     }
 

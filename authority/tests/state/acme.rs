@@ -169,4 +169,11 @@ fn credentials_from_before_and_during_a_compromise_are_exposed() {
     done(&mut state, Command::ReportCompromise { datacenter: name("dc1"), node: NodeId(2), reason: "stolen".into() });
     done(&mut state, create_credential(CREDENTIAL + 1));
     assert_eq!(exposed(&state), [true, true]);
+
+    obtain(&mut state, 1);
+    done(&mut state, Command::DeleteToken { accessor: accessor(CREDENTIAL) });
+    let mut state = State::from_records(state.to_records()).unwrap();
+    assert_eq!(Vec::from_iter(state.acme().deleted_credentials().map(|it| it.id)), [accessor(CREDENTIAL)]);
+    advance(&mut state, 4 * DAY);
+    assert_eq!(state.acme().deleted_credentials().count(), 0, "the credential's last leaf has expired");
 }

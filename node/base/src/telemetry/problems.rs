@@ -286,8 +286,9 @@ problems! {
         "Check the client's [renewal schedule](../guides/acme.md#renewal) and its log. If the client no longer exists, \
          run `carrack leaf revoke SERIAL`.";
     AcmeCredentialExposed = "acme_credential_exposed", Warning, Datacenter, "0s":
-        "A compromised server had access to the MAC keys of ACME credentials, so an attacker can obtain certificates.",
-        "[Replace each credential](../guides/acme.md#replacing-a-credential) after the server has been removed.";
+        "A compromised server had the MAC keys of ACME credentials, or a valid ACME certificate has a compromised key.",
+        "[Replace each credential](../guides/acme.md#replacing-a-credential) after the server has been removed, and \
+         revoke the certificates that `carrack status` names.";
     AgentFilesFailing = "agent_files_failing", Warning, Datacenter, "5m":
         "An agent cannot update its certificate files, or its reload hook fails, so a program's certificate will expire.",
         "Run `carrack agent cache` on that host for the cause. See [reload \

@@ -2,6 +2,7 @@
 //! can run, and the certificates that remain under each root.
 
 use carrack_authority::{
+    acme,
     error_text::counted,
     spiffe::{SpiffeId, SpiffePath},
 };
@@ -115,6 +116,13 @@ pub(crate) fn unattended_lines(root: &CaRoot, names: ServiceNameFormat) -> Vec<S
                 "  an agent replaced its certificate for {identity} after a restart, and the old certificate \
                  expires {}; revoke it with `carrack leaf revoke {serial}` so that the retired root can be \
                  removed sooner",
+                visible(&leaf.not_after)
+            );
+        }
+        if leaf.slot.starts_with(acme::SLOT_PREFIX) {
+            return format!(
+                "  an ACME client has a certificate for {identity}, which expires {}. Make the client renew it, or \
+                 revoke it with `carrack leaf revoke {serial}`",
                 visible(&leaf.not_after)
             );
         }

@@ -448,7 +448,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A compromised server had access to the MAC keys of ACME credentials, so an attacker can obtain certificates."
+          summary: "A compromised server had the MAC keys of ACME credentials, or a valid ACME certificate has a compromised key."
           runbook_url: docs/operations/troubleshooting.md#acme_credential_exposed
       - alert: CarrackAgentFilesFailing
         expr: max without (instance, pod) (carrack_problems{code="agent_files_failing"}) > 0

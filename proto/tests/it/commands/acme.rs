@@ -53,13 +53,14 @@ pub(crate) fn commands() -> [Command; 7] {
     all.map(Command::Acme)
 }
 
-pub(crate) fn records() -> [StateRecord; 5] {
+pub(crate) fn records() -> [StateRecord; 6] {
     let (serial, compromised_key, until) = (Serial([8; 20]), Some(Digest([11; 32])), Timestamp(12));
     let all = [
         AcmeRecord::Key(AcmeKey { sealed: sealed(), modified: Revision(13) }.into()),
         AcmeRecord::Credential(credential().into()),
         AcmeRecord::Account(account().into()),
         AcmeRecord::Order(order().into()),
+        AcmeRecord::DeletedCredential(until, credential().into()),
         AcmeRecord::Revocation(
             AcmeRevocation { serial, credential: token().accessor, service: name("web"), compromised_key, until }
                 .into(),

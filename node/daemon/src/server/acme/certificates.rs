@@ -84,8 +84,8 @@ pub(super) async fn revoke(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
     let record = state.issuances().find(&facts.serial).filter(|record| record.issuance.certificate == der.digest());
     let (_, owner) = record.and_then(|record| record.issuance.acme_owner()).ok_or_else(|| {
         Problem::not_found(
-            "the certificate has expired, or this datacenter did not issue it through ACME; an operator can revoke any \
-             certificate with `carrack leaf revoke`",
+            "this datacenter has no ACME record of the certificate: it has expired, was issued in another way, or was \
+             lost in a recovery; an operator can revoke any certificate with `carrack leaf revoke`",
         )
     })?;
     if service.as_ref() != Some(owner) && key != Some(account_key(&facts.public_key)) {
@@ -95,11 +95,12 @@ pub(super) async fn revoke(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
     if key.is_some() {
         request.redeem_nonce(&jws, state).await?;
     }
-    let reason = format!("{} (ACME)", reason_name(fields.reason.unwrap_or(0))?);
-    if state.revocations().find_by_serial(&facts.serial).is_some() {
+    let reason = reason_name(fields.reason.unwrap_or(0))?;
+    let bans_key = reason == KEY_COMPROMISE && !state.acme().is_compromised(facts.public_key.digest());
+    if !bans_key && state.revocations().find_by_serial(&facts.serial).is_some() {
         return Err(ProblemType::AlreadyRevoked.with("the certificate is already revoked"));
     }
-    request.commit(AcmeCommand::Revoke { serial: facts.serial, reason }).await?;
+    request.commit(AcmeCommand::Revoke { serial: facts.serial, reason: format!("{reason} (ACME)") }).await?;
     Ok(AcmeResponse::new(200, AcmeBody::Empty))
 }
 

@@ -1,8 +1,14 @@
 //! Reports ACME clients that have stopped renewing, exposed credentials, and the effect of a root rotation on ACME.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use carrack_authority::{State, acme::AcmeCredential, issuance::IssuanceRecord, time::Timestamp};
+use carrack_authority::{
+    State,
+    acme::AcmeCredential,
+    issuance::{Grant, IssuanceRecord},
+    root::Ca,
+    time::Timestamp,
+};
 use carrack_base::telemetry::problems::{Problem, ProblemCode};
 use carrack_client::warning::{Warning, WarningCode};
 
@@ -47,11 +53,40 @@ pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
             it.id, it.service
         )
     });
+    let exposed = exposed.chain(exposed_leaves(state));
     ProblemCode::AcmeCertificateOverdue.each(messages).chain(ProblemCode::AcmeCredentialExposed.each(exposed)).collect()
 }
 
+/// Describes the valid leaves that an attacker may have: those of an exposed credential that was deleted, and those with
+/// a compromised key.
+fn exposed_leaves(state: &State) -> impl Iterator<Item = String> {
+    let has_valid_leaf = |credential: &&Arc<AcmeCredential>| {
+        let mut records = state.issuances().for_grant(&Grant::Token(credential.id));
+        records.any(|record| state.revocations().find_by_serial(&record.issuance.serial).is_none())
+    };
+    let of_credentials = state.acme().deleted_credentials().filter(has_valid_leaf).take(NAMED_MAX).map(|it| {
+        format!(
+            "a compromised server had the MAC key of the deleted ACME credential {0} of service {1}, whose certificates \
+             are still valid: run `carrack leaf revoke --accessor {0}`",
+            it.id, it.service
+        )
+    });
+    let leaves = state.acme().services_with_compromised_keys().into_iter().flat_map(|it| state.valid_acme_leaves(it));
+    let with_keys = leaves.filter(|leaf| state.acme().is_compromised(leaf.public_key)).take(NAMED_MAX).map(|leaf| {
+        format!(
+            "the ACME certificate {0} of {1} is still valid, but its key was revoked as compromised: run `carrack leaf \
+             revoke {0}`",
+            leaf.serial, leaf.identity
+        )
+    });
+    of_credentials.chain(with_keys)
+}
+
 pub fn rotation_warning(state: &State) -> Option<Warning> {
-    let count: usize = state.acme().credentials().map(|it| state.acme_leaves_in_use(it).count()).sum();
+    // A datacenter without the key has never had a credential, so its issuance log need not be scanned.
+    let roots = state.acme().key().map(|_| state.roots(Ca::Mesh).bundle())?;
+    let leaves = roots.iter().flat_map(|root| state.in_use_under(root.made.id));
+    let count = leaves.filter(|leaf| leaf.issuance.acme_owner().is_some()).count();
     let message = format!(
         "ACME certificates in use in this datacenter: {count}. ACME delivers no roots, so update the trust bundle of \
          the programs that verify them. A fixed root file survives one cross-signed rotation, but not two."

@@ -65,7 +65,7 @@ pub struct LeafRevokeArgs {
     /// Revoke all unexpired certificates that were issued for the token with this accessor ID, in every datacenter
     #[arg(long, value_name = "ACCESSOR", conflicts_with = "until", value_parser = accessor)]
     pub accessor: Option<String>,
-    /// Human-readable reason
+    /// Human-readable reason. If it contains "key compromise", ACME refuses the key of an ACME certificate for a year
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub reason: String,
     /// Expiry time of the certificate (RFC 3339); required if another datacenter issued it
@@ -207,7 +207,7 @@ async fn revoke_one(
     output.line(
         "TLS peers that neither enforce CRLs nor call the `authorize` endpoint trust the revoked certificate until it \
          expires. An agent or `carrack leaf get --renew` replaces the certificate within a minute, unless you delete \
-         the token that requested it.",
+         the token that requested it. An ACME client may keep it until you make the client renew.",
     )?;
     let enforcement = arguments.enforcement(serials, client, output).await;
     enforcement.print(output)?;
