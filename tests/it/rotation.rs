@@ -296,3 +296,9 @@ fn a_datacenter_cut_off_by_forced_activation_is_reported_before_and_after() {
         assert_eq!(wait_until_over(&cluster, id), "finished");
     }
 }
+
+#[test]
+fn the_plan_uses_the_configured_renewal_rate() {
+    let cluster = Cluster::form_with(1, &["--renewals-per-second", "5000"]);
+    assert_eq!(cluster.carrack(&["ca", "rotate", "--plan", "--format", "json"]).expect_json()["LeavesPerSecond"], 5000);
+}

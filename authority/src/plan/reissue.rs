@@ -10,8 +10,8 @@ use crate::{
     root::{Ca, RootPhase},
 };
 
-/// The assumed issuance rate if no rate limit is set: half of the throughput of three servers on two cores.
-const DEFAULT_REISSUE_RATE: u64 = 1000;
+/// The default of `ca.renewals_per_second`: half of the throughput of three servers on two cores.
+pub const DEFAULT_RENEWAL_RATE: u64 = 1000;
 /// The fraction of a configured rate limit that renewals may use. The rest is reserved for clients that have no leaf
 /// yet.
 const RENEWAL_RATE_FRACTION: (u64, u64) = (4, 5);
@@ -19,16 +19,22 @@ const RENEWAL_RATE_FRACTION: (u64, u64) = (4, 5);
 /// renew them alongside their normal load.
 const REMOVED_SERVER_RENEWAL_WINDOW: Duration = Duration::from_secs(60);
 
-/// Returns the issuers whose leaves must be renewed before they expire, each with its renewal window.
-pub fn early_renewal_windows(state: &State) -> BTreeMap<KeyId, Duration> {
-    let within = retired_roots_renewal_window(state);
+/// Returns the issuers whose leaves must be renewed before they expire, each with its renewal window. `rate` is
+/// `ca.renewals_per_second`.
+pub fn early_renewal_windows(state: &State, rate: u64) -> BTreeMap<KeyId, Duration> {
+    let within = retired_roots_renewal_window(state, rate);
     let issuers = state.issuers().filter_map(|issuer| Some((issuer.id, issuer_renewal_window(state, issuer, within)?)));
     issuers.collect()
 }
 
 /// Returns the renewal window for one issuer's leaves, or `None` if they need no early renewal.
-pub fn early_renewal_window(state: &State, issuer: &KeyId) -> Option<Duration> {
-    issuer_renewal_window(state, state.issuer(issuer)?, retired_roots_renewal_window(state))
+pub fn early_renewal_window(state: &State, issuer: &KeyId, rate: u64) -> Option<Duration> {
+    issuer_renewal_window(state, state.issuer(issuer)?, retired_roots_renewal_window(state, rate))
+}
+
+/// Returns whether an issuer's leaves must be renewed before they expire.
+pub fn needs_early_renewal(state: &State, issuer: &Issuer) -> bool {
+    issuer_renewal_window(state, issuer, Duration::ZERO).is_some()
 }
 
 fn issuer_renewal_window(state: &State, issuer: &Issuer, within: Duration) -> Option<Duration> {
@@ -41,20 +47,22 @@ fn issuer_renewal_window(state: &State, issuer: &Issuer, within: Duration) -> Op
     is_of_removed.then_some(REMOVED_SERVER_RENEWAL_WINDOW)
 }
 
-/// Returns the time needed to reissue all current leaves under retired roots at the assumed rate.
-fn retired_roots_renewal_window(state: &State) -> Duration {
+/// Returns the time needed to reissue all current leaves under retired roots at the paced rate.
+fn retired_roots_renewal_window(state: &State, rate: u64) -> Duration {
     let issuers = state.issuers().filter(|issuer| is_retired(state, &issuer.root));
     let outstanding: u64 = issuers.map(|issuer| state.issuances().counts(&issuer.id).current).sum();
-    let rate = reissue_rate(state.ca_config().config.csr_max_per_second);
+    let rate = reissue_rate(state.ca_config().config.csr_max_per_second, rate);
     Duration::from_millis(outstanding.saturating_mul(1000) / rate)
 }
 
-/// Returns the assumed number of leaves that a datacenter can reissue per second, given its `CSRMaxPerSecond`.
-pub fn reissue_rate(csr_max_per_second: u32) -> u64 {
-    match u64::from(csr_max_per_second) {
-        0 => DEFAULT_REISSUE_RATE,
-        set => (set * RENEWAL_RATE_FRACTION.0 / RENEWAL_RATE_FRACTION.1).clamp(1, DEFAULT_REISSUE_RATE),
-    }
+/// Returns the number of leaves that a datacenter renews per second, given its `CSRMaxPerSecond` and the `rate` in
+/// `ca.renewals_per_second`.
+pub fn reissue_rate(csr_max_per_second: u32, rate: u64) -> u64 {
+    let limited = match u64::from(csr_max_per_second) {
+        0 => rate,
+        set => rate.min(set * RENEWAL_RATE_FRACTION.0 / RENEWAL_RATE_FRACTION.1),
+    };
+    limited.max(1)
 }
 
 fn is_retired(state: &State, root: &KeyId) -> bool {

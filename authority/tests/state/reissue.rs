@@ -7,7 +7,7 @@ use carrack_authority::{
     ca_config::CaConfig,
     issuance::Issuance,
     plan::{
-        reissue::{early_renewal_window, early_renewal_windows},
+        reissue::{DEFAULT_RENEWAL_RATE, early_renewal_window, early_renewal_windows},
         rotate::drained_compromised_roots,
     },
     root::Ca,
@@ -27,7 +27,7 @@ fn rotated(leaves: u64) -> State {
         let recorded = propose(&mut state, START, Command::RecordIssuance(record));
         assert_eq!(recorded, Outcome::Recorded { sequence: number + 1 });
     }
-    assert!(early_renewal_windows(&state).is_empty(), "nothing is left yet");
+    assert!(early_renewal_windows(&state, DEFAULT_RENEWAL_RATE).is_empty(), "nothing is left yet");
     rotate_to(&mut state, "root 2", "issuer 2");
     state
 }
@@ -44,15 +44,30 @@ fn what_is_under_a_retired_root_is_renewed_within_the_time_that_all_of_it_takes(
     let state = rotated(50);
     let former = state.issuers().find(|issuer| issuer.root == key_id("root 1")).unwrap().id;
     let new = state.issuers().find(|issuer| issuer.root == key_id("root 2")).unwrap().id;
-    let milliseconds = |state: &State| early_renewal_window(state, &former).map(|within| within.as_millis());
+    let milliseconds =
+        |state: &State| early_renewal_window(state, &former, DEFAULT_RENEWAL_RATE).map(|within| within.as_millis());
     assert_eq!(milliseconds(&state), Some(50), "1,000 each second");
-    assert_eq!((early_renewal_window(&state, &new), early_renewal_windows(&state).len()), (None, 1));
+    assert_eq!(
+        (
+            early_renewal_window(&state, &new, DEFAULT_RENEWAL_RATE),
+            early_renewal_windows(&state, DEFAULT_RENEWAL_RATE).len()
+        ),
+        (None, 1)
+    );
     for (rate, within) in [(0, 50), (100, 625), (1, 50_000), (1_000_000, 50)] {
         assert_eq!(milliseconds(&with_rate(state.clone(), rate)), Some(within), "CSRMaxPerSecond = {rate}");
     }
+    for (limit, rate, within) in [(0, 10, 5000), (0, 50_000, 1), (100, 50_000, 625), (100, 10, 5000)] {
+        let window = early_renewal_window(&with_rate(state.clone(), limit), &former, rate);
+        assert_eq!(window, Some(Duration::from_millis(within)), "CSRMaxPerSecond = {limit}, rate = {rate}");
+    }
     let mut tainted = state;
     done(&mut tainted, Command::TaintRoot { root: key_id("root 1"), reason: String::new() });
-    assert_eq!(early_renewal_window(&tainted, &former), Some(Duration::ZERO), "it is not to be relied on");
+    assert_eq!(
+        early_renewal_window(&tainted, &former, DEFAULT_RENEWAL_RATE),
+        Some(Duration::ZERO),
+        "it is not to be relied on"
+    );
     let id = tainted.last_rotation().unwrap().rotation.id;
     raise(&mut tainted);
     let refusal = refused(&mut tainted, Command::RollBack { rotation: id });
@@ -79,7 +94,7 @@ fn a_compromised_root_leaves_the_bundle_when_no_leaf_in_use_is_under_it() {
     let command = activate(&state, "root 2");
     done(&mut state, command);
     let former = state.issuers().find(|issuer| issuer.root == key_id("root 1")).unwrap().id;
-    assert_eq!(early_renewal_window(&state, &former), Some(Duration::ZERO), "not paced");
+    assert_eq!(early_renewal_window(&state, &former, DEFAULT_RENEWAL_RATE), Some(Duration::ZERO), "not paced");
     assert!(state.roots(Ca::Mesh).active().unwrap().bridge.is_none());
     let (id, mut raised) = (state.rotation().unwrap().id, state.clone());
     raise(&mut raised);

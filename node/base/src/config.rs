@@ -75,6 +75,8 @@ pub struct Config {
     /// How long a secondary keeps issuing after its last contact with the primary, which may have halted issuance in
     /// the meantime. `None` means no limit.
     pub halt_staleness_max: Option<Duration>,
+    /// The rate at which the datacenter renews the leaves under a retired root.
+    pub renewals_per_second: u64,
     /// How a secondary treats ACL tokens while the primary is unreachable.
     pub acl: AclSettings,
     /// The action for connections that no intention matches. If `None`, the ACL default policy applies.

@@ -400,6 +400,7 @@ impl ServerBuilder {
             stopped,
             token_staleness_max: self.config.acl.token_staleness_max,
             halt_staleness_max: self.config.halt_staleness_max,
+            renewals_per_second: self.config.renewals_per_second,
             http_names: self.config.listen.http_names.clone(),
             serves_ui: !self.config.is_ui_disabled,
             https_certificate: self.https.clone(),

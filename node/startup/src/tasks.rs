@@ -257,8 +257,7 @@ pub(super) fn start_streams(
     tasks.spawn(reports::exchange::run(context.clone(), channels.clone()));
     let to_primary = Arc::new(PrimaryWanClient(channels));
     tasks.spawn(replicate_from_primary(replica.clone(), log, to_primary, reports.secondary, stopped.clone()));
-    let own = (context.identity.node, context.default_policy);
-    tasks.spawn(shared_messages::publish_shared_messages(replica.clone(), own, reports.told, stopped.clone()));
+    tasks.spawn(shared_messages::publish_shared_messages(context.clone(), reports.told, stopped.clone()));
     tasks.spawn(acknowledge_bundles(context.clone(), is_first));
     tasks.spawn(announce_agents(replica.clone(), context.agents.clone(), stopped.clone()));
     tasks.spawn(peer_health::monitor_peers(context.clone(), stopped.clone()));

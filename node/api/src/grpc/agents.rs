@@ -150,7 +150,7 @@ impl AgentsService {
             .await;
         let issued = issued.map_err(issue_error_status)?;
         let state = &self.context.replica.state().state;
-        let told = bundle(state, self.context.default_policy)
+        let told = bundle(state, &self.context)
             .ok_or_else(|| Status::unavailable("this datacenter is not initialized yet"))?;
         Ok(Response::new(OwnCertificate {
             certificate: issued.certificate.as_bytes().to_vec().into(),

@@ -281,6 +281,9 @@ keys! {
         "Rate limit in CSRs per second, rounded up to a whole number; 0: derived from the CPU; used at bootstrap only";
     "ca.csr_max_concurrent", "csr-max-concurrent", "NUMBER", "0":
         "Maximum number of CSRs processed concurrently; 0: derived from the CPU; used at bootstrap only";
+    "ca.renewals_per_second", "renewals-per-second", "NUMBER", "1000":
+        "Rate at which this datacenter renews its certificates after a root rotation; at most 80% of a CSRMaxPerSecond \
+         limit is used";
     "ca.halt_staleness_max", "halt-staleness-max", "DURATION|unlimited", "unlimited":
         "How long a secondary datacenter keeps issuing after losing contact with the primary, which may have halted \
          issuance in the meantime";

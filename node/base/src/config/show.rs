@@ -83,6 +83,7 @@ impl Config {
             "ca.private_key_bits" => number(self.ca.key_kind.consul_bits().into()),
             "ca.csr_max_per_second" => number(self.ca.csr_max_per_second.into()),
             "ca.csr_max_concurrent" => number(self.ca.csr_max_concurrent.into()),
+            "ca.renewals_per_second" => number(self.renewals_per_second),
             "ca.halt_staleness_max" => bound(self.halt_staleness_max),
             "acl.token_staleness_max" => bound(self.acl.token_staleness_max),
             "backup.directory" => self.backup.directory.as_ref().and_then(|path| text(&path.display())),

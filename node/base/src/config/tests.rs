@@ -206,6 +206,7 @@ fn each_rule_refuses_what_breaks_it() {
         ("ca.csr_max_per_second", "-1"),
         ("ca.csr_max_per_second", "1000000.5"),
         ("acl.token_staleness_max", "59s"),
+        ("ca.renewals_per_second", "0"),
         ("ca.halt_staleness_max", "59s"),
         ("ca.halt_staleness_max", "never"),
         ("default_intention_policy", "maybe"),

@@ -82,6 +82,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     let listeners = Listeners::read(reader, detected, stored_ipv6);
     let advertise = listeners.advertise(reader, detected, is_recorded);
     let (ca, raft, log) = (ca(reader), raft(reader), log(reader));
+    let renewals_per_second = reader.number("ca.renewals_per_second", 1, CSR_LIMIT_MAX.into());
     let halt_staleness_max = staleness_max(reader, "ca.halt_staleness_max");
     let token_staleness_max = staleness_max(reader, "acl.token_staleness_max");
     let default_intention_policy = default_intention_policy(reader);
@@ -104,6 +105,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
         advertise: advertise?,
         ca: ca?,
         halt_staleness_max: halt_staleness_max?,
+        renewals_per_second: renewals_per_second?,
         acl: AclSettings { token_staleness_max: token_staleness_max? },
         default_intention_policy,
         linkerd: linkerd?,

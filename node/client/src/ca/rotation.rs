@@ -55,6 +55,8 @@ pub struct RotationPlan {
     pub next_root: Option<String>,
     /// Whether another CA signed the active root.
     pub former_root_company_signed: bool,
+    /// The responding server's `ca.renewals_per_second`. Older releases omit this field.
+    pub renewals_per_second: Option<u64>,
     #[serde(flatten)]
     pub warnings: Warnings,
 }

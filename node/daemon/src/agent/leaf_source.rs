@@ -182,7 +182,8 @@ impl LeafSource for LocalLeafSource {
         let state = &self.0.replica.state().state;
         let renamed = leaf.service().and_then(|service| state.named_services().for_service(service));
         let is_revoked = state.revocations().find_by_serial(&leaf.serial).is_some();
-        leaf.renew_within(is_revoked, renamed.map(|record| record.modified), early_renewal_window(state, &leaf.issuer))
+        let window = early_renewal_window(state, &leaf.issuer, self.0.renewals_per_second);
+        leaf.renew_within(is_revoked, renamed.map(|record| record.modified), window)
     }
 
     fn now(&self) -> Timestamp {

@@ -121,6 +121,8 @@ pub struct ServerContext {
     /// How long a secondary keeps issuing after its last contact with the primary, which may have halted issuing since.
     /// `None` means no limit.
     pub halt_staleness_max: Option<Duration>,
+    /// The rate at which the datacenter renews the leaves under a retired root.
+    pub renewals_per_second: u64,
     /// Additional host names that clients without a token may use in the HTTP `Host` header.
     pub http_names: Vec<String>,
     /// Whether the HTTP and HTTPS listeners serve the web UI.

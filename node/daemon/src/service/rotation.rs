@@ -156,6 +156,7 @@ pub async fn plan(
         partner_wait,
         next_root: next_root.filter(|_| involves_external_provider(state, &request)),
         former_root_company_signed: has_parent_ca(&active_root(state)?.made),
+        renewals_per_second: Some(session.server().renewals_per_second),
         warnings,
     })
 }

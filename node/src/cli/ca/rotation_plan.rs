@@ -1,6 +1,9 @@
 //! `carrack ca rotate --plan`: a dry run that prints the steps of a root rotation from the cluster's current state.
 
-use carrack_authority::{error_text::counted, plan::reissue::reissue_rate};
+use carrack_authority::{
+    error_text::counted,
+    plan::reissue::{DEFAULT_RENEWAL_RATE, reissue_rate},
+};
 use carrack_client::{
     ca::{CaRoot, CaStatus, RotationPlan},
     endpoints,
@@ -27,7 +30,8 @@ pub(crate) async fn show(
     let servers = client.send(endpoints::LIST_MEMBERS.request()).await?.len();
     let configuration = client.send(endpoints::READ_CA_CONFIG.request()).await?;
     let set = configuration.settings().get("CSRMaxPerSecond").and_then(|rate| rate.as_u64()).unwrap_or_default();
-    let per_second = reissue_rate(u32::try_from(set).unwrap_or(u32::MAX));
+    let rate = preview.renewals_per_second.unwrap_or(DEFAULT_RENEWAL_RATE);
+    let per_second = reissue_rate(u32::try_from(set).unwrap_or(u32::MAX), rate);
     let key = arguments.key_type.clone().unwrap_or_else(|| "the configured key type".into());
     if output.format() == Format::Json {
         let in_use = status.active_root().map_or(0, |root| root.in_use(None));

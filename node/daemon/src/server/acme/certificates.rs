@@ -10,7 +10,7 @@ use carrack_authority::{
     id::{KeyId, Serial},
     issuance::Issuance,
     key::Der,
-    plan::reissue::early_renewal_window,
+    plan::reissue::needs_early_renewal,
     root::Ca,
     x509::{CertificateFacts, pem, served_chain::ParentCertificates},
 };
@@ -115,11 +115,10 @@ fn parse_certificate_id(id: &str) -> Option<(KeyId, Option<Serial>)> {
 
 /// Returns whether agents would replace this leaf early too.
 fn needs_replacement(state: &State, leaf: &Issuance) -> bool {
-    let root = state.issuer(&leaf.issuer).and_then(|issuer| state.roots(Ca::Mesh).find(&issuer.root));
-    root.is_none()
+    let issuer = state.issuer(&leaf.issuer).filter(|issuer| state.roots(Ca::Mesh).find(&issuer.root).is_some());
+    issuer.is_none_or(|issuer| needs_early_renewal(state, issuer))
         || state.revocations().find_by_serial(&leaf.serial).is_some()
         || state.revoked_issuers().find(&leaf.issuer).is_some()
-        || early_renewal_window(state, &leaf.issuer).is_some()
 }
 
 pub(super) async fn renewal_information(request: &AcmeRequest<'_>, id: &str) -> Result<AcmeResponse, Problem> {

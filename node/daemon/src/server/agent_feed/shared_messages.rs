@@ -5,8 +5,7 @@ use std::sync::Arc;
 use carrack_authority::{
     State, WatchKey,
     crl::Crls,
-    id::{NodeId, Revision},
-    intention::DefaultPolicy,
+    id::Revision,
     member::Member,
     plan::reissue::early_renewal_windows,
     root::{Ca, Root},
@@ -17,12 +16,13 @@ use carrack_proto::{
     agent,
     convert::agent::{BundleUpdate, bundle_to_wire},
 };
-use carrack_raft::Replica;
 use futures::future::select_all;
 use tokio::{
     sync::watch,
     time::{Duration, Instant},
 };
+
+use crate::server::context::ServerContext;
 
 /// Timeout of one wait for a state change.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,15 +55,15 @@ const RENAMED_MAX: usize = 256;
 
 /// Keeps the shared messages up to date until `stopped` becomes true.
 pub async fn publish_shared_messages(
-    replica: Replica,
-    (node, default_policy): (NodeId, DefaultPolicy),
+    context: Arc<ServerContext>,
     told: watch::Sender<Arc<SharedMessages>>,
     mut stopped: watch::Receiver<bool>,
 ) {
+    let replica = &context.replica;
     let work = async {
         loop {
             let state = replica.state().state.clone();
-            publish(&told, &state, node, default_policy);
+            publish(&told, &state, &context);
             let deadline = Instant::now() + WATCH_TIMEOUT;
             let keys = WATCHED.iter().chain(&[WatchKey::Crls]);
             let changes = keys.map(|key| Box::pin(replica.wait_for(*key, state.modified(key), deadline)));
@@ -79,11 +79,11 @@ pub async fn publish_shared_messages(
     }
 }
 
-fn publish(told: &watch::Sender<Arc<SharedMessages>>, state: &State, node: NodeId, default_policy: DefaultPolicy) {
-    let bundle = bundle(state, default_policy).map(|bundle| Arc::new(bundle_to_wire(&bundle)));
+fn publish(told: &watch::Sender<Arc<SharedMessages>>, state: &State, context: &ServerContext) {
+    let bundle = bundle(state, context).map(|bundle| Arc::new(bundle_to_wire(&bundle)));
     let revision = WATCHED.iter().map(|key| state.modified(key)).max().unwrap_or_default();
     let bundle = bundle.map(|bundle| (revision, bundle));
-    let is_leaving = state.member(node).is_some_and(|member| member.is_leaving);
+    let is_leaving = state.member(context.identity.node).is_some_and(|member| member.is_leaving);
     told.send_if_modified(|told| {
         // The revision comes from the tables, so every server reports the same revision for the same bundle. An agent
         // that switches servers uses it to detect a lagging server.
@@ -104,7 +104,7 @@ fn publish(told: &watch::Sender<Arc<SharedMessages>>, state: &State, node: NodeI
 
 /// Builds the bundle message: the data that verifiers trust, and the addresses of this datacenter's servers. Returns
 /// `None` until the datacenter is initialized.
-pub fn bundle(state: &State, default_policy: DefaultPolicy) -> Option<BundleUpdate> {
+pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
     let cluster = state.cluster()?;
     let stays = |member: &&Arc<Member>| !member.is_leaving;
     let bare = |root: &Arc<Root>| {
@@ -113,7 +113,7 @@ pub fn bundle(state: &State, default_policy: DefaultPolicy) -> Option<BundleUpda
         root
     };
     Some(BundleUpdate {
-        default_policy,
+        default_policy: context.default_policy,
         cluster: cluster.id,
         trust_domain: cluster.trust_domain.clone(),
         primary: state.primary().unwrap_or(&cluster.datacenter).clone(),
@@ -122,7 +122,7 @@ pub fn bundle(state: &State, default_policy: DefaultPolicy) -> Option<BundleUpda
         servers: state.members().filter(stays).map(|member| member.addresses.grpc.clone()).collect(),
         revoked_issuers: state.revoked_issuers().clone(),
         issuers: state.shared_issuer_certificates(),
-        leaving: early_renewal_windows(state),
+        leaving: early_renewal_windows(state, context.renewals_per_second),
         deleted_namespaces: state.deleted_namespaces().filter_map(|name| Name::parse_namespace(name).ok()).collect(),
         renamed: state
             .named_services()
