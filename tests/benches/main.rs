@@ -2,6 +2,7 @@
 //! the same run. They print results and enforce no thresholds. Run one with `cargo run --release -p carrack-tests --bin
 //! bench -- <benchmark>`.
 
+mod acme;
 mod agents;
 mod authorize;
 mod backup;
@@ -58,6 +59,8 @@ enum Benchmark {
     Authorize(authorize::AuthorizeArguments),
     /// Login rate with the `jwt` and `kubernetes` auth methods
     Logins(logins::LoginsArguments),
+    /// ACME orders per second on three servers, and the records that remain after the orders expire
+    Acme(acme::AcmeArguments),
     /// Logins of many pods through their nodes' agents, and the requests that they cause at a real API server
     Pods(pods::PodsArguments),
     /// Intention writes on three servers, and the blocking queries that they wake
@@ -88,6 +91,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Tokens(arguments) => tokens::run(&arguments),
         Benchmark::Authorize(arguments) => authorize::run(&arguments),
         Benchmark::Logins(arguments) => logins::run(&arguments),
+        Benchmark::Acme(arguments) => acme::run(&arguments),
         Benchmark::Pods(arguments) => pods::run(&arguments),
         Benchmark::Intentions(arguments) => intentions::run(&arguments),
         Benchmark::Agents(arguments) => agents::run(&arguments),

@@ -34,7 +34,7 @@ fn leaf(chain: &str) -> (Der, CertificateFacts) {
     (der, facts)
 }
 
-/// Returns whether the renewal information tells the client to renew now.
+/// Returns whether the suggested renewal window is in the past.
 fn is_due(client: &mut AcmeClient, facts: &CertificateFacts) -> bool {
     let issuer = facts.authority_key_id.expect("the leaf has no authority key identifier");
     let response = client.get(&format!("renewal-info/{}.{}", encode(issuer.0), encode(facts.serial.0)));
