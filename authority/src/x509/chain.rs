@@ -128,6 +128,22 @@ pub fn verify_chain(
     Ok(single_uri(&facts)?.parse()?)
 }
 
+/// Like [`verify_chain`], for a leaf that must be usable by both a TLS client and a TLS server.
+pub fn verify_chain_for_both_roles(
+    leaf: &[u8],
+    intermediates: &[&[u8]],
+    anchors: &[&[u8]],
+    now: Timestamp,
+) -> Result<SpiffeId, ChainError> {
+    let facts = verify_path(leaf, intermediates, anchors, now, Usage::Server)?;
+    check_leaf(&facts, Usage::Client, Profile::Own)?;
+    // The signatures are most of the cost, and the path depends on the role only if a CA restricts its purposes.
+    if !intermediates.iter().all(|der| CertificateFacts::read(der).is_ok_and(|ca| ca.purposes.is_empty())) {
+        verify_path(leaf, intermediates, anchors, now, Usage::Client)?;
+    }
+    Ok(single_uri(&facts)?.parse()?)
+}
+
 /// Verifies a certificate chain issued by the server CA, and returns the server's identity.
 pub fn verify_server_chain(
     leaf: &[u8],

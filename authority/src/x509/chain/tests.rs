@@ -107,6 +107,7 @@ fn verify_at(
     let verify = |usage| verify_chain(leaf.der.as_bytes(), &intermediates, &anchors, now, usage);
     let (client, server) = (verify(Usage::Client), verify(Usage::Server));
     assert_eq!(client.is_ok(), server.is_ok());
+    assert_eq!(verify_chain_for_both_roles(leaf.der.as_bytes(), &intermediates, &anchors, now), server);
     client
 }
 
@@ -233,6 +234,24 @@ fn a_ca_certificate_is_no_leaf_and_a_leaf_is_no_ca() {
     silent.key_usages = vec![KeyUsagePurpose::KeyEncipherment];
     let leaf = odd(&mesh.issuer, seeded(2), silent, &*seeded(4));
     assert!(matches!(verify(&leaf, &[&mesh.issuer], &[&mesh.root]), Err(ChainError::Unsuitable { .. })));
+}
+
+#[test]
+fn a_chain_is_refused_for_both_roles_if_any_certificate_allows_only_servers() {
+    let (mesh, only_servers) = (mesh(), vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth]);
+    for (restricts_issuer, restricts_leaf) in [(false, false), (true, false), (false, true)] {
+        let (mut issuer, mut leaf) = (odd_ca("issuer", Some(0)), odd_leaf(&[&service("web").to_string()]));
+        for (template, is_restricted) in [(&mut issuer, restricts_issuer), (&mut leaf, restricts_leaf)] {
+            if is_restricted {
+                template.extended_key_usages = only_servers.clone();
+            }
+        }
+        let issuer = odd(&mesh.root, seeded(1), issuer, &*seeded(2));
+        let leaf = odd(&issuer, seeded(2), leaf, &*seeded(4));
+        let (leaf, chain, roots) = (leaf.der.as_bytes(), [issuer.der.as_bytes()], [mesh.root.der.as_bytes()]);
+        assert!(verify_chain(leaf, &chain, &roots, NOW, Usage::Server).is_ok());
+        assert_eq!(verify_chain_for_both_roles(leaf, &chain, &roots, NOW).is_err(), restricts_issuer || restricts_leaf);
+    }
 }
 
 #[test]

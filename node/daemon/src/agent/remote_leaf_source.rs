@@ -16,7 +16,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::{
         CertificateFacts,
-        chain::{Usage, verify_chain},
+        chain::verify_chain_for_both_roles,
         request::{RequestedName, build_csr},
     },
 };
@@ -178,8 +178,7 @@ impl RemoteLeafSource {
         let bundle = self.state_cache.bundle().ok_or_else(|| wrong("the agent has no trust bundle yet".into()))?;
         let anchors: Vec<&[u8]> = bundle.anchors().into_iter().map(Der::as_bytes).collect();
         let chain: Vec<&[u8]> = signed.chain.iter().map(|der| &**der).collect();
-        let verify = |usage| verify_chain(&signed.certificate, &chain, &anchors, self.now(), usage);
-        let named = verify(Usage::Client).and_then(|_| verify(Usage::Server));
+        let named = verify_chain_for_both_roles(&signed.certificate, &chain, &anchors, self.now());
         let named = named.map_err(|error| wrong(format_chain(&error)))?;
         if named != *id {
             return Err(wrong(format!("the certificate has the wrong SPIFFE ID `{named}`")));
