@@ -3,6 +3,7 @@
 mod alerts;
 mod ansible;
 mod apiserver;
+mod chaos;
 mod clocks;
 mod consul_import;
 mod crls;

@@ -261,7 +261,7 @@ fn leaf_of(host: &Host, number: usize) -> Arc<Leaf> {
 }
 
 /// Returns the key ID of the leaf's root, in the API's format.
-fn root_of(leaf: &Leaf) -> String {
+pub(crate) fn root_of(leaf: &Leaf) -> String {
     let certificates = pem::decode_certificates(&leaf.chain_pem).expect("the chain is not valid PEM");
     let issuer = CertificateFacts::read(certificates[1].as_bytes()).expect("failed to parse the issuer certificate");
     issuer.authority_key_id.expect("the issuer has no authority key ID").to_string()

@@ -8,7 +8,7 @@ use cargo_metadata::{MetadataCommand, Package};
 use super::{files::root, scan::tokens};
 
 /// The modules of `tests/foreign` that have a stage of the same name in `.ci/full`.
-const MODULE_STAGES: [&str; 5] = ["upgrade", "providers", "packaging", "guest", "openapi"];
+const MODULE_STAGES: [&str; 6] = ["upgrade", "providers", "packaging", "guest", "openapi", "chaos"];
 
 pub(crate) fn packages() -> Vec<Package> {
     let metadata = MetadataCommand::new().manifest_path(root().join("Cargo.toml")).no_deps().exec();

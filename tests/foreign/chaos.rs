@@ -1,0 +1,142 @@
+//! Two datacenters of real servers and agents rotate roots, revoke certificates and complete handshakes under kills,
+//! pauses, partitions and packet loss. The servers encrypt their keys, and every agent is a CRL subscriber.
+//!
+//! The test reruns itself in a new network namespace, so its firewall rules affect nothing else. It needs root.
+
+mod faults;
+mod workloads;
+
+use std::{collections::BTreeSet, env, fs, path::Path, process::Command, thread, time::Duration};
+
+use carrack_tests::{
+    agent::Agent,
+    cluster::Cluster,
+    key_encryption::{set_wrapping_keys, write_wrapping_key},
+    mesh::Mesh,
+    server::Start,
+    wait,
+};
+
+use self::{
+    faults::{Faults, Random, launcher},
+    workloads::Workloads,
+};
+
+const TEST: &str = "chaos::a_federation_loses_no_write_and_accepts_nothing_revoked";
+/// The variable that is set inside the network namespace.
+const IS_ISOLATED: &str = "CARRACK_CHAOS_ISOLATED";
+/// After this many faults, the federation gets time to recover, and must then finish a rotation.
+const FAULTS_PER_ROUND: usize = 50;
+const AGENTS_PER_DATACENTER: usize = 2;
+const WORKLOADS_PER_AGENT: usize = 10;
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
+
+fn number_from_environment(name: &str) -> Option<usize> {
+    env::var(name).ok().map(|text| text.parse().unwrap_or_else(|error| panic!("{name} is not a number: {error}")))
+}
+
+/// Restarts each server with a wrapping key, and in its own group.
+fn prepare_servers(datacenters: &mut [Cluster], directory: &Path) {
+    for (number, server) in datacenters.iter_mut().flat_map(|it| &mut it.servers).enumerate() {
+        server.stop();
+        server.program = Some(launcher(directory, number));
+        set_wrapping_keys(server, (&write_wrapping_key(&directory.join(format!("key-{number}"))), None));
+        server.start(Start::Again);
+        server.wait_until_ready();
+    }
+}
+
+/// Starts an agent in its own group. It writes a certificate and the CRLs to the directory `files-NUMBER`.
+fn start_agent(cluster: &Cluster, directory: &Path, number: usize) -> Agent {
+    let name = format!("host-{number}");
+    let [token, config, files] = ["token", "config", "files"].map(|it| directory.join(format!("{it}-{number}")));
+    let table = format!("[[files]]\nservice = 'db'\ndirectory = {files:?}\ntoken_file = {token:?}\ncrl = true\n");
+    fs::write(&token, &cluster.token).and_then(|()| fs::write(&config, table)).expect("failed to write a test file");
+    let mut agent = Agent::new(&name, directory);
+    (agent.program, agent.flags) = (Some(launcher(directory, number)), vec![format!("--config={}", config.display())]);
+    agent.start(Some(&cluster.agent_token(&name)));
+    agent.wait_until_ready();
+    wait::until("the agent to write the CRLs", || fs::metadata(files.join("crl.pem")).map_err(|_| agent.log()));
+    agent
+}
+
+fn wait_for_clean_status(cluster: &Cluster) {
+    for server in &cluster.servers {
+        wait::until_within(&format!("a clean status on {}", server.name), RECOVERY_TIMEOUT, || {
+            let problems = server.status(&cluster.token)?["Problems"].take();
+            wait::holds(problems.as_array().is_some_and(Vec::is_empty), || problems.to_string())?;
+            server.carrack(&cluster.token, &["status"]).output_or_reason()
+        });
+    }
+}
+
+/// Checks that every server has every acknowledged write.
+fn check_writes(datacenters: &[Cluster], workloads: &Workloads) {
+    for (number, cluster) in datacenters.iter().enumerate() {
+        for server in &cluster.servers {
+            let client = server.client().with_token(&cluster.token);
+            wait::until("every acknowledged intention", || {
+                let all = client.read("/v1/connect/intentions?stale")?;
+                let found = all.as_array().into_iter().flatten().filter_map(|it| it["DestinationName"].as_str());
+                let (found, mut lost) = (BTreeSet::from_iter(found), workloads.destinations());
+                lost.retain(|destination| !found.contains(destination.as_str()));
+                wait::holds(lost.is_empty(), || format!("{} lacks {lost:?}", server.name))
+            });
+            assert!(!server.log().contains("panicked"), "{}", server.log());
+        }
+        let logs = cluster.issuance_logs();
+        let (recorded, mut lost) = (logs[0].by_serial(), workloads.serials_from(number));
+        lost.retain(|serial| !recorded.contains_key(serial.as_str()));
+        assert!(lost.is_empty(), "the issuance log lacks {lost:?}");
+    }
+}
+
+#[test]
+#[ignore = "run by .ci/full chaos"]
+fn a_federation_loses_no_write_and_accepts_nothing_revoked() {
+    if env::var_os(IS_ISOLATED).is_none() {
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--net", "sh", "-c", r#"ip link set lo up && exec "$0" "$@""#]).arg(env::current_exe().unwrap());
+        let status = unshare.args(["--ignored", "--nocapture", "--exact", TEST]).env(IS_ISOLATED, "1").status();
+        assert!(status.expect("failed to run `unshare` (from util-linux)").success());
+        return;
+    }
+    let total = number_from_environment("CARRACK_CHAOS_FAULTS").unwrap_or(1000);
+    let seed = number_from_environment("CARRACK_CHAOS_SEED").unwrap_or_else(|| std::process::id() as usize);
+    println!("CARRACK_CHAOS_SEED={seed}");
+
+    let (directory, primary) = (tempfile::tempdir().unwrap(), Cluster::form(3));
+    primary.carrack(&["intention", "create", "--allow", workloads::SERVICE, "db"]).expect_output();
+    let secondary = Cluster::form_secondary(3, "dc2", &primary);
+    let mut datacenters = [primary, secondary];
+    prepare_servers(&mut datacenters, directory.path());
+    let servers = datacenters.iter().map(|it| it.servers.len()).sum::<usize>();
+    let numbers = servers..servers + datacenters.len() * AGENTS_PER_DATACENTER;
+    let mut agents = Vec::from_iter(numbers.clone().map(|it| start_agent(&datacenters[it % 2], directory.path(), it)));
+    let clients = Vec::from_iter(agents.iter().map(|agent| agent.client().with_token(&datacenters[0].token)));
+    let mesh = Mesh::start(&clients, WORKLOADS_PER_AGENT);
+    let files = numbers.map(|number| directory.path().join(format!("files-{number}")));
+    let workloads = Workloads::new(&datacenters, clients, files.collect());
+
+    thread::scope(|scope| {
+        let _running = workloads.start(scope, &mesh);
+        let mut faults = Faults::new(&mut datacenters, &mut agents, Random::new(seed));
+        for injected in (0..total).step_by(FAULTS_PER_ROUND) {
+            let rotations = workloads.rotations();
+            faults.inject(FAULTS_PER_ROUND.min(total - injected));
+            workloads.wait_until_revocations_are_enforced(RECOVERY_TIMEOUT);
+            wait::until_within("a rotation", RECOVERY_TIMEOUT, || {
+                wait::holds(workloads.rotations() > rotations, || workloads.rotation_status())
+            });
+            println!("{:?}; {} handshakes; {}", faults.counts(), mesh.handshakes(), workloads.summary());
+            let failures = [mesh.failures(), workloads.violations()].concat();
+            assert!(failures.is_empty(), "{failures:#?}");
+        }
+    });
+    check_writes(&datacenters, &workloads);
+    workloads.wait_until_revocations_are_enforced(RECOVERY_TIMEOUT);
+    assert_eq!([mesh.failures(), workloads.violations()].concat(), [""; 0]);
+    agents.iter().for_each(|agent| assert!(!agent.log().contains("panicked"), "{}", agent.log()));
+    println!("no write was lost; {} handshakes; {}", mesh.handshakes(), workloads.summary());
+    datacenters.iter().for_each(wait_for_clean_status);
+}
