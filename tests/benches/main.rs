@@ -69,7 +69,7 @@ enum Benchmark {
     Agents(agents::AgentsArguments),
     /// Time until many agents have received and acknowledged a new CRL
     Crls(crls::CrlsArguments),
-    /// Time until a new root is active, and until an agent's leaves are reissued under it
+    /// Time until a new root is active, and until the agents of several datacenters have renewed their leaves
     Rotation(rotation::RotationArguments),
     /// Throughput of `carrack proxy`, HAProxy and nginx, and the authorization rate at the agent's socket
     Proxy(proxy::ProxyArguments),

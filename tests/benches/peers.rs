@@ -3,6 +3,7 @@
 
 mod chart;
 mod consul;
+mod rotation;
 mod vault;
 
 use std::{any::Any, fs, num::NonZero, path::PathBuf, process::Command, sync::Arc, thread, time::Duration};
@@ -47,6 +48,9 @@ pub(crate) struct PeersArguments {
     /// Length of each measurement in seconds
     #[arg(long, default_value = "5")]
     seconds: NonZero<u64>,
+    /// Instead of the issuing rate, measure a root rotation with this many watched leaves
+    #[arg(long, value_name = "LEAVES", conflicts_with = "chart")]
+    rotation: Option<NonZero<usize>>,
     /// Write an SVG chart of the issuing rates with the first number of clients
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
@@ -76,6 +80,8 @@ struct Deployment {
     new_key: Workload,
     /// `None` if the product has no HTTP route that signs a CSR.
     csr: Option<Workload>,
+    /// `None` if the product does not renew leaves after a root rotation.
+    management_token: Option<String>,
     /// Stops the servers when it is dropped.
     _servers: Box<dyn Any>,
 }
@@ -149,11 +155,15 @@ fn start_carrack(program: &std::path::Path) -> anyhow::Result<Deployment> {
         processes: cluster.servers.iter().map(Server::process_id).collect(),
         new_key: Workload { addresses: addresses.clone(), requests: leaf_requests(tokens) },
         csr: Some(Workload { addresses, requests: Arc::new(move |number| csrs[number % CSRS].clone()) }),
+        management_token: Some(cluster.token.clone()),
         _servers: Box::new(cluster),
     })
 }
 
 fn measure(deployment: &Deployment, arguments: &PeersArguments, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
+    if let Some(leaves) = arguments.rotation {
+        return rotation::measure(deployment, leaves.get(), add);
+    }
     let (processes, duration) = (&deployment.processes, Duration::from_secs(arguments.seconds.get()));
     thread::sleep(SETTLE);
     add("idle CPU per server, %", mean_cpu_percent(processes, duration)?);

@@ -1,27 +1,50 @@
-//! Measures root rotations on three servers with one agent: the time until the new root is active, and until no leaf in
-//! use chains to the old root.
+//! Measures root rotations in a federation with real agents: the time until the new root is active, and until no leaf in
+//! use chains to an old root. The same run measures how long the servers take to issue that many leaves directly.
 
-use std::time::Duration;
+use std::{num::NonZero, path::Path, thread, time::Duration};
 
 use anyhow::{Context, ensure};
-use carrack_tests::{agent::Agent, cluster::Cluster, http::Http, program, vault_server::VaultServer, wait};
+use carrack_tests::{
+    agent::Agent, cluster::Cluster, http::Http, program, server::Server, vault_server::VaultServer, wait,
+};
 use clap::Args;
-use comfy_table::Table;
+use futures::future::try_join_all;
 use serde_json::{Value, json};
 
+use crate::{
+    figures::{Figures, progress},
+    http_load::{self, Connection},
+    issuing::{CLIENTS, RequestEncoder, Workload, create_tokens, leaf_requests, put},
+    process::cpu_seconds,
+};
+
+const SERVERS: usize = 3;
 /// The timeout for one rotation.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 /// The pause between root rotations. It covers the minimum interval between renewals of an agent's own certificate.
 const PAUSE: Duration = Duration::from_secs(6);
 /// The interval between status requests.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const COLUMN: &str = "carrack";
 
 /// Options of the `rotation` benchmark.
 #[derive(Args)]
 pub(crate) struct RotationArguments {
-    /// Number of leaves that the agent caches
-    #[arg(long, default_value_t = 500)]
-    leaves: usize,
+    /// Number of datacenters, each with three servers
+    #[arg(long, default_value = "2")]
+    datacenters: NonZero<usize>,
+    /// Number of agents in all datacenters
+    #[arg(long, default_value = "20")]
+    agents: NonZero<usize>,
+    /// Number of leaves that all agents cache
+    #[arg(long, default_value = "100000")]
+    leaves: NonZero<usize>,
+    /// The servers' ca.renewals_per_second; 1000000 disables the pacing
+    #[arg(long)]
+    renewals_per_second: Option<u64>,
+    /// Taint each old root, which also disables the pacing of earlier releases
+    #[arg(long)]
+    taint: bool,
     /// Number of consecutive rotations
     #[arg(long, default_value_t = 3)]
     rotations: usize,
@@ -31,37 +54,79 @@ pub(crate) struct RotationArguments {
     /// Keep the roots in a Vault server that the benchmark starts
     #[arg(long)]
     vault: bool,
-    /// Print JSON instead of a table
+    /// Print every sample as JSON instead of a table
     #[arg(long)]
     json: bool,
 }
 
-/// The seconds from the root rotation request to each stage of the rotation, such as the new root becoming active.
-struct Timings {
-    activated: f64,
-    finished: f64,
-    reissued: f64,
+fn form_federation(arguments: &RotationArguments) -> Vec<Cluster> {
+    let flag = arguments.renewals_per_second.map(|rate| format!("--renewals-per-second={rate}"));
+    let flags = Vec::from_iter(flag.as_deref());
+    let mut datacenters = vec![Cluster::form_with(SERVERS, &flags)];
+    for number in 2..=arguments.datacenters.get() {
+        datacenters.push(Cluster::form_secondary_with(SERVERS, &format!("dc{number}"), &datacenters[0], &flags));
+    }
+    datacenters
+}
+
+fn start_agent(cluster: &Cluster, number: usize, directory: &Path) -> Agent {
+    let name = format!("host-{number}");
+    let mut agent = Agent::new(&name, directory);
+    agent.start(Some(&cluster.agent_token(&name)));
+    agent.wait_until_ready();
+    agent
+}
+
+/// Requests exactly `leaves` leaves from the agents.
+async fn fill_caches(agents: &[Agent], requests: &RequestEncoder, leaves: usize) -> anyhow::Result<()> {
+    let clients = CLIENTS.next_multiple_of(agents.len());
+    let fill = async |client: usize| {
+        let mut connection = Connection::open(agents[client % agents.len()].http).await?;
+        for number in (client..leaves).step_by(clients) {
+            // Each agent uses one token, as on a host with one workload owner.
+            let (status, body) = connection.send(&requests(number % agents.len())).await?;
+            ensure!(status == 200, "an agent responded with {status}: {}", String::from_utf8_lossy(body));
+        }
+        Ok(())
+    };
+    try_join_all((0..clients).map(fill)).await.map(drop)
 }
 
 pub(crate) fn run(arguments: &RotationArguments) -> anyhow::Result<()> {
-    let cluster = Cluster::form(3);
-    let directory = tempfile::tempdir()?;
-    let create = ["token", "agent", "--node", "host", "--format", "json"];
-    let created = cluster.any().command(&cluster.token, &create).run().expect_json();
-    let mut agent = Agent::new("host", directory.path());
-    agent.start(created["Token"].as_str());
-    agent.wait_until_ready();
-    let client = agent.client().with_token(&cluster.token);
-    for number in 0..arguments.leaves {
-        let path = format!("/v1/agent/connect/ca/leaf/service-{number}");
-        let response = client.send("GET", &path, None).map_err(anyhow::Error::msg)?;
-        ensure!(response.status == 200, "{path}: {} {}", response.status, response.body);
+    let (datacenters, directory, leaves) = (form_federation(arguments), tempfile::tempdir()?, arguments.leaves.get());
+    let operator = datacenters[0].any().client().with_token(&datacenters[0].token);
+    let tokens = create_tokens(&operator)?;
+    datacenters.iter().for_each(|cluster| tokens.iter().for_each(|token| cluster.wait_until_known(token)));
+    let hosts = datacenters.iter().cycle().take(arguments.agents.get()).enumerate();
+    let agents = Vec::from_iter(hosts.map(|(number, cluster)| start_agent(cluster, number, directory.path())));
+    let requests = leaf_requests(tokens);
+    progress("filling the agents' caches");
+    http_load::runtime()?.block_on(fill_caches(&agents, &requests, leaves))?;
+    let _vault = arguments.vault.then(|| move_to_vault(&operator)).transpose()?;
+
+    let servers = Vec::from_iter(datacenters.iter().flat_map(|cluster| &cluster.servers));
+    let groups: [(&str, Vec<u32>); 2] = [
+        ("servers", servers.iter().copied().map(Server::process_id).collect()),
+        ("agents", agents.iter().map(Agent::process_id).collect()),
+    ];
+    let mut figures = Figures::default();
+    for number in 1..=arguments.rotations {
+        progress(&format!("rotation {number}"));
+        let before = [cpu_seconds(&groups[0].1)?, cpu_seconds(&groups[1].1)?];
+        rotate(&datacenters, arguments, &mut figures)?;
+        for ((name, processes), before) in groups.iter().zip(before) {
+            let micros = (cpu_seconds(processes)? - before) * 1e6 / leaves as f64;
+            figures.add(COLUMN, &format!("CPU per certificate on the {name}, µs"), micros);
+        }
+        thread::sleep(PAUSE);
     }
-    let server = cluster.any().client().with_token(&cluster.token);
-    let vault = if arguments.vault { Some(move_to_vault(&server)?) } else { None };
-    let all = (0..arguments.rotations).map(|_| rotate(&server, arguments)).collect::<anyhow::Result<Vec<_>>>()?;
-    drop(vault);
-    print(arguments, &all)
+
+    progress("issuing directly");
+    let began = wait::now();
+    let rounds = Workload { addresses: servers.iter().map(|server| server.http).collect(), requests }.fill(leaves)?;
+    let share = leaves as f64 / rounds.iter().map(|round| round.latencies.count()).sum::<usize>() as f64;
+    figures.add(COLUMN, "issuing as many certificates directly, s", began.elapsed().as_secs_f64() * share);
+    figures.print(arguments.json)
 }
 
 fn move_to_vault(server: &Http) -> anyhow::Result<VaultServer> {
@@ -79,62 +144,39 @@ fn move_to_vault(server: &Http) -> anyhow::Result<VaultServer> {
     Ok(vault)
 }
 
-fn rotate(server: &Http, arguments: &RotationArguments) -> anyhow::Result<Timings> {
-    let body = json!({ "KeyType": arguments.key_type });
+/// Rotates the root, and records the seconds from the request to each stage.
+fn rotate(datacenters: &[Cluster], arguments: &RotationArguments, figures: &mut Figures) -> anyhow::Result<()> {
+    let clients = Vec::from_iter(datacenters.iter().map(|it| it.any().client().with_token(&it.token)));
+    let read = |client: &Http| client.read("/v1/carrack/ca?stale").map_err(anyhow::Error::msg);
     let began = wait::now();
-    let response = server.send("PUT", "/v1/carrack/ca/rotation", Some(&body)).map_err(anyhow::Error::msg)?;
-    ensure!(response.status == 200, "{} {}", response.status, response.body);
-    let id = response.json()["ID"].clone();
-    let (mut activated, mut finished) = (None, None);
-    loop {
-        let seconds = began.elapsed().as_secs_f64();
-        ensure!(seconds < TIMEOUT.as_secs_f64(), "the rotation has not finished after {seconds:.0} s");
-        let status = server.read("/v1/carrack/ca?stale").map_err(anyhow::Error::msg)?;
-        let is_finished = status["LastRotation"]["ID"] == id;
-        if is_finished || status["Rotation"]["ActivatedAt"].is_string() {
-            activated.get_or_insert(seconds);
+    let rotation = put(&clients[0], "/v1/carrack/ca/rotation", &json!({ "KeyType": arguments.key_type }))?;
+    let mut wait_for = |stage: &str, is_reached: &dyn Fn() -> anyhow::Result<bool>| {
+        while !is_reached()? {
+            ensure!(began.elapsed() < TIMEOUT, "timed out before this stage: {stage}");
+            thread::sleep(POLL_INTERVAL);
         }
-        if is_finished {
-            finished.get_or_insert(seconds);
-        }
-        if let (Some(activated), Some(finished)) = (activated, finished)
-            && in_use_under_retired(&status)? == 0
-        {
-            std::thread::sleep(PAUSE);
-            return Ok(Timings { activated, finished, reissued: seconds });
-        }
-        std::thread::sleep(POLL_INTERVAL);
+        figures.add(COLUMN, &format!("{stage}, s"), began.elapsed().as_secs_f64());
+        Ok(())
+    };
+    let is_finished = |status: &Value| status["LastRotation"]["ID"] == rotation["ID"];
+    wait_for("the new root is active", &|| {
+        read(&clients[0]).map(|status| is_finished(&status) || status["Rotation"]["ActivatedAt"].is_string())
+    })?;
+    wait_for("the rotation has finished", &|| Ok(is_finished(&read(&clients[0])?)))?;
+    if arguments.taint {
+        let former = read(&clients[0])?["LastRotation"]["FormerRootID"].take();
+        put(&clients[0], "/v1/carrack/ca/taint", &json!({ "RootID": former }))?;
     }
+    wait_for("every certificate is renewed", &|| {
+        Ok(clients.iter().map(|client| in_use_under_retired(&read(client)?)).sum::<anyhow::Result<u64>>()? == 0)
+    })
 }
 
 fn in_use_under_retired(status: &Value) -> anyhow::Result<u64> {
     let roots = status["Roots"].as_array().context("the CA status has no Roots")?;
     let retired = roots.iter().filter(|root| root["Phase"] == "retired");
-    let left = retired.flat_map(|root| root["Leaves"].as_array().into_iter().flatten());
-    Ok(left.filter_map(|left| left["Current"].as_u64()).sum())
-}
-
-#[expect(clippy::print_stdout, reason = "the result of a command")]
-fn print(arguments: &RotationArguments, all: &[Timings]) -> anyhow::Result<()> {
-    if arguments.json {
-        let rotations: Vec<Value> = all
-            .iter()
-            .map(|times| json!({ "Activated": times.activated, "Over": times.finished, "Reissued": times.reissued }))
-            .collect();
-        println!("{}", json!({ "Leaves": arguments.leaves, "KeyType": arguments.key_type, "Rotations": rotations }));
-        return Ok(());
-    }
-    let place = if arguments.vault { " in Vault" } else { "" };
-    println!(
-        "{} leaves of one agent, roots with {}{place}, three servers; seconds since the command:",
-        arguments.leaves, arguments.key_type
-    );
-    let mut table = Table::new();
-    table.set_header(["rotation", "new root active", "rotation finished", "all leaves reissued"]);
-    for (number, times) in (1..).zip(all) {
-        let seconds = |of: f64| format!("{of:.2}");
-        table.add_row([number.to_string(), seconds(times.activated), seconds(times.finished), seconds(times.reissued)]);
-    }
-    println!("{table}");
-    Ok(())
+    let counts = retired.flat_map(|root| root["Leaves"].as_array().into_iter().flatten());
+    // The primary also lists the secondaries' counts, but learns them late.
+    let own = counts.filter(|count| count["Datacenter"] == status["Datacenter"]);
+    own.map(|count| count["Current"].as_u64().context("a root has no count of its leaves")).sum()
 }

@@ -57,6 +57,7 @@ pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
         processes: servers.ids(),
         new_key: Workload { addresses: http.into(), requests: leaf_requests(tokens) },
         csr: None,
+        management_token: Some(management),
         _servers: Box::new(servers),
     })
 }

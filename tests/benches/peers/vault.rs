@@ -59,6 +59,7 @@ pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
         processes: servers.ids(),
         new_key: workload(Arc::new(move |_| encode("/v1/pki/issue/bench", json!({ "uri_sans": spiffe_id() })))),
         csr: Some(workload(Arc::new(move |number| csrs[number % CSRS].clone()))),
+        management_token: None,
         _servers: Box::new(servers),
     })
 }
