@@ -231,7 +231,7 @@ fn a_namespaces_credential_survives_a_recovery_and_the_status_names_an_overdue_c
         cluster.any().carrack(token["SecretID"].as_str().unwrap(), &arguments)
     };
     let credential = as_admin(&["create", "cart"]).expect_json();
-    assert!(credential["Warnings"][0].as_str().unwrap().contains("carrack service names shop/cart"), "{credential}");
+    assert!(credential["Warnings"][0].as_str().unwrap().contains("no DNS name"), "{credential}");
     assert_eq!(as_admin(&["list"]).expect_json().as_array().unwrap().len(), 1);
     assert!(as_admin(&["create", "default/web"]).output_or_reason().unwrap_err().contains("acl:write"));
     assert!(as_admin(&["delete", foreign["KeyID"].as_str().unwrap()]).output_or_reason().is_err());
