@@ -1,5 +1,5 @@
 //! Finds the feature level that a value needs by walking it with a serde serializer. The walk detects newer enum
-//! variants and namespaced names at any depth, so commands and records need no traversal code of their own.
+//! variants and namespaced names at any depth, so commands and records need no separate traversal code.
 
 use std::fmt;
 

@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 
 use crate::server::issuance::service::IssueError;
 
-/// `Retry-After` for a condition that usually ends within seconds, such as an election.
+/// `Retry-After` for a condition that usually clears within seconds, such as an election.
 const RETRY_SOON: Duration = Duration::from_secs(5);
-/// `Retry-After` for a condition that ends when an operator acts, or when records expire.
+/// `Retry-After` for a condition that lasts until an operator acts, or until records expire.
 const RETRY_LATER: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
