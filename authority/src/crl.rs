@@ -30,6 +30,8 @@ use crate::{
 
 /// Maximum number of CRLs in a federation. The versions of all of them fit in one request between datacenters.
 pub const CRLS_MAX: usize = 4096;
+/// Maximum number of serial numbers in [`CrlReport::withdrawn_serials`].
+pub const WITHDRAWN_SERIALS_MAX: usize = 4000;
 /// How long a subscriber may take to load a change before it counts as late. Reload hooks run at most every 10 s.
 pub const LATE_AFTER: Duration = Duration::from_secs(30);
 
@@ -131,6 +133,9 @@ pub struct CrlReport {
     pub ready_roots: BTreeSet<KeyId>,
     /// The subscribers that have not loaded a change within [`LATE_AFTER`].
     pub late: SubscriberList,
+    /// The newest revoked leaves that need no CRL entry, because the CRL of their issuer is withdrawn. Other
+    /// datacenters do not know the issuer of a leaf. Empty unless some datacenter has subscribers.
+    pub withdrawn_serials: BTreeSet<Serial>,
 }
 
 /// A [`CrlReport`] with its origin.

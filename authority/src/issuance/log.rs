@@ -376,6 +376,11 @@ impl IssuanceLog {
         self.proxies.range((mesh, 0)..=(mesh, u64::MAX)).filter_map(|(_, sequence)| self.records.find(*sequence))
     }
 
+    /// Returns the unexpired records of the revoked leaves, in order.
+    pub fn revoked(&self) -> impl DoubleEndedIterator<Item = &IssuanceRecord> {
+        self.revoked.iter().filter_map(|sequence| self.records.find(*sequence))
+    }
+
     /// Returns whether a leaf is presumed to be in use: it is neither superseded nor revoked.
     pub fn is_in_use(&self, record: &IssuanceRecord) -> bool {
         record.superseded_by.is_none() && !self.revoked.contains(&record.sequence)

@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
-use super::renew::issuer_renewal_time;
+use super::{renew::issuer_renewal_time, sign_crl::is_withdrawn};
 use crate::{
     State,
     crl::{
-        CrlGap, CrlRecord, CrlReport,
+        CrlGap, CrlRecord, CrlReport, WITHDRAWN_SERIALS_MAX,
         subscriber::{Subscriber, SubscriberList},
     },
     federation::Table,
@@ -117,6 +117,8 @@ pub fn own_report(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> C
     let confirmed = state.subscribed_datacenters().filter_map(|(name, it)| Some((name.clone(), it.subscribed_since?)));
     let roots = state.roots(Ca::Mesh).bundle();
     let prepared = roots.iter().filter(|root| root.phase == RootPhase::Prepared && state.has_crl_subscribers());
+    let revoked = state.has_crl_subscribers().then(|| state.issuances().revoked().rev()).into_iter().flatten();
+    let withdrawn = revoked.map(|record| &record.issuance).filter(|leaf| is_withdrawn(state, &leaf.issuer));
     CrlReport {
         subscribed_since,
         confirmed: confirmed.collect(),
@@ -125,6 +127,7 @@ pub fn own_report(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> C
         delivered: signers.filter(|signer| is_delivered_locally(state, signer)).copied().collect(),
         ready_roots: prepared.map(|root| root.made.id).filter(|root| is_ready(state, root, absent)).collect(),
         late: state.crls().late_subscribers(now),
+        withdrawn_serials: withdrawn.map(|leaf| leaf.serial).take(WITHDRAWN_SERIALS_MAX).collect(),
     }
 }
 

@@ -8,6 +8,7 @@ use crate::{
     agent::LAGGING_NAMED_MAX,
     crl::{
         CRLS_MAX, Crl, CrlCommand, CrlRecord, CrlReport, Crls, DatacenterCrlReport, LATE_AFTER, TrustedSigners,
+        WITHDRAWN_SERIALS_MAX,
         subscriber::{
             SUBSCRIBER_ID_BYTES_MAX, SUBSCRIBERS_MAX, SUBSCRIBERS_PER_AGENT_MAX, SUBSCRIBERS_PER_NAMESPACE_MAX,
             Subscriber, SubscriberId,
@@ -141,6 +142,7 @@ impl State {
         check::at_most("CRLs in a CRL report", report.delivered.len(), CRLS_MAX)?;
         check::at_most("roots in a CRL report", report.ready_roots.len(), ROOTS_MAX)?;
         check::at_most("subscribers in a CRL report", report.late.named.len(), LAGGING_NAMED_MAX)?;
+        check::at_most("serial numbers in a CRL report", report.withdrawn_serials.len(), WITHDRAWN_SERIALS_MAX)?;
         report.late.named.iter().try_for_each(check_subscriber_id)?;
         let is_outdated = self.crls.reports.get(name).is_some_and(|(known, at)| {
             let is_recent = (*at..at.plus(REPORT_DELAY_MAX)).contains(&change.now);

@@ -3,9 +3,13 @@
 use carrack_tests::{
     cluster::Cluster,
     server::{Server, Start},
+    wait,
 };
 
-use super::{Leaf, NO_CRL, REVOKED, VALID, Verifier, assert_contains, subscribe, temporary_directory};
+use super::{
+    Leaf, NO_CRL, REVOKED, VALID, Verifier, assert_contains, client, subscribe, temporary_directory, text,
+    wait_for_problem,
+};
 use crate::backups::Operator;
 
 fn issue(cluster: &Cluster, service: &str) -> Leaf {
@@ -38,6 +42,23 @@ fn revocations_reach_both_datacenters_and_a_secondary_revokes_while_the_primary_
     assert_in_both(&kept, VALID);
     primary.server("a").start(Start::Again);
     in_primary.wait_for(&local, REVOKED);
+}
+
+#[test]
+fn a_remote_certificate_under_a_revoked_root_is_not_reported_as_missing_from_the_crls() {
+    let (primary, scratch) = (Cluster::form(1), temporary_directory());
+    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let _subscriber = subscribe(&primary, scratch.path());
+    let (stolen, operator) = (issue(&secondary, "stolen"), client(&primary));
+    let old_root = text(&wait::until("the roots", || operator.read("/v1/connect/ca/roots"))["ActiveRootID"]);
+    primary.carrack(&["ca", "rotate", "--yes", "--watch"]).expect_output();
+    secondary.carrack(&["leaf", "revoke", &stolen.serial]).expect_output();
+    primary.carrack(&["ca", "revoke", "--root", &old_root, "--force"]).expect_output();
+
+    // The status reports this later revocation only after the first one would be overdue too.
+    let (mistyped, until) = (["11"; 20].join(":"), super::recovery::in_one_hour());
+    primary.carrack(&["leaf", "revoke", &mistyped, "--until", &until]).expect_output();
+    wait_for_problem(&primary, "crl_incomplete", &format!("lack 1 revoked certificate, such as {mistyped}"));
 }
 
 #[test]

@@ -7,6 +7,11 @@ use carrack_authority::time::Timestamp;
 use super::{Leaf, REVOKED, VALID, subscribe, temporary_directory, wait_for_acknowledgement, wait_for_problem};
 use crate::backups::{Operator, recover::recover};
 
+pub(super) fn in_one_hour() -> String {
+    let now = std::time::UNIX_EPOCH.elapsed().expect("the clock is before 1970");
+    Timestamp::EPOCH.plus(now + Duration::from_secs(3600)).to_string()
+}
+
 #[test]
 fn a_restarted_subscriber_keeps_a_lost_revocation_and_the_status_names_one_that_no_crl_can_list() {
     let (operator, scratch) = (Operator::new(), temporary_directory());
@@ -19,8 +24,7 @@ fn a_restarted_subscriber_keeps_a_lost_revocation_and_the_status_names_one_that_
     assert_eq!(renewal.stop(), Some(0));
 
     recover(&mut cluster, &operator, &backup, "recovered");
-    let until = Timestamp::EPOCH.plus(std::time::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(3600));
-    cluster.carrack(&["leaf", "revoke", &unrecorded.serial, "--until", &until.to_string()]).expect_output();
+    cluster.carrack(&["leaf", "revoke", &unrecorded.serial, "--until", &in_one_hour()]).expect_output();
     let _restarted = subscribe(&cluster, &directory);
     wait_for_acknowledgement(&cluster);
     verifier.wait_for(Leaf::issue(cluster.any(), &cluster.token, "new"), VALID);

@@ -126,6 +126,7 @@ fn untraced_revocations(state: &State, now: Timestamp) -> Option<String> {
         return None;
     }
     let oldest_root = state.roots(Ca::Mesh).bundle().iter().map(|root| root.created).min()?;
+    let reports = Vec::from_iter(state.datacenters().filter_map(|other| state.crls().report_of(&other.name)));
     let mut untraced = state.revocations().all().filter(|it| {
         let may_be_valid = oldest_root < it.created && now < it.until;
         let is_overdue = now.since(it.revoked_at) >= LATE_AFTER;
@@ -133,6 +134,7 @@ fn untraced_revocations(state: &State, now: Timestamp) -> Option<String> {
             && is_overdue
             && state.issuances().find(&it.serial).is_none()
             && state.crls().listed_since(&it.serial).is_none()
+            && !reports.iter().any(|report| report.withdrawn_serials.contains(&it.serial))
     });
     let first = untraced.next()?;
     let (serial, until) = (&first.serial, first.until.floor_to_second());

@@ -43,6 +43,7 @@ fn report() -> Arc<DatacenterCrlReport> {
         delivered: [ISSUER].into(),
         ready_roots: [ROOT].into(),
         late: [&subscriber()].into_iter().collect(),
+        withdrawn_serials: [Serial([6; 20])].into(),
     };
     Arc::new(DatacenterCrlReport { datacenter: name("dc2"), revision: Revision(15), report })
 }
