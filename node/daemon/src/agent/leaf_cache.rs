@@ -222,8 +222,10 @@ impl LeafCache {
     /// Schedules an early renewal if a server has requested one, at a random time within the requested window.
     fn schedule_early_renewal(&self, slot: &Slot, now: Timestamp) {
         let within = slot.leaf.borrow().as_ref().and_then(|leaf| self.source.renew_within(leaf));
-        // Reschedule only if the window has shrunk. Otherwise the renewal would be postponed repeatedly.
-        if let Some(within) = within.filter(|within| slot.plan(now).told.is_none_or(|told| *within < told)) {
+        let Some(within) = within else { return };
+        // A rotation's window shrinks as it progresses. Drawing a new time at each change would exceed the renewal rate.
+        let plan = slot.plan(now);
+        if plan.told.is_none_or(|told| within < told && plan.renew_at > now.plus(within)) {
             let at = now.plus(within / u32::from(u8::MAX) * u32::from(self.source.spread()));
             slot.change_plan(|plan| (plan.told, plan.renew_at) = (Some(within), plan.renew_at.min(at)));
         }

@@ -273,6 +273,19 @@ async fn what_a_server_tells_to_renew_is_renewed_once_within_its_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_window_that_shrinks_as_time_passes_does_not_speed_up_the_renewal() {
+    let model = Model::new();
+    let cache = LeafCache::new(model.clone(), Arc::new(Metrics::new()));
+    index(&cache, token(1), "web").await;
+    model.is_told.store(true, Ordering::Relaxed);
+    keep_fresh_for(&cache, Duration::from_secs(1)).await;
+    let planned = cache.list()[0].renew_at;
+    model.told_seconds.store(3000, Ordering::Relaxed);
+    keep_fresh_for(&cache, Duration::from_secs(1)).await;
+    assert_eq!(cache.list()[0].renew_at, planned);
+}
+
+#[tokio::test(start_paused = true)]
 async fn leaves_under_a_root_that_is_left_are_renewed_in_the_time_that_was_told_or_at_once() {
     let model = Model::new();
     let cache = LeafCache::new(model.clone(), Arc::new(Metrics::new()));
