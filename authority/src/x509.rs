@@ -1,6 +1,6 @@
 //! X.509 support: CSR verification, certificate construction from policy, certificate parsing and chain validation.
 //!
-//! All functions here are pure. Keys sign through [`crate::key::Signer`], and the caller supplies times and serial
+//! No function here does I/O. Keys sign through [`crate::key::Signer`], and the caller supplies times and serial
 //! numbers.
 
 pub mod authority;
@@ -22,6 +22,7 @@ pub mod request;
 pub mod served_chain;
 pub mod server;
 pub mod signature;
+pub mod signature_cache;
 mod signing;
 pub mod supplied;
 pub mod svid;

@@ -5,7 +5,7 @@
 
 use std::{cell::RefCell, time::Duration};
 
-use rustls_pki_types::{CertificateDer, UnixTime};
+use rustls_pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 
 use super::{
@@ -14,6 +14,7 @@ use super::{
     extension::{KeyUsages, Purpose},
     facts::{CertificateError, CertificateFacts},
     server::ServerId,
+    signature_cache::{CachedAlgorithm, SignatureCache},
 };
 use crate::{
     id::KeyId,
@@ -134,12 +135,14 @@ pub fn verify_chain_for_both_roles(
     intermediates: &[&[u8]],
     anchors: &[&[u8]],
     now: Timestamp,
+    cache: &SignatureCache,
 ) -> Result<SpiffeId, ChainError> {
-    let facts = verify_path(leaf, intermediates, anchors, now, Usage::Server)?;
+    let verify = |usage| verify_with_profile(leaf, intermediates, anchors, now, usage, Profile::Own, cache);
+    let facts = verify(Usage::Server)?;
     check_leaf(&facts, Usage::Client, Profile::Own)?;
     // The signatures are most of the cost, and the path depends on the role only if a CA restricts its purposes.
     if !intermediates.iter().all(|der| CertificateFacts::read(der).is_ok_and(|ca| ca.purposes.is_empty())) {
-        verify_path(leaf, intermediates, anchors, now, Usage::Client)?;
+        verify(Usage::Client)?;
     }
     Ok(single_uri(&facts)?.parse()?)
 }
@@ -164,7 +167,7 @@ pub fn verify_path(
     now: Timestamp,
     usage: Usage,
 ) -> Result<CertificateFacts, ChainError> {
-    verify_with_profile(leaf, intermediates, anchors, now, usage, Profile::Own)
+    verify_with_profile(leaf, intermediates, anchors, now, usage, Profile::Own, &SignatureCache::default())
 }
 
 pub(super) fn verify_with_profile(
@@ -174,6 +177,7 @@ pub(super) fn verify_with_profile(
     now: Timestamp,
     usage: Usage,
     profile: Profile,
+    cache: &SignatureCache,
 ) -> Result<CertificateFacts, ChainError> {
     expect_at_most("intermediate certificates", intermediates.len(), INTERMEDIATES_MAX)?;
     expect_at_most("trusted roots", anchors.len(), ANCHORS_MAX)?;
@@ -182,6 +186,8 @@ pub(super) fn verify_with_profile(
     let roots = anchors.iter().map(|anchor| CertificateFacts::read(anchor)).collect::<Result<Vec<_>, _>>()?;
     let anchors: Vec<_> = anchors.iter().map(|anchor| CertificateDer::from(*anchor)).collect();
     let anchors = anchors.iter().map(anchor_from_trusted_cert).collect::<Result<Vec<_>, _>>()?;
+    let verifiers = Parameters::current().signature_verifiers.iter().copied();
+    let cached = Vec::from_iter(verifiers.map(|algorithm| CachedAlgorithm { algorithm, cache, intermediates }));
     let intermediates: Vec<_> = intermediates.iter().map(|der| CertificateDer::from(*der)).collect();
     let certificate = CertificateDer::from(leaf);
     let end_entity = EndEntityCert::try_from(&certificate)?;
@@ -197,8 +203,9 @@ pub(super) fn verify_with_profile(
         Usage::Client => KeyUsage::client_auth(),
         Usage::Server => KeyUsage::server_auth(),
     };
-    let algorithms = Parameters::current().signature_verifiers;
-    let verified = end_entity.verify_for_usage(algorithms, &anchors, &intermediates, time, purpose, None, Some(&check));
+    let algorithms = Vec::from_iter(cached.iter().map(|it| it as &dyn SignatureVerificationAlgorithm));
+    let verified =
+        end_entity.verify_for_usage(&algorithms, &anchors, &intermediates, time, purpose, None, Some(&check));
     match verified {
         Ok(_) => Ok(facts),
         // If webpki found a path that our additional checks rejected, report our error.

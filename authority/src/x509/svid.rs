@@ -3,6 +3,7 @@
 use super::{
     CertificateFacts,
     chain::{ChainError, Profile, Usage, single_uri, verify_with_profile},
+    signature_cache::SignatureCache,
 };
 use crate::{
     key::Der,
@@ -58,7 +59,8 @@ pub fn verify_svid(
     if roots.is_empty() {
         return Err(SvidError::NoBundle(id.trust_domain().clone()));
     }
-    let facts = verify_with_profile(leaf, intermediates, &roots, now, usage, Profile::Standard)?;
+    let facts =
+        verify_with_profile(leaf, intermediates, &roots, now, usage, Profile::Standard, &SignatureCache::default())?;
     Ok(VerifiedSvid { id, facts })
 }
 

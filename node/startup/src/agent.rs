@@ -236,6 +236,7 @@ impl Agent {
             entropy: ports.entropy.clone(),
             key_kind: options.leaf_key_kind,
             issuers: Mutex::default(),
+            signatures: Default::default(),
             metrics: metrics.clone(),
             log_limiter: LogLimiter::default(),
         };

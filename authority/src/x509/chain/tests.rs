@@ -107,7 +107,10 @@ fn verify_at(
     let verify = |usage| verify_chain(leaf.der.as_bytes(), &intermediates, &anchors, now, usage);
     let (client, server) = (verify(Usage::Client), verify(Usage::Server));
     assert_eq!(client.is_ok(), server.is_ok());
-    assert_eq!(verify_chain_for_both_roles(leaf.der.as_bytes(), &intermediates, &anchors, now), server);
+    let cache = SignatureCache::default();
+    for _ in ["empty cache", "filled cache"] {
+        assert_eq!(verify_chain_for_both_roles(leaf.der.as_bytes(), &intermediates, &anchors, now, &cache), server);
+    }
     client
 }
 
@@ -250,8 +253,32 @@ fn a_chain_is_refused_for_both_roles_if_any_certificate_allows_only_servers() {
         let leaf = odd(&issuer, seeded(2), leaf, &*seeded(4));
         let (leaf, chain, roots) = (leaf.der.as_bytes(), [issuer.der.as_bytes()], [mesh.root.der.as_bytes()]);
         assert!(verify_chain(leaf, &chain, &roots, NOW, Usage::Server).is_ok());
-        assert_eq!(verify_chain_for_both_roles(leaf, &chain, &roots, NOW).is_err(), restricts_issuer || restricts_leaf);
+        let verified = verify_chain_for_both_roles(leaf, &chain, &roots, NOW, &SignatureCache::default());
+        assert_eq!(verified.is_err(), restricts_issuer || restricts_leaf);
     }
+}
+
+#[test]
+fn a_cached_issuer_signature_does_not_validate_a_changed_chain() {
+    let (mesh, cache) = (mesh(), SignatureCache::default());
+    let leaf = odd(&mesh.issuer, seeded(2), odd_leaf(&[&service("web").to_string()]), &*seeded(4));
+    let [leaf, issuer, root] = [&leaf, &mesh.issuer, &mesh.root].map(|it| it.der.as_bytes());
+    let is_valid = |leaf: &[u8], issuer: &[u8], root: &[u8], now| {
+        verify_chain_for_both_roles(leaf, &[issuer], &[root], now, &cache).is_ok()
+    };
+    assert!(is_valid(leaf, issuer, root, NOW));
+    assert_eq!(cache.count(), 1, "only the issuer's signature is cached");
+
+    let with_flipped_bit = |der: &[u8], position: usize| {
+        let mut der = der.to_vec();
+        der[position] ^= 1;
+        der
+    };
+    assert!(!is_valid(&with_flipped_bit(leaf, leaf.len() - 1), issuer, root, NOW));
+    assert!((0..issuer.len()).all(|position| !is_valid(leaf, &with_flipped_bit(issuer, position), root, NOW)));
+    assert!(!is_valid(leaf, issuer, root, NOW.plus(DAY * 2)));
+    assert!(verify_chain_for_both_roles(leaf, &[issuer], &[], NOW, &cache).is_err());
+    assert!(is_valid(leaf, issuer, root, NOW));
 }
 
 #[test]

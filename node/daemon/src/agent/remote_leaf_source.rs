@@ -18,6 +18,7 @@ use carrack_authority::{
         CertificateFacts,
         chain::verify_chain_for_both_roles,
         request::{RequestedName, build_csr},
+        signature_cache::SignatureCache,
     },
 };
 use carrack_base::{
@@ -65,6 +66,7 @@ pub struct RemoteLeafSource {
     pub key_kind: KeyKind,
     pub entropy: Arc<dyn Entropy>,
     pub issuers: Mutex<BTreeSet<Der>>,
+    pub signatures: SignatureCache,
     pub metrics: Arc<Metrics>,
     pub log_limiter: LogLimiter,
 }
@@ -178,7 +180,7 @@ impl RemoteLeafSource {
         let bundle = self.state_cache.bundle().ok_or_else(|| wrong("the agent has no trust bundle yet".into()))?;
         let anchors: Vec<&[u8]> = bundle.anchors().into_iter().map(Der::as_bytes).collect();
         let chain: Vec<&[u8]> = signed.chain.iter().map(|der| &**der).collect();
-        let named = verify_chain_for_both_roles(&signed.certificate, &chain, &anchors, self.now());
+        let named = verify_chain_for_both_roles(&signed.certificate, &chain, &anchors, self.now(), &self.signatures);
         let named = named.map_err(|error| wrong(format_chain(&error)))?;
         if named != *id {
             return Err(wrong(format!("the certificate has the wrong SPIFFE ID `{named}`")));
