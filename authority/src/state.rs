@@ -229,6 +229,8 @@ pub struct State {
     /// Agent names, indexed by public key digest.
     agent_keys: OrdMap<Digest, Name>,
     agent_tokens: OrdMap<Digest, AgentToken>,
+    /// The version of `agent_tokens` that was last scanned for expired tokens, and its earliest expiry.
+    scanned_agent_tokens: Option<(OrdMap<Digest, AgentToken>, Timestamp)>,
     /// The feature level that each other datacenter or agent has reported.
     pub(crate) readers: OrdMap<Reader, FeatureLevel>,
     acknowledgements: OrdMap<NodeId, Acknowledgement>,

@@ -170,7 +170,11 @@ impl State {
     }
 
     pub(super) fn expire_agent_tokens(&mut self, change: &mut ApplyContext) {
-        let now = change.ended_by;
+        let (now, scanned) = (change.ended_by, self.scanned_agent_tokens.as_ref());
+        // This runs for every log entry, and a large fleet leaves thousands of used tokens.
+        if scanned.is_some_and(|(tokens, earliest)| tokens.ptr_eq(&self.agent_tokens) && now <= *earliest) {
+            return;
+        }
         let ended = self.agent_tokens.iter().filter(|(_, token)| token.expires_at < now);
         let ended: Vec<Digest> = ended.map(|(secret, _)| *secret).collect();
         for secret in ended {
@@ -178,5 +182,7 @@ impl State {
             self.logins.proven_nodes.remove(&secret);
             change.touch(WatchKey::AgentTokens);
         }
+        let earliest = self.agent_tokens.values().map(|token| token.expires_at).min();
+        self.scanned_agent_tokens = earliest.map(|earliest| (self.agent_tokens.clone(), earliest));
     }
 }

@@ -166,6 +166,18 @@ fn agent_tokens_end_are_bounded_and_used_ones_give_way() {
 }
 
 #[test]
+fn a_newer_agent_token_can_expire_before_an_older_one() {
+    let mut state = issuing();
+    let [long, short] = [("long", 3), ("short", 1)].map(|(secret, hours)| {
+        let token = agent_token(secret, secret, START.plus(HOUR * hours));
+        propose(&mut state, START, Command::CreateAgentToken(token.clone())).into_result().unwrap();
+        token.secret
+    });
+    propose(&mut state, START.plus(HOUR * 2), Command::SetHalt { halted: false }).into_result().unwrap();
+    assert!(state.agent_token(&long).is_some() && state.agent_token(&short).is_none());
+}
+
+#[test]
 fn a_proven_node_belongs_only_to_the_key_that_used_the_logins_token() {
     let mut state = issuing();
     raise(&mut state);
