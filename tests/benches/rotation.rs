@@ -93,13 +93,35 @@ async fn fill_caches(agents: &[Agent], requests: &RequestEncoder, leaves: usize)
 }
 
 pub(crate) fn run(arguments: &RotationArguments) -> anyhow::Result<()> {
+    let mut figures = measure_rotations(arguments)?;
+    figures.add(COLUMN, "issuing as many certificates directly, s", time_direct_issuance(arguments)?);
+    figures.print(arguments.json)
+}
+
+fn create_replicated_tokens(datacenters: &[Cluster]) -> anyhow::Result<Vec<String>> {
+    let tokens = create_tokens(&datacenters[0].any().client().with_token(&datacenters[0].token))?;
+    datacenters.iter().for_each(|cluster| tokens.iter().for_each(|token| cluster.wait_until_known(token)));
+    Ok(tokens)
+}
+
+/// Uses a new federation that holds as many certificates as before the first rotation, because size affects the rate.
+fn time_direct_issuance(arguments: &RotationArguments) -> anyhow::Result<f64> {
+    progress("issuing directly");
+    let (datacenters, leaves) = (form_federation(arguments), arguments.leaves.get());
+    let addresses = datacenters.iter().flat_map(|cluster| &cluster.servers).map(|server| server.http).collect();
+    let workload = Workload { addresses, requests: leaf_requests(create_replicated_tokens(&datacenters)?) };
+    workload.fill(leaves)?;
+    let began = wait::now();
+    let issued: usize = workload.fill(leaves)?.iter().map(|round| round.latencies.count()).sum();
+    Ok(began.elapsed().as_secs_f64() * leaves as f64 / issued as f64)
+}
+
+fn measure_rotations(arguments: &RotationArguments) -> anyhow::Result<Figures> {
     let (datacenters, directory, leaves) = (form_federation(arguments), tempfile::tempdir()?, arguments.leaves.get());
     let operator = datacenters[0].any().client().with_token(&datacenters[0].token);
-    let tokens = create_tokens(&operator)?;
-    datacenters.iter().for_each(|cluster| tokens.iter().for_each(|token| cluster.wait_until_known(token)));
+    let requests = leaf_requests(create_replicated_tokens(&datacenters)?);
     let hosts = datacenters.iter().cycle().take(arguments.agents.get()).enumerate();
     let agents = Vec::from_iter(hosts.map(|(number, cluster)| start_agent(cluster, number, directory.path())));
-    let requests = leaf_requests(tokens);
     progress("filling the agents' caches");
     http_load::runtime()?.block_on(fill_caches(&agents, &requests, leaves))?;
     let _vault = arguments.vault.then(|| move_to_vault(&operator)).transpose()?;
@@ -120,13 +142,7 @@ pub(crate) fn run(arguments: &RotationArguments) -> anyhow::Result<()> {
         }
         thread::sleep(PAUSE);
     }
-
-    progress("issuing directly");
-    let began = wait::now();
-    let rounds = Workload { addresses: servers.iter().map(|server| server.http).collect(), requests }.fill(leaves)?;
-    let share = leaves as f64 / rounds.iter().map(|round| round.latencies.count()).sum::<usize>() as f64;
-    figures.add(COLUMN, "issuing as many certificates directly, s", began.elapsed().as_secs_f64() * share);
-    figures.print(arguments.json)
+    Ok(figures)
 }
 
 fn move_to_vault(server: &Http) -> anyhow::Result<VaultServer> {
