@@ -1,5 +1,5 @@
-//! Caches successful verifications of the signatures on CA certificates. Thousands of leaves share one chain, and
-//! verifying its signatures is most of an agent's work for each of them. Path validation still runs for every leaf.
+//! Caches successful verifications of the signatures on CA certificates. Thousands of an agent's leaves share one
+//! chain. The leaf's own signature and all other path checks are still verified for every leaf.
 
 use std::{
     collections::BTreeSet,

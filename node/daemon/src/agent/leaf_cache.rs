@@ -223,7 +223,7 @@ impl LeafCache {
     fn schedule_early_renewal(&self, slot: &Slot, now: Timestamp) {
         let within = slot.leaf.borrow().as_ref().and_then(|leaf| self.source.renew_within(leaf));
         let Some(within) = within else { return };
-        // A rotation's window shrinks as it progresses. Drawing a new time at each change would exceed the renewal rate.
+        // A rotation's window shrinks as it progresses. A new time at each change would exceed the renewal rate.
         let plan = slot.plan(now);
         if plan.told.is_none_or(|told| within < told && plan.renew_at > now.plus(within)) {
             let at = now.plus(within / u32::from(u8::MAX) * u32::from(self.source.spread()));
