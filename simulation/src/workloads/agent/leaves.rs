@@ -198,7 +198,7 @@ impl AgentLeafRequest {
             }
             let bytes: Vec<&[u8]> = anchors.iter().map(Der::as_bytes).collect();
             if let Err(error) = verify_twice(leaf, &chain, &bytes, at)
-                && (is_own || !self.server_lacks_root(&found.chain, agent))
+                && (is_own || !self.may_reject(&found.chain, agent))
             {
                 let name = if is_own { NAME } else { "published_before_used" };
                 return Err((name, format!("the trust bundle of {} rejects it: {error}", agent.host)));
@@ -208,15 +208,20 @@ impl AgentLeafRequest {
         Ok(())
     }
 
-    /// Returns whether the chain's root is not cross-signed and the agent's server does not have that root yet. This
-    /// happens when the server is partitioned from its leader.
-    fn server_lacks_root(&self, chain: &[Der], agent: &AgentHost) -> bool {
+    /// Returns whether another agent may reject the chain. There are two such cases:
+    ///
+    /// - The root was removed as compromised, and the serving agent has not received the new trust bundle yet.
+    /// - The root is not cross-signed, and the other agent's server is partitioned from its leader and lacks it.
+    fn may_reject(&self, chain: &[Der], agent: &AgentHost) -> bool {
         let issuer = chain.first().and_then(|der| CertificateFacts::read(der.as_bytes()).ok());
         let root = issuer.and_then(|issuer| issuer.authority_key_id);
         let server = agent.connection().and_then(|connection| self.shared.servers.get(&connection.server).cloned());
         let applied = server.and_then(|server| server.context()).map(|context| context.replica.status().applied);
         let revision = Revision(applied.unwrap_or(0));
-        root.is_some_and(|root| self.shared.book().generations.is_unknown(agent.datacenter, revision, &root))
+        let lineage = &self.shared.book().generations;
+        root.is_some_and(|root| {
+            lineage.is_removed_as_compromised(&root) || lineage.is_unknown(agent.datacenter, revision, &root)
+        })
     }
 
     fn leaf(&self, found: &ServedLeaf) -> Leaf {
