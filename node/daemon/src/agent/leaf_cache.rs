@@ -361,7 +361,9 @@ impl RenewalSchedule {
     fn latest(&self, leaf: &CachedLeaf, now: Timestamp) -> Option<Timestamp> {
         let in_time = renew_at(leaf.not_before, leaf.not_after, &[self.spread]);
         let after_failure = (self.failures > 0).then(|| now.plus(BACKOFF_MAX));
-        let as_told = self.told.map(|within| now.plus(within));
+        // A window of zero must not cancel the backoff, or every leaf would be retried at each check.
+        let delay_min = if self.failures > 0 { BACKOFF_MIN } else { Duration::ZERO };
+        let as_told = self.told.map(|within| now.plus(within.max(delay_min)));
         // A leaf with a lifetime of a few minutes would be due again immediately. See [`renewal_time`].
         let is_long = in_time >= leaf.not_before.plus(BACKDATING + RENEWAL_INTERVAL_MIN);
         [(is_long && now < in_time).then_some(in_time), after_failure, as_told].into_iter().flatten().min()

@@ -273,6 +273,19 @@ async fn what_a_server_tells_to_renew_is_renewed_once_within_its_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_failed_immediate_renewal_is_retried_about_once_per_second() {
+    let model = Model::new();
+    let cache = LeafCache::new(model.clone(), Arc::new(Metrics::new()));
+    index(&cache, token(1), "web").await;
+    model.told_seconds.store(0, Ordering::Relaxed);
+    model.is_told.store(true, Ordering::Relaxed);
+    model.is_failing.store(true, Ordering::Relaxed);
+    keep_fresh_for(&cache, Duration::from_secs(60)).await;
+    let attempts = model.issued() - 1;
+    assert!((55..=65).contains(&attempts), "{attempts} attempts in 60 s");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_window_that_shrinks_as_time_passes_does_not_speed_up_the_renewal() {
     let model = Model::new();
     let cache = LeafCache::new(model.clone(), Arc::new(Metrics::new()));
