@@ -114,6 +114,7 @@ fn a_setting_that_differs_is_reported_in_both_datacenters_and_a_removed_datacent
     let changed = secondary.server("b");
     changed.stop();
     changed.flags.extend(["--default-intention-policy", "allow", "--jwt-issuer", "https://b.example"].map(Into::into));
+    changed.flags.push("--renewals-per-second=5".into());
     changed.start(Start::Again);
     wait_for_problem(
         primary.any(),
@@ -124,6 +125,7 @@ fn a_setting_that_differs_is_reported_in_both_datacenters_and_a_removed_datacent
     wait_for_metric(primary.any(), "carrack_mismatched_settings 1");
     for server in &secondary.servers {
         wait_for_problem(server, token, "(`allow` on b; `deny` on a, dc1/a)", true);
+        wait_for_problem(server, token, "ca.renewals_per_second differs between servers (`1000` on a; `5` on b)", true);
         wait_for_problem(
             server,
             token,

@@ -38,7 +38,7 @@ const HALT_STALENESS: &str = "ca.halt_staleness_max";
 const ELECTIONS: &str = "followers can start needless elections";
 const LOGINS: &str = "the same proxy is accepted by one server and refused by another";
 
-const SHARED: [SharedSetting; 11] = [
+const SHARED: [SharedSetting; 12] = [
     SharedSetting {
         key: "default_intention_policy",
         scope: Scope::Federation,
@@ -68,6 +68,12 @@ const SHARED: [SharedSetting; 11] = [
         scope: Scope::Datacenter,
         effect: "while the primary is unreachable, one server keeps issuing after another has stopped",
         value: |config| Some(limit(config.halt_staleness_max)),
+    },
+    SharedSetting {
+        key: "ca.renewals_per_second",
+        scope: Scope::Datacenter,
+        effect: "an agent's renewal rate after a rotation depends on the server that it is connected to",
+        value: |config| Some(config.renewals_per_second.to_string()),
     },
     SharedSetting {
         key: "istio.auth_method",
