@@ -332,7 +332,7 @@ fn a_plan_of_a_rotation_says_what_each_step_needs_and_changes_nothing() {
           5. The new root becomes active in the primary, and then in each secondary datacenter when it is ready.
           6. Agents gradually renew the certificates in use:
                dc1: 10000 certificates in about 250 s (40 per second)
-               dc2: 40 certificates in about 1 s (40 per second)
+               dc2: 40 certificates in about 1 s (assuming the primary's 40 per second)
           7. The retired root is removed from the trust bundle when the last certificate under it has expired. `carrack ca rollback` works until then.
     "#]].assert_eq(&server.output(&["ca", "rotate", "--plan", "--key-type", "rsa-2048"]));
     assert!(

@@ -153,7 +153,9 @@ impl Plan<'_> {
         let line = |(name, current): (String, u64)| {
             let seconds = current.div_ceil(self.per_second);
             let current = counted(current, "certificate");
-            format!("       {name}: {current} in about {seconds} s ({} per second)", self.per_second)
+            // Each datacenter has its own rate, and the preview contains only the primary's.
+            let assumed = if name == self.status.primary { "" } else { "assuming the primary's " };
+            format!("       {name}: {current} in about {seconds} s ({assumed}{} per second)", self.per_second)
         };
         leaves.map(|left| line((visible(&left.datacenter).to_string(), left.current))).collect()
     }
