@@ -34,14 +34,7 @@ impl Host {
         self.events += 1;
         let service = format!("new-{}", self.events);
         wait::until(&format!("a leaf for a new workload after {event}"), || self.request_leaf(&service));
-        let before = self.workloads.handshakes();
-        wait::until(&format!("{HANDSHAKES} handshakes after {event}"), || {
-            let handshakes = self.workloads.handshakes() - before;
-            wait::holds(handshakes >= HANDSHAKES, || {
-                format!("{handshakes} handshakes, {:?}", self.workloads.failures())
-            })
-        });
-        assert_eq!(self.workloads.failures(), Vec::<String>::new(), "handshakes failed after {event}");
+        self.workloads.expect_handshakes_after(event, HANDSHAKES);
     }
 
     #[track_caller]

@@ -51,7 +51,6 @@ fn the_root_moves_between_all_providers_and_no_handshake_fails() {
     let on_servers = fixture.move_to("the servers", &["Provider=consul"]);
     let roots = [at_openbao, at_vault, in_hsm, on_servers];
     assert!(roots.iter().all(|root| roots.iter().filter(|other| *other == root).count() == 1), "{roots:?}");
-    assert!(fixture.mesh.handshakes() > 500, "too few handshakes: {}", fixture.mesh.handshakes());
 }
 
 struct Fixture {
@@ -163,11 +162,7 @@ impl Fixture {
             let active = roots.iter().find(|root| root["Phase"] == "active").ok_or("no root is active")?;
             Ok(active["ID"].as_str().unwrap_or_default().to_owned())
         });
-        let (handshakes, failures) = (self.mesh.handshakes(), self.mesh.failures());
-        assert!(
-            failures.is_empty(),
-            "handshakes failed in the move to {provider}, after {handshakes} handshakes: {failures:#?}"
-        );
+        self.mesh.expect_handshakes_after(&format!("the move to {provider}"), 250);
         active
     }
 }

@@ -81,17 +81,9 @@ fn no_handshake_fails_when_the_leader_is_killed_in_each_rotation_phase() {
     let mut fixture = Fixture { primary, secondary, mesh, python_arguments: Vec::new(), directory };
     for (number, (key, phase)) in ROTATIONS.into_iter().enumerate() {
         fixture.rotate(number, key, phase);
-        let (handshakes, failures) = (fixture.mesh.handshakes(), fixture.mesh.failures());
-        assert!(
-            failures.is_empty(),
-            "handshakes failed in rotation {number} to {key}, {phase:?}, after {handshakes} handshakes: {failures:#?}"
-        );
+        fixture.mesh.expect_handshakes_after(&format!("rotation {number} to {key}, {phase:?}"), 200);
     }
-    let (handshakes, by_openssl) = (fixture.mesh.handshakes(), by_openssl.stop());
-    assert!(
-        handshakes > 1_000 && by_openssl > 10,
-        "too few handshakes: {handshakes} with rustls, {by_openssl} with OpenSSL"
-    );
+    by_openssl.stop_after(10);
     let arguments: Vec<&str> = fixture.python_arguments.iter().map(String::as_str).collect();
     python.run(include_str!("chains_verify.py"), &arguments).unwrap();
     for cluster in [&fixture.primary, &fixture.secondary] {
@@ -305,10 +297,15 @@ impl OpensslClient {
         Self { is_over, handshakes, thread }
     }
 
-    fn stop(self) -> u64 {
+    /// Stops the client once it has completed more than `count` handshakes. Panics if one has failed.
+    fn stop_after(self, count: u64) {
+        wait::until("the handshakes of OpenSSL", || {
+            let handshakes = self.handshakes.load(Ordering::Relaxed);
+            // The thread exits early only after a failure, which is reported below.
+            wait::holds(handshakes > count || self.thread.is_finished(), || format!("{handshakes} handshakes"))
+        });
         self.is_over.store(true, Ordering::Relaxed);
         self.thread.join().expect("the OpenSSL client thread panicked").unwrap_or_else(|error| panic!("{error}"));
-        self.handshakes.load(Ordering::Relaxed)
     }
 }
 

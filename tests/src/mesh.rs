@@ -33,6 +33,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use crate::{
     http::{Http, runtime},
     tls::verifier,
+    wait,
 };
 
 /// Number of concurrent connections. It is low because other tests share the machine.
@@ -140,6 +141,21 @@ impl Mesh {
     /// How many handshakes have succeeded.
     pub fn handshakes(&self) -> u64 {
         self.counts.handshakes.load(Ordering::Relaxed)
+    }
+
+    /// Waits for `count` more successful handshakes, and then checks that no handshake has ever failed.
+    #[track_caller]
+    pub fn expect_handshakes_after(&self, event: &str, count: u64) {
+        let before = self.handshakes();
+        wait::until(&format!("{count} handshakes after {event}"), || {
+            let handshakes = self.handshakes() - before;
+            wait::holds(handshakes >= count, || format!("{handshakes} handshakes, {:?}", self.failures()))
+        });
+        let (handshakes, failures) = (self.handshakes(), self.failures());
+        assert!(
+            failures.is_empty(),
+            "handshakes failed during or after {event}; {handshakes} succeeded: {failures:#?}"
+        );
     }
 
     /// Returns the errors of the first failed handshakes.
