@@ -16,6 +16,8 @@ const NAME: &str = "vote_monotonic";
 #[derive(Default)]
 pub(crate) struct VoteMonotonic {
     votes: BTreeMap<u64, Vote>,
+    /// The incarnation and the term that each server last reported.
+    reported: BTreeMap<u64, (u32, u64)>,
 }
 
 impl Invariant for VoteMonotonic {
@@ -43,9 +45,13 @@ impl Invariant for VoteMonotonic {
         if context.shared.servers.get(host).is_some_and(|server| server.copy_ends_at().is_some()) {
             return;
         }
-        let voted = self.votes.get(&view.node).map_or(0, |vote| vote.term);
-        if view.term < voted {
-            let text = format!("{host} is in term {}, expected at least term {voted}, in which it voted", view.term);
+        // A running server reports a new term only after the writes that follow its vote, which a slow disk delays.
+        let (term_min, source) = match self.reported.insert(view.node, (view.start, view.term)) {
+            Some((incarnation, term)) if incarnation == view.start => (term, "which it reported before"),
+            _ => (self.votes.get(&view.node).map_or(0, |vote| vote.term), "in which it voted"),
+        };
+        if view.term < term_min {
+            let text = format!("{host} is in term {}, expected at least term {term_min}, {source}", view.term);
             context.shared.violate(NAME, text);
         }
     }
@@ -86,5 +92,19 @@ mod tests {
         let (mut fixture, mut invariant) = votes(&[(5, 2, true)]);
         fixture.send_view(&mut invariant, "a", follower(1, 4, 1));
         fixture.assert_violated(NAME);
+    }
+
+    #[test]
+    fn the_reported_term_never_decreases_and_may_lag_behind_the_vote_only_until_a_restart() {
+        let restarted = ServerView { start: 9, ..follower(1, 4, 1) };
+        for wrong in [follower(1, 3, 1), restarted] {
+            let (mut fixture, mut invariant) = votes(&[(4, 2, true)]);
+            fixture.send_view(&mut invariant, "a", follower(1, 4, 1));
+            fixture.send_disk_event(&mut invariant, "a", &vote(5, 2, true));
+            fixture.send_view(&mut invariant, "a", follower(1, 4, 1));
+            fixture.assert_holds();
+            fixture.send_view(&mut invariant, "a", wrong);
+            fixture.assert_violated(NAME);
+        }
     }
 }
