@@ -74,13 +74,24 @@ pub(super) struct IssuerHistory {
     pub(super) leaves_expire_at: Timestamp,
     /// Whether the issuer was allowed to sign without waiting for the subscribers.
     pub(super) is_exempt: bool,
+    /// Whether the issuer was released while its datacenter did not know that another one enforces CRLs. This happens
+    /// after a recovery from a backup that predates the other datacenter's first subscription.
+    pub(super) missed_subscribers: bool,
     /// Whether a datacenter was recovered from a backup without the issuer's CRL.
     pub(super) is_lost: bool,
 }
 
 impl IssuerHistory {
     pub(super) const fn new(datacenter: usize, root: KeyId, recorded_at: Timestamp) -> Self {
-        Self { datacenter, root, recorded_at, leaves_expire_at: Timestamp::EPOCH, is_exempt: false, is_lost: false }
+        Self {
+            datacenter,
+            root,
+            recorded_at,
+            leaves_expire_at: Timestamp::EPOCH,
+            is_exempt: false,
+            missed_subscribers: false,
+            is_lost: false,
+        }
     }
 }
 

@@ -69,10 +69,15 @@ pub(in crate::invariants) fn record_exemptions(
     let is_enforced = model.verifiers.values().any(Verifier::is_protected);
     let activated = active.filter(|_| active != was_active && after.primary().is_none());
     if let Some(root) = activated.and_then(|id| before.roots(Ca::Mesh).find(&id)) {
-        if is_enforced && must_rotation_wait(before, root, after.now()) {
+        let must_wait = must_rotation_wait(before, root, after.now());
+        if is_enforced && must_wait {
             shared.mark(CoveragePoint::RotationWaitedForCrls);
         } else {
             model.exempt_roots.insert(root.made.id);
+        }
+        // An issuer that was released early signs only from this activation on, so it shares the root's exemption.
+        for issuer in model.issuers.values_mut().filter(|issuer| issuer.root == root.made.id) {
+            issuer.is_exempt |= issuer.missed_subscribers && !must_wait;
         }
     }
     let has_subscribers = before.has_crl_subscribers() || model.states.values().any(State::has_crl_subscribers);
@@ -91,6 +96,9 @@ pub(in crate::invariants) fn record_exemptions(
         };
         // A verifier that subscribes later must start with a complete set.
         history.is_exempt = is_detached || (is_exempt && has_subscribers);
+        let is_known = |other| before.subscribed_datacenters().any(|(name, _)| name.as_str() == datacenter_name(other));
+        let mut others = model.states.iter().filter(|(other, _)| **other != history.datacenter);
+        history.missed_subscribers = others.any(|(other, state)| state.crls().is_started() && !is_known(*other));
         let text = format!("issuer {} under {} may sign; exempt: {}", issuer.id, issuer.root, history.is_exempt);
         shared.note(&applied.host, Kind::State, text);
         if is_enforced && is_under_active_root && !history.is_exempt {
