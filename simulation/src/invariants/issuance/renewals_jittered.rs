@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
-use carrack_authority::{id::Serial, time::Timestamp};
+use carrack_authority::{id::Serial, issuance::BACKDATING, time::Timestamp};
 use carrack_daemon::agent::leaf_cache::CachedLeafInfo;
 
 use crate::{
@@ -93,9 +93,10 @@ fn fraction(lifetime: Range<Timestamp>, renew_at: Timestamp, recorded_at: Option
     let whole = since(lifetime.start);
     let Some(recorded_at) = recorded_at.filter(|_| !WINDOW.contains(&whole)) else { return whole };
     let is_backdated = recorded_at.since(lifetime.start) > lifetime.end.since(lifetime.start) / 3;
-    let wrong = if is_backdated { wrong } else { Duration::ZERO };
+    // The agent counts the remaining lifetime as if the leaf were backdated by the usual amount.
+    let (ahead, behind) = if is_backdated { (wrong, wrong + BACKDATING) } else { (Duration::ZERO, Duration::ZERO) };
     let nearest = since(recorded_at).clamp(*WINDOW.start(), *WINDOW.end());
-    let possible = since(recorded_at.plus(wrong))..=since(recorded_at.minus(wrong));
+    let possible = since(recorded_at.plus(ahead))..=since(recorded_at.minus(behind));
     if possible.contains(&nearest) { nearest } else { whole }
 }
 
