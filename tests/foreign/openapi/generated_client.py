@@ -50,6 +50,9 @@ with server() as secret, tempfile.TemporaryDirectory() as directory:
     service = generated.AuthenticatedClient(URL, call("access.create_token", operator, body=request).secret_id)
     former_issuer = sign(service)
 
+    # The response to this write has an empty body, which the client must not parse.
+    call("rotation.write_ca_config", operator, body=models.CaConfigRequest(provider="builtin"))
+
     def status():
         return call("rotation.read_ca_status", operator)
 

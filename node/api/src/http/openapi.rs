@@ -154,6 +154,10 @@ impl Generators {
         if let Some((_, media_type)) = OTHER_MEDIA_TYPES.iter().find(|(it, _)| it.name == operation.name) {
             responses["200"]["content"][media_type] = json!({ "schema": { "type": "string" } });
         }
+        if operation.name == endpoints::WRITE_CA_CONFIG.operation.name {
+            // OpenAPI cannot declare an optional body. With `content`, generated clients fail to parse the empty one.
+            responses["200"] = json!({ "description": "Success. With `plan`, the body is a `CaConfigPlan` in JSON." });
+        }
         if operation.name == endpoints::REMOVE_MEMBER.operation.name {
             responses["202"] = json!({ "description": "The reason why the removal is pending.", "content": content(json!({ "type": "string" })) });
         }
