@@ -47,7 +47,7 @@ const STALE_ROOT_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The flags for automatic renewal.
 #[derive(Clone, Debug, Args)]
 pub struct RenewalArgs {
-    /// Keep running and renew the certificate at about half of its lifetime, and immediately when the root changes
+    /// Keep running and renew the certificate at about half of its lifetime, and when the root changes
     #[arg(long, help_heading = "Automatic renewal")]
     pub renew: bool,
     /// Command to run after the files are updated, such as 'nginx -s reload'. It is split at whitespace; quote
