@@ -103,10 +103,7 @@ impl NotYetValidBackoff {
     }
 }
 
-/// The timeout of a secondary's pending issuer request.
-///
-/// The primary always returns the same certificate for the same key. If it signed that certificate while its clocks
-/// were hours ahead, the certificate is not valid here, and only a request with a new key helps.
+/// The timeout of this server's pending issuer request. See [`choose_root`].
 #[derive(Default)]
 struct PendingRequestTimer(Mutex<Option<KeyBackoff>>);
 
@@ -135,20 +132,39 @@ impl KeyBackoff {
 }
 
 impl PendingRequestTimer {
-    /// Returns the key of the pending request if that request has timed out: the primary was reachable for long enough,
-    /// but sent no certificate that is valid here.
+    /// Returns the key of the pending request if that request has timed out. In a secondary, the primary must have been
+    /// reachable for long enough.
     fn timed_out_key(&self, state: &State, node: NodeId, now: Timestamp) -> Option<KeyId> {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let request = state.issuer_requests().find(|request| request.node == node);
-        let Some(request) = request.filter(|_| state.primary().is_some() && !state.is_halted()) else {
+        let Some(request) = request.filter(|_| !state.is_halted()) else {
             *waiting = None;
             return None;
         };
         let wait = KeyBackoff::after(*waiting, request.key, now);
         *waiting = Some(wait);
-        let was_heard = state.replication_progress(Table::Ca).heard_at > wait.since.plus(wait.patience / 2);
-        (was_heard && now >= wait.since.plus(wait.patience)).then_some(wait.key)
+        let was_reachable = state.primary().is_none()
+            || state.replication_progress(Table::Ca).heard_at > wait.since.plus(wait.patience / 2);
+        (was_reachable && now >= wait.since.plus(wait.patience)).then_some(wait.key)
     }
+}
+
+/// Returns the root under which to request an issuer now. `timed_out` is the key of a request that has timed out.
+///
+/// A server has only one pending request. A root that cannot sign must not block the other root, because the rotation
+/// that replaces it waits for this server's issuer. A timed-out request therefore yields to another root.
+///
+/// If no other root needs a request, a secondary repeats its request with a new key. The primary always returns the
+/// same certificate for the same key, and that one is not valid here if the primary's clocks were hours ahead.
+fn choose_root(
+    state: &State,
+    own: &[OwnIssuerStatus],
+    deferred: &BTreeMap<KeyId, Timestamp>,
+    timed_out: Option<KeyId>,
+) -> Option<KeyId> {
+    let stalled = state.issuer_requests().find(|request| Some(request.key) == timed_out).map(|request| request.root);
+    let other = next_root_to_request(own, |root| deferred.contains_key(root) || Some(*root) == stalled);
+    other.or_else(|| state.primary().and(next_root_to_request(own, |root| deferred.contains_key(root))))
 }
 
 /// The task that keeps a valid issuer active on this server.
@@ -218,7 +234,7 @@ impl OwnIssuerTask {
         let in_vain = self.waiting.timed_out_key(state, self.node, now);
         let own = own_issuers(state, self.node, now, |id| held.contains(id) && Some(*id) != in_vain);
         let rests = self.deferred_until(state, now, &held);
-        if let Some(root) = next_root_to_request(&own, |root| rests.contains_key(root)) {
+        if let Some(root) = choose_root(state, &own, &rests, in_vain) {
             self.request_issuer(root, in_vain).await?;
             return Ok(Step::Acted);
         }
@@ -268,7 +284,7 @@ impl OwnIssuerTask {
         let has_key = |id: &KeyId| held.contains(id) && Some(*id) != in_vain;
         let now = self.replica.cluster_time();
         let (own, rests) = (own_issuers(state, self.node, now, has_key), self.deferred_until(state, now, &held));
-        if next_root_to_request(&own, |root| rests.contains_key(root)) != Some(root) {
+        if choose_root(state, &own, &rests, in_vain) != Some(root) {
             return Ok(());
         }
         let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
