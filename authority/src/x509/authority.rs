@@ -227,7 +227,11 @@ pub(crate) fn fill_template(
     dates: Validity,
 ) -> Result<(), IssuerExpired> {
     let date_time = |at: crate::time::Timestamp| {
-        at.to_date_time().ok_or(IssuerExpired { now: dates.not_before, ends_at: dates.not_after })
+        at.to_date_time().ok_or(IssuerExpired {
+            now: dates.not_before,
+            starts_at: dates.not_before,
+            ends_at: dates.not_after,
+        })
     };
     template.not_before = date_time(dates.not_before)?;
     template.not_after = date_time(dates.not_after)?;

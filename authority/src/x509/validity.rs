@@ -20,13 +20,15 @@ pub struct Validity {
     pub not_after: Timestamp,
 }
 
-/// An error for a certificate that cannot be signed because its issuer or root has no validity left.
+/// An error for a certificate that cannot be signed because its issuer or root is not valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot sign a certificate at {now}: the signing CA or its root is valid only until {ends_at}")]
+#[error("cannot sign a certificate at {now}: the signing CA or its root is valid from {starts_at} to {ends_at}")]
 pub struct IssuerExpired {
     /// The signing time.
     pub now: Timestamp,
-    /// The time at which the certificate would expire.
+    /// The time from which both the signing CA and its root are valid.
+    pub starts_at: Timestamp,
+    /// The time at which the first of them expires.
     pub ends_at: Timestamp,
 }
 
@@ -69,7 +71,7 @@ impl Validity {
         };
         let dates = asked.within(self);
         if dates.not_after <= now || dates.not_after <= dates.not_before {
-            return Err(IssuerExpired { now, ends_at: dates.not_after });
+            return Err(IssuerExpired { now, starts_at: self.not_before, ends_at: self.not_after });
         }
         Ok(dates)
     }
