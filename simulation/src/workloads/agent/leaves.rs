@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
-    id::{Revision, Serial},
+    id::{KeyId, Revision, Serial},
     key::{Der, Signer},
     time::Timestamp,
     x509::{CertificateFacts, pem},
@@ -118,12 +118,16 @@ pub(super) struct AgentLeafRequest {
     pub(super) asked_at: u64,
     /// The time on the agent's clock when the request started.
     started_by_agent_clock: Timestamp,
+    /// The roots in the agent's trust bundle when the request started.
+    initial_roots: Vec<KeyId>,
 }
 
 impl AgentLeafRequest {
     pub(super) fn begin(shared: &Arc<RunContext>, agent: &Arc<AgentHost>) -> Self {
         let (asked_at, started_by_agent_clock) = (shared.clock.micros(), agent_time(agent));
-        Self { shared: shared.clone(), agent: agent.clone(), asked_at, started_by_agent_clock }
+        let bundle = agent.knows().and_then(|caches| caches.followed.bundle());
+        let initial_roots = bundle.iter().flat_map(|bundle| bundle.roots()).map(|root| root.made.id).collect();
+        Self { shared: shared.clone(), agent: agent.clone(), asked_at, started_by_agent_clock, initial_roots }
     }
 
     /// Validates the leaf in a successful HTTP response, and records it for the workloads on this host. Returns the
@@ -198,7 +202,7 @@ impl AgentLeafRequest {
             }
             let bytes: Vec<&[u8]> = anchors.iter().map(Der::as_bytes).collect();
             if let Err(error) = verify_twice(leaf, &chain, &bytes, at)
-                && (is_own || !self.may_reject(&found.chain, agent))
+                && !self.may_reject(&found.chain, agent)
             {
                 let name = if is_own { NAME } else { "published_before_used" };
                 return Err((name, format!("the trust bundle of {} rejects it: {error}", agent.host)));
@@ -208,7 +212,8 @@ impl AgentLeafRequest {
         Ok(())
     }
 
-    /// Returns whether another agent may reject the chain. There are two such cases:
+    /// Returns whether `agent` may reject the chain. The serving agent may do so only if it removed the root as
+    /// compromised after the request started. For another agent, there are two cases:
     ///
     /// - The root was removed as compromised, and the serving agent has not received the new trust bundle yet.
     /// - The root is not cross-signed, and the other agent's server is partitioned from its leader and lacks it.
@@ -220,6 +225,9 @@ impl AgentLeafRequest {
         let revision = Revision(applied.unwrap_or(0));
         let lineage = &self.shared.book().generations;
         root.is_some_and(|root| {
+            if agent.host == self.agent.host {
+                return lineage.is_removed_as_compromised(&root) && self.initial_roots.contains(&root);
+            }
             lineage.is_removed_as_compromised(&root) || lineage.is_unknown(agent.datacenter, revision, &root)
         })
     }
