@@ -116,6 +116,7 @@ impl DatacenterInvariants {
             Box::new(rotation::rotation_resumes::RotationResumes),
             Box::new(raft::stale_leader_harmless::StaleLeaderHarmless),
             Box::new(rotation::published_before_used::PublishedBeforeUsed),
+            Box::new(rotation::acknowledgement_covers_agents::AcknowledgementCoversAgents::default()),
             Box::new(rotation::partner_wait_observed::PartnerWaitObserved::default()),
             Box::new(revocation::revoked_root_stays_revoked::RevokedRootStaysRevoked::default()),
             Box::new(issuance::issuance_log_complete::IssuanceLogComplete::default()),

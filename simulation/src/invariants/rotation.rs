@@ -1,5 +1,6 @@
 //! Invariants of root rotation.
 
+pub(crate) mod acknowledgement_covers_agents;
 pub(crate) mod every_live_leaf_verifies;
 pub(crate) mod exactly_one_active_root;
 pub(crate) mod partner_wait_observed;
