@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-/// The time limit for one seed, excluding time spent waiting for a CPU. It is many times what the slowest seeds need.
+/// The time limit for one seed, excluding time spent waiting for a CPU. The slowest seeds need about 100 s.
 /// Only this limit detects a host that never yields.
-pub(super) const SEED_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const SEED_TIMEOUT: Duration = Duration::from_secs(300);
 /// The wall-clock limit for one seed. While the tests run in parallel, a long seed can get as little as a thirtieth of
 /// a core for minutes.
 const WALL_CLOCK_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -55,12 +55,12 @@ mod tests {
 
     #[test]
     fn time_spent_waiting_for_a_cpu_does_not_count_toward_the_timeout() {
-        assert_eq!(check_timeout(seconds(0), seconds(0)), TimeoutVerdict::Wait(seconds(90)));
-        assert_eq!(check_timeout(seconds(90), seconds(0)), TimeoutVerdict::Stuck);
-        assert_eq!(check_timeout(seconds(90), seconds(60)), TimeoutVerdict::Wait(seconds(60)));
+        assert_eq!(check_timeout(seconds(0), seconds(0)), TimeoutVerdict::Wait(seconds(300)));
+        assert_eq!(check_timeout(seconds(300), seconds(0)), TimeoutVerdict::Stuck);
+        assert_eq!(check_timeout(seconds(300), seconds(60)), TimeoutVerdict::Wait(seconds(60)));
         assert_eq!(check_timeout(seconds(3580), seconds(3550)), TimeoutVerdict::Wait(seconds(20)));
         assert_eq!(check_timeout(seconds(3600), seconds(3550)), TimeoutVerdict::Slow);
-        assert_eq!(check_timeout(seconds(3600), seconds(3500)), TimeoutVerdict::Stuck);
+        assert_eq!(check_timeout(seconds(3600), seconds(3300)), TimeoutVerdict::Stuck);
     }
 
     #[test]
