@@ -339,7 +339,7 @@ impl ServerBuilder {
         let OpenedServer { identity, metrics, .. } = opened;
         let (replica, data) = (opened.replica.clone(), opened.data.clone());
         let TaskReceivers { secondary, told, stopped } = reported;
-        let forwarding = Arc::new(WanChannels::new(self.wan_dialer(opened).refusing_revoked(), search.clone()));
+        let forwarding = Arc::new(channels.refusing_revoked());
         let issuance_service = IssuanceService::new(
             identity.node,
             replica.clone(),

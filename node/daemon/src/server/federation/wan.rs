@@ -1,6 +1,7 @@
 //! Implements the interfaces that the `federation` crate needs from this server: the replicated log, the CA provider,
 //! and the WAN connections to other datacenters.
 
+mod dial_failures;
 mod digests;
 pub(crate) mod nat;
 
@@ -59,7 +60,10 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use self::nat::{keep_external_addresses, with_hosts_of};
+use self::{
+    dial_failures::DialFailures,
+    nat::{keep_external_addresses, with_hosts_of},
+};
 use crate::server::{
     cluster::{absent_servers::ServerPresence, discovery::PeerDiscovery},
     grpc_client::{call_with_timeout, connect, failure_reason},
@@ -74,8 +78,6 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// Timeout for connecting to any server of another datacenter. It allows for a lost SYN, but keeps clients from waiting
 /// long.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a failure to reach a datacenter is cached, so that a burst of requests does not dial once per request.
-const REDIAL_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for opening a replication stream from the primary.
 const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a unary request to another datacenter.
@@ -186,6 +188,7 @@ pub struct WanChannels {
     dialer: WanDialer,
     search: Arc<PeerDiscovery>,
     ways: Mutex<BTreeMap<Name, DatacenterConnection>>,
+    failures: DialFailures,
 }
 
 /// The connection state for one datacenter.
@@ -197,8 +200,6 @@ struct DatacenterConnection {
     recorded: Vec<String>,
     /// The address that failed most recently. It is tried after all others.
     failed: Option<String>,
-    /// Set when no server was reachable: the time until which dialing is suspended, and the error to return until then.
-    unreachable: Option<(Instant, WanError)>,
     /// Held while dialing, so that concurrent requests wait for that attempt instead of starting their own.
     dialling: Arc<tokio::sync::Mutex<()>>,
 }
@@ -245,7 +246,14 @@ impl WanServerChannel {
 
 impl WanChannels {
     pub fn new(dialer: WanDialer, search: Arc<PeerDiscovery>) -> Self {
-        Self { dialer, search, ways: Mutex::default() }
+        Self { dialer, search, ways: Mutex::default(), failures: DialFailures::default() }
+    }
+
+    /// Returns a second pool, which rejects revoked servers. See [`WanDialer::refusing_revoked`].
+    #[must_use]
+    pub fn refusing_revoked(&self) -> Self {
+        let pool = Self::new(self.dialer.clone().refusing_revoked(), self.search.clone());
+        Self { failures: self.failures.for_other_pool(), ..pool }
     }
 
     /// Returns the current connection to `datacenter`, or connects to any reachable server there.
@@ -264,6 +272,7 @@ impl WanChannels {
         if let Some(known) = self.cached(datacenter) {
             return known;
         }
+        let attempt = self.failures.start_attempt(name);
         let (first, last) = self.dial_order(datacenter);
         let mut tried = FailedDials::default();
         for addresses in [first, last] {
@@ -284,7 +293,7 @@ impl WanChannels {
             return Ok(open);
         }
         let error = tried.into_error(name.clone());
-        self.lock().entry(name.clone()).or_default().unreachable = Some((Instant::now() + REDIAL_DELAY, error.clone()));
+        self.failures.record_failure(name, attempt, error.clone());
         Err(error)
     }
 
@@ -297,9 +306,10 @@ impl WanChannels {
     ) -> Option<(String, Channel)> {
         match timeout(CONNECT_TIMEOUT, self.race(&datacenter.name, addresses, tried)).await {
             Ok(Some(open)) => {
+                self.failures.record_connection(&datacenter.name);
                 let mut ways = self.lock();
                 let way = ways.entry(datacenter.name.clone()).or_default();
-                (way.open, way.failed, way.unreachable) = (Some(open.clone()), None, None);
+                (way.open, way.failed) = (Some(open.clone()), None);
                 way.recorded.clone_from(&datacenter.wan_addresses);
                 Some(open)
             }
@@ -325,8 +335,7 @@ impl WanChannels {
         if let Some(open) = way.open.clone().filter(|(address, _)| is_there(address)) {
             return Some(Ok(open));
         }
-        let (_, error) = way.unreachable.clone().filter(|(until, _)| Instant::now() < *until)?;
-        Some(Err(error))
+        self.failures.cached(&datacenter.name).map(Err)
     }
 
     /// Dials all `addresses` concurrently and returns the first connection that succeeds. Failures are added to
