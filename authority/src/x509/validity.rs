@@ -131,6 +131,14 @@ mod tests {
     }
 
     #[test]
+    fn the_error_for_a_root_that_is_not_valid_yet_reports_its_validity_period() {
+        let (now, from, to) = (Timestamp(1_000_000_000), Timestamp(2_000_000_000), Timestamp(3_000_000_000));
+        let root = Validity { not_before: from, not_after: to };
+        let error = root.for_ca_or_server(now, Duration::from_secs(3600)).unwrap_err().to_string();
+        assert!(error.ends_with(&format!("is valid from {from} to {to}")), "{error}");
+    }
+
+    #[test]
     fn nothing_is_signed_under_an_expired_issuer() {
         let old = Validity { not_before: Timestamp::EPOCH, not_after: Timestamp(1_000_000_000) };
         let refusal = old.for_ca_or_server(Timestamp(1_000_000_000), Duration::from_secs(1)).unwrap_err();
