@@ -316,7 +316,10 @@ impl SimulationRun {
         }
         self.shared.clock.set(self.sim.elapsed());
         self.roles.record_changes(&self.shared);
-        self.shared.agents.values().for_each(|agent| agent.track_connection(&self.shared));
+        for agent in self.shared.agents.values() {
+            agent.track_connection(&self.shared);
+            agent.track_roots(self.shared.clock.micros());
+        }
         self.crash_exited_servers();
         self.execute_driver_requests();
         match &mut self.takeover {

@@ -2,11 +2,12 @@
 //! agent's state to the simulator.
 
 use std::{
+    collections::BTreeMap,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use carrack_authority::spiffe::Name;
+use carrack_authority::{id::KeyId, spiffe::Name};
 use carrack_base::{config::agent::SocketSettings, data_directory::StorageBackend, open_files::OpenFileLimit};
 use carrack_daemon::{
     agent::{leaf_cache::LeafCache, state_cache::StateCache},
@@ -76,6 +77,8 @@ struct Process {
     phase: Phase,
     caches: Option<AgentCaches>,
     tracked: AgentConnections,
+    /// When each root was last seen in the agent's trust bundle, in simulated microseconds.
+    roots_seen_at: BTreeMap<KeyId, u64>,
     /// When the agent last started or woke from suspension, in simulated microseconds.
     woke_at: u64,
     /// The number of server connections that the agent had opened when it last started or resumed.
@@ -173,6 +176,11 @@ impl AgentHost {
     /// Returns the server connection that the agent currently reports.
     pub fn connection(&self) -> Option<Connection> {
         self.process().tracked.connection.clone()
+    }
+
+    /// Returns when the agent's trust bundle last contained `root`, in simulated microseconds.
+    pub fn last_trusted_at(&self, root: &KeyId) -> Option<u64> {
+        self.process().roots_seen_at.get(root).copied()
     }
 
     /// Returns the number of server connections across all restarts.
@@ -337,6 +345,15 @@ impl AgentHost {
             sockets: Arc::new(self.sockets.clone()),
             open_files: OpenFileLimit::UNLIMITED,
             place: Arc::new(move |_| Ok(Arc::new(DiskDataDirectory(disk.clone())) as Arc<dyn StorageBackend>)),
+        }
+    }
+
+    /// Records that the agent still trusts the roots in its trust bundle.
+    pub(super) fn track_roots(&self, now: u64) {
+        let mut process = self.process();
+        let Some(bundle) = process.caches.as_ref().and_then(|caches| caches.followed.bundle()) else { return };
+        for root in bundle.roots() {
+            process.roots_seen_at.insert(root.made.id, now);
         }
     }
 

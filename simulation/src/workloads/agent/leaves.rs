@@ -2,10 +2,10 @@
 //! returned key, have a complete and ordered chain, and be valid according to the agent's clock. Its root must be in
 //! the trust bundle of that agent and of every other agent that is connected to its servers.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::{
-    id::{KeyId, Revision, Serial},
+    id::{Revision, Serial},
     key::{Der, Signer},
     time::Timestamp,
     x509::{CertificateFacts, pem},
@@ -33,6 +33,8 @@ use crate::{
 const NAME: &str = "served_chain_minimal";
 /// How long a connected agent may lack a root that another agent already uses.
 const PUBLISHED_WITHIN_MICROS: u64 = 3_000_000;
+/// The maximum number of simulation steps between an agent's cache lookup and the check of its response.
+const RESPONSE_TICKS: u32 = 4;
 /// The number of requests per service in a burst.
 const BURST_REQUESTS_PER_SERVICE: usize = 4;
 
@@ -118,16 +120,12 @@ pub(super) struct AgentLeafRequest {
     pub(super) asked_at: u64,
     /// The time on the agent's clock when the request started.
     started_by_agent_clock: Timestamp,
-    /// The roots in the agent's trust bundle when the request started.
-    initial_roots: Vec<KeyId>,
 }
 
 impl AgentLeafRequest {
     pub(super) fn begin(shared: &Arc<RunContext>, agent: &Arc<AgentHost>) -> Self {
         let (asked_at, started_by_agent_clock) = (shared.clock.micros(), agent_time(agent));
-        let bundle = agent.knows().and_then(|caches| caches.followed.bundle());
-        let initial_roots = bundle.iter().flat_map(|bundle| bundle.roots()).map(|root| root.made.id).collect();
-        Self { shared: shared.clone(), agent: agent.clone(), asked_at, started_by_agent_clock, initial_roots }
+        Self { shared: shared.clone(), agent: agent.clone(), asked_at, started_by_agent_clock }
     }
 
     /// Validates the leaf in a successful HTTP response, and records it for the workloads on this host. Returns the
@@ -213,7 +211,7 @@ impl AgentLeafRequest {
     }
 
     /// Returns whether `agent` may reject the chain. The serving agent may do so only if it removed the root as
-    /// compromised after the request started. For another agent, there are two cases:
+    /// compromised while the response was in flight. For another agent, there are two cases:
     ///
     /// - The root was removed as compromised, and the serving agent has not received the new trust bundle yet.
     /// - The root is not cross-signed, and the other agent's server is partitioned from its leader and lacks it.
@@ -226,7 +224,10 @@ impl AgentLeafRequest {
         let lineage = &self.shared.book().generations;
         root.is_some_and(|root| {
             if agent.host == self.agent.host {
-                return lineage.is_removed_as_compromised(&root) && self.initial_roots.contains(&root);
+                let in_flight = self.shared.scenario.tick * RESPONSE_TICKS;
+                let since = |at| Duration::from_micros(self.shared.clock.micros().saturating_sub(at));
+                let was_trusted = agent.last_trusted_at(&root).is_some_and(|at| since(at) <= in_flight);
+                return was_trusted && lineage.is_removed_as_compromised(&root);
             }
             lineage.is_removed_as_compromised(&root) || lineage.is_unknown(agent.datacenter, revision, &root)
         })
