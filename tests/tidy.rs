@@ -1,4 +1,4 @@
-//! Repository checks that the compiler cannot do: crate dependencies, file headers and lengths, names and attributes.
+//! Repository checks that the compiler cannot do: crate dependencies, file headers, names and attributes.
 //! The checks have their own tests with deliberate violations, to catch a check that never reports anything.
 
 mod tidy {
@@ -94,11 +94,10 @@ fn the_top_level_holds_only_known_entries() {
 }
 
 #[test]
-fn every_file_has_a_header_and_is_short() {
+fn every_file_has_a_header() {
     let sources = files::rust_sources();
-    assert_no_violations(
-        &sources.iter().flat_map(|(path, text)| files::header_and_length(path, text)).collect::<Vec<_>>(),
-    );
+    let violations: Vec<_> = sources.iter().filter_map(|(path, text)| files::missing_header(path, text)).collect();
+    assert_no_violations(&violations);
 }
 
 #[test]

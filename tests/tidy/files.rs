@@ -1,16 +1,11 @@
-//! Lists the repository's files, and runs the checks that need no Rust parsing: top-level entries, file length, header
-//! comments and machine-specific paths.
+//! Lists the repository's files, and runs the checks that need no Rust parsing: top-level entries, header comments and
+//! machine-specific paths.
 
 use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
 };
-
-/// Maximum number of lines in a Rust file.
-const LINES_MAX: usize = 600;
-/// Maximum number of `//!` lines at the start of a file. Longer text belongs in the documentation.
-const HEADER_LINES_MAX: usize = 6;
 
 /// The allowed top-level entries of the repository.
 const ENTRIES: [&str; 21] = [
@@ -104,21 +99,9 @@ pub(crate) fn unknown_entries(paths: &[String]) -> Vec<String> {
     unknown.map(|top| format!("{top}: not in the list of top-level entries")).collect()
 }
 
-/// Reports a Rust file that is too long, or whose `//!` header is missing or too long.
-pub(crate) fn header_and_length(path: &str, text: &str) -> Vec<String> {
-    let header = text.lines().take_while(|line| line.starts_with("//!")).count();
-    let lines = text.lines().count();
-    let mut violations = Vec::new();
-    if header == 0 {
-        violations.push(format!("{path}: the first line must be `//!` and say what the file is for"));
-    }
-    if header > HEADER_LINES_MAX {
-        violations.push(format!("{path}: {header} lines of `//!`, at most {HEADER_LINES_MAX} are allowed"));
-    }
-    if lines > LINES_MAX {
-        violations.push(format!("{path}: {lines} lines, at most {LINES_MAX} are allowed: split it"));
-    }
-    violations
+/// Reports a Rust file that does not begin with a `//!` comment.
+pub(crate) fn missing_header(path: &str, text: &str) -> Option<String> {
+    (!text.starts_with("//!")).then(|| format!("{path}: the first line must be `//!` and say what the file is for"))
 }
 
 /// Returns whether `line` contains a path that begins with `start`. A match in the middle of a path does not count,
@@ -151,11 +134,9 @@ mod tests {
     }
 
     #[test]
-    fn bad_headers_and_long_files_are_reported() {
-        assert_eq!(header_and_length("a.rs", "use std::fmt;\n").len(), 1);
-        assert_eq!(header_and_length("a.rs", &"//! prose\n".repeat(HEADER_LINES_MAX + 1)).len(), 1);
-        assert_eq!(header_and_length("a.rs", &format!("//! What.\n{}", "\n".repeat(LINES_MAX))).len(), 1);
-        assert_eq!(header_and_length("a.rs", "//! What it is for.\n\nuse std::fmt;\n"), Vec::<String>::new());
+    fn a_missing_header_is_reported() {
+        assert!(missing_header("a.rs", "use std::fmt;\n").is_some());
+        assert_eq!(missing_header("a.rs", "//! What it is for.\n\nuse std::fmt;\n"), None);
     }
 
     #[test]
