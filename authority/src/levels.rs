@@ -5,7 +5,7 @@
 // Everything new that is stored or sent needs a level here:
 // - Released types never change. Add a new command, record or nested variant at the END of its enum, because bincode
 //   encodes variants by index. A new field needs a new type.
-// - Levels 1 to 3 are released and frozen. Give each new feature a constant that equals `FOURTH`.
+// - Levels 1 to 4 are released and frozen. Give each new feature a constant that equals `FIFTH`.
 // - The behavior of `State::apply` is part of a level too, because every server, including older releases, must reach
 //   the same result. Gate any new behavior of an existing command, and any new record written next to an existing one,
 //   on `self.supports(LEVEL)` permanently.
@@ -127,7 +127,7 @@ pub const POD_CERTIFICATES: FeatureLevel = THIRD;
 /// The feature level from which roots and issuers can have ML-DSA keys, and federated bundles have room for them.
 pub const POST_QUANTUM: FeatureLevel = THIRD;
 
-/// Feature level 4: the changes to data formats and state machine behavior after commit d40470c9.
+/// Feature level 4: the data formats and state machine behavior as of commit 65ee528a.
 const FOURTH: FeatureLevel = FeatureLevel(4);
 /// The feature level from which cross-signatures and removed datacenters are recorded, so that a revocation covers
 /// every root through which the revoked key is trusted.
@@ -170,9 +170,12 @@ pub const COMMON_NAMES: FeatureLevel = FOURTH;
 /// The feature level from which servers serve ACME.
 pub const ACME: FeatureLevel = FOURTH;
 
+/// Feature level 5: the changes to data formats and state machine behavior after commit 65ee528a.
+const FIFTH: FeatureLevel = FeatureLevel(5);
+
 impl FeatureLevel {
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = FOURTH;
+    pub const SUPPORTED: Self = FIFTH;
 }
 
 /// The variants that were added after [`FIRST`] to enums nested in commands and records. The levels of the commands and

@@ -29,6 +29,12 @@ const COMPARED_PATHS: [&str; 6] = [
 
 #[test]
 #[ignore = "run by .ci/full upgrade"]
+fn level_4_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level_is_raised() {
+    upgrade_under_load(released::LEVEL_4);
+}
+
+#[test]
+#[ignore = "run by .ci/full upgrade"]
 fn level_3_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level_is_raised() {
     upgrade_under_load(released::LEVEL_3);
 }
@@ -41,8 +47,19 @@ fn level_2_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level
 
 #[test]
 #[ignore = "run by .ci/full upgrade"]
-fn leadership_and_snapshots_pass_between_releases_in_both_directions() {
-    let released = &*released::LEVEL_3.carrack();
+fn leadership_and_snapshots_pass_to_and_from_level_4_servers() {
+    exchange_leadership_and_snapshots(released::LEVEL_4);
+}
+
+/// That release has an older version of openraft.
+#[test]
+#[ignore = "run by .ci/full upgrade"]
+fn leadership_and_snapshots_pass_to_and_from_level_3_servers() {
+    exchange_leadership_and_snapshots(released::LEVEL_3);
+}
+
+fn exchange_leadership_and_snapshots(release: Release) {
+    let released = &*release.carrack();
     let mut cluster = Cluster::form_with_binary(released, 2);
     for (server, program) in cluster.servers.iter_mut().zip([Some(released), None]) {
         server.flags.extend(["--raft-snapshot-threshold", "100", "--raft-trailing-logs", "10"].map(str::to_owned));
@@ -88,6 +105,25 @@ fn the_released_binary_opens_a_directory_until_its_keys_are_encrypted() {
     server.start(Start::Again);
     assert_eq!(server.wait_for_exit().code(), Some(1));
     assert!(server.log().contains("has format version 2, but this version of carrack"), "{}", server.log_tail());
+}
+
+#[test]
+#[ignore = "run by .ci/full upgrade"]
+fn a_level_4_server_opens_keys_that_this_build_has_encrypted() {
+    let released = released::LEVEL_4.carrack();
+    let directory = tempfile::tempdir().unwrap();
+    let wrapping_key = write_wrapping_key(&directory.path().join("key"));
+    let mut cluster = Cluster::form_with_binary(&released, 1);
+    let token = cluster.token.clone();
+    let server = cluster.server("a");
+
+    server.flags = vec![format!("--wrapping-key={wrapping_key}")];
+    for program in [None, Some(&*released)] {
+        install(server, program);
+        wait_for_problem(server, &token, "keys_not_encrypted", None);
+        assert!(server.data_directory().join("keys/keys.enc").exists());
+        wait::until("a certificate", || server.client().with_token(&token).read("/v1/agent/connect/ca/leaf/web"));
+    }
 }
 
 /// Upgrades five servers one at a time, while an agent and clients use them.

@@ -1,14 +1,22 @@
 //! The binary opens the data directory and the backup that a release wrote. Never regenerate these fixtures.
 
-use std::fs;
+use std::{fs, slice};
 
-use carrack_authority::id::FeatureLevel;
+use carrack_authority::{
+    id::FeatureLevel,
+    x509::{CertificateFacts, common_name, pem},
+};
+use carrack_daemon::backup::file::Backup;
+use carrack_proto::stored::state_digest;
 use carrack_tests::{
+    acme::AcmeClient,
+    csr::CsrKey,
+    key_encryption::{expect_refused_start, set_wrapping_keys},
     server::{Server, Start},
     wait,
 };
 use flate2::read::GzDecoder;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// An unpacked archive from `tests/stored`. Next to the stored data, it has the management token (`token`), the trust
@@ -65,37 +73,120 @@ impl Fixture {
         assert_eq!(bundle.trim(), self.read("roots.pem"));
         wait::until("a certificate", || client.read("/v1/agent/connect/ca/leaf/web"));
     }
+
+    /// Returns a stopped server that was recovered from the fixture's backup.
+    fn recovered_server(&self) -> Server {
+        let server = Server::new("new", self.0.path());
+        server.recover_command(&self.path("dc1.snap"), &self.path("recovery.key")).run().expect_output();
+        server
+    }
+
+    /// Returns a stopped server with the fixture's data directory.
+    fn stored_server(&self) -> Server {
+        let server = Server::new("a", self.0.path());
+        fs::create_dir(self.path("a")).expect("failed to create the directory");
+        fs::rename(self.path("data"), server.data_directory()).expect("failed to move the data directory");
+        server
+    }
+
+    /// Checks the server at the release's feature level, and again after an upgrade and a restart.
+    fn compare_across_upgrade(&self, mut server: Server, released_level: u32, check_features: impl Fn(&Server)) {
+        let token = self.read("token");
+        let records = |lines: &str| -> Vec<Value> {
+            lines.lines().map(|line| serde_json::from_str(line).expect("a line is not valid JSON")).collect()
+        };
+
+        for level in [released_level, FeatureLevel::SUPPORTED.0] {
+            self.start_and_compare(&mut server);
+            assert_eq!(server.status(&token).expect("failed to read the server's status")["FeatureLevel"], level);
+            check_features(&server);
+
+            server.carrack(&token, &["audit", "verify"]).expect_output();
+            let audit_log = records(&server.carrack(&token, &["audit", "list", "--format", "json"]).expect_output());
+            assert!(audit_log.starts_with(&records(&self.read("audit.jsonl"))), "{audit_log:?}");
+
+            // Retry `upgrade finish`: the server must first announce the feature level that its new binary supports.
+            wait::until("the upgrade to finish", || {
+                server.carrack(&token, &["upgrade", "finish"]).output_or_reason()?;
+                let status = server.status(&token)?;
+                wait::holds(status["FeatureLevel"] == FeatureLevel::SUPPORTED.0, || status.to_string())
+            });
+            assert!(server.stop().success(), "{}", server.log_tail());
+        }
+    }
+
+    /// Checks that the stored common names and the ACME accounts and credentials in `acme.json` still work.
+    fn check_level_4_features(&self, server: &Server) {
+        let client = server.client().with_token(&self.read("token"));
+        let leaf = client.read("/v1/agent/connect/ca/leaf/db").expect("failed to issue a certificate");
+        assert_eq!(common_name(&parse_leaf(text(&leaf["CertPEM"])).subject).as_deref(), Some("db-user"));
+
+        let accounts: [Value; 2] = serde_json::from_str(&self.read("acme.json")).expect("acme.json is invalid");
+        for account in &accounts {
+            let mut acme = AcmeClient::new(slice::from_ref(server));
+            acme.key = CsrKey::from_pem(text(&account["AccountKey"]));
+            acme.account = Some(text(&account["Account"]).into());
+
+            let name = text(&account["Name"]);
+            let chain = acme.obtain(name, &CsrKey::generate(), json!({}));
+            assert_eq!(parse_leaf(&chain).dns_names, [name]);
+
+            // A registration needs the sealed key from which the credential's MAC key is derived.
+            acme.register(&account["Credential"]);
+        }
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().expect("the value is not a JSON string")
+}
+
+fn parse_leaf(chain: &str) -> CertificateFacts {
+    let certificates = pem::decode_certificates(chain).expect("the chain is not PEM");
+    CertificateFacts::read(certificates[0].as_bytes()).expect("the leaf is invalid")
 }
 
 #[test]
 fn a_backup_from_feature_level_3_is_recovered_completely() {
     let fixture = Fixture::unpack("backup-3.tar.gz");
-    let mut server = Server::new("new", fixture.0.path());
-    server.recover_command(&fixture.path("dc1.snap"), &fixture.path("recovery.key")).run().expect_output();
+    fixture.start_and_compare(&mut fixture.recovered_server());
+}
+
+#[test]
+fn a_backup_from_feature_level_4_is_recovered_completely() {
+    let fixture = Fixture::unpack("backup-4.tar.gz");
+
+    // A running server drops expired records, such as the CRL subscribers, so check those in the file.
+    let archive = fs::read(fixture.path("dc1.snap")).unwrap();
+    let state = Backup::verify(&archive).unwrap().state().unwrap();
+    assert_eq!(state.crls().subscribers().count(), 2);
+    assert_eq!(
+        state_digest(&state).unwrap().to_string(),
+        "d53d26d50ab951c7a46ebbe2a5fb6639683168b5fd4900ea208ddc1a1be99bd4"
+    );
+
+    let mut server = fixture.recovered_server();
     fixture.start_and_compare(&mut server);
+    fixture.check_level_4_features(&server);
 }
 
 #[test]
 fn a_data_directory_from_feature_level_3_keeps_its_records_and_audit_log_through_an_upgrade() {
     let fixture = Fixture::unpack("format-3.tar.gz");
-    let (mut server, token) = (Server::new("a", fixture.0.path()), fixture.read("token"));
-    fs::create_dir(fixture.path("a")).expect("failed to create the directory");
-    fs::rename(fixture.path("data"), server.data_directory()).expect("failed to move the data directory");
-    let records = |lines: &str| -> Vec<Value> {
-        lines.lines().map(|line| serde_json::from_str(line).expect("a line is not valid JSON")).collect()
-    };
-    for level in [3, FeatureLevel::SUPPORTED.0] {
-        fixture.start_and_compare(&mut server);
-        assert_eq!(server.status(&token).expect("failed to read the server's status")["FeatureLevel"], level);
-        server.carrack(&token, &["audit", "verify"]).expect_output();
-        let audit_log = records(&server.carrack(&token, &["audit", "list", "--format", "json"]).expect_output());
-        assert!(audit_log.starts_with(&records(&fixture.read("audit.jsonl"))), "{audit_log:?}");
-        // Retry `upgrade finish`: the server must first announce the feature level that its new binary supports.
-        wait::until("the upgrade to finish", || {
-            server.carrack(&token, &["upgrade", "finish"]).output_or_reason()?;
-            let status = server.status(&token)?;
-            wait::holds(status["FeatureLevel"] == FeatureLevel::SUPPORTED.0, || status.to_string())
+    fixture.compare_across_upgrade(fixture.stored_server(), 3, |_| {});
+}
+
+#[test]
+fn an_encrypted_data_directory_from_feature_level_4_keeps_its_records_and_audit_log_through_an_upgrade() {
+    let fixture = Fixture::unpack("format-4.tar.gz");
+    let mut server = fixture.stored_server();
+    expect_refused_start(&mut server, ("off", None), "no wrapping key of the type `file` is configured");
+
+    set_wrapping_keys(&mut server, (&format!("file:{}", fixture.path("wrapping-key")), None));
+    fixture.compare_across_upgrade(server, 4, |server| {
+        fixture.check_level_4_features(server);
+        wait::until("a complete set of CRLs", || {
+            server.carrack(&fixture.read("token"), &["ca", "crl"]).output_or_reason()
         });
-        assert!(server.stop().success(), "{}", server.log_tail());
-    }
+    });
 }

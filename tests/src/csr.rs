@@ -53,6 +53,15 @@ impl CsrKey {
         Self(AwsLcKeyFactory.signer(&key).expect("failed to create a signer"))
     }
 
+    /// Parses a PEM private key.
+    ///
+    /// # Panics
+    /// Panics if the key is invalid.
+    pub fn from_pem(pem: &str) -> Self {
+        let key = AwsLcKeyFactory.import(pem).expect("failed to parse the key");
+        Self(AwsLcKeyFactory.signer(&key).expect("failed to create a signer"))
+    }
+
     /// The SubjectPublicKeyInfo.
     pub fn spki(&self) -> Vec<u8> {
         self.0.public_key().spki.as_bytes().to_vec()

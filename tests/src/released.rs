@@ -13,8 +13,10 @@ use crate::binary;
 
 /// The release with feature level 2. Upgrades from level 1 are tested with a saved data directory instead.
 pub const LEVEL_2: Release = Release { level: 2, commit: "1419eaff52aac59af04587128376cd037aa784ee" };
-/// The newest release, 0.3.0.
+/// Release 0.3.0, the last one without key encryption.
 pub const LEVEL_3: Release = Release { level: 3, commit: "d40470c9cd64dcc0d327c3ca31d242bde26d41b0" };
+/// The newest release, 0.4.0.
+pub const LEVEL_4: Release = Release { level: 4, commit: "65ee528aa25a6175c233466eca1d2c23c7b6fb39" };
 
 /// A released commit.
 #[derive(Clone, Copy, Debug)]

@@ -29,6 +29,13 @@ const FORMAT_2: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/for
 /// each hold a login, a restore, a rotation, a banned root key, annotations and an intention with a federated source.
 const FORMAT_3: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-3.tar.gz");
 
+/// A primary of commit 65ee528a, stopped cleanly. Its snapshot covers entries up to 99, and has a revoked root. The
+/// snapshot and the later log each hold an ACME account with orders, a CRL subscriber, a common name, a login, a deleted
+/// token and revoked leaves. The log ends with the removal of the secondary.
+const FORMAT_4: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-4.tar.gz");
+/// That secondary, stopped before its removal. It has revoked two of its own leaves, and has no snapshot.
+const FORMAT_4_SECONDARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-4-secondary.tar.gz");
+
 fn unpacked(archive: &str) -> tempfile::TempDir {
     let place = tempfile::tempdir().unwrap();
     let status = Command::new("tar").args(["-xzf", archive, "-C"]).arg(place.path()).status().unwrap();
@@ -105,4 +112,40 @@ async fn a_directory_of_a_secondary_of_format_1_opens_whole() {
     let (state, last) = replay(&place.path().join("dc2")).await;
     let digest = state_digest(&state).unwrap().to_string();
     assert_eq!((last, digest.as_str()), (28, "e16a4c4b884d244911b2cb790fa81a3e6ab0a69fb5890e96bdf24d75ea25c1d2"));
+}
+
+/// The index and the head of the issuance log are those that the released server reported. The digest equals that of
+/// the backup that it wrote at the same index.
+#[tokio::test]
+async fn a_directory_of_format_4_opens_completely() {
+    let directory = unpacked(FORMAT_4);
+    let (state, last_index) = replay(&directory.path().join("data")).await;
+
+    assert_eq!((state.feature_level().0, last_index), (4, 140));
+    assert_eq!(
+        state.issuances().head().to_string(),
+        "31ecae89992f2876918faf9b987346bc8a799ed5bff6395f98f7da2862aa53de"
+    );
+    assert_eq!(state.crls().subscribers().count(), 2);
+    assert_eq!(state.acme().credentials().count(), 2);
+    assert_eq!(
+        state_digest(&state).unwrap().to_string(),
+        "d53d26d50ab951c7a46ebbe2a5fb6639683168b5fd4900ea208ddc1a1be99bd4"
+    );
+}
+
+#[tokio::test]
+async fn a_directory_of_a_secondary_of_format_4_opens_completely() {
+    let directory = unpacked(FORMAT_4_SECONDARY);
+    let (state, last_index) = replay(&directory.path().join("dc2")).await;
+
+    assert_eq!((state.feature_level().0, last_index), (4, 80));
+    assert_eq!(
+        state.issuances().head().to_string(),
+        "387f35dddf639a5a00378b6829d567bd9bbfc4970e13db2980a77933b4e6a6a4"
+    );
+    assert_eq!(
+        state_digest(&state).unwrap().to_string(),
+        "6423b72bb5ee8baff681c4cba9b18ac096dda0352264e9236891e1fe4f10b013"
+    );
 }

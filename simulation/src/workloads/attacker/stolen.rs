@@ -11,9 +11,10 @@ use std::{
 
 use carrack_authority::{
     Command, Outcome, State, WatchKey,
-    id::{FeatureLevel, KeyId, NodeId, Serial},
+    id::{KeyId, NodeId, Serial},
     key::Der,
     leaf::{LeafIssuer, LeafProfile},
+    levels,
     root::Ca,
     spiffe::{Identity, Name, SpiffeId},
     time::Timestamp,
@@ -118,7 +119,7 @@ impl StolenMaterial {
             self.collect_certificates(state, &own);
         }
         // Older feature levels do not record cross-signatures (docs/reference/advisories.md).
-        if !applied.before.supports(FeatureLevel::SUPPORTED) {
+        if !applied.before.supports(levels::EXPOSURE) {
             return;
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
