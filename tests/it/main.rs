@@ -53,6 +53,7 @@ mod primary_outage;
 mod proxies;
 mod proxy_failures;
 mod recovery_key;
+mod released_api;
 mod released_data;
 mod remote_callers;
 mod restart;
