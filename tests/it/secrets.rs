@@ -2,13 +2,14 @@
 //! files, log output, metrics or responses. The test also searches for the root key, which it unseals with a server's
 //! sealing key.
 
-use std::{fs, os::unix::fs::PermissionsExt, path::Path, thread};
+use std::{fs, ops::RangeInclusive, os::unix::fs::PermissionsExt, path::Path, thread};
 
 use carrack_api::http::routes::ROUTES;
 use carrack_base::keys::sealing::{AgeSealer, Sealer};
 use carrack_daemon::server::enroll::join_token::JoinTokenText;
 use carrack_tests::{
     cluster::Cluster,
+    command::Carrack,
     csr::{CsrKey, San, pem},
     grpc::Signer,
     http::Http,
@@ -25,6 +26,9 @@ const LEAVES: usize = 35;
 const LOG_FILTER: &str = "trace,h2=debug,openraft=info,sled=info";
 /// The issuer URL for OpenID Connect discovery.
 const JWT_ISSUER: &str = "https://ids.example.org";
+/// The audit actions of the requests that carry secrets.
+const ACTIONS_WITH_SECRETS: [&str; 5] =
+    ["token.create", "token.update", "join-token.create", "server.join", "ca-config.write"];
 
 /// CVE-2020-28053 (Consul): read access to the CA configuration exposed the private key. CVE-2025-4166 (Vault): secrets
 /// in malformed requests were logged.
@@ -65,18 +69,9 @@ fn secrets_appear_only_in_key_files_and_in_the_response_that_created_them() {
     for server in &mut cluster.servers {
         server.kill();
     }
+    assert_audit_logs_have_the_requests(&cluster);
     for server in &cluster.servers {
-        // Confirm that the audit log, which is searched below, recorded the requests that carried secrets.
-        let audit = files(&server.data_directory().join("audit"));
-        let audit: String =
-            audit.iter().map(|path| fs::read_to_string(path).expect("failed to read the audit log as UTF-8")).collect();
-        for action in ["token.create", "token.update", "join-token.create", "server.join", "ca-config.write"] {
-            assert!(
-                audit.contains(action) || audit.contains("audit.gap"),
-                "{action} is missing from the audit log of {}",
-                server.name
-            );
-        }
+        let audit = read_audit_log(server);
         assert!(
             !audit.contains("age-encryption.org") && !audit.contains("YWdlLWVuY3J5cHRpb24"),
             "the audit log contains a sealed key"
@@ -85,6 +80,43 @@ fn secrets_appear_only_in_key_files_and_in_the_response_that_created_them() {
         let found = needles.found_in(&fs::read(server.log_file()).expect("failed to read the log file"));
         assert_eq!(found, Vec::<&str>::new(), "the log of {} contains secrets", server.name);
     }
+}
+
+fn read_audit_log(server: &Server) -> String {
+    let paths = files(&server.data_directory().join("audit"));
+    let contents = paths.iter().map(|path| fs::read_to_string(path).expect("failed to read the audit log as UTF-8"));
+    contents.collect()
+}
+
+/// Asserts that the requests with secrets were audited, because a search of logs without them would prove nothing. A
+/// server may lack a change only if it recorded a gap for that Raft entry, and another server has the change.
+fn assert_audit_logs_have_the_requests(cluster: &Cluster) {
+    let read_records = |server: &Server| -> Vec<Value> {
+        let data = server.data_directory().display().to_string();
+        let command = Carrack::new(["audit", "list", "--path", &data, "--log", "changes", "--format", "json"]);
+        let output = command.run().expect_output();
+        output.lines().map(|line| serde_json::from_str(line).expect("an audit record is not JSON")).collect()
+    };
+    let logs: Vec<Vec<Value>> = cluster.servers.iter().map(read_records).collect();
+
+    for action in ACTIONS_WITH_SECRETS {
+        let change = logs.iter().flatten().find(|record| record["Action"] == action && record["Outcome"] == "success");
+        let change = change.unwrap_or_else(|| panic!("{action} is missing from every audit log"));
+        let index = change["Index"].as_u64().expect("a committed change has no Raft index");
+
+        for (server, records) in cluster.servers.iter().zip(&logs) {
+            let is_recorded = records.iter().any(|record| record["Action"] == action && record["Index"] == index);
+            let is_in_gap = records.iter().filter_map(skipped_entries).any(|entries| entries.contains(&index));
+            assert!(is_recorded || is_in_gap, "{action} at index {index} is missing from the log of {}", server.name);
+        }
+    }
+}
+
+/// Returns the Raft entries that an `audit.gap` record names.
+fn skipped_entries(record: &Value) -> Option<RangeInclusive<u64>> {
+    let target = record["Target"].as_str().filter(|_| record["Action"] == "audit.gap")?;
+    let (first, last) = target.strip_prefix("raft-log/")?.split_once('-')?;
+    Some(first.parse().ok()?..=last.parse().ok()?)
 }
 
 fn add_join_tokens(cluster: &Cluster, needles: &mut Needles) {
