@@ -2,7 +2,7 @@
 //! and a workload verifies the chain against its roots.
 
 use std::{
-    io::{Read, Write},
+    io::{self, ErrorKind, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
     sync::{Arc, Mutex, PoisonError},
     thread,
@@ -10,8 +10,8 @@ use std::{
 };
 
 use rustls::{
-    ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore, ServerConfig, ServerConnection,
-    SignatureScheme, StreamOwned,
+    AlertDescription, ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore, ServerConfig,
+    ServerConnection, SignatureScheme, StreamOwned,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
@@ -23,8 +23,13 @@ use rustls::{
 
 /// The HTTP/2 client preface (RFC 9113 section 3.4), followed by an empty `SETTINGS` frame.
 const HTTP_2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// The length of an HTTP/2 frame header. A server that accepts the connection sends a frame first.
-const FRAME_HEAD_BYTES: usize = 9;
+/// The length of an HTTP/2 frame header.
+const FRAME_HEADER_BYTES: usize = 9;
+/// The type of an HTTP/2 `SETTINGS` frame, and its acknowledgement flag (RFC 9113 section 6.5).
+const SETTINGS: u8 = 4;
+const ACK: u8 = 1;
+/// The number of frames that a server may send before it acknowledges the client's settings.
+const FRAMES_BEFORE_ACK_MAX: usize = 8;
 /// How long to wait for data from the server.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -93,39 +98,84 @@ impl PeerPair {
     }
 }
 
-/// Checks that `address` accepts an HTTP/2 connection over TLS, and returns the connection error otherwise. Waits for
-/// the first frame, because a TLS 1.3 client learns only after the handshake that its certificate was rejected.
-pub fn is_served_http_2(address: SocketAddr, credential: Option<&Credential>) -> Result<(), String> {
+/// A server's response to an HTTP/2 connection over TLS.
+#[derive(Debug, PartialEq)]
+pub enum Http2Outcome {
+    /// The server sent its settings, and acknowledged the client's.
+    Served,
+    /// The server rejected the connection with this TLS alert.
+    Rejected(AlertDescription),
+}
+
+/// Opens an HTTP/2 connection over TLS. A timeout, another protocol, and a close without a TLS alert are errors.
+pub fn probe_http_2(address: SocketAddr, credential: Option<&Credential>) -> io::Result<Http2Outcome> {
     let mut stream = connect(address, credential)?;
-    let to_text = |error: std::io::Error| error.to_string();
-    stream.write_all(HTTP_2_PREFACE).map_err(to_text)?;
-    let mut head = [0; FRAME_HEAD_BYTES];
-    stream.read_exact(&mut head).map_err(to_text)
+
+    // A TLS 1.3 client learns only after the handshake that its certificate was rejected. Queuing the preface sends it
+    // with the last handshake message, so that no later write can fail before the alert is read.
+    stream.conn.writer().write_all(HTTP_2_PREFACE)?;
+
+    let Err(error) = read_server_preface(&mut stream) else { return Ok(Http2Outcome::Served) };
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(Error::AlertReceived(alert)) => Ok(Http2Outcome::Rejected(*alert)),
+        _ => Err(error),
+    }
+}
+
+/// Reads the server's `SETTINGS` frame, and the frames up to its acknowledgement of the client's settings.
+fn read_server_preface(stream: &mut impl Read) -> io::Result<()> {
+    if read_connection_frame(stream)? != (SETTINGS, 0) {
+        return Err(io::Error::other("the server's first frame is not SETTINGS"));
+    }
+
+    for _ in 0..FRAMES_BEFORE_ACK_MAX {
+        if read_connection_frame(stream)? == (SETTINGS, ACK) {
+            return Ok(());
+        }
+    }
+    Err(io::Error::other("the server did not acknowledge the client's settings"))
+}
+
+/// Reads an HTTP/2 frame that belongs to no stream, and returns its type and flags.
+fn read_connection_frame(stream: &mut impl Read) -> io::Result<(u8, u8)> {
+    let mut header = [0; FRAME_HEADER_BYTES];
+    stream.read_exact(&mut header)?;
+    let [0, length_high, length_low, frame_type, flags, 0, 0, 0, 0] = header else {
+        return Err(io::Error::other(format!("expected an HTTP/2 frame header, got `{}`", header.escape_ascii())));
+    };
+
+    let mut payload = vec![0; u16::from_be_bytes([length_high, length_low]).into()];
+    stream.read_exact(&mut payload)?;
+    Ok((frame_type, flags))
 }
 
 /// Sends `bytes` over TLS, and returns everything that the server sends before it closes the connection.
 ///
 /// # Panics
-/// Panics if the TCP connection fails.
+/// Panics if the TCP connection fails, or if the server does not close it before the timeout.
 pub fn send_and_read(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = connect(address, None).unwrap_or_else(|error| panic!("{address}: {error}"));
-    let mut response = Vec::new();
+
     // The server may close the connection during the write. The caller needs only the data received until then.
     let _ = stream.write_all(bytes);
-    let _ = stream.read_to_end(&mut response);
+
+    let mut response = Vec::new();
+    if let Err(error) = stream.read_to_end(&mut response) {
+        assert_ne!(error.kind(), ErrorKind::WouldBlock, "{address} did not close the connection");
+    }
     response
 }
 
 fn connect(
     address: SocketAddr,
     credential: Option<&Credential>,
-) -> Result<StreamOwned<ClientConnection, TcpStream>, String> {
-    let to_text = |error: std::io::Error| error.to_string();
-    let config = config(credential).map_err(|error| error.to_string())?;
+) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
+    let config = config(credential).map_err(io::Error::other)?;
     let name = ServerName::IpAddress(address.ip().into());
-    let connection = ClientConnection::new(Arc::new(config), name).map_err(|error| error.to_string())?;
-    let socket = TcpStream::connect(address).map_err(to_text)?;
-    socket.set_read_timeout(Some(READ_TIMEOUT)).map_err(to_text)?;
+    let connection = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
+
+    let socket = TcpStream::connect(address)?;
+    socket.set_read_timeout(Some(READ_TIMEOUT))?;
     Ok(StreamOwned::new(connection, socket))
 }
 
@@ -240,4 +290,22 @@ pub fn start_impostor(names: &[&str]) -> Impostor {
         }
     });
     Impostor { address, received_bytes }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_settings_and_their_acknowledgement_count_as_http_2() {
+        let settings = &b"\0\0\x06\x04\0\0\0\0\0\0\x03\0\0\0\x64"[..];
+        let acknowledgement = &b"\0\0\0\x04\x01\0\0\0\0"[..];
+        let goaway = &b"\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\x01"[..];
+        let is_http_2 = |frames: &[&[u8]]| read_server_preface(&mut &frames.concat()[..]).is_ok();
+
+        assert!(is_http_2(&[settings, acknowledgement]));
+        assert!(!is_http_2(&[b"HTTP/1.1 400 Bad Request\r\n\r\n"]));
+        assert!(!is_http_2(&[goaway, acknowledgement]));
+        assert!(!is_http_2(&[settings, goaway]));
+    }
 }

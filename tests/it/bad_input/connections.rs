@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use carrack_tests::{
     raw::{Raw, send_request, status},
-    tls::{Credential, is_served_http_2},
+    tls::{Credential, Http2Outcome, probe_http_2},
 };
 
 use super::Target;
@@ -98,15 +98,14 @@ fn present_untrusted_certificates(target: &Target, public: &[SocketAddr], raft: 
     let leaf = Credential::from_pem(text("CertPEM"), text("PrivateKeyPEM"));
     let own = rcgen::generate_simple_self_signed(["a.server.dc1".to_owned()]).expect("failed to create a certificate");
     let own = Credential::from_pem(&own.cert.pem(), &own.signing_key.serialize_pem());
-    for (who, credential) in [("no certificate", None), ("a leaf", Some(&leaf)), ("self-signed", Some(&own))] {
-        let refusal = is_served_http_2(raft, credential).expect_err(who);
-        assert!(!refusal.contains("timed out"), "{who}: expected a rejection, got a timeout: {refusal}");
+
+    for (client, credential) in [("no certificate", None), ("a leaf", Some(&leaf)), ("self-signed", Some(&own))] {
+        let outcome = probe_http_2(raft, credential);
+        assert!(matches!(outcome, Ok(Http2Outcome::Rejected(_))), "{client} on the Raft port: {outcome:?}");
+
         for address in public {
-            assert_eq!(
-                is_served_http_2(*address, credential),
-                Ok(()),
-                "expected HTTP/2 service for {who} on {address}"
-            );
+            let outcome = probe_http_2(*address, credential);
+            assert!(matches!(outcome, Ok(Http2Outcome::Served)), "{client} on {address}: {outcome:?}");
         }
     }
 }
