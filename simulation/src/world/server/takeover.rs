@@ -36,6 +36,11 @@ impl Server {
         (process.first_start, process.takeover.backup, process.takeover.join_primary) = (None, Some(backup), None);
     }
 
+    /// Returns whether the recovery that [`Self::will_recover`] requested has yet to finish.
+    pub fn is_recovery_pending(&self) -> bool {
+        self.process().takeover.backup.is_some()
+    }
+
     pub fn will_reattach(&self, token: FederationTokenText) {
         self.process().takeover.join_primary = Some(token);
     }

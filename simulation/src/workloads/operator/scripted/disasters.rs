@@ -68,7 +68,8 @@ impl ScriptedOperator {
         server.will_recover(backup.clone());
         self.shared.order(DriverRequest::Wipe(server.host.clone()));
         self.shared.order(DriverRequest::Start(server.host.clone()));
-        let is_written = |_: &_| (server.has_identity() && !server.is_up()).then_some(()).ok_or("not recovered".into());
+        // Do not wait for an initialized disk: the host has its old data until the driver executes these requests.
+        let is_written = |_: &_| (!server.is_recovery_pending()).then_some(()).ok_or("not recovered".into());
         self.pause(1).await;
         self.wait(COMPLETES, is_written).await?;
         if moves {
