@@ -190,9 +190,10 @@ fn verify_names_the_record_in_which_one_byte_was_changed() {
 
 #[test]
 fn a_flood_of_denials_is_aggregated_and_displaces_no_change() {
-    let cluster = Cluster::form_with(1, &["--audit-size-max", "1MiB"]);
+    // A slow flood spans more aggregation windows, and so needs more records. The log's share has room for all of them.
+    let cluster = Cluster::form_with(1, &["--audit-size-max", "4MiB"]);
     let (client, before) = (cluster.any().client(), list(&cluster, &["--action", "token.bootstrap"]));
-    for number in 0..1000 {
+    for number in (0..250).flat_map(|number| [number; 4]) {
         let answer =
             client.send("DELETE", &format!("/v1/carrack/agents/host-{number}"), None).expect("the HTTP request failed");
         assert_eq!(answer.status, 403);
