@@ -195,8 +195,11 @@ impl Dev {
             ("listen.http", at(8500)),
             ("listen.https", at(8501)),
         ];
-        let layers =
-            Layers { file: None, environment: BTreeMap::new(), flags: BTreeMap::from(flags), ..Layers::default() };
+
+        // A busy machine may need slower Raft timing. Other variables in the shell are meant for a real server.
+        let mut layers = Layers::from_environment(None, BTreeMap::from(flags));
+        layers.environment.retain(|name, _| name.starts_with("CARRACK_RAFT_"));
+
         Ok(config::load(&layers, Purpose::Bootstrap)?.config)
     }
 }
