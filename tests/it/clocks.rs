@@ -25,7 +25,10 @@ use carrack_daemon::server::issuance::service::{
 };
 use carrack_raft::ports::WallClock;
 use carrack_startup::{Server, StartMode};
-use carrack_tests::in_process::{Datacenter, until};
+use carrack_tests::{
+    in_process::{Datacenter, until},
+    wait::DEFAULT_TIMEOUT,
+};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -36,7 +39,7 @@ const TOLERANCE: Duration = Duration::from_secs(30);
 
 /// Commits a management token that expires after `ttl`.
 async fn token(server: &Server, number: u128, ttl: Duration) -> anyhow::Result<Arc<Token>> {
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + DEFAULT_TIMEOUT;
     // A server that has just started may not have the current cluster time, so use a linearizable read.
     let cluster_time = server.context().replica.read_linearizable(deadline).await?.cluster_time();
     let secret = Uuid::from_u128(0x4000_8000_0000_0000_0000 + number);
@@ -105,7 +108,7 @@ async fn a_one_hour_clock_skew_affects_neither_tokens_nor_certificate_validity()
         let server = datacenter.nodes[wrong].running();
         let leader = datacenter.leader().await?;
         if leader != wrong {
-            let deadline = Instant::now() + Duration::from_secs(10);
+            let deadline = Instant::now() + DEFAULT_TIMEOUT;
             let node = server.context().identity.node;
             datacenter.nodes[leader].running().context().replica.transfer_leadership(node, deadline).await?;
             until("the skewed server is the leader", || server.context().replica.status().leadership.is_ready_leader())
@@ -136,7 +139,7 @@ async fn rotate(server: &Server, is_cross_signed: bool) -> anyhow::Result<()> {
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     };
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + DEFAULT_TIMEOUT;
     let begun = server.context().replica.propose(Command::StartRotation(Box::new(request)), deadline).await?;
     begun.outcome.into_result()?;
     let replica = &server.context().replica;
@@ -157,7 +160,7 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
     let year = Duration::from_secs(365 * 86_400);
     let config = CaConfig { root_ttl: year, intermediate_ttl: year, ..stored.config };
     let command = Command::SetCaConfig { expected: stored.modified, config, rotation_period: None, rotation: None };
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + DEFAULT_TIMEOUT;
     server.context().replica.propose(command, deadline).await?.outcome.into_result()?;
     rotate(server, true).await?;
     for place in &mut datacenter.nodes {

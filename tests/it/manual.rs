@@ -7,7 +7,7 @@ use std::{
     process::{Child, Stdio},
 };
 
-use carrack_tests::{binary, cluster::Cluster, command::Carrack, ports::free_offset, script, wait};
+use carrack_tests::{binary, cluster::Cluster, command::Carrack, ports::free_offset, raft_timing, script, wait};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 
@@ -60,6 +60,7 @@ impl Terminal {
         // `Carrack::of` keeps this machine's carrack settings out of the environment.
         let mut command =
             Carrack::of(Path::new("bash"), ["-e", "-o", "pipefail", "-c", block]).directory(place).into_command();
+        command.envs(raft_timing::variables());
         command.env("PATH", format!("{}:{path}", place.join("programs").display()));
         command.stdout(file).stderr(errors).stdin(Stdio::null()).process_group(0);
         RunningBlock { child: command.spawn().expect("failed to start bash"), output }

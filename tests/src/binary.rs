@@ -21,6 +21,11 @@ pub fn carrack() -> &'static Path {
     BUILT.get_or_init(build)
 }
 
+/// Returns whether [`carrack`] is the unoptimized binary that the tests build.
+pub(crate) fn is_test_build() -> bool {
+    cfg!(debug_assertions) && std::env::var_os(TEST_BINARY).is_none()
+}
+
 /// The directory that cargo builds into.
 pub fn target_directory() -> PathBuf {
     let directory = profile_directory();

@@ -61,7 +61,7 @@ impl Cluster {
         Self::bootstrap(size, &[], None, None, Some(program), None)
     }
 
-    /// Forms a datacenter whose servers reach each other over `links`.
+    /// Forms a datacenter whose servers reach each other over `links`, with the default Raft timing.
     ///
     /// # Panics
     /// Panics if the cluster does not form in time.
@@ -115,6 +115,7 @@ impl Cluster {
         first.advertised_wan = wan.as_ref().map(|wan| wan.proxy_for(first.wan));
         first.advertised_raft_and_grpc =
             links.as_ref().map(|links| (links.proxy_for(first.raft), links.proxy_for(first.grpc)));
+        first.has_default_timing = links.is_some();
         first.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let recovery = first.flags.clone();
         if !recovery.iter().any(|flag| flag == "--recovery-recipient") {
@@ -186,6 +187,7 @@ impl Cluster {
         server.advertised_wan = self.wan.as_ref().map(|wan| wan.proxy_for(server.wan));
         server.advertised_raft_and_grpc =
             self.links.as_ref().map(|links| (links.proxy_for(server.raft), links.proxy_for(server.grpc)));
+        server.has_default_timing = self.links.is_some();
         server.flags = self.servers[0].flags.clone();
         server.program = self.servers[0].program.clone();
         server.start(Start::Join(&token));

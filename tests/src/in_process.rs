@@ -30,7 +30,7 @@ use carrack_startup::{Server, StartMode};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use crate::{http::Http, ports::free_address};
+use crate::{http::Http, ports::free_address, raft_timing};
 
 /// Timeout for a condition on a busy machine. After a server restart, a root rotation can wait 60 s for agents to
 /// reconnect, so this is twice that.
@@ -96,7 +96,9 @@ impl InProcessNode {
             ("listen.https", "off".to_owned()),
         ]);
         flags.extend(settings.iter().map(|(key, value)| (*key, value.clone())));
-        let layers = Layers { file: None, environment: BTreeMap::new(), flags, ..Layers::default() };
+        let timing = raft_timing::SLOW.into_iter().filter(|_| cfg!(debug_assertions));
+        let environment = timing.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let layers = Layers { file: None, environment, flags, ..Layers::default() };
         let config = config::load(&layers, Purpose::Bootstrap).expect("invalid settings").config;
         Self { name: name.into(), clock: SkewedClock::default(), server: None, config }
     }

@@ -28,6 +28,7 @@ pub mod ports;
 pub mod processes;
 pub mod program;
 pub mod proxy;
+pub mod raft_timing;
 pub mod rapid_reset;
 pub mod raw;
 pub mod released;

@@ -16,7 +16,7 @@ use crate::{
     command::{Carrack, CommandResult},
     http::Http,
     ports::free_address,
-    wait,
+    raft_timing, wait,
 };
 
 /// How long to wait for a server process to exit.
@@ -59,6 +59,8 @@ pub struct Server {
     pub https: SocketAddr,
     /// Extra flags that are passed on every start.
     pub flags: Vec<String>,
+    /// Whether the server keeps the default Raft timing even if it is unoptimized. See [`raft_timing`].
+    pub has_default_timing: bool,
     /// The file descriptor limit of the process. `None` inherits the limit of the tests.
     pub open_files_max: Option<usize>,
     /// The binary for the next start. `None` selects the build under test.
@@ -81,6 +83,7 @@ impl Server {
             http: free_address(),
             https: free_address(),
             flags: Vec::new(),
+            has_default_timing: false,
             open_files_max: None,
             program: None,
             directory: directory.join(name),
@@ -124,6 +127,9 @@ impl Server {
             Some(max) => command.with_open_files(max).into_command(),
             None => command.into_command(),
         };
+        if !self.has_default_timing {
+            command.envs(raft_timing::variables());
+        }
         self.child = Some(command.stdout(log).stderr(errors).spawn().expect("failed to start carrack"));
     }
 
