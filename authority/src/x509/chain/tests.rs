@@ -7,13 +7,15 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyUsagePurpose, SanType}
 
 use super::*;
 use crate::{
-    id::{NodeId, Serial},
+    id::{NodeId, Revision, Serial},
     key::{KeyKind, Signer},
     leaf::end_entity_template,
+    root::{CrossCert, NewRoot, Root, RootPhase},
     spiffe::Identity,
     x509::{
         authority::{SignedCertificate, Subject, sign_root},
         request::ia5,
+        served_chain::ParentCertificates,
         server::{ServerProfile, ServerRootProfile, create_server_root, sign_server_cert},
         testing::{
             DAY, NOW, TestSigner, authority, key, leaf_issuer, make_bridge, make_issuer, make_leaf, make_root, name,
@@ -22,45 +24,6 @@ use crate::{
         validity::Validity,
     },
 };
-
-/// Checks a chain under a self-signed root. It must consist of the leaf, its issuer under this
-/// root, and optionally the root's cross-signed certificate. Each certificate must be signed by the next one's key.
-fn check_served_chain(chain: &[Der], root: &CertificateFacts) -> Result<(), ChainError> {
-    expect_at_most("certificates in a served chain", chain.len(), 3)?;
-    let read = |der: &Der, key: &PublicKey| CertificateFacts::read_signed_by(der.as_bytes(), key);
-    let [leaf, issuer, bridge @ ..] = chain else {
-        return Err(unsuitable(root, "a served chain must contain at least a leaf and its issuer"));
-    };
-    let issuer = read(issuer, &root.public_key)?;
-    if issuer.issuer != root.subject || !issuer.is_ca || issuer.path_length != Some(ISSUER_PATH_LENGTH) {
-        return Err(unsuitable(
-            &issuer,
-            "the second certificate in the chain must be a CA with path length 0 that was issued by the root",
-        ));
-    }
-    let leaf = read(leaf, &issuer.public_key)?;
-    if leaf.is_ca || leaf.issuer != issuer.subject || !is_nested(&leaf, &issuer) {
-        return Err(unsuitable(
-            &leaf,
-            "the first certificate in the chain must be a leaf that was issued by the second, with a validity \
-             period within the second's",
-        ));
-    }
-    let Some(bridge) = bridge.first() else { return Ok(()) };
-    let bridge = CertificateFacts::read(bridge.as_bytes())?;
-    let is_bridge = bridge.subject == root.subject
-        && bridge.public_key == root.public_key
-        && bridge.path_length == Some(CROSS_CERT_PATH_LENGTH)
-        && !bridge.is_self_issued();
-    match bridge.not_after >= leaf.not_after {
-        true if is_bridge => Ok(()),
-        true => Err(unsuitable(
-            &bridge,
-            "the third certificate in the chain is not a cross-signed certificate for the root",
-        )),
-        false => Err(unsuitable(&bridge, "the cross-signed certificate expires before the leaf")),
-    }
-}
 
 /// A root, an issuer under it and a leaf, each with its own key.
 struct Mesh {
@@ -438,29 +401,61 @@ fn the_answer_to_an_issuer_request_is_checked_in_every_part() {
 }
 
 #[test]
-fn a_served_chain_is_leaf_issuer_and_a_bridge_that_outlives_the_leaf() {
-    let (mesh, old_root) = (mesh(), make_root(&*seeded(7)));
-    let bridge = make_bridge(&authority(&old_root, seeded(7)), &mesh.root);
-    let with_bridge = [&mesh.leaf.der, &mesh.issuer.der, &bridge.der].map(Clone::clone).to_vec();
-    let without = with_bridge[..2].to_vec();
-    for good in [&with_bridge, &without] {
-        assert_eq!(check_served_chain(good, &mesh.root.facts), Ok(()));
+fn a_served_chain_has_the_issuer_and_a_cross_cert_that_is_valid_as_long_as_the_leaf() {
+    let mesh = mesh();
+    let old_root = make_root(&*seeded(7));
+    let cross_cert = make_bridge(&authority(&old_root, seeded(7)), &mesh.root);
+    let expiry = cross_cert.facts.not_after;
+
+    let mut root = root_record(&mesh.root);
+    root.bridge = Some(CrossCert {
+        certificate: cross_cert.der.clone(),
+        signed_by: old_root.facts.public_key.id,
+        not_before: cross_cert.facts.not_before,
+        not_after: expiry,
+    });
+    let parents = ParentCertificates::new(&root, Some(&root_record(&old_root))).unwrap();
+
+    let is_trusted_by = |anchor: &SignedCertificate, chain: &[Der]| {
+        let intermediates: Vec<_> = chain.iter().map(Der::as_bytes).collect();
+        verify_chain(mesh.leaf.der.as_bytes(), &intermediates, &[anchor.der.as_bytes()], NOW, Usage::Server).is_ok()
+    };
+
+    for leaf_expiry in [mesh.leaf.facts.not_after, expiry] {
+        let chain = parents.chain_for_leaf(&mesh.issuer.der, leaf_expiry);
+        assert_eq!(chain, [mesh.issuer.der.clone(), cross_cert.der.clone()], "the leaf expires at {leaf_expiry}");
+        assert!(is_trusted_by(&mesh.root, &chain));
+        assert!(is_trusted_by(&old_root, &chain));
     }
-    let [leaf, issuer, root, bridge] = [&mesh.leaf, &mesh.issuer, &mesh.root, &bridge].map(|it| it.der.clone());
-    for bad in [
-        vec![],
-        vec![leaf.clone()],
-        vec![issuer.clone(), leaf.clone()],
-        vec![leaf.clone(), issuer.clone(), root.clone()],
-        vec![leaf.clone(), root],
-        vec![leaf.clone(), issuer.clone(), issuer.clone()],
-        vec![leaf.clone(), bridge.clone(), issuer.clone()],
-        vec![leaf.clone(), issuer.clone(), bridge.clone(), bridge],
-        vec![leaf.clone(), leaf],
-    ] {
-        assert!(check_served_chain(&bad, &mesh.root.facts).is_err(), "{bad:?}");
+
+    let chain = parents.chain_for_leaf(&mesh.issuer.der, expiry.plus(Duration::from_secs(1)));
+    assert_eq!(chain, std::slice::from_ref(&mesh.issuer.der), "the leaf outlives the cross-signed certificate");
+    assert!(is_trusted_by(&mesh.root, &chain));
+    assert!(!is_trusted_by(&old_root, &chain));
+}
+
+/// Returns the stored form of a self-signed root.
+fn root_record(root: &SignedCertificate) -> Root {
+    let material = NewRoot {
+        id: root.facts.public_key.id,
+        provider: "builtin".into(),
+        certificate: root.der.clone(),
+        chain: Vec::new(),
+        key_kind: root.facts.public_key.kind,
+        not_before: root.facts.not_before,
+        not_after: root.facts.not_after,
+        sealed_key: None,
+    };
+
+    Root {
+        made: material,
+        phase: RootPhase::Active,
+        activation: 1,
+        bridge: None,
+        phase_since: NOW,
+        created: Revision(1),
+        modified: Revision(1),
     }
-    assert!(check_served_chain(&without, &make_root(&*seeded(7)).facts).is_err());
 }
 
 proptest! {
