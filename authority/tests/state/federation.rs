@@ -27,7 +27,7 @@ fn facts() -> DatacenterInfo {
     DatacenterInfo { name: name("dc2"), cluster: SECONDARY, server_roots, wan_addresses }
 }
 
-fn federation_token(of: &str) -> FederationToken {
+pub(crate) fn federation_token(of: &str) -> FederationToken {
     let (secret, expires_at) = (digest(&format!("federation {of}")), START.plus(DAY));
     FederationToken { secret, datacenter: name(of), expires_at, consumed: None, created: Revision(0) }
 }

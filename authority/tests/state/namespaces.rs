@@ -156,7 +156,7 @@ fn intentions_of_two_teams_do_not_meet() {
     assert_eq!(refused, "namespace `team-c` not found");
 }
 
-fn deleted(state: &State, name: &str) -> Role {
+pub(crate) fn deleted(state: &State, name: &str) -> Role {
     let mut role = Role::clone(state.namespace(name).unwrap());
     let of_namespace = role.of_namespace.as_mut().unwrap();
     of_namespace.deletion = Some(Deletion::default());

@@ -269,18 +269,22 @@ pub(crate) fn propose(state: &mut State, stamp: Timestamp, command: Command) -> 
 /// A datacenter of one server with an active root, an issuer, and a management token: it can issue.
 pub(crate) fn issuing() -> State {
     let mut state = State::default();
-    let commands = [
+    for command in issuing_commands() {
+        assert_eq!(propose(&mut state, START, command), Outcome::Done);
+    }
+    state
+}
+
+/// Returns the commands that create the state of [`issuing`].
+pub(crate) fn issuing_commands() -> [Command; 6] {
+    [
         Command::Bootstrap(Box::new(bootstrap())),
         Command::PublishRoot { ca: Ca::Mesh, root: new_root("root 1", START.minus(HOUR), Some(sealed(&[(1, "a")]))) },
         Command::ActivateRoot { ca: Ca::Mesh, root: key_id("root 1"), expected: Revision(2), expected_active: None },
         Command::RequestIssuer(issuer_request(1, "root 1", "issuer a")),
         Command::RecordIssuer(signed_issuer(1, 4, START.minus(HOUR))),
         Command::BootstrapAcl { token: management_token(), reset: None },
-    ];
-    for command in commands {
-        assert_eq!(propose(&mut state, START, command), Outcome::Done);
-    }
-    state
+    ]
 }
 
 /// Raises a datacenter of one server to the highest feature level.

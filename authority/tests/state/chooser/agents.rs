@@ -1,0 +1,54 @@
+//! Generates the commands that admit and remove agents, and the reports about them.
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    Command, State,
+    agent::{AgentToken, LAGGING_NAMED_MAX, LaggingAgents, ProvenNode},
+    id::Revision,
+    levels::readers::Reader,
+    time::Timestamp,
+};
+
+use super::Chooser;
+use crate::world::*;
+
+impl Chooser<'_> {
+    pub(super) fn agent_command(&mut self, state: &State) -> Command {
+        let number = self.below(3);
+        let secret = digest(&format!("agent {number}"));
+        let mut node = name(&format!("n{number}"));
+        let mut public_key = digest(node.as_str());
+        let mut expires_at = self.now.plus(HOUR);
+
+        self.spoil(&mut node, &[name("n1")]);
+        self.spoil(&mut public_key, &[digest("n1"), digest("x")]);
+        self.spoil(&mut expires_at, &[Timestamp(0), Timestamp(u64::MAX)]);
+
+        let token = AgentToken { secret, node: node.clone(), expires_at, consumed: None, created: Revision(0) };
+        match self.below(9) {
+            0 => Command::CreateAgentToken(token),
+            1..3 => {
+                let proven =
+                    ProvenNode { method: self.method_name(state), account: "mesh/agent".into(), node: "worker".into() };
+                Command::CreateAgentTokenForNode(token, Arc::new(proven))
+            }
+            3..6 => Command::AdmitAgent { secret, node, public_key },
+            6 => Command::RemoveAgent { expected: self.expected(state.agent(&node).map(|agent| agent.modified)), node },
+            7 => Command::AnnounceReader { reader: Reader::Agent(public_key), reads: self.level_max },
+            _ => self.acknowledgement(state),
+        }
+    }
+
+    pub(super) fn acknowledgement(&mut self, state: &State) -> Command {
+        let node = self.any_node(state);
+        let bundle = self.expected(Some(state.bundle_revision()));
+
+        let count = self.below(3) as u64;
+        let named = (0..count).map(|number| name(&format!("n{number}"))).collect();
+        let mut lagging = LaggingAgents { count, named };
+        self.spoil(&mut lagging.named, &[vec![name("n1"); 4], vec![name("n1"); LAGGING_NAMED_MAX + 1]]);
+
+        Command::AcknowledgeBundle { node, bundle, lagging }
+    }
+}

@@ -1,0 +1,66 @@
+//! Generates the commands for the CA configuration and external CA providers.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    Command, State,
+    ca_config::CaConfig,
+    external_ca::{ExternalProvider, RequestedRoot},
+    id::Revision,
+    key::KeyKind,
+};
+
+use super::Chooser;
+use crate::world::*;
+
+impl Chooser<'_> {
+    pub(super) fn configuration_command(&mut self, state: &State) -> Command {
+        let expected = self.expected(Some(state.ca_config().modified));
+        match self.below(8) {
+            0..2 => {
+                let leaf_ttl = self.of(&[DAY * 3, DAY, HOUR, Duration::ZERO, Duration::MAX]);
+                let config = CaConfig { leaf_ttl, ..CaConfig::default() };
+                let rotation = self.once_in(4).then(|| Box::new(self.rotation_request(state)));
+                Command::SetCaConfig { expected, config, rotation_period: self.of(&[None, Some(DAY * 90)]), rotation }
+            }
+            2 => Command::SetRotationPeriod { period: self.of(&[None, Some(DAY * 30), Some(Duration::MAX)]) },
+            3 => Command::DescribeCaConfig { expected, keys: self.of(&["{}", "[", ""]).into() },
+            4 => self.external_provider(state),
+            5..7 => self.requested_root(state),
+            _ => Command::DeleteRequestedRoot { key: key_id(self.of(&["root 2", "x"])) },
+        }
+    }
+
+    fn external_provider(&mut self, state: &State) -> Command {
+        let mut provider = ExternalProvider {
+            id: self.of(&["vault-1", "vault-2"]).into(),
+            kind: "vault".into(),
+            place: "pki".into(),
+            settings: self.sealed(state),
+            written_at: self.now,
+            created: Revision(0),
+            modified: Revision(0),
+        };
+        self.spoil(&mut provider.kind, &["pkcs11".into(), "x".repeat(1 << 12)]);
+
+        let expected = self.expected(state.external_provider(&provider.id).map(|found| found.modified));
+        Command::PutExternalProvider { expected, provider: Box::new(provider) }
+    }
+
+    fn requested_root(&mut self, state: &State) -> Command {
+        let mut requested = RequestedRoot {
+            key: key_id("root 2"),
+            provider: "builtin".into(),
+            key_kind: KeyKind::EcP256,
+            csr: der("csr"),
+            sealed_key: Some(self.sealed(state)),
+            requested_at: self.now,
+            created: Revision(0),
+            modified: Revision(0),
+        };
+        self.spoil(&mut requested.csr, &[der(""), der("x")]);
+
+        let expected = self.expected(state.requested_root().map(|found| found.modified));
+        Command::PutRequestedRoot { expected, requested: Box::new(requested) }
+    }
+}

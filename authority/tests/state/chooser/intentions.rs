@@ -1,0 +1,70 @@
+//! Generates the commands for intentions and observed traffic.
+
+use carrack_authority::{
+    Command, State,
+    intention::{Action, Effect, Intention},
+};
+use uuid::Uuid;
+
+use super::{Chooser, SERVICES};
+use crate::{traffic, world::*};
+
+const PARTIES: [&str; 4] = ["web", "db", "cache", "*"];
+
+impl Chooser<'_> {
+    pub(super) fn intention_command(&mut self, state: &State) -> Command {
+        match self.below(6) {
+            0..2 => self.intention(state),
+            2 => self.intention_deletion(state),
+            3..5 => self.service_intentions(state),
+            _ => Command::NoteFlows(vec![traffic::seen(self.of(&SERVICES), self.of(&SERVICES), 1, self.of(&[0, 1]))]),
+        }
+    }
+
+    fn row(&mut self, destination: &str, source: &str) -> Intention {
+        let mut row = intention(source, destination, self.of(&[Action::Allow, Action::Deny]));
+        if self.once_in(4) {
+            row.effect = Effect::Permissions(vec![permission(Action::Allow, "/"), permission(Action::Deny, "/x")]);
+        }
+        if self.once_in(4) {
+            row.legacy_id = Some(Uuid::from_u128(self.below(4) as u128));
+        }
+
+        self.spoil(&mut row.effect, &[Effect::Permissions(Vec::new()), Effect::Action(Action::Deny)]);
+        self.spoil(&mut row.description, &["x".repeat(1 << 12), "what for".into()]);
+        self.spoil(&mut row.destination, &[party("*"), party("other")]);
+        row
+    }
+
+    fn intention(&mut self, state: &State) -> Command {
+        let destination = self.of(&PARTIES);
+        let source = self.of(&PARTIES);
+        let row = self.row(destination, source);
+
+        let found = state.intentions().exact(&row.destination, &row.source).map(|found| found.modified);
+        Command::PutIntention { expected: self.expected(found), intention: Box::new(row) }
+    }
+
+    fn service_intentions(&mut self, state: &State) -> Command {
+        let destination = self.of(&PARTIES);
+        let sources = PARTIES.iter().filter(|_| self.once_in(2)).copied().collect::<Vec<_>>();
+        let intentions = sources.into_iter().map(|source| self.row(destination, source)).collect();
+
+        let destination = party(destination);
+        let expected = self.expected(Some(state.destination_revision(&destination)));
+        let expected = self.of(&[None, Some(expected)]);
+        Command::PutServiceIntentions { expected, destination, intentions }
+    }
+
+    fn intention_deletion(&mut self, state: &State) -> Command {
+        let destination = party(self.of(&PARTIES));
+        let source = party(self.of(&PARTIES));
+        if self.once_in(2) {
+            return Command::DeleteIntention { destination, source };
+        }
+
+        let expected = self.expected(Some(state.destination_revision(&destination)));
+        let expected = self.of(&[None, Some(expected)]);
+        Command::DeleteServiceIntentions { expected, destination }
+    }
+}

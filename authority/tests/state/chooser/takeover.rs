@@ -1,0 +1,63 @@
+//! Generates the commands of a takeover: promotion, reattachment and handback.
+
+use carrack_authority::{
+    Command, State,
+    federation::DatacenterInfo,
+    root::{Ca, SealedKey},
+    takeover::RootKeyLocation,
+};
+
+use super::Chooser;
+use crate::scenario::datacenter_info;
+
+impl Chooser<'_> {
+    pub(super) fn takeover_command(&mut self, state: &State, peer: &State) -> Command {
+        match self.below(16) {
+            0..2 => self.succession_key(state),
+            2 => self.of(&[Command::DismissLostServers, Command::EndHandbackHold]),
+            3 => {
+                let sealed = RootKeyLocation::Sealed(self.sealed(state));
+                let key = self.of(&[sealed, RootKeyLocation::Provider("vault-1".into())]);
+                Command::RestoreRootKey { root: self.any_root(state, Ca::Mesh), key }
+            }
+            4..6 => {
+                let root_key = self.once_in(2).then(|| (self.any_root(state, Ca::Mesh), self.sealed(state)));
+                Command::Promote { root_key }
+            }
+            6 => self.reattachment(peer),
+            _ => self.reunification(state, peer),
+        }
+    }
+
+    /// Returns the next step toward a federation with a single primary.
+    fn reunification(&mut self, state: &State, peer: &State) -> Command {
+        let DatacenterInfo { name: datacenter, cluster, .. } = datacenter_info(peer);
+
+        if peer.primary().is_none() && state.primary() != Some(&datacenter) {
+            if state.check_may_reattach().is_err() {
+                return Command::Supersede { datacenter, cluster };
+            }
+            if state.datacenter(&datacenter).is_some() || self.once_in(4) {
+                return self.reattachment(peer);
+            }
+        }
+        if state.datacenter(&datacenter).is_none() {
+            return self.datacenter_admission(state, peer);
+        }
+
+        Command::MergeHandback { datacenter, cluster, part: self.of(&peer.handback()) }
+    }
+
+    fn reattachment(&mut self, peer: &State) -> Command {
+        Command::Reattach { primary: Box::new(peer.own_datacenter().unwrap()), is_successor: !self.once_in(3) }
+    }
+
+    fn succession_key(&mut self, state: &State) -> Command {
+        let mut key = self.new_root(state);
+        if !self.once_in(8) {
+            key.sealed_key = Some(SealedKey { slots: Vec::new(), ..self.sealed(state) });
+        }
+
+        Command::SetSuccessionKey((!self.once_in(5)).then(|| Box::new(key)))
+    }
+}
