@@ -29,6 +29,7 @@ mod model;
 mod namespaces;
 mod own_issuers;
 mod partner_wait;
+mod pins;
 mod reissue;
 mod restore;
 mod restored_primary;

@@ -89,6 +89,11 @@ impl Site {
         Applied { outcomes: vec![outcome], touched: BTreeSet::new() }
     }
 
+    /// Returns a copy of this datacenter with a current backup.
+    pub(crate) fn fork(&self) -> Self {
+        Self { state: self.state.clone(), backup: self.state.clone() }
+    }
+
     fn recover(&mut self, recovery: &Recovery) -> Outcome {
         match self.backup.clone().recover(recovery) {
             Ok(recovered) => {

@@ -1,0 +1,86 @@
+//! Pins the behavior of the released feature levels. `tests/pins/NAME.bin` is a frozen sequence of steps, and
+//! `NAME.txt` has one line for each step, with its outcomes, its watch keys and a digest of the resulting state.
+//!
+//! A difference means that this build would diverge from a released server. Never update a pin: gate the change on a
+//! new feature level. When a level is released, add a row to [`SEQUENCES`] and run this test with `RECORD_PINS=1`,
+//! which creates only the missing files.
+
+mod decode;
+mod encode;
+mod record;
+mod replay;
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+
+use self::{
+    decode::decode,
+    encode::encode,
+    replay::{Coverage, Replay},
+};
+use crate::scenario::Step;
+
+/// The name of each sequence, its initial feature level, and the level to which it may be upgraded.
+const SEQUENCES: &[(&str, u32, u32)] =
+    &[("level_1", 1, 1), ("level_2", 2, 2), ("level_3", 3, 3), ("level_4", 4, 4), ("upgrade_1_to_4", 1, 4)];
+
+/// The number of variants of `Command` and of `StateRecord` at the highest pinned level.
+const COMMAND_VARIANTS: usize = 112;
+const RECORD_VARIANTS: usize = 90;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct PinnedStep {
+    step: Step,
+    /// Whether the step runs on a copy of the datacenter, which is then discarded. One sequence can therefore pin a
+    /// destructive operation, such as a promotion, in many states.
+    is_trial: bool,
+}
+
+fn path(name: &str, extension: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/pins").join(name).with_extension(extension)
+}
+
+fn write_sequence(name: &str, steps: &[PinnedStep]) {
+    let mut coverage = Coverage::default();
+    let mut replay = Replay::new(&mut coverage);
+    let lines: Vec<_> = steps.iter().map(|step| replay.describe(step)).collect();
+
+    fs::write(path(name, "bin"), encode(&steps).bytes).unwrap();
+    fs::write(path(name, "txt"), lines.join("\n") + "\n").unwrap();
+}
+
+fn check_sequence(name: &str, coverage: &mut Coverage) {
+    let steps: Vec<PinnedStep> = decode(&fs::read(path(name, "bin")).unwrap());
+    let pins = fs::read_to_string(path(name, "txt")).unwrap();
+    assert_eq!(pins.lines().count(), steps.len(), "{name}.txt must have one line for each step");
+
+    let mut replay = Replay::new(coverage);
+    for (line, (step, pinned)) in (1..).zip(steps.iter().zip(pins.lines())) {
+        let actual = replay.describe(step);
+        assert!(
+            actual == pinned,
+            "released behavior changed at {name}.txt:{line}\npinned: {pinned}\nactual: {actual}\n{step:?}"
+        );
+    }
+}
+
+#[test]
+fn released_feature_levels_keep_their_outcomes_watch_keys_and_records() {
+    let mut coverage = Coverage::default();
+    for &(name, first_level, last_level) in SEQUENCES {
+        if env::var_os("RECORD_PINS").is_some() && !path(name, "bin").exists() {
+            write_sequence(name, &record::select_steps(first_level, last_level));
+        }
+        check_sequence(name, &mut coverage);
+    }
+
+    assert_eq!(
+        (coverage.accepted_commands.len(), coverage.records.len()),
+        (COMMAND_VARIANTS, RECORD_VARIANTS),
+        "the sequences must cover every command and record: {coverage:?}"
+    );
+}
