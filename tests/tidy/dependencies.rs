@@ -39,9 +39,10 @@ const WORKSPACE_HACK: &str = "carrack-workspace-hack";
 /// The allowed dependencies of the `authority` crate. None may provide a clock, randomness, I/O or an async runtime.
 /// The only parser is the one for regular expressions in intentions, which the state machine's `apply` never runs. The
 /// crate's tests also parse the certificates that it builds, and sign with `aws-lc-rs`.
-const PURE: [&str; 20] = [
+const PURE: [&str; 21] = [
     "aws-lc-rs (dev)",
     "base64",
+    "bincode (dev)",
     "carrack-workspace-hack (dev)",
     "expect-test (dev)",
     "hcl-rs (dev)",
