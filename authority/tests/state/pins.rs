@@ -5,7 +5,6 @@
 //! new feature level. When a level is released, add a row to [`SEQUENCES`] and run this test with `RECORD_PINS=1`,
 //! which creates only the missing files.
 
-mod decode;
 mod encode;
 mod record;
 mod replay;
@@ -15,13 +14,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use bincode::Options;
 use serde::{Deserialize, Serialize};
 
-use self::{
-    decode::decode,
-    encode::encode,
-    replay::{Coverage, Replay},
-};
+use self::replay::{Coverage, Replay};
 use crate::scenario::Step;
 
 /// The name of each sequence, its initial feature level, and the level to which it may be upgraded.
@@ -49,12 +45,13 @@ fn write_sequence(name: &str, steps: &[PinnedStep]) {
     let mut replay = Replay::new(&mut coverage);
     let lines: Vec<_> = steps.iter().map(|step| replay.describe(step)).collect();
 
-    fs::write(path(name, "bin"), encode(&steps).bytes).unwrap();
+    fs::write(path(name, "bin"), bincode::options().serialize(steps).unwrap()).unwrap();
     fs::write(path(name, "txt"), lines.join("\n") + "\n").unwrap();
 }
 
 fn check_sequence(name: &str, coverage: &mut Coverage) {
-    let steps: Vec<PinnedStep> = decode(&fs::read(path(name, "bin")).unwrap());
+    let bytes = fs::read(path(name, "bin")).unwrap();
+    let steps: Vec<PinnedStep> = bincode::options().deserialize(&bytes).unwrap();
     let pins = fs::read_to_string(path(name, "txt")).unwrap();
     assert_eq!(pins.lines().count(), steps.len(), "{name}.txt must have one line for each step");
 

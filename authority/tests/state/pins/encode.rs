@@ -1,7 +1,5 @@
-//! A compact serde encoding for fixtures and digests. Like the storage format, it identifies fields and variants by
-//! position, so renaming them changes no bytes. Integers and lengths are LEB128.
-//!
-//! The storage format itself is in `carrack-proto`, which depends on this crate.
+//! Encodes values for the hashes in the pins. Like bincode, it identifies fields and variants by position, so renaming
+//! them changes no bytes. Unlike bincode, it reports a variant's serde name, and can omit the text of an error message.
 
 use serde::{
     Serialize, Serializer,
