@@ -3,7 +3,12 @@
 use imbl::{OrdMap, ordmap::DiffItem};
 
 use super::{State, StateRecord};
-use crate::{acme::AcmeRecord, crl::CrlStateRecord, exposure::CrossSignature, root::Ca};
+use crate::{
+    acme::AcmeRecord,
+    crl::CrlStateRecord,
+    exposure::{CrossSignature, RemovedDatacenter},
+    root::Ca,
+};
 
 /// A record before and after a command. A missing side means that the record was created or deleted.
 pub type RecordChange = (Option<StateRecord>, Option<StateRecord>);
@@ -30,6 +35,24 @@ impl Differences {
         if both[0].credentials.len() <= both[1].credentials.len() {
             self.table(both.map(|it| &it.accounts), |it| StateRecord::Acme(AcmeRecord::Account(it)));
         }
+    }
+
+    /// Adds the new and changed records of removed datacenters, and returns the deleted ones.
+    ///
+    /// The records have no unique key: two removals of one name have the same revision if a secondary replicates them in
+    /// one entry. Unchanged records are therefore set aside first, and each other record is paired at most once.
+    fn removed_datacenters<'a>(&mut self, both: [&'a State; 2]) -> Vec<&'a RemovedDatacenter> {
+        let [old, new] = both.map(|state| &state.removed_datacenters);
+        let mut unpaired: Vec<_> = old.iter().filter(|removal| !new.contains(removal)).collect();
+
+        for removal in new.iter().filter(|removal| !old.contains(removal)) {
+            let position =
+                unpaired.iter().position(|former| former.name == removal.name && former.created == removal.created);
+            let former = position.map(|position| Box::new(unpaired.remove(position).clone()));
+            self.value([former, Some(Box::new(removal.clone()))], StateRecord::RemovedDatacenter);
+        }
+
+        unpaired
     }
 
     fn value<V: PartialEq>(&mut self, [old, new]: [Option<V>; 2], wrap: fn(V) -> StateRecord) {
@@ -70,11 +93,7 @@ impl State {
         found.value(both.map(|it| it.migration.clone()), StateRecord::Migration);
         found.table(both.map(|it| &it.members), StateRecord::Member);
         found.table(both.map(|it| &it.datacenters), StateRecord::Datacenter);
-        for removed in after.removed_datacenters.iter() {
-            let former =
-                self.removed_datacenters.iter().find(|it| (&it.name, it.created) == (&removed.name, removed.created));
-            found.value([former, Some(removed)].map(|it| it.cloned().map(Box::new)), StateRecord::RemovedDatacenter);
-        }
+        let deleted_removals = found.removed_datacenters(both);
         for warning in self.root_warnings.symmetric_difference(&after.root_warnings) {
             let versions = both.map(|it| it.root_warnings.get(warning).copied());
             found.value(versions, |(root, warning)| StateRecord::RootWarning(root, warning));
@@ -106,6 +125,17 @@ impl State {
         found.value(both.map(|it| it.acl.secret_key.clone()), StateRecord::TokenSecretKey);
         found.table(both.map(|it| &it.acl.tokens), StateRecord::Token);
         found.acme(both);
+
+        // These deletions are side effects. They come last, because an audit record's default target is its first change.
+        for provider in self.outside_providers.values() {
+            if !after.outside_providers.contains_key(&provider.id) {
+                found.value([Some(provider.clone()), None], StateRecord::ExternalProvider);
+            }
+        }
+        for removal in deleted_removals {
+            found.value([Some(Box::new(removal.clone())), None], StateRecord::RemovedDatacenter);
+        }
+
         found.0
     }
 }

@@ -30,12 +30,11 @@ pub(crate) fn check_differences(transition: &Transition) {
     for (records, others, reported) in [(&old, &new, reported_old), (&new, &old, reported_new)] {
         for record in missing_from(others, records) {
             let is_reported = reported.iter().flatten().any(|reported| reported == record);
-            let is_exempt = || is_bookkeeping(record, transition) || is_known_fault(record, &old, &new);
-            assert!(is_reported || is_exempt(), "the audit log misses {record:?}");
+            assert!(is_reported || is_bookkeeping(record, transition), "the audit log misses {record:?}");
         }
 
-        for record in reported.iter().flatten().filter(|record| others.contains(record)) {
-            assert!(is_known_fault(record, &old, &new), "the audit log reports the unchanged {record:?}");
+        for record in reported.iter().flatten() {
+            assert!(!others.contains(record), "the audit log reports the unchanged {record:?}");
         }
     }
 }
@@ -55,7 +54,7 @@ fn missing_from<'a>(others: &[StateRecord], records: &'a [StateRecord]) -> Vec<&
 
 fn is_bookkeeping(record: &StateRecord, transition: &Transition) -> bool {
     match record {
-        StateRecord::Crl(CrlStateRecord::Delivery(_))
+        StateRecord::Crl(CrlStateRecord::Crl(_) | CrlStateRecord::Report(..) | CrlStateRecord::Delivery(_))
         | StateRecord::Acme(AcmeRecord::Order(_) | AcmeRecord::Revocation(_) | AcmeRecord::DeletedCredential(..)) => {
             true
         }
@@ -69,28 +68,6 @@ fn is_bookkeeping(record: &StateRecord, transition: &Transition) -> bool {
             BOOKKEEPING.split(' ').any(|ignored| ignored == kind)
         }
     }
-}
-
-/// Returns whether a known fault of [`State::differences`] affects the record. Remove each case with its fix.
-fn is_known_fault(record: &StateRecord, old: &[StateRecord], new: &[StateRecord]) -> bool {
-    let has_same_key = |other: &&StateRecord| match (record, other) {
-        (StateRecord::ExternalProvider(own), StateRecord::ExternalProvider(other)) => own.id == other.id,
-        (StateRecord::RemovedDatacenter(own), StateRecord::RemovedDatacenter(other)) => {
-            own.name == other.name && own.created == other.created
-        }
-        _ => false,
-    };
-    let count_before = old.iter().filter(has_same_key).count();
-    let count_after = new.iter().filter(has_same_key).count();
-
-    // The deletion of a record of these two kinds is not reported.
-    let is_deleted = count_before > 0 && count_after == 0;
-
-    // Two removals of one datacenter get the same key if a secondary replicates them in one entry. They are then
-    // compared with each other.
-    let is_ambiguous = count_before > 1 || count_after > 1;
-
-    is_deleted || is_ambiguous
 }
 
 fn log_in(level: FeatureLevel, subject: &str) -> (State, Token, Outcome) {

@@ -7,11 +7,12 @@ mod replicas;
 
 use std::collections::BTreeSet;
 
-use carrack_authority::id::FeatureLevel;
+use carrack_authority::{State, audit::Transition, id::FeatureLevel};
 use proptest::{prelude::*, test_runner::RngSeed};
 
 use self::replicas::Replicas;
 use crate::{
+    audit::check_differences,
     chooser::{Generator, NUMBERS_PER_STEP, seeded_numbers},
     command_kinds::{COMMAND_KINDS, command_kind},
     scenario::{Scenario, Step, is_accepted, outcome_code, setup_steps},
@@ -86,6 +87,12 @@ impl Model {
 
         let mut model = Self::new(level);
         seeded_numbers(seed).take(STEPS_PER_SEED).for_each(|numbers| model.advance(&numbers));
+
+        // Commands rarely delete some kinds of record, so also check the audit log against a deletion of everything.
+        for site in &model.scenario.sites {
+            check_differences(&Transition { position: 0, before: site.state.clone(), after: State::default() });
+        }
+
         model
     }
 
