@@ -3,10 +3,10 @@ description: Installs what .ci/run and .ci/full require and cannot install thems
 runs:
   using: composite
   steps:
-    - uses: actions/setup-node@v4
+    - uses: actions/setup-node@v7
       with:
         node-version: 20
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
     # The checkout belongs to another user than the container's root.
