@@ -18,7 +18,7 @@ jobs:
       # Some tests create mount and network namespaces.
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The upgrade tests build earlier releases from the history.
           fetch-depth: 0

@@ -14,6 +14,6 @@ jobs:
       # Some tests create mount and network namespaces.
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/tools
       - run: .ci/run
