@@ -17,7 +17,7 @@ use carrack_authority::{
 };
 use carrack_base::keys::secret::KeyFactory;
 use rand::{Rng, RngExt};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 use uuid::Uuid;
 
@@ -121,12 +121,17 @@ impl Attacker {
         self.worker.client.call(&host, ApiRequest { method, path, body, within: RESPONSE_TIMEOUT }).await
     }
 
-    async fn sign(&mut self, secret: &str, service: &str) -> Result<ApiResponse, RequestFailure> {
-        self.worker.client.set_token(Some(secret.to_owned()));
+    /// Returns the body of a valid request for a certificate of `service`.
+    fn sign_request(&self, service: &str) -> Value {
         let identity = identity(&self.worker, service);
         let csr = build_csr(&*self.new_key(), &RequestedName::Leaf(&identity));
         let csr = csr.expect("failed to build the leaf's CSR");
-        let body = Some(json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr)}));
+        json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr)})
+    }
+
+    async fn sign(&mut self, secret: &str, service: &str) -> Result<ApiResponse, RequestFailure> {
+        self.worker.client.set_token(Some(secret.to_owned()));
+        let body = Some(self.sign_request(service));
         let host = self.worker.any_server();
         let call = ApiRequest { method: "PUT", path: "/v1/carrack/sign", body, within: RESPONSE_TIMEOUT };
         self.worker.client.call(&host, call).await
