@@ -35,9 +35,10 @@ finish() {
 }
 trap finish EXIT
 
-# Runs seeds with the given options. A seed that got too little CPU time has no result, which counts as a failure here.
-simulate() {
-    nice cargo simulate run "$@" | tee target/seeds.log
+# Usage: run_seeds COMMAND... Runs a simulator command at a low priority. A seed that got too little CPU time has no result,
+# which counts as a failure here.
+run_seeds() {
+    nice "$@" | tee target/seeds.log
     if grep -q "were given up" target/seeds.log; then return 1; fi
 }
 

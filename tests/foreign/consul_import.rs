@@ -32,6 +32,7 @@ fn active_root(client: &Http) -> String {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn services_move_one_at_a_time_without_a_failed_handshake() {
     let consul = Consul::start(json!({}));
     let [web, db] = ["web", "db"].map(|name| consul.token(json!({ "ServiceIdentities": [{ "ServiceName": name }] })));

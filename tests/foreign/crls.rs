@@ -65,6 +65,7 @@ pub(crate) fn lint(file: &str) {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn pkilint_and_openssl_accept_the_crls() {
     let cluster = Cluster::form(1);
     let peer = wait::until("a certificate", || Peer::issue(cluster.any().http, &cluster.token));

@@ -75,6 +75,7 @@ fn start_agent(cluster: &Cluster, directory: &Path, leaf_key_type: &str) -> Agen
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn two_datacenters_rotate_to_ml_dsa_and_back_without_a_failed_handshake() {
     let (directory, wan) = (tempfile::tempdir().unwrap(), Wan::new(Duration::from_millis(1)));
     let (directory, primary) = (directory.path(), Cluster::form_primary(3, &wan));

@@ -167,6 +167,7 @@ fn a_root_that_envoy_cannot_load_blocks_no_other_bundle() {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn two_trust_domains_exchange_traffic_while_both_rotate_twice() {
     let domains = ["ours.test", "partner.test"].map(|name| {
         let endpoint = free_address();
