@@ -6,13 +6,12 @@
 use std::sync::Arc;
 
 use carrack_authority::id::{NodeId, StoreId};
+use carrack_ports::Files;
 use carrack_proto::stored::{
     self, Kind, Schema,
     v1::{HighWater, Vote},
 };
 use tokio::time::{Duration, Instant};
-
-use crate::ports::Files;
 
 const NAME: &str = "high-water";
 /// Maximum age of the index in the high-water file. Only the loss of entries written within this period can go

@@ -14,6 +14,7 @@ use std::{
 };
 
 use carrack_authority::id::NodeId;
+use carrack_ports::{Entropy, Files, Workers};
 use carrack_proto::stored::v1::{self, Incarnation, KnownIncarnation};
 use tokio::sync::Notify;
 
@@ -28,7 +29,6 @@ use crate::{
     disk_reserve::DiskShortages,
     high_water::rejoin_instructions,
     log_store::LogStore,
-    ports::{Entropy, Files, Workers},
     state_digests::{StateDigests, StateDivergence},
 };
 

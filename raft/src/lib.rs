@@ -3,10 +3,8 @@
 mod agent_registry;
 mod applied;
 mod changes;
-mod directory;
 mod disk_reserve;
 pub mod engine;
-pub mod error_chain;
 mod failover;
 mod heartbeat;
 mod high_water;
@@ -35,7 +33,6 @@ mod watch;
 pub use agent_registry::AgentRegistry;
 pub use applied::AppliedState;
 pub use changes::{ChangeSubscription, StateChange};
-pub use directory::Directory;
 pub use high_water::{HighWaterError, rejoin_instructions};
 pub use incarnations::IncarnationsFileError;
 pub use latency::SlowLinks;

@@ -17,6 +17,7 @@ use std::{
 };
 
 use carrack_authority::id::{NodeId, StoreId};
+use carrack_ports::{Files, Workers};
 use openraft::{
     OptionalSend, RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage},
@@ -28,7 +29,7 @@ pub(crate) use self::retention::LogRetention;
 use self::writer::{Job, Writer};
 use crate::{
     engine::Engine,
-    ports::{FatalHook, Files, Workers},
+    ports::FatalHook,
     type_config::{Entry, LogId, TypeConfig, Vote, entry_bytes},
 };
 

@@ -128,6 +128,6 @@ impl ReadTask {
         }
         let (node, address) = leadership.leader_and_address()?;
         let index = self.links.read_index(node, &address).await;
-        index.inspect_err(|status| tracing::debug!(status = %crate::error_chain::describe(status), leader = node, "cannot get a read index from the leader")).ok()
+        index.inspect_err(|status| tracing::debug!(status = %carrack_ports::error_chain::describe(status), leader = node, "cannot get a read index from the leader")).ok()
     }
 }

@@ -18,6 +18,7 @@ use carrack_authority::{
     outcome::{Outcome, WatchKey},
     time::Timestamp,
 };
+use carrack_ports::WallClock;
 use carrack_proto::{raft::raft_server::RaftServer, stored};
 use openraft::{
     BasicNode, EntryPayload, Instant as _, ReadPolicy, async_runtime::WatchReceiver, raft::AppendEntriesRequest,
@@ -39,10 +40,9 @@ use crate::{
     incarnations::IncarnationTracker,
     leader_clock::{VoterClockPoller, VoterClocks},
     log_store::LogStore,
-    membership,
-    membership::MembershipError,
+    membership::{self, MembershipError},
     network::{Identity, LeaderContact, PeerChannels, RpcService, Transfers},
-    ports::{FatalHook, PeerDirectory, WallClock},
+    ports::{FatalHook, PeerDirectory},
     proposer::{ProposalResult, ProposeError, Proposer},
     reads::{ReadError, Reader},
     snapshot::Snapshots,

@@ -9,13 +9,14 @@ use std::{
 };
 
 use carrack_authority::state::State;
+use carrack_ports::{Files, NewFile, Workers};
 use openraft::RaftSnapshotBuilder;
 use tokio::sync::{mpsc, oneshot};
 
 use self::file::{CHUNK_BYTES, Reader, Writer};
 pub use self::file::{RECORDS_MAX, SnapshotError, write_in_batches};
 use crate::{
-    ports::{AuditSink, Files, NewFile, Workers},
+    ports::AuditSink,
     type_config::{SnapshotMeta, TypeConfig},
 };
 

@@ -15,10 +15,11 @@ use carrack_authority::{
     state::State,
     time::Timestamp,
 };
+use carrack_ports::Workers;
 use carrack_proto::stored::summary_digest;
 use tokio::sync::{Notify, oneshot};
 
-use crate::{incarnations::IncarnationTracker, ports::Workers};
+use crate::incarnations::IncarnationTracker;
 
 /// Number of log indexes for which digests are retained, so that a server that lags by a few minutes can still be
 /// compared.

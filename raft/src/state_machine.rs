@@ -212,14 +212,11 @@ mod tests {
     use std::sync::Mutex;
 
     use carrack_authority::{command::Entry as Commands, id::NodeId, time::Timestamp};
+    use carrack_ports::{Directory, NamedThreads};
     use carrack_proto::stored::{HEADER_BYTES, Kind, Schema};
 
     use super::*;
-    use crate::{
-        directory::Directory,
-        ports::NamedThreads,
-        type_config::{Commands as Bytes, LeaderId},
-    };
+    use crate::type_config::{Commands as Bytes, LeaderId};
 
     async fn machine(place: &std::path::Path) -> (StateMachine, Arc<Mutex<Vec<String>>>) {
         let files = Arc::new(Directory::open(place).unwrap());

@@ -15,7 +15,7 @@ use carrack_base::{
 };
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
 use carrack_daemon::server::{acme, grpc_client::connect};
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use futures::{TryFutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{HeaderMap, Request, client::conn::http1::SendRequest};

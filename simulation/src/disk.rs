@@ -22,7 +22,8 @@ use carrack_base::{
     data_directory::{AUDIT, AuditFiles},
     keys::store::{KeySlot, KeyStore},
 };
-use carrack_raft::{OpenEngine, ports::Files};
+use carrack_ports::Files;
+use carrack_raft::OpenEngine;
 use zeroize::Zeroizing;
 
 use self::{

@@ -18,11 +18,11 @@ use carrack_base::{
     system::SystemClock,
 };
 use carrack_daemon::server::grpc_client::call_with_timeout;
+use carrack_ports::WallClock;
 use carrack_proto::agent::{
     CrlSubscriber, FollowRequest, FollowResponse, Nothing, Subscribe, agents_client::AgentsClient, follow_request::Ask,
     follow_response::Told, subscribe::What,
 };
-use carrack_raft::ports::WallClock;
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::Instant,

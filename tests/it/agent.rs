@@ -51,7 +51,7 @@ fn expect_verified(client: &Http, leaf: &Value) {
     let chain: Vec<&[u8]> = certificates[1..].iter().map(|der| der.as_bytes()).collect();
     let anchors: Vec<&[u8]> = roots.iter().map(|der| der.as_bytes()).collect();
     let now = carrack_base::system::SystemClock;
-    let now = carrack_raft::ports::WallClock::now(&now);
+    let now = carrack_ports::WallClock::now(&now);
     let named = verify_chain(certificates[0].as_bytes(), &chain, &anchors, now, Usage::Server)
         .expect("failed to verify the chain against the trust bundle");
     assert_eq!(leaf["ServiceURI"], named.to_string());

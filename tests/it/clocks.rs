@@ -23,7 +23,7 @@ use carrack_base::{
 use carrack_daemon::server::issuance::service::{
     DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
 };
-use carrack_raft::ports::WallClock;
+use carrack_ports::WallClock;
 use carrack_startup::{Server, StartMode};
 use carrack_tests::{
     in_process::{Datacenter, until},

@@ -84,7 +84,7 @@ pub(crate) fn leads_to(leaf: &Value, root: &Der) -> bool {
     let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("the leaf response has no CertPEM"))
         .expect("failed to decode the PEM text");
     let chain: Vec<&[u8]> = certificates[1..].iter().map(|der| der.as_bytes()).collect();
-    let now = carrack_raft::ports::WallClock::now(&carrack_base::system::SystemClock);
+    let now = carrack_ports::WallClock::now(&carrack_base::system::SystemClock);
     verify_chain(certificates[0].as_bytes(), &chain, &[root.as_bytes()], now, Usage::Server).is_ok()
 }
 

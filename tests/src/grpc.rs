@@ -19,11 +19,11 @@ use carrack_base::{
     },
 };
 use carrack_daemon::server::enroll::agent_token::AgentTokenText;
+use carrack_ports::WallClock;
 use carrack_proto::{
     agent::{JoinRequest, agents_client::AgentsClient},
     server::{SignRequest, SignResponse, certificates_client::CertificatesClient},
 };
-use carrack_raft::ports::WallClock;
 use hyper_util::rt::TokioIo;
 use tonic::{
     Request, Status,

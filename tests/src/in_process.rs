@@ -25,7 +25,8 @@ use carrack_daemon::server::{
         federation_token::create_federation_token, join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT,
     },
 };
-use carrack_raft::ports::{FatalHook, WallClock};
+use carrack_ports::WallClock;
+use carrack_raft::ports::FatalHook;
 use carrack_startup::{Server, StartMode};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};

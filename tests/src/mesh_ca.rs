@@ -30,7 +30,7 @@ use carrack_integrations::provider::{
     BuiltinProvider, CaProvider as _, CrossCertToSign, IssuerToSign, RootHistory, RootRequest, SealRecipients,
     SuppliedRoot,
 };
-use carrack_raft::ports::{Entropy as _, WallClock as _};
+use carrack_ports::{Entropy as _, WallClock as _};
 use tokio::runtime::Runtime;
 
 const DAY: Duration = Duration::from_secs(86_400);

@@ -1,6 +1,6 @@
 //! Checks the direction of dependencies between workspace crates. Any crate may dev-depend on `workspace-hack`.
 //! - `tests -> { simulation, node } -> startup -> ui -> api -> daemon -> integrations -> base`
-//! - `base -> { raft, federation } -> proto -> authority`
+//! - `base -> { raft, federation } -> proto -> authority` and `raft -> ports -> authority`
 //! - `integrations -> aws-pca` and `integrations -> pkcs11 -> authority`
 //! - `daemon -> client -> authority` and `simulation -> still-clock`
 
@@ -14,7 +14,7 @@ use super::files::root;
 const LAYERS: [&[&str]; 12] = [
     &[WORKSPACE_HACK],
     &["carrack-authority", "carrack-aws-pca", STILL_CLOCK],
-    &["carrack-proto", "carrack-pkcs11", "carrack-client"],
+    &["carrack-proto", "carrack-pkcs11", "carrack-client", "carrack-ports"],
     &["carrack-raft", "carrack-federation"],
     &["carrack-base"],
     &["carrack-integrations"],

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, process::Command};
 use super::files::root;
 
 /// Packages whose tests are commonly run alone, with `cargo test -p`.
-const TESTED_ALONE: [&str; 13] = [
+const TESTED_ALONE: [&str; 14] = [
     "carrack",
     "carrack-simulation",
     "carrack-tests",
@@ -18,6 +18,7 @@ const TESTED_ALONE: [&str; 13] = [
     "carrack-raft",
     "carrack-federation",
     "carrack-pkcs11",
+    "carrack-ports",
     "carrack-proto",
     "carrack-authority",
 ];

@@ -16,7 +16,7 @@ const READS: [&[&str]; 9] = [
 ];
 
 /// Source files that may read files directly, each with its number of such calls and the reason.
-const ALLOWED: [(&str, usize, &str); 10] = [
+const ALLOWED: [(&str, usize, &str); 11] = [
     ("node/src/cli/dev/layout.rs", 2, "a directory lock and a directory sync"),
     ("node/base/src/input_file.rs", 2, "the reader itself"),
     ("node/base/src/keys/store/file.rs", 2, "carrack's own key files, and a directory sync"),
@@ -26,6 +26,7 @@ const ALLOWED: [(&str, usize, &str); 10] = [
     ("node/src/cli/cluster/import.rs", 2, "streams a Consul snapshot, whose reader has its own limits"),
     ("node/base/src/leaf_files/directory.rs", 3, "directory locks and syncs"),
     ("node/daemon/src/server/enroll/formation_guards.rs", 1, "a directory sync"),
+    ("node/ports/src/directory.rs", 3, "carrack's own files, such as Raft snapshots, and a directory sync"),
     ("node/src/cli/files.rs", 2, "passes standard input to the reader, and syncs a directory"),
 ];
 

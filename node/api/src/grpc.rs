@@ -108,7 +108,7 @@ mod tests {
 
     use axum::{Router, http};
     use carrack_daemon::server::grpc_client::connect;
-    use carrack_raft::ports::BoxedStream;
+    use carrack_ports::BoxedStream;
     use futures::{StreamExt, stream};
     use tower::ServiceExt;
 

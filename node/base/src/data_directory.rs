@@ -13,7 +13,8 @@ use std::{
 };
 
 use carrack_authority::{formation::Commitment, id::StoreId};
-use carrack_raft::{OpenEngine, ports::Files};
+use carrack_ports::Files;
+use carrack_raft::OpenEngine;
 use uuid::Uuid;
 
 pub use self::{

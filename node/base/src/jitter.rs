@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_raft::ports::Entropy;
+use carrack_ports::Entropy;
 
 /// Returns a random byte that picks a point in a renewal window. This spreads out renewals that are due at the same
 /// time.

@@ -27,5 +27,3 @@ pub mod terminal_text;
 mod tests;
 pub mod tls;
 pub mod toml_nesting;
-
-pub use carrack_raft::error_chain;

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::{
     net::{UnixListener, UnixStream, unix::UCred},

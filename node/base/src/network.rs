@@ -4,7 +4,7 @@ pub mod relay;
 
 use std::{io, net::SocketAddr};
 
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -1,8 +1,8 @@
-//! The traits for the wall clock, the random number source and worker threads, and their production implementations.
+//! The production implementations of the wall clock and the random number source.
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use carrack_authority::time::Timestamp;
-pub use carrack_raft::ports::{Entropy, NamedThreads, WallClock, Workers};
+use carrack_ports::{Entropy, WallClock};
 
 /// The system wall clock.
 #[derive(Clone, Copy, Debug, Default)]

@@ -34,9 +34,10 @@ use carrack_base::{
     log,
     telemetry::metrics::Metrics,
 };
+use carrack_ports::{Files, Workers};
 use carrack_raft::{
     Replica,
-    ports::{AuditSink, CommittedChange, Files, Workers},
+    ports::{AuditSink, CommittedChange},
 };
 use futures::future::BoxFuture;
 use tokio::{

@@ -12,8 +12,8 @@ pub mod secrets;
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{State, root::Ca};
+use carrack_ports::Workers;
 use carrack_proto::stored::backup::BackupHead;
-use carrack_raft::ports::Workers;
 use tokio::{
     sync::{Semaphore, oneshot},
     time::timeout,

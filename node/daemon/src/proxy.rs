@@ -22,7 +22,7 @@ use carrack_base::{
     network::relay::{RelayListener, RelayNetwork, RelayTcp},
     system::SystemClock,
 };
-use carrack_raft::ports::WallClock;
+use carrack_ports::WallClock;
 use futures::future::BoxFuture;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 

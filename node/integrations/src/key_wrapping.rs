@@ -5,10 +5,8 @@ mod pkcs11;
 
 use std::sync::Arc;
 
-use carrack_base::{
-    config::key_encryption::{WrappingBackend, WrappingKey},
-    system::{Entropy, Workers},
-};
+use carrack_base::config::key_encryption::{WrappingBackend, WrappingKey};
+use carrack_ports::{Entropy, Workers};
 use futures::future::BoxFuture;
 use zeroize::Zeroizing;
 

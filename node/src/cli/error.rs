@@ -15,7 +15,7 @@ use carrack_client::{
     error_reason::ErrorReason,
 };
 use carrack_daemon::{backup::error::BackupError, proxy::ProxyError};
-use carrack_raft::error_chain::{find_cause, format_chain, readable_message};
+use carrack_ports::error_chain::{find_cause, format_chain, readable_message};
 use carrack_startup::{AgentStartError, GatewayStartError, RecoverError, StartError};
 use serde_json::json;
 

@@ -23,7 +23,7 @@ use carrack_base::tls::{
     HANDSHAKE_TIMEOUT,
     workload::{VerifiedWorkload, run_mtls_handshake},
 };
-use carrack_raft::{error_chain::format_chain, ports::WallClock};
+use carrack_ports::{WallClock, error_chain::format_chain};
 use tokio::{
     sync::watch,
     task::JoinSet,

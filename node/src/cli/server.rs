@@ -16,7 +16,7 @@ use carrack_daemon::server::enroll::{
     join_token::JoinTokenText,
     token_format::{BadToken, TOKEN_TEXT_BYTES_MAX},
 };
-use carrack_raft::error_chain::describe;
+use carrack_ports::error_chain::describe;
 use carrack_startup::StartMode;
 use clap::Args;
 

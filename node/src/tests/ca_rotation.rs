@@ -219,7 +219,7 @@ fn company() -> (String, String) {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.key_identifier_method = KeyIdMethod::PreSpecified(common_name.bytes().cycle().take(20).collect());
-        let now = carrack_raft::ports::WallClock::now(&carrack_base::system::SystemClock);
+        let now = carrack_ports::WallClock::now(&carrack_base::system::SystemClock);
         params.not_before = now.minus(Duration::from_secs(86_400)).to_date_time().unwrap();
         params.not_after = now.plus(Duration::from_secs(3000 * 86_400)).to_date_time().unwrap();
         params.use_authority_key_identifier_extension = true;

@@ -30,9 +30,9 @@ use carrack_base::{
     },
 };
 use carrack_daemon::{
-    agent::crl_report::report_crl_subscribers,
     agent::{
         certificate_renewal::{CertificateRenewalTask, initial_https_problem},
+        crl_report::report_crl_subscribers,
         data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts},
         file_feed::FileFeed,
         join::{AgentJoinError, join},
@@ -46,10 +46,7 @@ use carrack_daemon::{
     },
     server::{enroll::agent_token::AgentTokenText, grpc_client::failure_reason},
 };
-use carrack_raft::{
-    error_chain::format_chain,
-    ports::{Entropy, WallClock},
-};
+use carrack_ports::{Entropy, WallClock, error_chain::format_chain};
 use futures::future::BoxFuture;
 use tokio::{
     sync::watch,

@@ -14,7 +14,7 @@ use carrack_daemon::{
     server::{enroll::join_secret::JoinSecret, key_encryption::check_settings},
 };
 use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
-use carrack_raft::{error_chain::format_chain, ports::WallClock};
+use carrack_ports::{WallClock, error_chain::format_chain};
 
 use crate::initial_setup::{read_auth, read_management_token};
 

@@ -24,16 +24,18 @@ use carrack_base::{
         identity::ServerIdentity,
     },
 };
-use carrack_daemon::backup::schedule::backup_of;
-use carrack_daemon::server::{
-    cluster::member_record::SERVER_KEY_KIND,
-    enroll::{
-        federation_token::FederationTokenText, formation_client::PeerClient, join::JoiningServer,
-        join_secret::JoinSecret,
+use carrack_daemon::{
+    backup::schedule::backup_of,
+    server::{
+        cluster::member_record::SERVER_KEY_KIND,
+        enroll::{
+            federation_token::FederationTokenText, formation_client::PeerClient, join::JoiningServer,
+            join_secret::JoinSecret,
+        },
+        reconciler::StepError,
     },
-    reconciler::StepError,
 };
-use carrack_raft::error_chain::describe;
+use carrack_ports::error_chain::describe;
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 use uuid::Uuid;
 

@@ -8,7 +8,7 @@ use carrack_daemon::server::{
     ServerPorts,
     key_encryption::{KeyEncryptionError, KeyStoreOpener, OpenedKeys},
 };
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use tokio::{sync::watch, time::sleep};
 
 use super::server::OPENING;

@@ -19,7 +19,7 @@ use carrack_base::{
     },
 };
 use carrack_daemon::server::{cluster::transport::Transport, context::ServerContext};
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,

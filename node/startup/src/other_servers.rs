@@ -10,7 +10,8 @@ use carrack_base::{
     network::Network,
     tls::{any_server::probe_unverified_server_id, clock::TlsClock},
 };
-use carrack_raft::{OpenError, SurvivorError, error_chain::format_chain};
+use carrack_ports::error_chain::format_chain;
+use carrack_raft::{OpenError, SurvivorError};
 use futures::future::join_all;
 use tokio::time::sleep;
 

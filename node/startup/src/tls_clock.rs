@@ -3,7 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use carrack_base::tls::clock::TlsClock;
-use carrack_raft::{Replica, ports::WallClock};
+use carrack_ports::WallClock;
+use carrack_raft::Replica;
 
 /// A clock that returns the later of cluster time and the machine's time. A server that was down for a long time has an
 /// outdated cluster time until it reaches its peers, and must not reject their newer certificates before then.

@@ -112,7 +112,7 @@ async fn announce_to(starts: &IncarnationTracker, links: &Arc<PeerChannels>, nod
                 tracing::warn!(%error, "cannot persist a peer's report about this server's incarnation (start \
                     counter)");
             }
-            tracing::debug!(%node, status = %crate::error_chain::describe(&status), "cannot announce this server's incarnation (start counter) to a peer");
+            tracing::debug!(%node, status = %carrack_ports::error_chain::describe(&status), "cannot announce this server's incarnation (start counter) to a peer");
             // Releases at feature level 1 do not implement this RPC, so do not retry early.
             return status.code() == tonic::Code::Unimplemented;
         }

@@ -3,16 +3,14 @@
 use std::{collections::BTreeMap, io};
 
 use carrack_authority::id::NodeId;
+use carrack_ports::{Files, Workers};
 use carrack_proto::stored::{
     self, Kind, Schema,
     v1::{self, Incarnation},
 };
 use tokio::sync::oneshot;
 
-use crate::{
-    high_water::rejoin_instructions,
-    ports::{Files, Workers},
-};
+use crate::high_water::rejoin_instructions;
 
 const NAME: &str = "starts";
 

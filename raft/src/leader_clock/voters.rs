@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use carrack_authority::{id::NodeId, time::Timestamp};
+use carrack_ports::WallClock;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     sync::watch,
@@ -10,7 +11,7 @@ use tokio::{
 };
 
 use super::median::ClockReadings;
-use crate::{network::PeerChannels, ports::WallClock, status::Leadership};
+use crate::{network::PeerChannels, status::Leadership};
 
 /// Time to wait for the remaining voters once a majority has responded. The lower median of two readings is just the
 /// earlier one, so a slightly slower third reading is worth waiting for.
@@ -70,7 +71,7 @@ impl VoterClockPoller {
             Some(async move {
                 let sent = Instant::now();
                 let clock = links.read_clock(node, &address).await;
-                let clock = clock.inspect_err(|status| tracing::debug!(node, status = %crate::error_chain::describe(status), "cannot read a voter's clock"));
+                let clock = clock.inspect_err(|status| tracing::debug!(node, status = %carrack_ports::error_chain::describe(status), "cannot read a voter's clock"));
                 // The voter read its clock at some point during the round trip. The midpoint is the best estimate.
                 let read_at = sent + sent.elapsed() / 2;
                 Some((node, Timestamp(clock.ok()?), read_at))

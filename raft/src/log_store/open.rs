@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use carrack_authority::id::NodeId;
+use carrack_ports::Files;
 use carrack_proto::stored::{
     self, DecodeError, EncodeError, Kind, Schema,
     v1::{self, HighWater, StoreIdentity},
@@ -14,7 +15,6 @@ use super::{LogOwner, OpenEngine, Window};
 use crate::{
     engine::{Engine, EngineError, Slot},
     high_water::{self, HighWaterError, HighWaterFile},
-    ports::Files,
     type_config::{LogId, entry_from_stored, log_id_from_stored, vote_from_stored},
 };
 

@@ -2,15 +2,14 @@
 
 use std::path::Path;
 
+use carrack_ports::{Directory, NamedThreads};
 use openraft::{EntryPayload, storage::RaftLogStorageExt};
 use tokio::time::Duration;
 
 use super::*;
 use crate::{
-    directory::Directory,
     engine::{SledEngine, memory::MemoryDisk},
     high_water::HighWaterError,
-    ports::NamedThreads,
     state_machine::StateMachine,
     type_config::{Commands, LeaderId},
 };

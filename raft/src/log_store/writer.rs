@@ -8,6 +8,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
+use carrack_ports::error_chain::format_chain;
 use carrack_proto::stored::{self, Kind, Schema};
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -15,7 +16,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::open::LogError;
 use crate::{
     engine::{Engine, IndexedEntry, Slot},
-    error_chain::format_chain,
     high_water::HighWaterFile,
     ports::FatalHook,
     type_config::{Entry, LogId, TypeConfig, Vote, entry_to_stored, log_id_to_stored, vote_to_stored},

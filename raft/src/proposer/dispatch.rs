@@ -319,11 +319,11 @@ async fn forward(
             }
         },
         Ok(Err(status)) if was_not_processed(&status) => {
-            tracing::debug!(status = %crate::error_chain::describe(&status), leader = node, "forwarded commands were rejected or did not reach the leader");
+            tracing::debug!(status = %carrack_ports::error_chain::describe(&status), leader = node, "forwarded commands were rejected or did not reach the leader");
             flight.retry_all();
         }
         Ok(Err(status)) => {
-            tracing::debug!(status = %crate::error_chain::describe(&status), leader = node, "forwarding commands to the leader failed; their outcome is unknown")
+            tracing::debug!(status = %carrack_ports::error_chain::describe(&status), leader = node, "forwarding commands to the leader failed; their outcome is unknown")
         }
         Err(_) => tracing::debug!(leader = node, "timed out waiting for the leader's response to forwarded commands"),
     }

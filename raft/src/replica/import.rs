@@ -10,11 +10,12 @@ use carrack_authority::{
     id::{NodeId, StoreId},
     state::State,
 };
+use carrack_ports::{Files, Workers};
 use openraft::{BasicNode, RaftSnapshotBuilder as _, storage::RaftLogStorage as _};
 
 use crate::{
     log_store::{LogError, LogOwner, LogPorts, LogStore, OpenEngine},
-    ports::{FatalHook, Files, Workers},
+    ports::FatalHook,
     snapshot::{SnapshotError, Snapshots},
     type_config::{LeaderId, LogId, Membership, SnapshotMeta, StoredMembership, Vote},
 };

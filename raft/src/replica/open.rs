@@ -6,6 +6,7 @@ use std::{
 };
 
 use carrack_authority::id::{FeatureLevel, NodeId, StoreId};
+use carrack_ports::{Entropy, Files, WallClock, Workers, error_chain::format_chain};
 use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use tokio::{
@@ -21,7 +22,6 @@ use super::{
     survivor::{SurvivorError, recover_as_single_server},
 };
 use crate::{
-    error_chain::format_chain,
     failover::FailoverTask,
     heartbeat::send_heartbeats,
     high_water::rejoin_instructions,
@@ -29,9 +29,7 @@ use crate::{
     leader_clock::{ClockStatus, ClockTask, LeaderClock, VoterClockPoller},
     log_store::{LogError, LogOwner, LogPorts, LogStore, OpenEngine},
     network::{Identity, LeaderContact, Network, PeerChannels, Transfers},
-    ports::{
-        ApplyObserver, AuditSink, Dialer, Entropy, FatalHook, Files, ListenerProbe, PeerDirectory, WallClock, Workers,
-    },
+    ports::{ApplyObserver, AuditSink, Dialer, FatalHook, ListenerProbe, PeerDirectory},
     proposer::{Dispatcher, Proposer},
     reads::{ReadTask, Reader},
     runtime,

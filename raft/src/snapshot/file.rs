@@ -9,17 +9,14 @@ use carrack_authority::{
     id::FeatureLevel,
     state::{InvalidSnapshot, State, StateBuilder, StateRecord},
 };
+use carrack_ports::NewFile;
 use carrack_proto::stored::{
     self, DecodeError, EncodeError, HEADER_BYTES, Kind, Schema,
     v1::{SnapshotEnd, SnapshotHead},
 };
 
-use crate::{
-    ports::NewFile,
-    type_config::{
-        SnapshotMeta, StoredMembership, log_id_from_stored, log_id_to_stored, membership_from_stored,
-        membership_to_stored,
-    },
+use crate::type_config::{
+    SnapshotMeta, StoredMembership, log_id_from_stored, log_id_to_stored, membership_from_stored, membership_to_stored,
 };
 
 /// Size of the chunks in which snapshots are read, sent and written.

@@ -5,14 +5,11 @@ mod largest_records;
 use std::{collections::BTreeMap, path::Path};
 
 use carrack_authority::{command::Entry, time::Timestamp};
+use carrack_ports::{Directory, NamedThreads};
 use openraft::BasicNode;
 
 use super::*;
-use crate::{
-    directory::Directory,
-    ports::NamedThreads,
-    type_config::{LeaderId, LogId, Membership, StoredMembership},
-};
+use crate::type_config::{LeaderId, LogId, Membership, StoredMembership};
 
 pub(super) fn meta(index: u64) -> SnapshotMeta {
     let id = LogId { leader_id: LeaderId { term: 2, node_id: 1 }, index };

@@ -4,14 +4,14 @@
 use std::{path::Path, process::Command, sync::Arc};
 
 use carrack_authority::{id::NodeId, state::State};
+use carrack_ports::{Directory, NamedThreads};
 use carrack_proto::stored::{self, state_digest};
 use openraft::{EntryPayload, RaftLogReader};
 
 use crate::{
-    Directory,
     engine::SledEngine,
     log_store::{LogOwner, LogPorts, LogStore},
-    ports::{FatalHook, NamedThreads},
+    ports::FatalHook,
     snapshot::Snapshots,
 };
 

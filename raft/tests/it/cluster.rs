@@ -25,13 +25,11 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
+use carrack_ports::{BoxedStream, Directory, Entropy, NamedThreads, WallClock, Workers};
 use carrack_raft::{
-    Directory, Leadership, OpenError, PeerServer, ProposalResult, ProposeError, Replica, ReplicaOptions, ReplicaPorts,
-    Tuning,
+    Leadership, OpenError, PeerServer, ProposalResult, ProposeError, Replica, ReplicaOptions, ReplicaPorts, Tuning,
     engine::SledEngine,
-    ports::{
-        BoxedStream, Dialer, Entropy, ListenerProbe, NamedThreads, PeerDirectory, PeerRejection, WallClock, Workers,
-    },
+    ports::{Dialer, ListenerProbe, PeerDirectory, PeerRejection},
 };
 use futures::future::BoxFuture;
 use tokio::{

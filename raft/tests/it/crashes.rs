@@ -3,11 +3,11 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use carrack_authority::{command::Command, id::NodeId, outcome::Outcome};
+use carrack_ports::error_chain::format_chain;
 use carrack_proto::stored::{self, Kind, Schema};
 use carrack_raft::{
     HighWaterError, LogError, MembershipError, OpenError,
     engine::{Engine, SledEngine, Slot},
-    error_chain::format_chain,
     rejoin_instructions,
 };
 use tokio::time::Instant;

@@ -7,11 +7,8 @@ use std::{
     time::Duration,
 };
 
-use carrack_raft::{
-    Directory,
-    engine::{Engine, EngineError, IndexedEntry, SledEngine, Slot},
-    ports::{Files, NewFile, Workers},
-};
+use carrack_ports::{Directory, Files, NewFile, Workers};
+use carrack_raft::engine::{Engine, EngineError, IndexedEntry, SledEngine, Slot};
 use futures::future::BoxFuture;
 
 /// What the servers of a test have done, all together.

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Sleep, sleep},

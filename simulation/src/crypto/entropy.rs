@@ -6,7 +6,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use carrack_raft::ports::Entropy;
+use carrack_ports::Entropy;
 use rand::Rng as _;
 
 use crate::random::{Seed, Stream};

@@ -18,7 +18,7 @@ use carrack_base::keys::{
     secret::{KeyError, KeyFactory, SecretKey},
     signer::SoftwareSigner,
 };
-use carrack_raft::ports::Entropy as _;
+use carrack_ports::Entropy as _;
 use zeroize::Zeroizing;
 
 use super::{

@@ -7,7 +7,7 @@ use std::{
 };
 
 use carrack_base::data_directory::AuditFiles;
-use carrack_raft::ports::{Files, NewFile};
+use carrack_ports::{Files, NewFile};
 use rand::RngExt;
 
 use super::{Disk, DiskEvent, DiskFault, file_table::Content, state::DiskState};

@@ -13,7 +13,7 @@ use carrack_daemon::{
     agent::{leaf_cache::LeafCache, state_cache::StateCache},
     server::enroll::agent_token::AgentTokenText,
 };
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use carrack_startup::{Agent, AgentOptions, AgentPorts};
 use tokio::time::Instant;
 

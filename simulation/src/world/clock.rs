@@ -9,7 +9,7 @@ use std::{
 };
 
 use carrack_authority::time::Timestamp;
-use carrack_raft::ports::WallClock;
+use carrack_ports::WallClock;
 
 /// The true time at the start of every run: 2026-01-01 00:00:00 UTC, in milliseconds.
 pub const BEGIN: Timestamp = Timestamp(1_767_225_600_000);

@@ -6,7 +6,8 @@ use carrack_base::{
     data_directory::{AuditFiles, StorageBackend},
     keys::store::{KeyStore, KeyStoreError},
 };
-use carrack_raft::{OpenEngine, ports::Files};
+use carrack_ports::Files;
+use carrack_raft::OpenEngine;
 
 use crate::disk::Disk;
 

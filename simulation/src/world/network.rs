@@ -10,7 +10,7 @@ use carrack_base::network::{
     Listen, Network,
     relay::{BoxedRelayStream, RelayListener, RelayNetwork},
 };
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use turmoil::net::{TcpListener, TcpStream};
 

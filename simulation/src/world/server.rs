@@ -24,15 +24,12 @@ use carrack_daemon::server::{
     context::ServerContext,
     enroll::{federation_token::FederationTokenText, join_token::JoinTokenText},
 };
+use carrack_ports::{Workers, error_chain::format_chain};
 use carrack_proto::stored::{
     self, Kind as StoredKind,
     v1::{HighWater, LogId},
 };
-use carrack_raft::{
-    engine::Slot,
-    error_chain::format_chain,
-    ports::{FatalHook, Workers},
-};
+use carrack_raft::{engine::Slot, ports::FatalHook};
 use carrack_startup::{Server as Node, StartMode};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};

@@ -12,7 +12,7 @@ use carrack_base::{
     cgroup::{Inspection, Workload},
     local_sockets::{Caller, LocalListener, LocalSockets},
 };
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::{io::duplex, sync::mpsc};
 

@@ -13,7 +13,7 @@ use carrack_base::{
     open_files::OpenFileLimit,
     tls::client::ServerRoots,
 };
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use carrack_tests::{
     cluster::Cluster,
     grpc::{connect_agent_over, join_agent},

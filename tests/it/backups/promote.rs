@@ -7,7 +7,7 @@ use carrack_base::{
     keys::sealing::{AgeSealer, Sealer, read_identities},
     system::SystemClock,
 };
-use carrack_raft::ports::WallClock;
+use carrack_ports::WallClock;
 use carrack_tests::{cluster::Cluster, http::Http, server::Start, wait};
 use serde_json::json;
 use tempfile::TempDir;

@@ -21,8 +21,9 @@ use carrack_daemon::{
     },
     service::parse_uuid,
 };
+use carrack_ports::error_chain::format_chain;
 use carrack_proto::server::{SignRequest, SignResponse, certificates_server};
-use carrack_raft::{AppliedState, error_chain::format_chain};
+use carrack_raft::AppliedState;
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::{
     Request, Response, Status,

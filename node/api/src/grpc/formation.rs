@@ -19,13 +19,13 @@ use carrack_daemon::{
         reconciler::PROPOSE_TIMEOUT,
     },
 };
+use carrack_ports::error_chain::describe;
 use carrack_proto::server::{
     JoinResponse, ProbeResponse, SecretJoinRequest, SecretJoinResponse, SecretProof,
     formation_server::{
         FormationServer, {self},
     },
 };
-use carrack_raft::error_chain::describe;
 use tokio::{sync::watch, time::Instant};
 use tonic::{Request, Response, Status, service::Routes};
 

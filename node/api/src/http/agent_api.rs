@@ -35,8 +35,8 @@ use carrack_daemon::{
     },
     audit::trail::RequestSource,
 };
+use carrack_ports::Entropy;
 use carrack_proto::convert::agent::TokenPermissions;
-use carrack_raft::ports::Entropy;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 

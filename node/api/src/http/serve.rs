@@ -18,7 +18,7 @@ use carrack_base::{
     tls::{connection::Connection, peer::PeerIdentity},
 };
 use carrack_daemon::audit::trail::{RequestSource, new_request_id};
-use carrack_raft::ports::Entropy;
+use carrack_ports::Entropy;
 use futures::{FutureExt, Stream, StreamExt};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},

@@ -18,7 +18,7 @@ use carrack_base::{
     telemetry::metrics::Metrics,
 };
 use carrack_daemon::agent::log_limiter::LogLimiter;
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use futures::Stream;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},

@@ -10,7 +10,8 @@ use std::{
     time::Duration,
 };
 
-use carrack_raft::{Directory, OpenEngine, engine::SledEngine, ports::Files};
+use carrack_ports::{Directory, Files};
+use carrack_raft::{OpenEngine, engine::SledEngine};
 use rustix::fs::{StatVfs, statvfs};
 
 use super::{

@@ -2,7 +2,7 @@
 //! prepare a certificate for it. RFC 5280 section 4.1.2.2 allows 20 bytes.
 
 use carrack_authority::id::Serial;
-use carrack_raft::ports::Entropy;
+use carrack_ports::Entropy;
 
 /// Generates a random serial number that is unique in practice.
 pub fn random_serial(entropy: &dyn Entropy) -> Serial {

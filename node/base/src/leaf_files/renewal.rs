@@ -8,10 +8,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CertificateFacts, pem},
 };
-use carrack_raft::{
-    error_chain::format_chain,
-    ports::{Entropy, WallClock},
-};
+use carrack_ports::{Entropy, WallClock, error_chain::format_chain};
 use tokio::{
     sync::{Mutex, watch},
     time::{Instant, sleep, sleep_until, timeout},

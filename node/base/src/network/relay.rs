@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_raft::ports::{BoxedStream, Stream};
+use carrack_ports::{BoxedStream, Stream};
 use futures::future::{BoxFuture, FutureExt, ready};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{

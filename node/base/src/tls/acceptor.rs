@@ -4,7 +4,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use carrack_authority::time::Timestamp;
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use rustls::ServerConfig;
 use tokio::{
     io::{AsyncRead, AsyncWrite},

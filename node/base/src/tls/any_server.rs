@@ -4,7 +4,7 @@
 use std::{io, sync::Arc};
 
 use carrack_authority::{time::Timestamp, x509::ServerId};
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use rustls::pki_types::CertificateDer;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;

@@ -11,7 +11,7 @@ use carrack_authority::{
         svid::{SvidError, verify_svid},
     },
 };
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use reqwest::redirect::Policy;
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme,

@@ -5,7 +5,7 @@
 use std::{io, sync::Arc};
 
 use carrack_authority::time::Timestamp;
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use rustls::{ConnectionCommon, pki_types::CertificateDer};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;

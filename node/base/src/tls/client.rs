@@ -10,7 +10,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CertificateError, CertificateFacts, pem},
 };
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use rustls::{
     ClientConfig,
     pki_types::{CertificateDer, ServerName, TrustAnchor},

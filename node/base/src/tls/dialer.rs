@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use carrack_authority::id::NodeId;
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 

@@ -2,7 +2,7 @@
 
 use std::{error::Error, io};
 
-use carrack_raft::error_chain::{find_cause, readable_message};
+use carrack_ports::error_chain::{find_cause, readable_message};
 use rustls::AlertDescription;
 
 use super::peer::PeerRefusal;

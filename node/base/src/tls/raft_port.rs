@@ -3,10 +3,8 @@
 use std::io;
 
 use carrack_authority::id::NodeId;
-use carrack_raft::{
-    PeerServer,
-    ports::{BoxedStream, Dialer},
-};
+use carrack_ports::BoxedStream;
+use carrack_raft::{PeerServer, ports::Dialer};
 use futures::future::BoxFuture;
 use tonic::{Request, Status};
 

@@ -23,7 +23,7 @@ use carrack_authority::{
         server::{ServerProfile, ServerRootProfile, cluster_trust_domain, create_server_root, sign_server_cert},
     },
 };
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
 use tokio::{
     io::{AsyncRead, AsyncReadExt},

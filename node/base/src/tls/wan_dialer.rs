@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use carrack_authority::spiffe::Name;
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use tokio::{io::AsyncBufReadExt, time::timeout};
 
 use super::{

@@ -19,7 +19,7 @@ use carrack_base::{
     log,
     tls::identity::ServerIdentity,
 };
-use carrack_raft::{error_chain::format_chain, ports::Entropy};
+use carrack_ports::{Entropy, error_chain::format_chain};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -110,7 +110,7 @@ impl CertificateRenewalTask {
                     sleep(DELAY_AFTER_RENEWAL).await;
                 }
                 Err(error) => {
-                    log::warn!(error = %carrack_raft::error_chain::describe(&*error), "cannot renew the agent's client certificate; retrying");
+                    log::warn!(error = %carrack_ports::error_chain::describe(&*error), "cannot renew the agent's client certificate; retrying");
                     sleep(backoff.next_delay()).await;
                 }
             }

@@ -21,8 +21,8 @@ use carrack_base::{
         store::{KeySlot, KeyStore, KeyStoreError},
     },
 };
+use carrack_ports::Files;
 use carrack_proto::stored::{self, DecodeError, Kind, Schema};
-use carrack_raft::ports::Files;
 use serde::{Deserialize, Serialize};
 
 use super::known_revocations::KnownRevocations;

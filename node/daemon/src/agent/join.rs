@@ -16,8 +16,8 @@ use carrack_base::{
     network::Network,
     tls::clock::TlsClock,
 };
+use carrack_ports::error_chain::format_chain;
 use carrack_proto::agent::{JoinRequest, OwnCertificate, agents_client::AgentsClient};
-use carrack_raft::error_chain::format_chain;
 
 use super::data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts};
 use crate::server::{

@@ -10,8 +10,8 @@ use carrack_base::{
         identity::ServerIdentity,
     },
 };
+use carrack_ports::{BoxedStream, error_chain::format_chain};
 use carrack_proto::agent::{Traffic, agents_client::AgentsClient};
-use carrack_raft::{error_chain::format_chain, ports::BoxedStream};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::timeout;
 use tonic::{Code, Status};

@@ -28,8 +28,8 @@ use carrack_base::{
     telemetry::metrics::Metrics,
 };
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
+use carrack_ports::{Entropy, error_chain::format_chain};
 use carrack_proto::server::{SignRequest, SignResponse, certificates_client::CertificatesClient};
-use carrack_raft::{error_chain::format_chain, ports::Entropy};
 use futures::future::{BoxFuture, FutureExt, TryFutureExt};
 use tonic::{
     Code, Request, Status,

@@ -28,8 +28,7 @@ use carrack_base::{
     jitter::up_to_half,
     log,
     network::Network,
-    telemetry::metrics::Metrics,
-    telemetry::{expiry::WatchedCertificate, labels::CertificateKind},
+    telemetry::{expiry::WatchedCertificate, labels::CertificateKind, metrics::Metrics},
     tls::{
         client::{ClientDialer, ServerRoots},
         clock::TlsClock,
@@ -37,11 +36,11 @@ use carrack_base::{
         peer::PeerRefusal,
     },
 };
+use carrack_ports::{Entropy, error_chain::format_chain};
 use carrack_proto::{
     agent::{FollowRequest, Nothing, OwnCertificate, RenewRequest, agents_client::AgentsClient, follow_request},
     convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY},
 };
-use carrack_raft::{error_chain::format_chain, ports::Entropy};
 use tokio::{
     sync::{mpsc, watch},
     time::{Instant, sleep, timeout},
@@ -361,7 +360,7 @@ impl ServerLink {
                 let dialled = dialer.dial(&address).await;
                 let refusal = dialled.as_ref().err().and_then(PeerRefusal::find_in);
                 seen.store(matches!(refusal, Some(PeerRefusal::Expired { .. })), Ordering::Release);
-                dialled.map(|stream| Box::new(stream) as carrack_raft::ports::BoxedStream)
+                dialled.map(|stream| Box::new(stream) as carrack_ports::BoxedStream)
             }
         };
         let settings = |endpoint: Endpoint| {

@@ -29,8 +29,8 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::{crl_subscriptions::CrlSubscriptions, leaf_files::LeafFileProblems, telemetry::labels::TopicKind};
+use carrack_ports::WallClock;
 use carrack_proto::convert::agent::{BundleUpdate, TokenPermissions};
-use carrack_raft::ports::WallClock;
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, timeout_at},

@@ -10,7 +10,7 @@ use std::{
 };
 
 use carrack_base::{config::AuditSettings, log};
-use carrack_raft::ports::Workers;
+use carrack_ports::Workers;
 use tokio::sync::mpsc;
 
 use crate::server::monitoring::reports::lock;

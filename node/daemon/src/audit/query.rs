@@ -3,8 +3,8 @@
 use std::{fmt, num::NonZeroU32, str::FromStr, time::Duration};
 
 use carrack_authority::{member::Member, time::Timestamp};
+use carrack_ports::error_chain::format_chain;
 use carrack_proto::server::{ReadAuditLogRequest, ReadAuditLogResponse, cluster_client::ClusterClient};
-use carrack_raft::error_chain::format_chain;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 

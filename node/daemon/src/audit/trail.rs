@@ -10,7 +10,8 @@ use carrack_authority::{
     redacted::Redacted,
     time::Timestamp,
 };
-use carrack_raft::{ProposalResult, ProposeError, ports::Entropy};
+use carrack_ports::Entropy;
+use carrack_raft::{ProposalResult, ProposeError};
 use tokio::time::Instant;
 use uuid::Uuid;
 

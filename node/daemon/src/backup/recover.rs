@@ -16,8 +16,8 @@ use carrack_integrations::{
     auth::kubernetes::settings::Settings,
     provider::{BuiltinProvider, SealRecipients},
 };
+use carrack_ports::Entropy;
 use carrack_proto::stored::backup::BackupHead;
-use carrack_raft::ports::Entropy;
 
 use super::secrets::{RecoveredSecrets, settings_with_token};
 use crate::{

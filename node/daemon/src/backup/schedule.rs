@@ -17,7 +17,8 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::{config::BackupSettings, log};
-use carrack_raft::{AppliedState, Directory, error_chain::describe, ports::Files};
+use carrack_ports::{Directory, Files, error_chain::describe};
+use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::Instant;

@@ -19,10 +19,11 @@ use carrack_federation::takeover::{
     fencing::{DIAL_INTERVAL, FencePort, fence_all, fence_lost_servers, is_superseded},
     promotion::promoted_secondaries,
 };
+use carrack_ports::error_chain::format_chain;
 use carrack_proto::server::{
     FenceRequest, SupersedeRequest, cluster_client::ClusterClient, reports_client::ReportsClient,
 };
-use carrack_raft::{AppliedState, error_chain::format_chain};
+use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt, ready};
 use tonic::Status;
 

@@ -15,11 +15,14 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_integrations::provider::{Adoption, ProviderCheck, Providers, RootRequest};
-use carrack_raft::{AppliedState, Replica, error_chain::format_chain};
+use carrack_ports::error_chain::format_chain;
+use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt, join, join_all};
 
-use crate::server::monitoring::reports::lock;
-use crate::server::reconciler::{Step, StepError, Task, TaskScope, propose};
+use crate::server::{
+    monitoring::reports::lock,
+    reconciler::{Step, StepError, Task, TaskScope, propose},
+};
 
 /// Interval between provider health checks. It is short enough to renew a token with a TTL of one minute.
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);

@@ -15,7 +15,8 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_integrations::provider::Providers;
-use carrack_raft::{AppliedState, Replica, error_chain::format_chain};
+use carrack_ports::error_chain::format_chain;
+use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};

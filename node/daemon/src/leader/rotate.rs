@@ -8,14 +8,17 @@ use carrack_authority::{
     Command, State, WatchKey,
     id::{KeyId, Revision},
     key::KeyKind,
-    plan::crl::MissingDeliveries,
-    plan::rotate::{RotationStep, due_rotation, ready_activation, rotate},
+    plan::{
+        crl::MissingDeliveries,
+        rotate::{RotationStep, due_rotation, ready_activation, rotate},
+    },
     root::Ca,
     rotation::RotationRequest,
 };
 use carrack_base::{keys::serial::random_serial, log};
 use carrack_integrations::provider::{CrossCertToSign, Providers, RootRequest};
-use carrack_raft::{AppliedState, Replica, ports::Entropy};
+use carrack_ports::Entropy;
+use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::{

@@ -13,7 +13,8 @@ use carrack_base::log;
 use carrack_integrations::auth::kubernetes::{
     KUBERNETES, Kubernetes, KubernetesError, account::Account, node_pods::PodKey, settings::Settings,
 };
-use carrack_raft::{AppliedState, Replica, error_chain::format_chain};
+use carrack_ports::error_chain::format_chain;
+use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt, join_all};
 use tokio::time::Instant;
 

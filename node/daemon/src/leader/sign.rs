@@ -16,7 +16,8 @@ use carrack_authority::{
 };
 use carrack_base::keys::serial::random_serial;
 use carrack_integrations::provider::{BuiltinProvider, IssuerToSign, Providers, builtin::ServerToSign};
-use carrack_raft::{AppliedState, Replica, ports::Entropy};
+use carrack_ports::Entropy;
+use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};

@@ -28,12 +28,12 @@ use carrack_base::{
     },
 };
 use carrack_client::url::encode_path_segment;
+use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
     envoy_auth::{AttributeContext, CheckRequest, Peer, authorization_client::AuthorizationClient},
     socket::{Change, ChangesRequest, connections_client::ConnectionsClient},
     workload::{X509svid, X509svidRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient},
 };
-use carrack_raft::error_chain::format_chain;
 use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
 

@@ -90,7 +90,7 @@ impl AsyncWrite for Metered {
 
 #[cfg(test)]
 mod tests {
-    use carrack_raft::ports::BoxedStream;
+    use carrack_ports::BoxedStream;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     use super::*;

@@ -92,7 +92,7 @@ async fn forward(
 
 #[cfg(test)]
 mod tests {
-    use carrack_raft::ports::BoxedStream;
+    use carrack_ports::BoxedStream;
     use tokio::io::duplex;
 
     use super::*;

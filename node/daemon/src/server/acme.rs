@@ -18,7 +18,7 @@ use std::{
 
 use carrack_authority::{State, acme::AcmeCredential, levels::ACME};
 use carrack_base::{config::HostPort, jwt::flattened::hmac_sha256, tls::identity::ServerIdentity};
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use serde_json::{Value, json};
 use tokio::{sync::Semaphore, time::Instant};
 use zeroize::Zeroizing;

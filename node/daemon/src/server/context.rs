@@ -25,7 +25,8 @@ use carrack_integrations::{
     auth::{jwt::key_cache::JwksCache, kubernetes::Kubernetes, selector_cache::SelectorCache},
     provider::{BuiltinProvider, Providers},
 };
-use carrack_raft::{ReadError, Replica, ports::Entropy};
+use carrack_ports::Entropy;
+use carrack_raft::{ReadError, Replica};
 use tokio::{sync::watch, time::Instant};
 use uuid::Uuid;
 

@@ -14,7 +14,8 @@ use std::{
 };
 
 use carrack_authority::{Command, WatchKey, backoff::Backoff, levels::CRLS, plan::renew::RECHECK_INTERVAL};
-use carrack_base::{error_chain::format_chain, keys::server_keys::ServerKeys, log};
+use carrack_base::{keys::server_keys::ServerKeys, log};
+use carrack_ports::error_chain::format_chain;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use carrack_authority::time::format_short_duration;
-use carrack_raft::{error_chain::describe, ports::BoxedStream};
+use carrack_ports::{BoxedStream, error_chain::describe};
 use futures::{TryFutureExt, future::BoxFuture};
 use hyper_util::rt::TokioIo;
 use tokio::time::timeout;

@@ -10,7 +10,7 @@ use carrack_base::{
     log,
     tls::identity::{CertificateFileError, ServerIdentity},
 };
-use carrack_raft::{error_chain::format_chain, ports::WallClock};
+use carrack_ports::{WallClock, error_chain::format_chain};
 use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 
 use super::monitoring::reports::lock;

@@ -21,10 +21,11 @@ use carrack_base::{
     input_file::read_bytes,
     keys::store::{KeySlot, KeyStore, KeyStoreError},
     log,
-    system::{Entropy, NamedThreads, SystemEntropy, Workers},
+    system::SystemEntropy,
 };
 use carrack_integrations::key_wrapping::WrapError;
-use carrack_raft::{AppliedState, error_chain::format_chain};
+use carrack_ports::{Entropy, NamedThreads, Workers, error_chain::format_chain};
+use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 
 use self::{

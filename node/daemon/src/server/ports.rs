@@ -20,7 +20,8 @@ use carrack_integrations::{
     auth::http_client::{ApiClientFactory, HttpsClientFactory},
     provider::CaProvider,
 };
-use carrack_raft::ports::{ApplyObserver, Entropy, FatalHook, NamedThreads, WallClock, Workers, exit_process};
+use carrack_ports::{Entropy, NamedThreads, WallClock, Workers};
+use carrack_raft::ports::{ApplyObserver, FatalHook, exit_process};
 
 /// The host interfaces of one server: clock, randomness, keys, network and disk.
 #[derive(Clone)]

@@ -13,7 +13,8 @@ use std::{
 
 use carrack_authority::{Command, Outcome, WatchKey, backoff::Backoff};
 use carrack_base::log;
-use carrack_raft::{AppliedState, Leadership, Replica, error_chain::describe};
+use carrack_ports::error_chain::describe;
+use carrack_raft::{AppliedState, Leadership, Replica};
 use futures::future::{BoxFuture, FutureExt, select_all};
 use tokio::{sync::watch, time::Instant};
 

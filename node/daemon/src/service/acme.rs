@@ -17,7 +17,7 @@ use carrack_client::{
     warning::{Warning, WarningCode},
 };
 use carrack_integrations::provider::SealRecipients;
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use zeroize::Zeroizing;
 
 use super::{ServiceError, Session, acl::tokens::TokenDraft, parse_namespace, random_uuid};

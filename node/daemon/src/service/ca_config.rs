@@ -30,7 +30,7 @@ use carrack_client::{
     warning::Warning,
 };
 use carrack_integrations::provider::{ProviderError, RootRequest, SuppliedRoot, SuppliedRootError, external::Settings};
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use serde_json::Value;
 use tokio::time::Instant;
 use zeroize::Zeroizing;

@@ -17,7 +17,7 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::ca::{ServerRevocationRequest, ServerRevocationResponse};
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 
 use self::exposure::company_root_warning;
 use super::crl::emergency_warning;

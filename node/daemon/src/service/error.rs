@@ -6,8 +6,9 @@ use carrack_authority::{
     Rejection,
     stable_text::{PERMISSION_DENIED, RATE_LIMITED},
 };
-use carrack_base::{error_chain::format_chain, json_body::BodyError};
+use carrack_base::json_body::BodyError;
 use carrack_integrations::auth::jwt::ConfigError;
+use carrack_ports::error_chain::format_chain;
 
 use crate::backup::error::BackupError;
 

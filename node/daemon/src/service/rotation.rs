@@ -18,8 +18,7 @@ use carrack_authority::{
     root::{Ca, Root},
     rotation::{ACK_TIMEOUT, RootSource, Rotation, RotationCause, RotationControl, RotationRequest},
     time::{Timestamp, format_go_duration},
-    x509::supplied::has_parent_ca,
-    x509::{CertificateFacts, crl::check_crl_signer},
+    x509::{CertificateFacts, crl::check_crl_signer, supplied::has_parent_ca},
 };
 use carrack_base::log;
 use carrack_client::{
@@ -30,7 +29,7 @@ use carrack_client::{
     warning::{Warning, WarningCode},
 };
 use carrack_integrations::provider::{ProviderError, Providers, RootRequest};
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 
 use self::cross_signing::{probe_cross_signing, provider_accepts_next_root, will_cross_sign};
 use super::compromise::exposure::key_id;

@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::x509::pem;
-use carrack_base::{error_chain::format_chain, http_proxy::with_environment_proxy};
+use carrack_base::http_proxy::with_environment_proxy;
+use carrack_ports::error_chain::format_chain;
 use reqwest::{Url, redirect::Policy};
 use rustls_pki_types::CertificateDer;
 

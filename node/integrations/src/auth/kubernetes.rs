@@ -23,11 +23,10 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 pub use carrack_authority::login::KUBERNETES;
 use carrack_authority::{redacted::Redacted, spiffe::Name};
 use carrack_base::{
-    error_chain::format_chain,
     keys::{sealed_text::SealedText, server_keys::ServerKeys},
     log,
-    system::Entropy,
 };
+use carrack_ports::{Entropy, error_chain::format_chain};
 use reqwest::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::time::Instant;

@@ -4,11 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_base::{
     config::key_encryption::WrappingKey,
-    error_chain::format_chain,
     input_file::{read_text, trim_trailing_blank_lines},
-    system::{Entropy, Workers},
 };
 use carrack_pkcs11::{Hsm, HsmError, HsmTokenConfig, IV_BYTES};
+use carrack_ports::{Entropy, Workers, error_chain::format_chain};
 use futures::future::{BoxFuture, FutureExt};
 use tokio::time::timeout;
 use zeroize::Zeroizing;

@@ -31,15 +31,13 @@ use carrack_authority::{
         },
     },
 };
-use carrack_base::{
-    keys::{
-        sealing::{Recipient, Sealer},
-        secret::{KeyFactory, SecretKey},
-        serial::random_serial,
-        server_keys::ServerKeys,
-    },
-    system::Entropy,
+use carrack_base::keys::{
+    sealing::{Recipient, Sealer},
+    secret::{KeyFactory, SecretKey},
+    serial::random_serial,
+    server_keys::ServerKeys,
 };
+use carrack_ports::Entropy;
 use futures::future::{BoxFuture, FutureExt};
 use uuid::Uuid;
 use zeroize::Zeroizing;

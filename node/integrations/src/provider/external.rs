@@ -7,10 +7,8 @@ use std::{
 };
 
 use carrack_authority::{external_ca::ExternalProvider, id::Revision, time::Timestamp};
-use carrack_base::{
-    keys::secret::KeyFactory,
-    system::{Entropy, Workers},
-};
+use carrack_base::keys::secret::KeyFactory;
+use carrack_ports::{Entropy, Workers};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use zeroize::Zeroizing;

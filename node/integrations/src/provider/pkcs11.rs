@@ -12,12 +12,11 @@ use carrack_authority::{
     x509::{CertificateFacts, RequestedName, SignedCertificate, build_csr, chain_file, crl::CrlContents},
 };
 use carrack_base::{
-    error_chain::format_chain,
     input_file::{read_text, trim_trailing_blank_lines},
     keys::serial::random_serial,
-    system::{Entropy, Workers},
 };
 use carrack_pkcs11::{Hsm, HsmError, HsmKey, HsmTokenConfig};
+use carrack_ports::{Entropy, Workers, error_chain::format_chain};
 use futures::future::{BoxFuture, FutureExt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};

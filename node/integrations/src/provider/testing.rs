@@ -19,8 +19,9 @@ use carrack_base::{
         aws_lc::AwsLcKeyFactory, sealing::AgeSealer, secret::KeyFactory as _, server_keys::ServerKeys,
         store::MemoryKeyStore,
     },
-    system::{Entropy as _, SystemEntropy},
+    system::SystemEntropy,
 };
+use carrack_ports::Entropy as _;
 use rustls::{
     pki_types::{CertificateDer, UnixTime},
     server::WebPkiClientVerifier,

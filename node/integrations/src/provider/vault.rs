@@ -34,11 +34,10 @@ use carrack_authority::{
     },
 };
 use carrack_base::{
-    error_chain::format_chain,
     keys::serial::random_serial,
-    system::Entropy,
     telemetry::{expiry::WatchedCertificate, labels::CertificateKind},
 };
+use carrack_ports::{Entropy, error_chain::format_chain};
 use futures::future::{BoxFuture, FutureExt};
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -21,7 +21,7 @@ use carrack_base::{
     system::SystemEntropy,
     terminal_text::toml_string,
 };
-use carrack_raft::ports::Entropy;
+use carrack_ports::Entropy;
 use clap::Args;
 use serde_json::json;
 use uuid::Builder;

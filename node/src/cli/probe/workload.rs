@@ -16,7 +16,7 @@ use carrack_client::{
     ca::{AgentLeaf, RootsResponse},
     endpoints::{LIST_AGENT_ROOTS, READ_AGENT_LEAF},
 };
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use serde::de::DeserializeOwned;
 use tokio::{task::JoinSet, time::sleep};
 

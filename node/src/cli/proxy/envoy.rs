@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 use carrack_api::socket::{DISABLE_SPIFFE_VALIDATION, ENFORCES_CRLS, ROOTS_BY_DOMAIN};
 use carrack_authority::spiffe::{Name, TrustDomain};
 use carrack_client::endpoints::LIST_AGENT_ROOTS;
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 

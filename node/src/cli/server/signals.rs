@@ -4,7 +4,7 @@ use carrack_base::{
     config::{ConfigError, LoadedConfig, LogSettings},
     telemetry::logs,
 };
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::systemd;

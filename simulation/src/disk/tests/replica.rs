@@ -7,10 +7,11 @@ use carrack_authority::{
     id::{FeatureLevel, NodeId, StoreId},
     time::Timestamp,
 };
+use carrack_ports::{BoxedStream, Entropy, WallClock, Workers};
 use carrack_raft::{
     HighWaterError, Leadership, LogError, OpenError, Replica, ReplicaOptions, ReplicaPorts, Tuning,
     engine::EngineError,
-    ports::{BoxedStream, Dialer, Entropy, PeerDirectory, PeerRejection, WallClock, Workers},
+    ports::{Dialer, PeerDirectory, PeerRejection},
 };
 use futures::future::BoxFuture;
 use tokio::runtime::{Builder, Runtime};

@@ -14,7 +14,7 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
-use carrack_raft::ports::WallClock;
+use carrack_ports::WallClock;
 
 use crate::invariants::{
     Invariant, InvariantContext,

@@ -313,5 +313,5 @@ impl ServedLeaf {
 
 /// Returns the current time on an agent's clock.
 pub(super) fn agent_time(agent: &AgentHost) -> Timestamp {
-    carrack_raft::ports::WallClock::now(&agent.clock)
+    carrack_ports::WallClock::now(&agent.clock)
 }

@@ -7,7 +7,7 @@ use std::{io, sync::Arc, time::Duration};
 use carrack_authority::spiffe::Name;
 use carrack_base::network::Network;
 use carrack_daemon::proxy::{self, ProxyOptions, ProxyPorts, RemoteGroup, Upstream, UpstreamTarget};
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,

@@ -1,7 +1,7 @@
 //! The operator's changes to a simulated server's wrapping key, and the power failures that interrupt them.
 
 use carrack_base::config::key_encryption::KeyEncryptionSettings;
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use carrack_startup::{Server as Node, StartError};
 use rand::RngExt;
 

@@ -7,7 +7,7 @@ use carrack_daemon::{
     backup::recover::UnlockedBackup,
     server::{ServerPorts, enroll::federation_token::FederationTokenText},
 };
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use carrack_startup::{RecoverOptions, StartMode, advertised_addresses, recover};
 use tokio::time::sleep;
 

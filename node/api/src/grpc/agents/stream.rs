@@ -93,7 +93,7 @@ impl AgentStream {
                     message = asked.next() => match message {
                         None => return,
                         Some(Err(status)) => {
-                            log::debug!(agent = %self.agent.node, status = %carrack_raft::error_chain::describe(&status), "an agent's stream failed");
+                            log::debug!(agent = %self.agent.node, status = %carrack_ports::error_chain::describe(&status), "an agent's stream failed");
                             return;
                         }
                         Some(Ok(FollowRequest { ask: None })) => {}

@@ -16,7 +16,7 @@ use carrack_client::{
     value::Secret,
 };
 use carrack_daemon::service::{acl::tokens::chosen_uuid, random_uuid};
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use subtle::ConstantTimeEq;
 use uuid::Uuid;
 

@@ -10,7 +10,7 @@ use axum::{
 use carrack_authority::{acl::token::secret_digest, id::Digest, redacted::Redacted, spiffe::Name};
 use carrack_base::{config::duration, expression::Expression, telemetry::prometheus_text::MetricsFormat};
 use carrack_daemon::{server::federation::forwarding::AttestedCaller, service::parse_uuid};
-use carrack_raft::ports::Entropy;
+use carrack_ports::Entropy;
 use serde_json::Value;
 use uuid::Uuid;
 use zeroize::Zeroizing;

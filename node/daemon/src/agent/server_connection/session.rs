@@ -4,15 +4,17 @@ use std::sync::PoisonError;
 
 use carrack_authority::{acl::token::secret_digest, crl::CRLS_MAX, id::Revision};
 use carrack_base::log;
+use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
     agent::{
         DisputedRoots, FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response::Told,
         subscribe,
     },
-    convert::agent::{bundle_from_wire, intentions_from_wire, permissions_from_wire, revoked_from_wire},
-    convert::crl::crl_from_wire,
+    convert::{
+        agent::{bundle_from_wire, intentions_from_wire, permissions_from_wire, revoked_from_wire},
+        crl::crl_from_wire,
+    },
 };
-use carrack_raft::error_chain::format_chain;
 use futures::{Stream, StreamExt};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Status, Streaming};

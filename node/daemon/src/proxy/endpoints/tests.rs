@@ -1,7 +1,7 @@
 //! Address selection on a mock network with a paused clock. An address is identified by its port.
 
 use carrack_base::network::relay::RelayListener;
-use carrack_raft::ports::BoxedStream;
+use carrack_ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt, pending, ready};
 use tokio::{
     io::{AsyncReadExt, empty, join, sink},

@@ -14,7 +14,7 @@ use axum::http::Method;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{State, id::NodeId};
 use carrack_base::{jwt::flattened::hmac_sha256, log};
-use carrack_raft::ports::Entropy;
+use carrack_ports::Entropy;
 
 use super::{
     PEER_NONCE_PATH,

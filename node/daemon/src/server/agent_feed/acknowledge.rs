@@ -11,8 +11,8 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_base::log;
+use carrack_ports::error_chain::format_chain;
 use carrack_proto::raft::AgentsHere;
-use carrack_raft::error_chain::format_chain;
 use futures::future::{FutureExt, select_all};
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -18,8 +18,8 @@ use carrack_authority::{
     x509::ServerId,
 };
 use carrack_base::{config::HostPort, data_directory::NodeIdentity, tls::any_server::AnyServerDialer};
+use carrack_ports::error_chain::format_chain;
 use carrack_proto::server::{FindRequest, FindResponse, Peer, cluster_client::ClusterClient};
-use carrack_raft::error_chain::format_chain;
 use futures::future::join_all;
 use tokio::time::timeout;
 use tonic::{Code, Status};

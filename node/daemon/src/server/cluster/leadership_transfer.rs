@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use carrack_authority::{id::NodeId, plan::members::PROMOTION_LAG_MAX};
 use carrack_base::log;
+use carrack_ports::error_chain::describe;
 use carrack_proto::server::{TransferLeadershipRequest, cluster_client::ClusterClient};
-use carrack_raft::{Replica, error_chain::describe};
+use carrack_raft::Replica;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use carrack_authority::member::Member;
+use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
     agent::CallResponse,
     convert::agent::{call_response_from_wire, call_to_wire},
     server::{PeerCallRequest, peer_calls_client::PeerCallsClient},
 };
-use carrack_raft::error_chain::format_chain;
 use tokio::time::timeout;
 use tonic::Code;
 

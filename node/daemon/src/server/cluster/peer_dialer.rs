@@ -5,7 +5,8 @@ use std::{io, sync::Arc};
 
 use carrack_authority::id::NodeId;
 use carrack_base::tls::dialer::ServerDialer;
-use carrack_raft::ports::{BoxedStream, Dialer};
+use carrack_ports::BoxedStream;
+use carrack_raft::ports::Dialer;
 use futures::{
     StreamExt,
     future::{BoxFuture, FutureExt},

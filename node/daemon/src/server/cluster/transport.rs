@@ -24,7 +24,7 @@ use carrack_base::{
         wan_trust::{TrustedDatacenter, WanTrust},
     },
 };
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 
 use super::{peer_dialer::PeerDialer, peers::Peers};
 use crate::server::{enroll::bootstrap::peer_trust_roots, reconciler::StepError};

@@ -23,7 +23,8 @@ use carrack_base::{
     log,
 };
 use carrack_integrations::provider::{BuiltinProvider, SealRecipients, builtin::ServerToSign};
-use carrack_raft::{AppliedState, Replica, ports::Entropy};
+use carrack_ports::Entropy;
+use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::{

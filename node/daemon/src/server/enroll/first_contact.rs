@@ -12,9 +12,9 @@ use carrack_base::{
         peer::PeerRefusal,
     },
 };
-use carrack_raft::{
+use carrack_ports::{
+    BoxedStream,
     error_chain::{find_cause, format_chain},
-    ports::BoxedStream,
 };
 use tonic::{Code, Status, transport::Channel};
 

@@ -21,8 +21,8 @@ use carrack_base::{
         clock::TlsClock,
     },
 };
+use carrack_ports::error_chain::describe;
 use carrack_proto::server::{self as wire, JoinRequest, JoinResponse, formation_client::FormationClient};
-use carrack_raft::error_chain::describe;
 use futures::future::{join_all, ready};
 use tokio::time::timeout;
 use tonic::{Code, Status, transport::Channel};

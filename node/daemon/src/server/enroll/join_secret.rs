@@ -18,8 +18,9 @@ use carrack_base::{
     log,
     tls::{channel_binding::ChannelBinding, peer::PeerIdentity},
 };
+use carrack_ports::error_chain::describe;
 use carrack_proto::server::SecretProof;
-use carrack_raft::{AppliedState, Replica, error_chain::describe};
+use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 use tonic::Status;
 

@@ -34,6 +34,7 @@ use carrack_federation::{
     ports::{IssuerSigningRequest, IssuerToSign},
 };
 use carrack_integrations::provider;
+use carrack_ports::{Entropy, Workers, error_chain::format_chain};
 use carrack_proto::{
     convert::wan::{
         cursor_to_wire, der_from_wire, der_to_wire, follow_response_from_wire,
@@ -44,11 +45,7 @@ use carrack_proto::{
         AnnounceRequest, FollowRequest, PublishJwtKeyRequest, SignIssuerRequest, StandRequest, wan_client::WanClient,
     },
 };
-use carrack_raft::{
-    Replica,
-    error_chain::format_chain,
-    ports::{Entropy, Workers},
-};
+use carrack_raft::Replica;
 use futures::{
     StreamExt,
     future::{BoxFuture, FutureExt, join_all, select_all},

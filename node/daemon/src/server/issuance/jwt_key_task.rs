@@ -11,7 +11,8 @@ use std::{
 
 use carrack_authority::{WatchKey, backoff::Backoff, plan::renew::RECHECK_INTERVAL};
 use carrack_base::log;
-use carrack_raft::{AppliedState, error_chain::format_chain};
+use carrack_ports::error_chain::format_chain;
+use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::{

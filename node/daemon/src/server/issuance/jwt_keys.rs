@@ -117,7 +117,7 @@ impl JwtKeys {
         }
         let read = || Ok::<_, StepError>(self.keys.jwt_key(*id)?.map(|key| self.keys.signer(&key)).transpose()?);
         let signer = read().unwrap_or_else(|error| {
-            log::error!(key = %id, error = %carrack_raft::error_chain::format_chain(&*error), "a JWT signing key cannot be read and will be replaced");
+            log::error!(key = %id, error = %carrack_ports::error_chain::format_chain(&*error), "a JWT signing key cannot be read and will be replaced");
             None
         })?;
         signers.insert(*id, signer.clone());

@@ -42,7 +42,8 @@ use carrack_base::{
     },
     telemetry::{labels::IssuanceOutcome, metrics::Metrics},
 };
-use carrack_raft::{AppliedState, ProposeError, Replica, ports::Entropy};
+use carrack_ports::Entropy;
+use carrack_raft::{AppliedState, ProposeError, Replica};
 use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},

@@ -15,8 +15,8 @@ use carrack_base::{
     data_directory::DataDirectory,
     keys::store::{KeySlot, KeyStore, KeyStoreError},
     log,
-    system::Entropy,
 };
+use carrack_ports::Entropy;
 use carrack_proto::stored::{
     self, Kind, Schema,
     keys::{EncryptedKeys, WrappedDataKey},

@@ -2,13 +2,11 @@
 
 use std::sync::Arc;
 
-use carrack_base::{
-    config::key_encryption::{
-        KeyEncryptionSettings, PREVIOUS_WRAPPING_KEY, WRAPPING_KEY, WrappingBackend, WrappingKey,
-    },
-    system::{Entropy, Workers},
+use carrack_base::config::key_encryption::{
+    KeyEncryptionSettings, PREVIOUS_WRAPPING_KEY, WRAPPING_KEY, WrappingBackend, WrappingKey,
 };
 use carrack_integrations::key_wrapping::{self, KeyWrapper, WrapError};
+use carrack_ports::{Entropy, Workers};
 use carrack_proto::stored::keys::WrappedDataKey;
 use zeroize::Zeroizing;
 

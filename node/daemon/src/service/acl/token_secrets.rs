@@ -5,7 +5,7 @@ use carrack_authority::{
     acl::{AccessorId, secrets::EncryptedSecret},
 };
 use carrack_base::keys::token_secrets::{TokenCipher, TokenCipherError};
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use uuid::Uuid;
 
 use crate::{server::context::ServerContext, service::ServiceError};

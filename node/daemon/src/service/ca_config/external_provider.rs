@@ -22,7 +22,7 @@ use carrack_integrations::provider::{
     pkcs11::{HsmSettings, Pin},
     vault::settings::{Login, VaultSettings},
 };
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 

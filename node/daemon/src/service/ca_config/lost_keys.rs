@@ -10,7 +10,7 @@ use carrack_authority::{
 use carrack_base::log;
 use carrack_client::ca::RootKeyRequest;
 use carrack_integrations::provider::{ProviderError, RootRequest, SealRecipients, external::Settings};
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use zeroize::Zeroizing;
 
 use super::ProviderChoice;

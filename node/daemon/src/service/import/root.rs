@@ -13,7 +13,7 @@ use carrack_authority::{
 };
 use carrack_base::json_body::{self, BodyError};
 use carrack_client::import::{Finding, ImportReport, RootStatus};
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 

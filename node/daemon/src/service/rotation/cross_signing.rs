@@ -11,7 +11,7 @@ use carrack_authority::{
     x509::{CertificateFacts, supplied::can_cross_sign},
 };
 use carrack_integrations::provider::{Providers, signing::sha1_key_id};
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 
 use super::active_root;
 use crate::service::{ServiceError, Session, ca_config::HSM};

@@ -15,7 +15,7 @@ use carrack_client::ca::{RootCsrRequest, RootCsrResponse, RootImportRequest, Roo
 use carrack_integrations::provider::{
     ProviderError, RootRequest, SuppliedRootError, builtin::BUILTIN, external::Settings,
 };
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 
 use super::{
     Mode, WITHOUT_CROSS_SIGNING_OPTION, active_root,

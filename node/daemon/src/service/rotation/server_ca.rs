@@ -12,7 +12,7 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::ca::{ServerCaRotationRequest, ServerCaRotationResponse};
-use carrack_raft::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 
 use crate::{
     leader::server_ca::operator_replacement,

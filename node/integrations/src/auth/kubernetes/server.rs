@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_base::{jitter::up_to_half, system::Entropy};
+use carrack_base::jitter::up_to_half;
+use carrack_ports::Entropy;
 use reqwest::StatusCode;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{

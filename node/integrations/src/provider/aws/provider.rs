@@ -20,7 +20,7 @@ use carrack_authority::{
     },
 };
 use carrack_aws_pca::{AwsError, Certificate, KeyAlgorithm, PathLength, PrivateCa, Settings};
-use carrack_base::error_chain::format_chain;
+use carrack_ports::error_chain::format_chain;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::sync::OnceCell;
 

@@ -4,7 +4,8 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::time::Timestamp;
-use carrack_base::system::{SystemClock, WallClock};
+use carrack_base::system::SystemClock;
+use carrack_ports::WallClock;
 use reqwest::Method;
 use serde_json::{Map, Value, json};
 use tokio::{sync::Mutex, time::Instant};

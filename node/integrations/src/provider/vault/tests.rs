@@ -4,10 +4,8 @@ use std::sync::Arc;
 
 use axum::{Router, body::Bytes, extract::Request, http::StatusCode, response::IntoResponse};
 use carrack_authority::key::KeyKind;
-use carrack_base::{
-    keys::aws_lc::AwsLcKeyFactory,
-    system::{NamedThreads, SystemEntropy},
-};
+use carrack_base::{keys::aws_lc::AwsLcKeyFactory, system::SystemEntropy};
+use carrack_ports::NamedThreads;
 use serde_json::{Value, json};
 
 use super::{settings::Login, *};

@@ -8,7 +8,7 @@ use carrack_daemon::audit::{
     query::Filter,
     record::{LogName, Record, parse_time},
 };
-use carrack_raft::ports::WallClock;
+use carrack_ports::WallClock;
 use clap::Args;
 
 use super::{

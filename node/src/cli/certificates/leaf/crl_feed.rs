@@ -11,7 +11,6 @@ use carrack_authority::{
 };
 use carrack_base::{
     crl_subscriptions::{CrlSubscriptions, ReportError, SubscriberReport, escape_name},
-    error_chain::format_chain,
     leaf_files::LeafFileWriter,
 };
 use carrack_client::{
@@ -19,6 +18,7 @@ use carrack_client::{
     endpoints::{READ_CRL_CHANGES, SUBSCRIBE_TO_CRLS},
 };
 use carrack_daemon::service::compromise::exposure::key_id;
+use carrack_ports::error_chain::format_chain;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::sleep;
 

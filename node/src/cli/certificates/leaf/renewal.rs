@@ -27,7 +27,7 @@ use carrack_client::{
     endpoints::{LIST_AGENT_ROOTS, READ_REVOCATION},
 };
 use carrack_daemon::agent::leaf_cache::renewal_time;
-use carrack_raft::{error_chain::find_cause, ports::WallClock};
+use carrack_ports::{WallClock, error_chain::find_cause};
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 

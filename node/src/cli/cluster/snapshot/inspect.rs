@@ -19,7 +19,7 @@ use carrack_daemon::backup::{
         RecoveredSecrets, {self},
     },
 };
-use carrack_raft::ports::WallClock;
+use carrack_ports::WallClock;
 use serde::Serialize;
 
 use super::{read_archive, unusable};

@@ -23,7 +23,7 @@ use carrack_daemon::{
     backup::{file::Backup, recover::UnlockedBackup, schedule::newest_backup, secrets},
     server::ServerPorts,
 };
-use carrack_raft::ports::WallClock;
+use carrack_ports::WallClock;
 use carrack_startup::{RecoverError, RecoverOptions, Recovered, advertised_addresses, drill, recover};
 use serde_json::json;
 

@@ -10,8 +10,8 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::log;
+use carrack_ports::Workers;
 use carrack_proto::convert::wan::{expiring_records_digest, replicated_table_digest};
-use carrack_raft::ports::Workers;
 use futures::FutureExt;
 use tokio::sync::{Mutex, oneshot};
 
@@ -84,7 +84,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use carrack_authority::state::{Cluster, StateRecord};
-    use carrack_raft::ports::NamedThreads;
+    use carrack_ports::NamedThreads;
     use futures::future::BoxFuture;
 
     use super::*;

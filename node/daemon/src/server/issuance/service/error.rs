@@ -18,7 +18,7 @@ pub enum IssueError {
     #[error("{0}")]
     InvalidRequest(String),
     /// The CSR is malformed, or requests something that is never issued.
-    #[error("{}", carrack_raft::error_chain::format_chain(.0))]
+    #[error("{}", carrack_ports::error_chain::format_chain(.0))]
     CsrRefused(CsrError),
     /// The identity in the CSR differs from the identity in the request.
     #[error("the CSR contains the identity {asked}, but the signing request is for {named}")]

@@ -88,7 +88,7 @@ pub(super) fn sign_leaf(
     ttl: Duration,
 ) -> Result<SignedLeaf, IssueError> {
     let mistake =
-        |error: &dyn std::error::Error| IssueError::InvalidRequest(carrack_raft::error_chain::format_chain(error));
+        |error: &dyn std::error::Error| IssueError::InvalidRequest(carrack_ports::error_chain::format_chain(error));
     let (csr, key) = request.subject.verify_or_generate()?;
     let grant = check_grant(state, node, &request.granted, csr.identity())?;
     let clocks = state.clock().to_wall_time(now);
@@ -105,7 +105,7 @@ pub(super) fn sign_leaf(
     let names = dns_names::select(state, &active.constraints, &csr, &grant, request.dns_names)?;
     let signed = active.leaf_issuer.sign_with(&profile, &names).map_err(|error| match error {
         authority::IssueError::Foreign(_) | authority::IssueError::ForeignTrustDomain { .. } => mistake(&error),
-        error => IssueError::Unavailable(carrack_raft::error_chain::format_chain(&error)),
+        error => IssueError::Unavailable(carrack_ports::error_chain::format_chain(&error)),
     })?;
     let lifetime = signed.facts.not_after.since(signed.facts.not_before);
     if matches!(request.subject, LeafSubject::PodKey { .. }) && lifetime < POD_LIFETIME_MIN {

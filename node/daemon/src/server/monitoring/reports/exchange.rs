@@ -9,10 +9,10 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::log;
+use carrack_ports::error_chain::{describe, format_chain};
 use carrack_proto::server::{
     ReportRequest, ReportResponse, cluster_client::ClusterClient, reports_client::ReportsClient,
 };
-use carrack_raft::error_chain::{describe, format_chain};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::transport::Channel;

@@ -11,8 +11,9 @@ use carrack_authority::{
 };
 use carrack_base::{
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
-    system::{NamedThreads, SystemClock, SystemEntropy, WallClock},
+    system::{SystemClock, SystemEntropy},
 };
+use carrack_ports::{NamedThreads, WallClock};
 
 use super::*;
 use crate::provider::testing::{DAY, Fixture, name, published, serial, trust_domain};

@@ -9,7 +9,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use crate::ports::{Files, NewFile};
+use crate::{Files, NewFile};
 
 /// Suffix of temporary files. A file with this suffix at startup is left over from an interrupted write.
 const UNFINISHED: &str = ".unfinished";
