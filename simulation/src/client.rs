@@ -7,6 +7,7 @@ use bytes::Bytes;
 use carrack_api::http::{error::ERROR_CODE, request::parameters::BOOTSTRAP_SECRET};
 use carrack_authority::{root::Ca, x509::pem};
 use carrack_base::{
+    grpc_client::connect,
     network::Network,
     tls::{
         client::{Alpn, ClientDialer, ServerRoots},
@@ -14,7 +15,7 @@ use carrack_base::{
     },
 };
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
-use carrack_daemon::server::{acme, grpc_client::connect};
+use carrack_daemon::server::acme;
 use carrack_ports::BoxedStream;
 use futures::{TryFutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Full, Limited};

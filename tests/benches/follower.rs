@@ -14,10 +14,10 @@ use anyhow::Context;
 use carrack_authority::id::Revision;
 use carrack_base::{
     crl_subscriptions::{CrlSet, CrlSubscription, CrlSubscriptions, ReportError, SubscriberReport},
+    grpc_client::call_with_timeout,
     leaf_files::LeafFileProblems,
     system::SystemClock,
 };
-use carrack_daemon::server::grpc_client::call_with_timeout;
 use carrack_ports::WallClock;
 use carrack_proto::agent::{
     CrlSubscriber, FollowRequest, FollowResponse, Nothing, Subscribe, agents_client::AgentsClient, follow_request::Ask,

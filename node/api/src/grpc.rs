@@ -107,7 +107,7 @@ mod tests {
     use std::{future::ready, io, sync::Mutex};
 
     use axum::{Router, http};
-    use carrack_daemon::server::grpc_client::connect;
+    use carrack_base::grpc_client::connect;
     use carrack_ports::BoxedStream;
     use futures::{StreamExt, stream};
     use tower::ServiceExt;

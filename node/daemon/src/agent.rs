@@ -9,7 +9,6 @@ pub mod join;
 pub mod known_revocations;
 pub mod leaf_cache;
 pub mod leaf_source;
-pub mod log_limiter;
 pub mod registration;
 pub mod remote_leaf_source;
 pub mod server_connection;

@@ -8,7 +8,6 @@ pub mod context;
 pub mod crl;
 pub mod enroll;
 pub mod federation;
-pub mod grpc_client;
 pub mod https_certificate;
 pub mod issuance;
 pub mod key_encryption;

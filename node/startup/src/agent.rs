@@ -14,10 +14,12 @@ use carrack_api::{
 use carrack_base::{
     config::agent::{AgentFiles, SocketSettings},
     data_directory::{LocalDirectory, OpenStorageBackend, StorageBackend},
+    grpc_client::failure_reason,
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
     leaf_files::LeafFileWriter,
     local_sockets::{LocalSockets, UnixSockets},
     log,
+    log_limiter::LogLimiter,
     network::{Network, Tcp},
     open_files::OpenFileLimit,
     system::{SystemClock, SystemEntropy},
@@ -37,14 +39,13 @@ use carrack_daemon::{
         file_feed::FileFeed,
         join::{AgentJoinError, join},
         leaf_cache::LeafCache,
-        log_limiter::LogLimiter,
         registration,
         remote_leaf_source::RemoteLeafSource,
         server_connection::ServerLink,
         state_cache::StateCache,
         traffic_report::report,
     },
-    server::{enroll::agent_token::AgentTokenText, grpc_client::failure_reason},
+    server::enroll::agent_token::AgentTokenText,
 };
 use carrack_ports::{Entropy, WallClock, error_chain::format_chain};
 use futures::future::BoxFuture;

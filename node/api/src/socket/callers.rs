@@ -12,21 +12,19 @@ use std::{
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use carrack_base::{
     cgroup::{Inspection, Workload},
+    grpc_client::{call_with_timeout, failure_reason},
     input_file::read_text_blocking,
     leaf_files::{group_name, user_name},
     local_sockets::Caller,
     log,
+    log_limiter::LogLimiter,
 };
 use carrack_daemon::{
     agent::{
-        log_limiter::LogLimiter,
         server_connection::ServerLink,
         state_cache::{CacheLookupError, StateCache},
     },
-    server::{
-        federation::forwarding::ForwardedRequest,
-        grpc_client::{call_with_timeout, failure_reason},
-    },
+    server::federation::forwarding::ForwardedRequest,
     service::parse_uuid,
 };
 use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;

@@ -14,10 +14,10 @@ use carrack_base::{
     cgroup::Workload,
     local_sockets::{Caller, LocalListener},
     log,
+    log_limiter::LogLimiter,
     open_files::FdQuota,
     telemetry::metrics::Metrics,
 };
-use carrack_daemon::agent::log_limiter::LogLimiter;
 use carrack_ports::BoxedStream;
 use futures::Stream;
 use tokio::{

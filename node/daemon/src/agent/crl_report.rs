@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use carrack_authority::id::Revision;
-use carrack_base::crl_subscriptions::{ReportError, SubscriberReport};
+use carrack_base::{
+    crl_subscriptions::{ReportError, SubscriberReport},
+    grpc_client::{call_with_timeout, failure_reason},
+};
 use carrack_proto::agent::{CrlSubscriber, agents_client::AgentsClient};
 use tonic::Code;
 
 use super::{server_connection::ServerLink, state_cache::StateCache};
-use crate::server::grpc_client::{call_with_timeout, failure_reason};
 
 /// How long a report waits for a connection. A verifier that starts meanwhile waits too.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);

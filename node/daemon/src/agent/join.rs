@@ -12,6 +12,7 @@ use carrack_authority::{
     },
 };
 use carrack_base::{
+    grpc_client::call_with_timeout,
     keys::secret::{KeyError, KeyFactory, SecretKey},
     network::Network,
     tls::clock::TlsClock,
@@ -20,12 +21,9 @@ use carrack_ports::error_chain::format_chain;
 use carrack_proto::agent::{JoinRequest, OwnCertificate, agents_client::AgentsClient};
 
 use super::data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts};
-use crate::server::{
-    enroll::{
-        agent_token::AgentTokenText,
-        first_contact::{FirstContact, FirstContactError},
-    },
-    grpc_client::call_with_timeout,
+use crate::server::enroll::{
+    agent_token::AgentTokenText,
+    first_contact::{FirstContact, FirstContactError},
 };
 
 /// Timeout of the join request to one server.

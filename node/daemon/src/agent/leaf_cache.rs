@@ -13,6 +13,7 @@ use carrack_authority::{
 };
 use carrack_base::{
     log,
+    log_limiter::LogLimiter,
     telemetry::{
         labels::{EvictionReason, LeafRequest, RenewalOutcome},
         metrics::Metrics,
@@ -24,10 +25,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{
-    leaf_source::{CachedLeaf, LeafSource, LeafTrust},
-    log_limiter::LogLimiter,
-};
+use super::leaf_source::{CachedLeaf, LeafSource, LeafTrust};
 use crate::server::issuance::service::IssueError;
 
 /// Maximum number of cached leaves. At about 4 KiB each, they take 40 MiB.

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_base::{
+    grpc_client::connect,
     network::Network,
     tls::{
         client::{ClientDialer, ServerRoots},
@@ -17,7 +18,6 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::data_directory::ServerContacts;
-use crate::server::grpc_client::connect;
 
 /// Timeout of the probe, which limits how long unreachable servers delay startup.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

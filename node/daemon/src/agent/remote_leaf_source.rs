@@ -22,9 +22,11 @@ use carrack_authority::{
     },
 };
 use carrack_base::{
+    grpc_client::{call_with_timeout, failure_reason},
     jitter::spread,
     keys::secret::{KeyFactory, SecretKey},
     log,
+    log_limiter::LogLimiter,
     telemetry::metrics::Metrics,
 };
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
@@ -39,14 +41,10 @@ use tonic::{
 use super::{
     data_directory::AgentIdentity,
     leaf_source::{CachedLeaf, LeafSource, LeafTrust},
-    log_limiter::LogLimiter,
     server_connection::ServerLink,
     state_cache::StateCache,
 };
-use crate::server::{
-    grpc_client::{call_with_timeout, failure_reason},
-    issuance::service::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM},
-};
+use crate::server::issuance::service::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM};
 
 /// Timeout for a server to sign and record a leaf.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(10);

@@ -24,9 +24,11 @@ use carrack_authority::{
     x509::validity::Validity,
 };
 use carrack_base::{
+    grpc_client::{call_with_timeout, connect, failure_reason},
     http_date,
     jitter::up_to_half,
     log,
+    log_limiter::LogLimiter,
     network::Network,
     telemetry::{expiry::WatchedCertificate, labels::CertificateKind, metrics::Metrics},
     tls::{
@@ -55,10 +57,8 @@ use tonic::{
 use self::failover::SearchBackoff;
 use super::{
     data_directory::ServerContacts,
-    log_limiter::LogLimiter,
     state_cache::{StateCache, Topic},
 };
-use crate::server::grpc_client::{call_with_timeout, connect, failure_reason};
 
 /// A stream that delivers no message for this long is considered broken. This is three times the servers' heartbeat
 /// interval.

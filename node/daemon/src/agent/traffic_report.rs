@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use carrack_authority::traffic::FLOWS_PER_REPORT_MAX;
-use carrack_base::{log, telemetry::traffic::Traffic};
+use carrack_base::{
+    grpc_client::{call_with_timeout, failure_reason},
+    log,
+    telemetry::traffic::Traffic,
+};
 use carrack_proto::{agent::agents_client::AgentsClient, convert::agent::traffic_to_wire};
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
 use super::server_connection::ServerLink;
-use crate::server::grpc_client::{call_with_timeout, failure_reason};
 
 /// The interval over which decisions are batched into one report.
 const BATCH_INTERVAL: Duration = Duration::from_secs(10);

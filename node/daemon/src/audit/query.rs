@@ -3,13 +3,14 @@
 use std::{fmt, num::NonZeroU32, str::FromStr, time::Duration};
 
 use carrack_authority::{member::Member, time::Timestamp};
+use carrack_base::grpc_client::failure_reason;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::server::{ReadAuditLogRequest, ReadAuditLogResponse, cluster_client::ClusterClient};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::record::{LogName, Record};
-use crate::server::{context::ServerContext, grpc_client::failure_reason, monitoring::reports::exchange::channel_to};
+use crate::server::{context::ServerContext, monitoring::reports::exchange::channel_to};
 
 /// Timeout for reading one page from another server.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);

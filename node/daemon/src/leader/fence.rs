@@ -14,7 +14,10 @@ use carrack_authority::{
     takeover::{GenerationCertificate, LostServers},
     x509::ServerId,
 };
-use carrack_base::log;
+use carrack_base::{
+    grpc_client::{connect, failure_reason},
+    log,
+};
 use carrack_federation::takeover::{
     fencing::{DIAL_INTERVAL, FencePort, fence_all, fence_lost_servers, is_superseded},
     promotion::promoted_secondaries,
@@ -29,7 +32,6 @@ use tonic::Status;
 
 use crate::server::{
     context::ServerContext,
-    grpc_client::{connect, failure_reason},
     monitoring::reports::lock,
     reconciler::{Step, StepError, Task, TaskScope},
 };

@@ -16,6 +16,7 @@ use carrack_authority::{
     },
 };
 use carrack_base::{
+    grpc_client::{call_with_timeout, connect, failure_reason},
     keys::{
         aws_lc::AwsLcKeyFactory,
         secret::{KeyFactory, SecretKey},
@@ -38,7 +39,6 @@ use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
 
 use super::ProxyPorts;
-use crate::server::grpc_client::{call_with_timeout, connect, failure_reason};
 
 /// The context extension that names the destination service in an authorization request, for a proxy that serves
 /// several.

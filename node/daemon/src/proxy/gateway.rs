@@ -12,6 +12,7 @@ use arc_swap::ArcSwap;
 use axum::{Router, http::StatusCode, routing::get};
 use carrack_base::{
     log,
+    log_limiter::LogLimiter,
     network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
     tls::{
         HANDSHAKE_TIMEOUT,
@@ -37,7 +38,6 @@ use super::{
     metrics::OpenConnectionGuard,
     relay::relay,
 };
-use crate::agent::log_limiter::LogLimiter;
 
 /// Maximum number of connections. Each has up to 128 KiB of buffers.
 pub const CONNECTIONS_MAX: usize = 16_384;

@@ -10,7 +10,7 @@ use carrack_authority::{
     key::Der,
     spiffe::{SpiffeUri, TrustDomain},
 };
-use carrack_base::{log, tls::mesh::TrustUpdate};
+use carrack_base::{grpc_client::failure_reason, log, tls::mesh::TrustUpdate};
 use carrack_proto::{
     socket::{Trust, WatchTrustRequest, connections_client::ConnectionsClient},
     workload::{X509BundlesRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient},
@@ -19,7 +19,6 @@ use tokio::{sync::watch, time::sleep};
 use tonic::{Code, Status, transport::Channel};
 
 use super::agent::{AgentClient, RETRY_DELAY, certificates, workload_request};
-use crate::server::grpc_client::failure_reason;
 
 /// Size limit of an update. The maximum number of revocations in a datacenter takes 4.4 MB.
 const UPDATE_BYTES_MAX: usize = 32 << 20;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use carrack_authority::{Command, WatchKey, id::NodeId, redacted::Redacted, spiffe::Name};
-use carrack_base::log;
+use carrack_base::{grpc_client::failure_reason, log};
 use carrack_client::{
     cluster::{EmptyRequest, JoinToken, JoinTokenRequest, LeadershipTransfer},
     status::MemberEntry,
@@ -13,7 +13,6 @@ use carrack_daemon::{
     server::{
         cluster::{leadership_transfer, quorum_check::RemainingVoters},
         enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
-        grpc_client::failure_reason,
     },
     service::status::{members, replica::ReplicaSummary},
 };

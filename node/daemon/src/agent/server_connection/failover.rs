@@ -7,15 +7,12 @@
 use std::time::Duration;
 
 use carrack_authority::backoff::Backoff;
-use carrack_base::log;
+use carrack_base::{grpc_client::failure_reason, log};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status, transport::Channel};
 
 use super::{Connection, ServerLink};
-use crate::server::{
-    grpc_client::failure_reason,
-    issuance::service::{ERROR_CODE, HALT_UNKNOWN, NO_ROOM},
-};
+use crate::server::issuance::service::{ERROR_CODE, HALT_UNKNOWN, NO_ROOM};
 
 /// Extra time, beyond its own timeout, that a request may take when it fails over.
 const FAILOVER_EXTRA_TIME: Duration = Duration::from_secs(5);

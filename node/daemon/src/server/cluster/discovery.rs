@@ -17,7 +17,12 @@ use carrack_authority::{
     time::{Timestamp, format_short_duration},
     x509::ServerId,
 };
-use carrack_base::{config::HostPort, data_directory::NodeIdentity, tls::any_server::AnyServerDialer};
+use carrack_base::{
+    config::HostPort,
+    data_directory::NodeIdentity,
+    grpc_client::{connect, failure_reason},
+    tls::any_server::AnyServerDialer,
+};
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::server::{FindRequest, FindResponse, Peer, cluster_client::ClusterClient};
 use futures::future::join_all;
@@ -29,10 +34,7 @@ use super::{
     peers::{PeerAddresses, Peers},
     transport::recorded_keys,
 };
-use crate::server::{
-    federation::wan::nat::with_hosts_of,
-    grpc_client::{connect, failure_reason},
-};
+use crate::server::federation::wan::nat::with_hosts_of;
 
 /// Timeout for connecting to one server and receiving its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use carrack_authority::{id::NodeId, plan::members::PROMOTION_LAG_MAX};
-use carrack_base::log;
+use carrack_base::{grpc_client::call_with_timeout, log};
 use carrack_ports::error_chain::describe;
 use carrack_proto::server::{TransferLeadershipRequest, cluster_client::ClusterClient};
 use carrack_raft::Replica;
@@ -12,9 +12,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::quorum_check::name;
-use crate::server::{
-    context::ServerContext, grpc_client::call_with_timeout, monitoring::reports::exchange::connect_to,
-};
+use crate::server::{context::ServerContext, monitoring::reports::exchange::connect_to};
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for the transfer before a shutdown. It is short, because the successor may be stopping too.

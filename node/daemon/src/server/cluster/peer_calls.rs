@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use carrack_authority::member::Member;
+use carrack_base::grpc_client::failure_reason;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
     agent::CallResponse,
@@ -15,7 +16,6 @@ use tonic::Code;
 use crate::server::{
     context::ServerContext,
     federation::forwarding::{ForwardedRequest, ForwardedResponse, response_from_wire, to_wire},
-    grpc_client::failure_reason,
     monitoring::reports::exchange::channel_to,
 };
 

@@ -11,6 +11,7 @@ use std::{
 use carrack_authority::{
     State, WatchKey, crl::sync::INVENTORY_KEYS, federation::Datacenter, plan::renew::RECHECK_INTERVAL,
 };
+use carrack_base::grpc_client::call_with_timeout;
 use carrack_proto::{
     convert::crl::{inventory_from_wire, inventory_to_wire, item_from_wire, item_to_wire},
     wan::{FetchCrlsRequest, UploadCrlRequest},
@@ -22,7 +23,6 @@ use tokio::time::{Instant, sleep_until};
 use super::commit;
 use crate::server::{
     context::ServerContext,
-    grpc_client::call_with_timeout,
     reconciler::{ItemFailures, PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope, wait_for_change},
 };
 

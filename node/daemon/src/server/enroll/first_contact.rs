@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use carrack_authority::id::Digest;
 use carrack_base::{
+    grpc_client::{connect, failure_reason},
     network::Network,
     tls::{
         client::{Alpn, ClientDialer, ServerRoots},
@@ -17,8 +18,6 @@ use carrack_ports::{
     error_chain::{find_cause, format_chain},
 };
 use tonic::{Code, Status, transport::Channel};
-
-use crate::server::grpc_client::{connect, failure_reason};
 
 /// A client for the servers listed in a one-time token.
 pub(crate) struct FirstContact<'a> {

@@ -15,6 +15,7 @@ use carrack_authority::{
 };
 use carrack_base::{
     config::Config,
+    grpc_client::{call_with_timeout, connect, failure_reason},
     network::Network,
     tls::{
         channel_binding::{ChannelBinding, dial_unauthenticated},
@@ -28,10 +29,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status, transport::Channel};
 
 use super::join_secret::JoinSecret;
-use crate::server::{
-    grpc_client::{call_with_timeout, connect, failure_reason},
-    monitoring::reports::lock,
-};
+use crate::server::monitoring::reports::lock;
 
 /// Timeout of a DNS lookup, and of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);

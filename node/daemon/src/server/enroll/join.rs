@@ -13,7 +13,8 @@ use carrack_authority::{
     spiffe::{Name, SpiffeError},
 };
 use carrack_base::{
-    data_directory::NodeIdentity, keys::server_keys::ServerKeys, network::Network, tls::clock::TlsClock,
+    data_directory::NodeIdentity, grpc_client::call_with_timeout, keys::server_keys::ServerKeys, network::Network,
+    tls::clock::TlsClock,
 };
 use carrack_proto::server::{JoinRequest, JoinResponse, cluster_client::ClusterClient};
 use uuid::Uuid;
@@ -24,7 +25,6 @@ use super::{
 };
 use crate::server::{
     cluster::{member_record::joining_request, transport::chain_pem},
-    grpc_client::call_with_timeout,
     reconciler::StepError,
 };
 

@@ -6,15 +6,16 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     WatchKey,
     federation::{Datacenter, DatacenterInfo, Table},
-    id::FeatureLevel,
-    id::Revision,
+    id::{FeatureLevel, Revision},
     key::Der,
     plan::renew::RECHECK_INTERVAL,
     root::Ca,
     spiffe::{Name, TrustDomain},
     time::Timestamp,
 };
-use carrack_base::{keys::server_keys::ServerKeys, log, network::Network, tls::clock::TlsClock};
+use carrack_base::{
+    grpc_client::call_with_timeout, keys::server_keys::ServerKeys, log, network::Network, tls::clock::TlsClock,
+};
 use carrack_federation::takeover::reattachment::Welcome;
 use carrack_proto::{
     convert::wan::{der_to_wire, uuid_from_wire, uuid_to_wire},
@@ -28,10 +29,7 @@ use super::{
     federation_token::FederationTokenText,
     first_contact::{FirstContact, FirstContactError},
 };
-use crate::server::{
-    grpc_client::call_with_timeout,
-    reconciler::{Step, StepError, Task, TaskScope},
-};
+use crate::server::reconciler::{Step, StepError, Task, TaskScope};
 
 /// Timeout of a request to one server of the primary.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -12,8 +12,8 @@ use carrack_authority::{
     spiffe::Name,
     stable_text::NO_PATH_TO_DATACENTER,
 };
-use carrack_federation::WanError;
-use carrack_federation::takeover::promotion::RolePort;
+use carrack_base::grpc_client::call_with_timeout;
+use carrack_federation::{WanError, takeover::promotion::RolePort};
 use carrack_proto::{
     convert::wan::{MalformedMessage, table_to_wire},
     wan::{
@@ -27,7 +27,6 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use super::wan::{WAN_MESSAGE_BYTES_MAX, WanChannels, WanServerChannel};
-use crate::server::grpc_client::call_with_timeout;
 
 /// The minimum time that must remain before the deadline to retry on another server.
 const RETRY_TIME_MIN: Duration = Duration::from_secs(1);

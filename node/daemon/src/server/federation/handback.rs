@@ -9,7 +9,10 @@ use carrack_authority::{
     Command, State, WatchKey, federation::Datacenter, id::FeatureLevel, plan::renew::RECHECK_INTERVAL,
     takeover::HandbackPart,
 };
-use carrack_base::log;
+use carrack_base::{
+    grpc_client::{call_with_timeout, failure_reason},
+    log,
+};
 use carrack_federation::takeover::handback::{self, HandbackError, HandbackPort, remaining_hold};
 use carrack_proto::{
     server::{HandbackRequest, reports_client::ReportsClient},
@@ -21,10 +24,7 @@ use tokio::time::Instant;
 use tonic::{Code, transport::Channel};
 
 use super::wan::WanChannels;
-use crate::server::{
-    grpc_client::{call_with_timeout, failure_reason},
-    reconciler::{Step, StepError, Task, TaskScope, propose},
-};
+use crate::server::reconciler::{Step, StepError, Task, TaskScope, propose};
 
 /// Timeout for the primary to commit one part.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -14,6 +14,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
 };
+use carrack_base::grpc_client::call_with_timeout;
 use carrack_proto::{
     convert::wan::{MalformedMessage, revocation_to_wire, serial_from_wire, uuid_from_wire, uuid_to_wire},
     wan::{self, FindLeavesRequest, FindLeavesResponse, ForwardRevocationsRequest, find_leaves_request::Subject},
@@ -23,10 +24,7 @@ use futures::future::{BoxFuture, FutureExt};
 use tonic::Code;
 
 use super::wan::WanChannels;
-use crate::server::{
-    grpc_client::call_with_timeout,
-    reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
-};
+use crate::server::reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope};
 
 /// Maximum number of leaves that one request revokes.
 pub const REVOKED_AT_ONCE_MAX: usize = REVOCATIONS_MAX / 10;

@@ -24,6 +24,7 @@ use carrack_authority::{
     x509::authority::SignedCertificate,
 };
 use carrack_base::{
+    grpc_client::{call_with_timeout, connect, failure_reason},
     keys::serial::random_serial,
     log,
     tls::{error::TlsFailure, wan_dialer::WanDialer},
@@ -61,10 +62,7 @@ use self::{
     dial_failures::DialFailures,
     nat::{keep_external_addresses, with_hosts_of},
 };
-use crate::server::{
-    cluster::{absent_servers::ServerPresence, discovery::PeerDiscovery},
-    grpc_client::{call_with_timeout, connect, failure_reason},
-};
+use crate::server::cluster::{absent_servers::ServerPresence, discovery::PeerDiscovery};
 
 /// The maximum size of a message between datacenters. A message holds a batch of table records, or a forwarded request
 /// with its body.

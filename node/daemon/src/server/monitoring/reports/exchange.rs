@@ -8,7 +8,10 @@ use carrack_authority::{
     member::Member,
     time::Timestamp,
 };
-use carrack_base::log;
+use carrack_base::{
+    grpc_client::{call_with_timeout, connect, failure_reason},
+    log,
+};
 use carrack_ports::error_chain::{describe, format_chain};
 use carrack_proto::server::{
     ReportRequest, ReportResponse, cluster_client::ClusterClient, reports_client::ReportsClient,
@@ -21,7 +24,6 @@ use super::{bounded_response, datacenter_report, lock};
 use crate::server::{
     context::ServerContext,
     federation::{handback::hand_back, wan::WanChannels},
-    grpc_client::{call_with_timeout, connect, failure_reason},
 };
 
 /// Interval between polls of the other servers, and between reports of an idle secondary.

@@ -1,4 +1,4 @@
-//! Code shared by this server's gRPC clients: channels over carrack's own TLS dialers, and request timeouts.
+//! Code shared by all gRPC clients: channels over carrack's own TLS dialers, and request timeouts.
 
 use std::{io, time::Duration};
 
