@@ -18,7 +18,7 @@ use carrack_base::{
         identity::ServerIdentity,
     },
 };
-use carrack_daemon::server::enroll::agent_token::AgentTokenText;
+use carrack_daemon::agent::enroll::agent_token::AgentTokenText;
 use carrack_ports::WallClock;
 use carrack_proto::{
     agent::{JoinRequest, agents_client::AgentsClient},

@@ -15,12 +15,11 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_daemon::{
+    agent::issue_error::IssueError,
     audit::trail::{Refusal, RequestSource, RequestTrail, new_request_id},
     server::{
         context::ServerContext,
-        issuance::service::{
-            DnsNameSelection, IssuanceCredential, IssueError, IssueRequest, LeafSubject, RecordedLeaf,
-        },
+        issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf},
     },
 };
 use carrack_integrations::auth::kubernetes::{

@@ -4,7 +4,9 @@
 pub mod certificate_renewal;
 pub mod crl_report;
 pub mod data_directory;
+pub mod enroll;
 pub mod file_feed;
+pub mod issue_error;
 pub mod join;
 pub mod known_revocations;
 pub mod leaf_cache;

@@ -16,9 +16,9 @@ use carrack_client::{
     endpoints::{LIST_AGENTS, LOG_IN_AGENT, READ_AGENT_CACHE, REMOVE_AGENT},
     node::AgentCacheStatus,
 };
-use carrack_daemon::{
-    agent::data_directory::AGENT_FILE,
-    server::enroll::{agent_token::AgentTokenText, token_format::BadToken},
+use carrack_daemon::agent::{
+    data_directory::AGENT_FILE,
+    enroll::{agent_token::AgentTokenText, token_format::BadToken},
 };
 use carrack_startup::{Agent, AgentOptions, AgentPorts};
 use clap::{Args, Subcommand};

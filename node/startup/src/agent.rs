@@ -31,21 +31,19 @@ use carrack_base::{
         identity::{IdentityError, ServerIdentity},
     },
 };
-use carrack_daemon::{
-    agent::{
-        certificate_renewal::{CertificateRenewalTask, initial_https_problem},
-        crl_report::report_crl_subscribers,
-        data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts},
-        file_feed::FileFeed,
-        join::{AgentJoinError, join},
-        leaf_cache::LeafCache,
-        registration,
-        remote_leaf_source::RemoteLeafSource,
-        server_connection::ServerLink,
-        state_cache::StateCache,
-        traffic_report::report,
-    },
-    server::enroll::agent_token::AgentTokenText,
+use carrack_daemon::agent::{
+    certificate_renewal::{CertificateRenewalTask, initial_https_problem},
+    crl_report::report_crl_subscribers,
+    data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts},
+    enroll::agent_token::AgentTokenText,
+    file_feed::FileFeed,
+    join::{AgentJoinError, join},
+    leaf_cache::LeafCache,
+    registration,
+    remote_leaf_source::RemoteLeafSource,
+    server_connection::ServerLink,
+    state_cache::StateCache,
+    traffic_report::report,
 };
 use carrack_ports::{Entropy, WallClock, error_chain::format_chain};
 use futures::future::BoxFuture;

@@ -7,13 +7,15 @@ use carrack_base::{
     data_directory::{DataDirectory, DirectoryState, NodeIdentity},
     log,
 };
-use carrack_daemon::server::enroll::{
-    bootstrap::FIRST_NODE,
-    federation_token::FederationTokenText,
-    join::{JoinError, JoiningServer, join},
-    join_primary::{JoinPrimaryError, PrimaryContact},
-    join_token::JoinTokenText,
-    token_format::{BadToken, TOKEN_TEXT_BYTES_MAX},
+use carrack_daemon::{
+    agent::enroll::token_format::{BadToken, TOKEN_TEXT_BYTES_MAX},
+    server::enroll::{
+        bootstrap::FIRST_NODE,
+        federation_token::FederationTokenText,
+        join::{JoinError, JoiningServer, join},
+        join_primary::{JoinPrimaryError, PrimaryContact},
+        join_token::JoinTokenText,
+    },
 };
 use uuid::{Builder, Uuid};
 

@@ -11,13 +11,11 @@ use carrack_authority::{
 use carrack_base::tls::peer::PeerIdentity;
 use carrack_client::error_reason::ERROR_REASON;
 use carrack_daemon::{
+    agent::issue_error::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM},
     audit::trail::RequestTrail,
     server::{
         context::ServerContext,
-        issuance::service::{
-            DnsNameSelection, ERROR_CODE, HALT_UNKNOWN, IssuanceCredential, IssueError, IssueRequest, LeafSubject,
-            NO_ROOM,
-        },
+        issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject},
     },
     service::parse_uuid,
 };

@@ -12,7 +12,8 @@ use carrack_authority::{
 };
 use carrack_client::{ca::AgentLeaf, error_reason::ErrorReason, node::AgentSelf};
 use carrack_daemon::{
-    agent::leaf_source::CachedLeaf, server::issuance::service::IssueError, service::status::replica::ReplicaSummary,
+    agent::{issue_error::IssueError, leaf_source::CachedLeaf},
+    service::status::replica::ReplicaSummary,
 };
 use tokio::time::Instant;
 

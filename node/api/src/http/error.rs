@@ -19,7 +19,8 @@ use carrack_authority::{
 };
 use carrack_base::json_body::BodyError;
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
-use carrack_daemon::server::{enroll::one_time_token::CreateTokenError, issuance::service};
+use carrack_daemon::agent::issue_error;
+use carrack_daemon::server::enroll::one_time_token::CreateTokenError;
 
 /// The response header that carries an error's stable machine-readable code.
 pub const ERROR_CODE: HeaderName = HeaderName::from_static(carrack_client::header::ERROR_CODE);
@@ -216,8 +217,8 @@ impl HttpError {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
             }
             Self::Halted => (StatusCode::SERVICE_UNAVAILABLE, "halted"),
-            Self::HaltUnknown(_) => (StatusCode::SERVICE_UNAVAILABLE, service::HALT_UNKNOWN),
-            Self::NoDiskSpace(_) => (StatusCode::SERVICE_UNAVAILABLE, service::NO_ROOM),
+            Self::HaltUnknown(_) => (StatusCode::SERVICE_UNAVAILABLE, issue_error::HALT_UNKNOWN),
+            Self::NoDiskSpace(_) => (StatusCode::SERVICE_UNAVAILABLE, issue_error::NO_ROOM),
             Self::AuditUnavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "audit_unavailable"),
             Self::Rejected(rejection) => rejection_status_and_code(rejection),
             Self::UnknownDatacenter(_) => (StatusCode::INTERNAL_SERVER_ERROR, "no_path_to_datacenter"),

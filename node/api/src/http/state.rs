@@ -7,8 +7,8 @@ use std::{
 
 use carrack_authority::{WatchKey, root::Ca};
 use carrack_daemon::{
-    agent::{leaf_cache::LeafCache, leaf_source::LocalLeafSource},
-    server::context::ServerContext,
+    agent::leaf_cache::LeafCache,
+    server::{context::ServerContext, issuance::local_leaf_source::LocalLeafSource},
 };
 use carrack_raft::WATCHERS_MAX;
 use tokio::{

@@ -9,7 +9,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::{csr::CSR_BYTES_MAX, pem},
 };
-use carrack_daemon::server::{context::ServerContext, issuance::service::IssueError};
+use carrack_daemon::{agent::issue_error::IssueError, server::context::ServerContext};
 use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::istio::{
     IstioCertificateRequest, IstioCertificateResponse,

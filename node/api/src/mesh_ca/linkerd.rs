@@ -8,9 +8,9 @@ use carrack_authority::{
     x509::dns_name::{DnsName, LINKERD_SERVICE},
 };
 use carrack_base::tls::acceptor::HandshakeObserver;
-use carrack_daemon::server::{
-    context::ServerContext,
-    issuance::{linkerd_identity::LinkerdListener, service::IssueError},
+use carrack_daemon::{
+    agent::issue_error::IssueError,
+    server::{context::ServerContext, issuance::linkerd_identity::LinkerdListener},
 };
 use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::linkerd::{

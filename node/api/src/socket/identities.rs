@@ -9,10 +9,7 @@ use carrack_authority::{
     spiffe::{Name, TrustDomain},
 };
 use carrack_base::{jwt::document, local_sockets::Caller};
-use carrack_daemon::{
-    agent::{leaf_source::CachedLeaf, state_cache::CachedBundle},
-    server::issuance::service::IssueError,
-};
+use carrack_daemon::agent::{issue_error::IssueError, leaf_source::CachedLeaf, state_cache::CachedBundle};
 use carrack_proto::convert::agent::TokenPermissions;
 use futures::future::select_all;
 use tokio::{

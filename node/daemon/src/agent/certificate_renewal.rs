@@ -3,7 +3,7 @@
 //! that was suspended past the certificate's expiry can still renew. With `listen.https`, the agent also presents this
 //! certificate to local clients, so it needs the loopback names and is replaced if it is revoked.
 
-use std::{sync::Arc, time::Duration};
+use std::{error::Error, sync::Arc, time::Duration};
 
 use carrack_authority::{
     backoff::Backoff,
@@ -32,7 +32,6 @@ use super::{
     server_connection::ServerLink,
     state_cache::{CachedBundle, StateCache},
 };
-use crate::server::reconciler::StepError;
 
 /// Maximum interval between checks while no renewal is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -151,7 +150,7 @@ impl CertificateRenewalTask {
 
     /// Requests a new certificate, starts presenting it, and returns its chain. If the servers refuse the loopback
     /// names, a certificate without them is requested only if the renewal `is_due`.
-    async fn renew(&self, is_due: bool) -> Result<String, StepError> {
+    async fn renew(&self, is_due: bool) -> Result<String, Box<dyn Error + Send + Sync>> {
         let (key, identity) = (self.directory.load_or_generate_key(&*self.key_maker)?, self.identity.spiffe());
         let csr = |name| build_agent_csr(&name, &key, &*self.key_maker);
         let mut named = None;

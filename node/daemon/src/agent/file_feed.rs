@@ -20,7 +20,7 @@ use super::{
     leaf_cache::LeafCache,
     state_cache::{CacheLookupError, StateCache},
 };
-use crate::server::issuance::service::IssueError;
+use crate::agent::issue_error::IssueError;
 
 /// Timeout for receiving the trust bundle after startup, and for receiving a token's permissions.
 const SERVER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

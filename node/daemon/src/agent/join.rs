@@ -21,7 +21,7 @@ use carrack_ports::error_chain::format_chain;
 use carrack_proto::agent::{JoinRequest, OwnCertificate, agents_client::AgentsClient};
 
 use super::data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts};
-use crate::server::enroll::{
+use crate::agent::enroll::{
     agent_token::AgentTokenText,
     first_contact::{FirstContact, FirstContactError},
 };

@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use super::leaf_source::{CachedLeaf, LeafSource, LeafTrust};
-use crate::server::issuance::service::IssueError;
+use crate::agent::issue_error::IssueError;
 
 /// Maximum number of cached leaves. At about 4 KiB each, they take 40 MiB.
 pub const LEAVES_MAX: usize = 10_000;

@@ -44,7 +44,7 @@ use super::{
     server_connection::ServerLink,
     state_cache::StateCache,
 };
-use crate::server::issuance::service::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM};
+use crate::agent::issue_error::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM};
 
 /// Timeout for a server to sign and record a leaf.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(10);

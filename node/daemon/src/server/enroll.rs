@@ -4,7 +4,6 @@
 pub mod agent_token;
 pub mod bootstrap;
 pub mod federation_token;
-pub(crate) mod first_contact;
 pub mod formation_client;
 pub mod formation_guards;
 pub mod join;
@@ -14,4 +13,3 @@ pub mod join_token;
 pub mod one_time_token;
 pub mod reattach;
 pub mod replacement;
-pub mod token_format;

@@ -6,5 +6,6 @@ pub mod jwt_key_task;
 pub mod jwt_keys;
 pub mod linkerd_identity;
 pub mod listener_leaf;
+pub mod local_leaf_source;
 pub mod rate_limit;
 pub mod service;

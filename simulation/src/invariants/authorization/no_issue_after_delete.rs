@@ -16,7 +16,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffePath},
     time::Timestamp,
 };
-use carrack_daemon::server::issuance::service::ISSUE_TIMEOUT;
+use carrack_daemon::agent::issue_error::ISSUE_TIMEOUT;
 
 use crate::{
     coverage::CoveragePoint,

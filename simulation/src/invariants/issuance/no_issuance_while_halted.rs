@@ -13,7 +13,7 @@ use carrack_authority::{
     issuance::Issuance,
     time::Timestamp,
 };
-use carrack_daemon::server::issuance::service::ISSUE_TIMEOUT;
+use carrack_daemon::agent::issue_error::ISSUE_TIMEOUT;
 
 use crate::{
     coverage::CoveragePoint,

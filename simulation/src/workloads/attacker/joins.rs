@@ -14,7 +14,7 @@ use carrack_base::{
         clock::TlsClock,
     },
 };
-use carrack_daemon::server::enroll::{join_token::JoinTokenText, token_format::SECRET_BYTES};
+use carrack_daemon::{agent::enroll::token_format::SECRET_BYTES, server::enroll::join_token::JoinTokenText};
 use carrack_proto::server::{JoinRequest, JoinResponse, cluster_client::ClusterClient};
 use futures::FutureExt;
 use rand::{Rng, RngExt, seq::IndexedRandom};

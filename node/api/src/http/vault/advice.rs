@@ -5,7 +5,7 @@ use carrack_authority::{
     spiffe::{Identity, SpiffeId},
     x509::{csr::CsrError, extension::AlternativeName},
 };
-use carrack_daemon::server::issuance::service::IssueError;
+use carrack_daemon::agent::issue_error::IssueError;
 
 use super::super::{embedded_agent::map_issue_error, error::HttpError};
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status, transport::Channel};
 
 use super::{Connection, ServerLink};
-use crate::server::issuance::service::{ERROR_CODE, HALT_UNKNOWN, NO_ROOM};
+use crate::agent::issue_error::{ERROR_CODE, HALT_UNKNOWN, NO_ROOM};
 
 /// Extra time, beyond its own timeout, that a request may take when it fails over.
 const FAILOVER_EXTRA_TIME: Duration = Duration::from_secs(5);

@@ -18,10 +18,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{PodSigner, READ_TIMEOUT};
 use crate::{
+    agent::issue_error::IssueError,
     server::{
-        issuance::service::{
-            DnsNameSelection, IssuanceCredential, IssueError, IssueRequest, LeafSubject, RecordedLeaf,
-        },
+        issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf},
         reconciler::StepError,
     },
     service::login::pod::bound_service,

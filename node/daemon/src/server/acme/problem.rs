@@ -11,7 +11,7 @@ use carrack_raft::{ProposeError, ReadError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::server::issuance::service::IssueError;
+use crate::agent::issue_error::IssueError;
 
 /// `Retry-After` for a condition that usually clears within seconds, such as an election.
 const RETRY_SOON: Duration = Duration::from_secs(5);

@@ -18,14 +18,14 @@ use carrack_authority::{
 use carrack_base::config::HostPort;
 use zeroize::Zeroizing;
 
-use super::{
-    one_time_token::{CreateTokenError, NewToken, commit},
-    token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
-};
-use crate::audit::trail::RequestTrail;
-use crate::server::{
-    context::ServerContext,
-    federation::wan::nat::{merge, with_hosts_of},
+use super::one_time_token::{CreateTokenError, NewToken, commit};
+use crate::{
+    agent::enroll::token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
+    audit::trail::RequestTrail,
+    server::{
+        context::ServerContext,
+        federation::wan::nat::{merge, with_hosts_of},
+    },
 };
 
 /// Marks a WAN address in the token's address list. Older releases reject unknown fields, but skip an address that they
@@ -182,7 +182,8 @@ pub async fn create_federation_token_via(
 
 #[cfg(test)]
 mod tests {
-    use super::{super::token_format::SECRET_BYTES, *};
+    use super::*;
+    use crate::agent::enroll::token_format::SECRET_BYTES;
 
     fn token() -> FederationTokenText {
         FederationTokenText {

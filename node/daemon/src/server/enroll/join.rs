@@ -19,13 +19,13 @@ use carrack_base::{
 use carrack_proto::server::{JoinRequest, JoinResponse, cluster_client::ClusterClient};
 use uuid::Uuid;
 
-use super::{
-    first_contact::{FirstContact, FirstContactError},
-    join_token::JoinTokenText,
-};
-use crate::server::{
-    cluster::{member_record::joining_request, transport::chain_pem},
-    reconciler::StepError,
+use super::join_token::JoinTokenText;
+use crate::{
+    agent::enroll::first_contact::{FirstContact, FirstContactError},
+    server::{
+        cluster::{member_record::joining_request, transport::chain_pem},
+        reconciler::StepError,
+    },
 };
 
 /// Timeout of a join request to one server. It includes waiting for the leader to sign the certificate.

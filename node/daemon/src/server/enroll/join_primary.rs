@@ -25,11 +25,11 @@ use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 use uuid::Uuid;
 
-use super::{
-    federation_token::FederationTokenText,
-    first_contact::{FirstContact, FirstContactError},
+use super::federation_token::FederationTokenText;
+use crate::{
+    agent::enroll::first_contact::{FirstContact, FirstContactError},
+    server::reconciler::{Step, StepError, Task, TaskScope},
 };
-use crate::server::reconciler::{Step, StepError, Task, TaskScope};
 
 /// Timeout of a request to one server of the primary.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);

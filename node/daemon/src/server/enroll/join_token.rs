@@ -16,12 +16,12 @@ use carrack_authority::{
 };
 use zeroize::Zeroizing;
 
-use super::{
-    one_time_token::{CreateTokenError, NewToken, commit},
-    token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
+use super::one_time_token::{CreateTokenError, NewToken, commit};
+use crate::{
+    agent::enroll::token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
+    audit::trail::RequestTrail,
+    server::context::ServerContext,
 };
-use crate::audit::trail::RequestTrail;
-use crate::server::context::ServerContext;
 
 const KIND: TokenKind =
     TokenKind { kind: "join", prefix: "carrack-join-1.", command: "carrack token join --node <name>" };
@@ -115,7 +115,8 @@ pub async fn create_join_token(
 
 #[cfg(test)]
 mod tests {
-    use super::{super::token_format::SECRET_BYTES, *};
+    use super::*;
+    use crate::agent::enroll::token_format::SECRET_BYTES;
 
     fn token() -> JoinTokenText {
         JoinTokenText {

@@ -12,9 +12,11 @@ use carrack_raft::ProposeError;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use super::token_format::{SECRET_BYTES, TokenKind, TokenSecret};
-use crate::audit::trail::RequestTrail;
-use crate::server::{context::ServerContext, reconciler::PROPOSE_TIMEOUT};
+use crate::{
+    agent::enroll::token_format::{SECRET_BYTES, TokenKind, TokenSecret},
+    audit::trail::RequestTrail,
+    server::{context::ServerContext, reconciler::PROPOSE_TIMEOUT},
+};
 
 /// The TTL of a one-time token if the request specifies none.
 pub const TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(3600);

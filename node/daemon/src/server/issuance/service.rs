@@ -5,7 +5,6 @@
 //! proposes the record. Many records are batched into one log entry and one fsync.
 
 mod dns_names;
-mod error;
 pub mod jwt_svid;
 mod signing;
 
@@ -49,13 +48,14 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+pub use self::signing::LeafSubject;
 use self::signing::{SignedLeaf, sign_leaf};
-pub use self::{error::IssueError, signing::LeafSubject};
 use super::rate_limit::CsrRateLimiter;
-use crate::server::{cluster::clock_problems, reconciler::StepError};
+use crate::{
+    agent::issue_error::{HALT_UNKNOWN, ISSUE_TIMEOUT, IssueError, NO_ROOM},
+    server::{cluster::clock_problems, reconciler::StepError},
+};
 
-/// Timeout for committing the record of a leaf. Clients use a longer timeout.
-pub const ISSUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent requests, which is also the default if `CSRMaxConcurrent` is 0. It is roughly the
 /// number of records that the log commits per second on two cores, and bounds memory use during a spike.
 pub const IN_FLIGHT_MAX: usize = 8192;
@@ -63,14 +63,6 @@ pub const IN_FLIGHT_MAX: usize = 8192;
 /// How long a request waits for the new issuer after a rotation or renewal has replaced the issuer that signed its
 /// leaf.
 const NEW_ISSUER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The HTTP header and gRPC metadata key that carries the machine-readable error code.
-pub const ERROR_CODE: &str = "x-carrack-error-code";
-/// The error code for [`IssueError::HaltUnknown`]: a secondary has had no contact with the primary for too long to know
-/// whether issuing is halted.
-pub const HALT_UNKNOWN: &str = "halt_unknown";
-/// The error code for [`IssueError::NoDiskSpace`]: too few servers have enough free disk space to record a certificate.
-pub const NO_ROOM: &str = "no_room";
 
 /// The error message for a global token in a secondary that has had no contact with the primary for too long.
 pub const TOKEN_IS_STALE: &str = "this datacenter has had no contact with the primary for longer than \

@@ -12,7 +12,8 @@ use carrack_authority::{
 };
 use carrack_base::log;
 
-use super::{DnsNameSelection, IssueError};
+use super::DnsNameSelection;
+use crate::agent::issue_error::IssueError;
 
 /// Returns the DNS names and the common name to add to the leaf for `csr`, under a root with these `constraints`.
 pub(super) fn select(

@@ -14,8 +14,11 @@ use carrack_base::{
     keys::pool::PoolError,
 };
 
-use super::{IssuanceService, IssueError, TOKEN_IS_STALE};
-use crate::server::{cluster::clock_problems, issuance::jwt_keys::JwtKeys};
+use super::{IssuanceService, TOKEN_IS_STALE};
+use crate::{
+    agent::issue_error::IssueError,
+    server::{cluster::clock_problems, issuance::jwt_keys::JwtKeys},
+};
 
 /// The default TTL of a JWT-SVID, which matches SPIRE's.
 const DEFAULT_TTL: Duration = Duration::from_secs(300);

@@ -20,7 +20,8 @@ use carrack_authority::{
 use carrack_base::keys::secret::{KeyFactory, SecretKey};
 use uuid::Uuid;
 
-use super::{ActiveIssuer, ISSUE_TIMEOUT, IssuanceCredential, IssueError, IssueRequest, dns_names};
+use super::{ActiveIssuer, IssuanceCredential, IssueRequest, dns_names};
+use crate::agent::issue_error::{ISSUE_TIMEOUT, IssueError};
 
 /// The shortest lifetime that Kubernetes accepts for a pod's certificate.
 const POD_LIFETIME_MIN: Duration = Duration::from_secs(3600);

@@ -20,7 +20,7 @@ use carrack_ports::{
 use tonic::{Code, Status, transport::Channel};
 
 /// A client for the servers listed in a one-time token.
-pub(crate) struct FirstContact<'a> {
+pub struct FirstContact<'a> {
     /// The gRPC addresses of the servers.
     pub addresses: &'a [String],
     /// SHA-256 of the server CA's root certificate.
@@ -31,7 +31,7 @@ pub(crate) struct FirstContact<'a> {
 
 /// The reason why the request succeeded on none of the servers listed in a token.
 #[derive(Debug)]
-pub(crate) enum FirstContactError {
+pub enum FirstContactError {
     /// A server rejected the request, and the other servers would reject it too.
     Refused { address: String, reason: String },
     /// No server was reachable. `tried` lists each address with its error.
@@ -43,7 +43,7 @@ pub(crate) enum FirstContactError {
 impl FirstContact<'_> {
     /// Sends the request to each server in turn. Returns the address and the response of the first server that
     /// succeeds.
-    pub(crate) async fn try_servers<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<(String, T), FirstContactError>
+    pub async fn try_servers<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<(String, T), FirstContactError>
     where
         F: Future<Output = Result<T, Status>>,
     {

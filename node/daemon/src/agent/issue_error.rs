@@ -1,4 +1,4 @@
-//! The errors of certificate issuance.
+//! The errors of certificate issuance, which servers return and agents reconstruct from gRPC responses.
 
 use std::{fmt::Display, time::Duration};
 
@@ -9,7 +9,16 @@ use carrack_authority::{
 };
 use carrack_client::error_reason::ErrorReason;
 
-use super::ISSUE_TIMEOUT;
+/// Timeout for committing the record of a leaf. Clients use a longer timeout.
+pub const ISSUE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The HTTP header and gRPC metadata key that carries the machine-readable error code.
+pub const ERROR_CODE: &str = "x-carrack-error-code";
+/// The error code for [`IssueError::HaltUnknown`]: a secondary has had no contact with the primary for too long to know
+/// whether issuing is halted.
+pub const HALT_UNKNOWN: &str = "halt_unknown";
+/// The error code for [`IssueError::NoDiskSpace`]: too few servers have enough free disk space to record a certificate.
+pub const NO_ROOM: &str = "no_room";
 
 /// The reason why no leaf was issued.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

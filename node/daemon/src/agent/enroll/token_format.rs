@@ -49,17 +49,17 @@ pub enum BadToken {
 
 /// The name, prefix and creating command of one kind of token: join, federation or agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TokenKind {
+pub struct TokenKind {
     /// The name of this kind of token in error messages.
     pub kind: &'static str,
     /// The prefix of the encoded token. Its number is the version of the format.
-    pub(crate) prefix: &'static str,
+    pub prefix: &'static str,
     /// The command that creates such a token.
     pub command: &'static str,
 }
 
 /// The contents of a token. Which optional fields are present depends on the kind of token.
-pub(crate) struct TokenParts {
+pub struct TokenParts {
     pub secret: TokenSecret,
     /// SHA-256 of the server CA's root certificate.
     pub pin: Digest,
@@ -88,7 +88,7 @@ struct TokenJson {
 
 impl TokenKind {
     /// Encodes `parts` as a token string. The result is a secret.
-    pub(crate) fn encode(self, parts: &TokenParts) -> Zeroizing<String> {
+    pub fn encode(self, parts: &TokenParts) -> Zeroizing<String> {
         let fields = TokenJson {
             secret: URL_SAFE_NO_PAD.encode(*parts.secret),
             pin: parts.pin.to_string(),
@@ -103,7 +103,7 @@ impl TokenKind {
     }
 
     /// Decodes a token string. The error does not quote the token.
-    pub(crate) fn decode(self, text: &str) -> Result<TokenParts, BadToken> {
+    pub fn decode(self, text: &str) -> Result<TokenParts, BadToken> {
         let text = text.trim();
         if text.len() > TOKEN_TEXT_BYTES_MAX {
             return Err(BadToken::TooLong { kind: self.kind, bytes: text.len() });
@@ -130,7 +130,7 @@ impl TokenKind {
     }
 
     /// Unwraps an optional field that this kind of token requires.
-    pub(crate) fn require<T>(self, part: Option<T>) -> Result<T, BadToken> {
+    pub fn require<T>(self, part: Option<T>) -> Result<T, BadToken> {
         part.ok_or_else(|| self.damaged("a required field is missing from the token"))
     }
 
