@@ -4,8 +4,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Context, ensure};
+use carrack_agent::enroll::agent_token::AgentTokenText;
 use carrack_base::tls::client::ServerRoots;
-use carrack_daemon::agent::enroll::agent_token::AgentTokenText;
 use carrack_proto::agent::follow_response::Told;
 use carrack_tests::{
     cluster::Cluster,

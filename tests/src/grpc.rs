@@ -3,6 +3,7 @@
 use std::{fs, sync::Arc};
 
 use anyhow::Context;
+use carrack_agent::enroll::agent_token::AgentTokenText;
 use carrack_authority::{
     key::{Der, KeyKind},
     spiffe::{Identity, SpiffeId, SpiffePath},
@@ -18,7 +19,6 @@ use carrack_base::{
         identity::ServerIdentity,
     },
 };
-use carrack_daemon::agent::enroll::agent_token::AgentTokenText;
 use carrack_ports::WallClock;
 use carrack_proto::{
     agent::{JoinRequest, agents_client::AgentsClient},

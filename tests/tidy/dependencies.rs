@@ -1,8 +1,9 @@
 //! Checks the direction of dependencies between workspace crates. Any crate may dev-depend on `workspace-hack`.
-//! - `tests -> { simulation, node } -> startup -> ui -> api -> daemon -> integrations -> base`
+//! - `tests -> { simulation, node } -> startup -> ui -> api -> { daemon, proxy }`
+//! - `{ daemon, proxy } -> { agent, integrations } -> base`
 //! - `base -> { raft, federation } -> proto -> authority` and `raft -> ports -> authority`
 //! - `integrations -> aws-pca` and `integrations -> pkcs11 -> authority`
-//! - `daemon -> client -> authority` and `simulation -> still-clock`
+//! - `agent -> client -> authority` and `simulation -> still-clock`
 
 use std::collections::BTreeSet;
 
@@ -17,8 +18,8 @@ const LAYERS: [&[&str]; 12] = [
     &["carrack-proto", "carrack-pkcs11", "carrack-client", "carrack-ports"],
     &["carrack-raft", "carrack-federation"],
     &["carrack-base"],
-    &["carrack-integrations"],
-    &["carrack-daemon"],
+    &["carrack-integrations", "carrack-agent"],
+    &["carrack-daemon", "carrack-proxy"],
     &["carrack-api"],
     &["carrack-ui"],
     &["carrack-startup"],
@@ -146,6 +147,8 @@ mod tests {
             ("carrack-simulation", "carrack-tests"),
             ("carrack-simulation", "carrack"),
             ("carrack-daemon", "carrack-api"),
+            ("carrack-agent", "carrack-daemon"),
+            ("carrack-proxy", "carrack-daemon"),
             ("carrack-integrations", "carrack-raft"),
             ("carrack-client", "carrack-base"),
             ("carrack-base", STILL_CLOCK),

@@ -6,13 +6,15 @@ use std::{collections::BTreeSet, process::Command};
 use super::files::root;
 
 /// Packages whose tests are commonly run alone, with `cargo test -p`.
-const TESTED_ALONE: [&str; 14] = [
+const TESTED_ALONE: [&str; 16] = [
     "carrack",
     "carrack-simulation",
     "carrack-tests",
     "carrack-startup",
     "carrack-api",
     "carrack-daemon",
+    "carrack-agent",
+    "carrack-proxy",
     "carrack-integrations",
     "carrack-base",
     "carrack-raft",

@@ -6,6 +6,7 @@ pub mod linkerd;
 
 use std::{fmt::Display, net::IpAddr, sync::Arc, time::Duration};
 
+use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     audit::Actor,
     id::Digest,
@@ -15,7 +16,6 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_daemon::{
-    agent::issue_error::IssueError,
     audit::trail::{Refusal, RequestSource, RequestTrail, new_request_id},
     server::{
         context::ServerContext,

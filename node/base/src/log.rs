@@ -12,11 +12,13 @@ pub use crate::{log_debug as debug, log_error as error, log_info as info, log_wa
 /// Maximum length of a log target, twice the longest current module path. A longer target is a compile error.
 const TARGET_BYTES_MAX: usize = 128;
 /// Maps each crate name to the prefix that replaces it in log targets.
-const TARGET_PREFIXES: [(&str, &str); 5] = [
+const TARGET_PREFIXES: [(&str, &str); 7] = [
     ("carrack_api", "carrack::api"),
     ("carrack_startup", "carrack::startup"),
     ("carrack_base", "carrack"),
     ("carrack_integrations", "carrack"),
+    ("carrack_agent", "carrack::agent"),
+    ("carrack_proxy", "carrack::proxy"),
     ("carrack_daemon", "carrack"),
 ];
 

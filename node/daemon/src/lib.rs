@@ -1,10 +1,8 @@
 //! The components of carrack's long-running roles: server, leader, agent, proxy and gateway.
 
-pub mod agent;
 pub mod audit;
 pub mod backup;
 pub mod consul;
 pub mod leader;
-pub mod proxy;
 pub mod server;
 pub mod service;

@@ -5,6 +5,10 @@ use std::{
     time::Duration,
 };
 
+use carrack_agent::{
+    data_directory::AGENT_FILE,
+    enroll::{agent_token::AgentTokenText, token_format::BadToken},
+};
 use carrack_authority::time::format_short_duration;
 use carrack_base::{
     config::{LoadedConfig, agent::AgentConfig, join_addresses},
@@ -15,10 +19,6 @@ use carrack_client::{
     cluster::{AgentEntry, JoinToken},
     endpoints::{LIST_AGENTS, LOG_IN_AGENT, READ_AGENT_CACHE, REMOVE_AGENT},
     node::AgentCacheStatus,
-};
-use carrack_daemon::agent::{
-    data_directory::AGENT_FILE,
-    enroll::{agent_token::AgentTokenText, token_format::BadToken},
 };
 use carrack_startup::{Agent, AgentOptions, AgentPorts};
 use clap::{Args, Subcommand};

@@ -7,7 +7,7 @@ pub mod mesh_args;
 use std::{collections::BTreeMap, io::Write, net::SocketAddr};
 
 use carrack_authority::spiffe::Name;
-use carrack_daemon::proxy::{ProxyOptions, UpstreamTarget};
+use carrack_proxy::{ProxyOptions, UpstreamTarget};
 use clap::Args;
 
 use self::mesh_args::MeshArgs;

@@ -7,14 +7,12 @@ mod systemd;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
+use carrack_agent::enroll::token_format::{BadToken, TOKEN_TEXT_BYTES_MAX};
 use carrack_base::{
     config::{ConfigError, LoadedConfig, Purpose, local_address_for},
     data_directory::is_initialized,
 };
-use carrack_daemon::{
-    agent::enroll::token_format::{BadToken, TOKEN_TEXT_BYTES_MAX},
-    server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText},
-};
+use carrack_daemon::server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText};
 use carrack_ports::error_chain::describe;
 use carrack_startup::StartMode;
 use clap::Args;

@@ -7,6 +7,20 @@ use std::{
     time::Duration,
 };
 
+use carrack_agent::{
+    certificate_renewal::{CertificateRenewalTask, initial_https_problem},
+    crl_report::report_crl_subscribers,
+    data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts},
+    enroll::agent_token::AgentTokenText,
+    file_feed::FileFeed,
+    join::{AgentJoinError, join},
+    leaf_cache::LeafCache,
+    registration,
+    remote_leaf_source::RemoteLeafSource,
+    server_connection::ServerLink,
+    state_cache::StateCache,
+    traffic_report::report,
+};
 use carrack_api::{
     http::{agent_api, agent_api::AgentApiState, serve},
     socket::{Socket, callers::CallerAuthentication},
@@ -30,20 +44,6 @@ use carrack_base::{
         clock::TlsClock,
         identity::{IdentityError, ServerIdentity},
     },
-};
-use carrack_daemon::agent::{
-    certificate_renewal::{CertificateRenewalTask, initial_https_problem},
-    crl_report::report_crl_subscribers,
-    data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts},
-    enroll::agent_token::AgentTokenText,
-    file_feed::FileFeed,
-    join::{AgentJoinError, join},
-    leaf_cache::LeafCache,
-    registration,
-    remote_leaf_source::RemoteLeafSource,
-    server_connection::ServerLink,
-    state_cache::StateCache,
-    traffic_report::report,
 };
 use carrack_ports::{Entropy, WallClock, error_chain::format_chain};
 use futures::future::BoxFuture;

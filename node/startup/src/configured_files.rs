@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use carrack_agent::file_feed::read_token_file;
 use carrack_base::{
     config::{Config, agent::AgentConfig, key_encryption::WrappingKey},
     data_directory::is_initialized,
@@ -9,10 +10,7 @@ use carrack_base::{
     system::SystemClock,
     tls::identity::ServerIdentity,
 };
-use carrack_daemon::{
-    agent::file_feed::read_token_file,
-    server::{enroll::join_secret::JoinSecret, key_encryption::check_settings},
-};
+use carrack_daemon::server::{enroll::join_secret::JoinSecret, key_encryption::check_settings};
 use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
 use carrack_ports::{WallClock, error_chain::format_chain};
 

@@ -11,7 +11,7 @@ use carrack_base::{
     telemetry::{labels::Port, metrics::Metrics},
     tls::acceptor::{Acceptor, ConnectionLimits},
 };
-use carrack_daemon::proxy::{
+use carrack_proxy::{
     ProxyError,
     gateway::{CONNECTIONS_MAX, Gateway, RouteTable, RouteTableError},
     listen,

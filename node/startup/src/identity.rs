@@ -1,21 +1,19 @@
 //! Determines the identity of a starting server: loads it from the data directory, bootstraps a new datacenter, or
 //! joins an existing one.
 
+use carrack_agent::enroll::token_format::{BadToken, TOKEN_TEXT_BYTES_MAX};
 use carrack_authority::{State, federation::Datacenter, id::StoreId, spiffe::TrustDomain};
 use carrack_base::{
     config::{Config, join_addresses},
     data_directory::{DataDirectory, DirectoryState, NodeIdentity},
     log,
 };
-use carrack_daemon::{
-    agent::enroll::token_format::{BadToken, TOKEN_TEXT_BYTES_MAX},
-    server::enroll::{
-        bootstrap::FIRST_NODE,
-        federation_token::FederationTokenText,
-        join::{JoinError, JoiningServer, join},
-        join_primary::{JoinPrimaryError, PrimaryContact},
-        join_token::JoinTokenText,
-    },
+use carrack_daemon::server::enroll::{
+    bootstrap::FIRST_NODE,
+    federation_token::FederationTokenText,
+    join::{JoinError, JoiningServer, join},
+    join_primary::{JoinPrimaryError, PrimaryContact},
+    join_token::JoinTokenText,
 };
 use uuid::{Builder, Uuid};
 

@@ -7,9 +7,9 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use carrack_agent::{enroll::agent_token::AgentTokenText, leaf_cache::LeafCache, state_cache::StateCache};
 use carrack_authority::{id::KeyId, spiffe::Name};
 use carrack_base::{config::agent::SocketSettings, data_directory::StorageBackend, open_files::OpenFileLimit};
-use carrack_daemon::agent::{enroll::agent_token::AgentTokenText, leaf_cache::LeafCache, state_cache::StateCache};
 use carrack_ports::error_chain::format_chain;
 use carrack_startup::{Agent, AgentOptions, AgentPorts};
 use tokio::time::Instant;

@@ -3,6 +3,7 @@
 use std::{fs, path::Path};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use carrack_agent::enroll::agent_token::AgentTokenText;
 use carrack_authority::{
     Command,
     id::Digest,
@@ -12,10 +13,7 @@ use carrack_authority::{
     x509::pem,
 };
 use carrack_base::jwt::{document, jwk, svid};
-use carrack_daemon::{
-    agent::enroll::agent_token::AgentTokenText,
-    server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText},
-};
+use carrack_daemon::server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText};
 use carrack_fuzz::{LOGIN_CLAIMS, NOW, TestSigner, trust_domain};
 use carrack_proto::stored::{self, Kind, Schema};
 use serde_json::json;

@@ -3,10 +3,8 @@
 #![no_main]
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use carrack_daemon::{
-    agent::enroll::agent_token::AgentTokenText,
-    server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText},
-};
+use carrack_agent::enroll::agent_token::AgentTokenText;
+use carrack_daemon::server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText};
 use carrack_fuzz::accepted;
 use libfuzzer_sys::fuzz_target;
 

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use carrack_agent::issue_error::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM};
 use carrack_authority::{
     acl::{Token, token::secret_digest},
     agent::Agent,
@@ -11,7 +12,6 @@ use carrack_authority::{
 use carrack_base::tls::peer::PeerIdentity;
 use carrack_client::error_reason::ERROR_REASON;
 use carrack_daemon::{
-    agent::issue_error::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM},
     audit::trail::RequestTrail,
     server::{
         context::ServerContext,

@@ -18,6 +18,13 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{any, get},
 };
+use carrack_agent::{
+    certificate_renewal::HttpsProblem,
+    data_directory::AgentIdentity,
+    leaf_cache::LeafCache,
+    server_connection::ServerLink,
+    state_cache::{CacheLookupError, StateCache},
+};
 use carrack_authority::{redacted::Redacted, spiffe::Name, stable_text::without_denied_prefix};
 use carrack_base::{
     config::duration,
@@ -25,16 +32,7 @@ use carrack_base::{
     telemetry::{metrics::Metrics, traffic::Traffic},
     tls::peer::ConnectionSlot,
 };
-use carrack_daemon::{
-    agent::{
-        certificate_renewal::HttpsProblem,
-        data_directory::AgentIdentity,
-        leaf_cache::LeafCache,
-        server_connection::ServerLink,
-        state_cache::{CacheLookupError, StateCache},
-    },
-    audit::trail::RequestSource,
-};
+use carrack_daemon::audit::trail::RequestSource;
 use carrack_ports::Entropy;
 use carrack_proto::convert::agent::TokenPermissions;
 use futures::future::BoxFuture;

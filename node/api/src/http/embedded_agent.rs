@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use carrack_agent::{issue_error::IssueError, leaf_source::CachedLeaf};
 use carrack_authority::{
     State,
     key::Der,
@@ -11,10 +12,7 @@ use carrack_authority::{
     x509::pem,
 };
 use carrack_client::{ca::AgentLeaf, error_reason::ErrorReason, node::AgentSelf};
-use carrack_daemon::{
-    agent::{issue_error::IssueError, leaf_source::CachedLeaf},
-    service::status::replica::ReplicaSummary,
-};
+use carrack_daemon::service::status::replica::ReplicaSummary;
 use tokio::time::Instant;
 
 use super::{

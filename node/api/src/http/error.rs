@@ -9,6 +9,7 @@ use axum::{
     http::{HeaderName, HeaderValue, StatusCode, Version, header},
     response::{IntoResponse, Response},
 };
+use carrack_agent::issue_error;
 use carrack_authority::{
     outcome::Rejection,
     redacted::Redacted,
@@ -19,7 +20,6 @@ use carrack_authority::{
 };
 use carrack_base::json_body::BodyError;
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
-use carrack_daemon::agent::issue_error;
 use carrack_daemon::server::enroll::one_time_token::CreateTokenError;
 
 /// The response header that carries an error's stable machine-readable code.

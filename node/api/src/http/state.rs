@@ -5,11 +5,9 @@ use std::{
     time::Duration,
 };
 
+use carrack_agent::leaf_cache::LeafCache;
 use carrack_authority::{WatchKey, root::Ca};
-use carrack_daemon::{
-    agent::leaf_cache::LeafCache,
-    server::{context::ServerContext, issuance::local_leaf_source::LocalLeafSource},
-};
+use carrack_daemon::server::{context::ServerContext, issuance::local_leaf_source::LocalLeafSource};
 use carrack_raft::WATCHERS_MAX;
 use tokio::{
     sync::Semaphore,

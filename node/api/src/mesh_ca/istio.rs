@@ -3,13 +3,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     State,
     root::{Ca, RootPhase},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::{csr::CSR_BYTES_MAX, pem},
 };
-use carrack_daemon::{agent::issue_error::IssueError, server::context::ServerContext};
+use carrack_daemon::server::context::ServerContext;
 use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::istio::{
     IstioCertificateRequest, IstioCertificateResponse,

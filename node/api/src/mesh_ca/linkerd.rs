@@ -2,16 +2,14 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     audit::{Actor, LoginIdentity},
     spiffe::Identity,
     x509::dns_name::{DnsName, LINKERD_SERVICE},
 };
 use carrack_base::tls::acceptor::HandshakeObserver;
-use carrack_daemon::{
-    agent::issue_error::IssueError,
-    server::{context::ServerContext, issuance::linkerd_identity::LinkerdListener},
-};
+use carrack_daemon::server::{context::ServerContext, issuance::linkerd_identity::LinkerdListener};
 use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::linkerd::{
     CertifyRequest, CertifyResponse, Timestamp,

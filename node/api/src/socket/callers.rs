@@ -10,6 +10,10 @@ use std::{
 };
 
 use axum::http::{HeaderValue, Method, StatusCode, header};
+use carrack_agent::{
+    server_connection::ServerLink,
+    state_cache::{CacheLookupError, StateCache},
+};
 use carrack_base::{
     cgroup::{Inspection, Workload},
     grpc_client::{call_with_timeout, failure_reason},
@@ -19,14 +23,7 @@ use carrack_base::{
     log,
     log_limiter::LogLimiter,
 };
-use carrack_daemon::{
-    agent::{
-        server_connection::ServerLink,
-        state_cache::{CacheLookupError, StateCache},
-    },
-    server::federation::forwarding::ForwardedRequest,
-    service::parse_uuid,
-};
+use carrack_daemon::{server::federation::forwarding::ForwardedRequest, service::parse_uuid};
 use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
 use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::TokenPermissions};
 use serde_json::{Value, json};

@@ -10,11 +10,11 @@ use carrack_authority::{
     },
     spiffe::{Name, TrustDomain},
 };
-use carrack_daemon::proxy::{RECHECK_EXTENSION, SERVICE_EXTENSION};
 use carrack_proto::envoy_auth::{
     AttributeContext, CheckRequest, CheckResponse, DeniedHttpResponse, HeaderValue, HeaderValueOption, HttpRequest,
     HttpStatus, Metadata, OkHttpResponse, Status as Verdict, Struct, Value, authorization_server, value::Kind,
 };
+use carrack_proxy::{RECHECK_EXTENSION, SERVICE_EXTENSION};
 use tonic::{Code, Request, Response, Status};
 
 use super::{identities::Identities, peer_caller};

@@ -3,13 +3,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use carrack_agent::{issue_error::IssueError, leaf_source::CachedLeaf, state_cache::CachedBundle};
 use carrack_authority::{
     acl::AccessorId,
     key::{Der, PublicKey},
     spiffe::{Name, TrustDomain},
 };
 use carrack_base::{jwt::document, local_sockets::Caller};
-use carrack_daemon::agent::{issue_error::IssueError, leaf_source::CachedLeaf, state_cache::CachedBundle};
 use carrack_proto::convert::agent::TokenPermissions;
 use futures::future::select_all;
 use tokio::{

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use carrack_agent::data_directory::AGENT_FILE;
 use carrack_authority::{issuer::IssuerPhase, spiffe::Name};
 use carrack_base::{
     config::{
@@ -14,7 +15,6 @@ use carrack_base::{
     open_files::OpenFileLimit,
 };
 use carrack_daemon::{
-    agent::data_directory::AGENT_FILE,
     server::{
         ServerPorts,
         enroll::{

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, str::FromStr};
 
 use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name};
 use carrack_base::config::agent::socket_path;
-use carrack_daemon::proxy::{SniRequired, Upstream, UpstreamTarget, has_port};
+use carrack_proxy::{SniRequired, Upstream, UpstreamTarget, has_port};
 use clap::Args;
 
 use crate::cli::{

@@ -13,12 +13,8 @@ use carrack_base::{
     open_files::OpenFileLimit,
     telemetry::{hardening::harden_process, logs},
 };
-use carrack_daemon::{
-    proxy::{
-        ProxyOptions, ProxyPorts, {self},
-    },
-    server::{ServerPorts, cluster::leadership_transfer::transfer_before_shutdown},
-};
+use carrack_daemon::server::{ServerPorts, cluster::leadership_transfer::transfer_before_shutdown};
+use carrack_proxy::{ProxyOptions, ProxyPorts};
 use carrack_startup::{Agent, AgentPorts, GatewayOptions, RunningGateway, Server, StartError, StartMode};
 use indicatif::ProgressBar;
 use tokio::time::timeout;
@@ -181,8 +177,12 @@ pub(crate) fn proxy(
         let mut ends = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
         let mut written = Ok(());
         let announce = |service: &_| written = on_ready(service);
-        let running =
-            proxy::run_in_namespace(options.clone(), namespace.cloned(), ProxyPorts::for_host(), Box::new(announce));
+        let running = carrack_proxy::run_in_namespace(
+            options.clone(),
+            namespace.cloned(),
+            ProxyPorts::for_host(),
+            Box::new(announce),
+        );
         tokio::select! {
             ended = running => ended.map_err(CliError::Proxy)?,
             () = ends.recv() => {}

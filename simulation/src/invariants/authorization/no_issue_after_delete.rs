@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use carrack_agent::issue_error::ISSUE_TIMEOUT;
 use carrack_authority::{
     Command, Outcome,
     acl::{AccessorId, PolicyId, Role, RoleId, Token},
@@ -16,7 +17,6 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffePath},
     time::Timestamp,
 };
-use carrack_daemon::agent::issue_error::ISSUE_TIMEOUT;
 
 use crate::{
     coverage::CoveragePoint,

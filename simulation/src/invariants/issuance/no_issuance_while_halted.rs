@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use carrack_agent::issue_error::ISSUE_TIMEOUT;
 use carrack_authority::{
     Command, Outcome,
     federation::{Change, ReplicationUpdate, Table},
@@ -13,7 +14,6 @@ use carrack_authority::{
     issuance::Issuance,
     time::Timestamp,
 };
-use carrack_daemon::agent::issue_error::ISSUE_TIMEOUT;
 
 use crate::{
     coverage::CoveragePoint,

@@ -4,8 +4,8 @@
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
+use carrack_agent::leaf_cache::CachedLeafInfo;
 use carrack_authority::{id::Serial, issuance::BACKDATING, time::Timestamp};
-use carrack_daemon::agent::leaf_cache::CachedLeafInfo;
 
 use crate::{
     invariants::{Invariant, InvariantContext, observations::AppliedEntry},

@@ -5,8 +5,8 @@ use std::{
     sync::Arc,
 };
 
+use carrack_agent::state_cache::CachedBundle;
 use carrack_authority::{State, id::KeyId, key::Der, root::Ca, rotation::RotationCause, x509::CertificateFacts};
-use carrack_daemon::agent::state_cache::CachedBundle;
 
 use super::Subject;
 use crate::{

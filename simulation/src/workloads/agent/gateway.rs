@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use carrack_base::network::{Network, relay::RelayNetwork};
-use carrack_daemon::proxy::{
+use carrack_proxy::{
     Upstream,
     gateway::{CONNECTIONS_MAX, Gateway},
 };

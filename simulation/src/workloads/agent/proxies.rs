@@ -6,8 +6,8 @@ use std::{io, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::network::Network;
-use carrack_daemon::proxy::{self, ProxyOptions, ProxyPorts, RemoteGroup, Upstream, UpstreamTarget};
 use carrack_ports::BoxedStream;
+use carrack_proxy::{ProxyOptions, ProxyPorts, RemoteGroup, Upstream, UpstreamTarget};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,
@@ -107,7 +107,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
         tokio::task::spawn_local(gateway::run(worker, route.remote(&agent), route.other.datacenter));
     }
     tokio::task::spawn_local(async move {
-        proxy::run(options, ports, Box::new(|_| ())).await.expect("failed to run the proxy");
+        carrack_proxy::run(options, ports, Box::new(|_| ())).await.expect("failed to run the proxy");
     });
     tokio::task::spawn_local(run_echo_server());
     tokio::task::spawn_local(revoked_upstream::run(

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use carrack_agent::enroll::token_format::SECRET_BYTES;
 use carrack_authority::{
     id::FeatureLevel,
     x509::{RequestedName, build_csr},
@@ -14,7 +15,7 @@ use carrack_base::{
         clock::TlsClock,
     },
 };
-use carrack_daemon::{agent::enroll::token_format::SECRET_BYTES, server::enroll::join_token::JoinTokenText};
+use carrack_daemon::server::enroll::join_token::JoinTokenText;
 use carrack_proto::server::{JoinRequest, JoinResponse, cluster_client::ClusterClient};
 use futures::FutureExt;
 use rand::{Rng, RngExt, seq::IndexedRandom};

@@ -4,6 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use axum::response::Response;
+use carrack_agent::state_cache::CacheLookupError;
 use carrack_authority::{
     id::{Revision, Serial},
     intention::{AuthorizationContext, AuthorizationResult, ClientId, IntentionsBySource, Request, authorize},
@@ -12,7 +13,6 @@ use carrack_authority::{
 };
 use carrack_base::json_body;
 use carrack_client::intention::AuthorizeResponse;
-use carrack_daemon::agent::state_cache::CacheLookupError;
 use tokio::time::Instant;
 use uuid::Uuid;
 

@@ -1,11 +1,11 @@
 //! Maps a CSR rejection to the field of cert-manager's `Certificate` resource that caused it. The CSR is validated
 //! elsewhere; this module only adds advice.
 
+use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     spiffe::{Identity, SpiffeId},
     x509::{csr::CsrError, extension::AlternativeName},
 };
-use carrack_daemon::agent::issue_error::IssueError;
 
 use super::super::{embedded_agent::map_issue_error, error::HttpError};
 

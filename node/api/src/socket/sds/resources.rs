@@ -2,9 +2,9 @@
 //! SPIRE works here.
 
 use bytes::Bytes;
+use carrack_agent::leaf_source::CachedLeaf;
 use carrack_authority::{redacted::Redacted, spiffe, x509::pem::encode_certificates};
 use carrack_base::crl_subscriptions::CrlSet;
-use carrack_daemon::agent::leaf_source::CachedLeaf;
 use carrack_proto::{
     convert::envoy::pack_any,
     envoy_secrets::{

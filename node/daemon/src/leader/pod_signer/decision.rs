@@ -3,6 +3,7 @@
 
 use std::{iter, sync::Arc, time::Duration};
 
+use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     issuance::{Keeper, ServiceAccount},
     key::PublicKey,
@@ -18,7 +19,6 @@ use tokio::time::{Instant, sleep};
 
 use super::{PodSigner, READ_TIMEOUT};
 use crate::{
-    agent::issue_error::IssueError,
     server::{
         issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf},
         reconciler::StepError,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use carrack_agent::issue_error::IssueError;
 use carrack_authority::Rejection;
 use carrack_base::jwt::{
     flattened::{ALGORITHMS, JwsError},
@@ -10,8 +11,6 @@ use carrack_base::jwt::{
 use carrack_raft::{ProposeError, ReadError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-
-use crate::agent::issue_error::IssueError;
 
 /// `Retry-After` for a condition that usually clears within seconds, such as an election.
 const RETRY_SOON: Duration = Duration::from_secs(5);

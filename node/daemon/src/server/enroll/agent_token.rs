@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use carrack_agent::enroll::agent_token::{AgentTokenText, KIND};
 use carrack_authority::{
     Command,
     agent::{AGENT_TOKEN_TTL_MAX, AgentToken, ProvenNode},
@@ -11,11 +12,7 @@ use carrack_authority::{
 };
 
 use super::one_time_token::{CreateTokenError, NewToken, commit};
-use crate::{
-    agent::enroll::agent_token::{AgentTokenText, KIND},
-    audit::trail::RequestTrail,
-    server::context::ServerContext,
-};
+use crate::{audit::trail::RequestTrail, server::context::ServerContext};
 
 /// Creates an agent token for one host. Returns the token and its expiry time.
 pub async fn create_agent_token(

@@ -6,6 +6,7 @@
 
 use std::{fmt, str::FromStr, time::Duration};
 
+use carrack_agent::enroll::token_format::{BadToken, TokenKind, TokenParts, TokenSecret};
 use carrack_authority::{
     Command,
     acl::token::federation_secret_digest,
@@ -20,7 +21,6 @@ use zeroize::Zeroizing;
 
 use super::one_time_token::{CreateTokenError, NewToken, commit};
 use crate::{
-    agent::enroll::token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
     audit::trail::RequestTrail,
     server::{
         context::ServerContext,
@@ -182,8 +182,9 @@ pub async fn create_federation_token_via(
 
 #[cfg(test)]
 mod tests {
+    use carrack_agent::enroll::token_format::SECRET_BYTES;
+
     use super::*;
-    use crate::agent::enroll::token_format::SECRET_BYTES;
 
     fn token() -> FederationTokenText {
         FederationTokenText {

@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use carrack_agent::enroll::first_contact::{FirstContact, FirstContactError};
 use carrack_authority::{
     id::{FeatureLevel, NodeId, StoreId},
     key::Der,
@@ -20,12 +21,9 @@ use carrack_proto::server::{JoinRequest, JoinResponse, cluster_client::ClusterCl
 use uuid::Uuid;
 
 use super::join_token::JoinTokenText;
-use crate::{
-    agent::enroll::first_contact::{FirstContact, FirstContactError},
-    server::{
-        cluster::{member_record::joining_request, transport::chain_pem},
-        reconciler::StepError,
-    },
+use crate::server::{
+    cluster::{member_record::joining_request, transport::chain_pem},
+    reconciler::StepError,
 };
 
 /// Timeout of a join request to one server. It includes waiting for the leader to sign the certificate.

@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use carrack_agent::enroll::first_contact::{FirstContact, FirstContactError};
 use carrack_authority::{
     WatchKey,
     federation::{Datacenter, DatacenterInfo, Table},
@@ -26,10 +27,7 @@ use futures::future::{BoxFuture, FutureExt};
 use uuid::Uuid;
 
 use super::federation_token::FederationTokenText;
-use crate::{
-    agent::enroll::first_contact::{FirstContact, FirstContactError},
-    server::reconciler::{Step, StepError, Task, TaskScope},
-};
+use crate::server::reconciler::{Step, StepError, Task, TaskScope};
 
 /// Timeout of a request to one server of the primary.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -5,6 +5,7 @@
 
 use std::{fmt, str::FromStr, time::Duration};
 
+use carrack_agent::enroll::token_format::{BadToken, TokenKind, TokenParts, TokenSecret};
 use carrack_authority::{
     Command,
     acl::{AccessorId, token::join_secret_digest},
@@ -17,11 +18,7 @@ use carrack_authority::{
 use zeroize::Zeroizing;
 
 use super::one_time_token::{CreateTokenError, NewToken, commit};
-use crate::{
-    agent::enroll::token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
-    audit::trail::RequestTrail,
-    server::context::ServerContext,
-};
+use crate::{audit::trail::RequestTrail, server::context::ServerContext};
 
 const KIND: TokenKind =
     TokenKind { kind: "join", prefix: "carrack-join-1.", command: "carrack token join --node <name>" };
@@ -115,8 +112,9 @@ pub async fn create_join_token(
 
 #[cfg(test)]
 mod tests {
+    use carrack_agent::enroll::token_format::SECRET_BYTES;
+
     use super::*;
-    use crate::agent::enroll::token_format::SECRET_BYTES;
 
     fn token() -> JoinTokenText {
         JoinTokenText {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use carrack_agent::enroll::token_format::{SECRET_BYTES, TokenKind, TokenSecret};
 use carrack_authority::{
     Command, Rejection, State,
     id::Digest,
@@ -13,7 +14,6 @@ use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use crate::{
-    agent::enroll::token_format::{SECRET_BYTES, TokenKind, TokenSecret},
     audit::trail::RequestTrail,
     server::{context::ServerContext, reconciler::PROPOSE_TIMEOUT},
 };

@@ -3,6 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use carrack_agent::{
+    issue_error::IssueError,
+    leaf_source::{CachedLeaf, LeafSource, LeafTrust},
+};
 use carrack_authority::{
     acl::{AccessorId, Token},
     issuance::{Issuance, Keeper},
@@ -15,15 +19,9 @@ use carrack_authority::{
 use carrack_base::jitter::spread;
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::{
-    agent::{
-        issue_error::IssueError,
-        leaf_source::{CachedLeaf, LeafSource, LeafTrust},
-    },
-    server::{
-        context::ServerContext,
-        issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf},
-    },
+use crate::server::{
+    context::ServerContext,
+    issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf},
 };
 
 /// The key type of cached leaves, regardless of the CA's key type. Consul's agents use it, and every proxy supports it.

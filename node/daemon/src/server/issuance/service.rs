@@ -17,6 +17,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
+use carrack_agent::issue_error::{HALT_UNKNOWN, ISSUE_TIMEOUT, IssueError, NO_ROOM};
 use carrack_authority::{
     Command, Outcome, Rejection, State,
     acl::Token,
@@ -51,10 +52,7 @@ use tokio::{
 pub use self::signing::LeafSubject;
 use self::signing::{SignedLeaf, sign_leaf};
 use super::rate_limit::CsrRateLimiter;
-use crate::{
-    agent::issue_error::{HALT_UNKNOWN, ISSUE_TIMEOUT, IssueError, NO_ROOM},
-    server::{cluster::clock_problems, reconciler::StepError},
-};
+use crate::server::{cluster::clock_problems, reconciler::StepError};
 
 /// The maximum number of concurrent requests, which is also the default if `CSRMaxConcurrent` is 0. It is roughly the
 /// number of records that the log commits per second on two cores, and bounds memory use during a spike.

@@ -3,6 +3,7 @@
 
 use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 
+use carrack_agent::leaf_cache::renewal_time;
 use carrack_authority::{
     id::Serial,
     key::Der,
@@ -26,7 +27,6 @@ use carrack_client::{
     ca::RootsResponse,
     endpoints::{LIST_AGENT_ROOTS, READ_REVOCATION},
 };
-use carrack_daemon::agent::leaf_cache::renewal_time;
 use carrack_ports::{WallClock, error_chain::find_cause};
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};

@@ -3,7 +3,7 @@
 
 use carrack_api::socket::ROOTS;
 use carrack_authority::spiffe::{Name, TrustDomain};
-use carrack_daemon::proxy::{Upstream, UpstreamTarget};
+use carrack_proxy::{Upstream, UpstreamTarget};
 use serde_json::{Value, json};
 
 use super::{

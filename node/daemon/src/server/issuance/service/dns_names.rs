@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     State,
     issuance::Grant,
@@ -13,7 +14,6 @@ use carrack_authority::{
 use carrack_base::log;
 
 use super::DnsNameSelection;
-use crate::agent::issue_error::IssueError;
 
 /// Returns the DNS names and the common name to add to the leaf for `csr`, under a root with these `constraints`.
 pub(super) fn select(

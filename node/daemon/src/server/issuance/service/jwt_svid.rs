@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     acl::{AccessorId, Token},
     spiffe::{Name, SpiffeId},
@@ -15,10 +16,7 @@ use carrack_base::{
 };
 
 use super::{IssuanceService, TOKEN_IS_STALE};
-use crate::{
-    agent::issue_error::IssueError,
-    server::{cluster::clock_problems, issuance::jwt_keys::JwtKeys},
-};
+use crate::server::{cluster::clock_problems, issuance::jwt_keys::JwtKeys};
 
 /// The default TTL of a JWT-SVID, which matches SPIRE's.
 const DEFAULT_TTL: Duration = Duration::from_secs(300);

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use carrack_agent::issue_error::{ISSUE_TIMEOUT, IssueError};
 use carrack_authority::{
     State,
     id::{Digest, NodeId, Serial},
@@ -21,7 +22,6 @@ use carrack_base::keys::secret::{KeyFactory, SecretKey};
 use uuid::Uuid;
 
 use super::{ActiveIssuer, IssuanceCredential, IssueRequest, dns_names};
-use crate::agent::issue_error::{ISSUE_TIMEOUT, IssueError};
 
 /// The shortest lifetime that Kubernetes accepts for a pod's certificate.
 const POD_LIFETIME_MIN: Duration = Duration::from_secs(3600);

@@ -1,0 +1,404 @@
+//! A bounded LRU cache of leaves for local clients, keyed by token and service. Leaves are renewed at about half of
+//! their lifetime. The cache never serves an expired leaf, a leaf whose root was removed from the trust bundle, or one
+//! token's leaf to another token.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    acl::AccessorId, backoff::Backoff, issuance::BACKDATING, plan::renew::renew_at, spiffe::Name, time::Timestamp,
+};
+use carrack_base::{
+    log,
+    log_limiter::LogLimiter,
+    telemetry::{
+        labels::{EvictionReason, LeafRequest, RenewalOutcome},
+        metrics::Metrics,
+    },
+};
+use futures::stream::{self, StreamExt};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, timeout, timeout_at},
+};
+
+use crate::{
+    issue_error::IssueError,
+    leaf_source::{CachedLeaf, LeafSource, LeafTrust},
+};
+
+/// Maximum number of cached leaves. At about 4 KiB each, they take 40 MiB.
+pub const LEAVES_MAX: usize = 10_000;
+/// Maximum number of concurrent renewals. Leaves that become due together are renewed a few at a time.
+const CONCURRENT_RENEWALS_MAX: usize = 8;
+/// A leaf that has not been requested for this long is no longer renewed, as in Consul's agents.
+const IDLE_MAX: Duration = Duration::from_secs(72 * 3600);
+/// Maximum interval between checks for due renewals. A newly issued leaf is never due within this interval. The limit
+/// is needed because cluster time may jump.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Minimum time before a new leaf is renewed, regardless of clock skew, unless a server requests an earlier renewal.
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(60);
+/// Minimum interval between checks, so that a failing renewal does not cause a busy loop.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Initial backoff after a failed renewal. It doubles with each further failure.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Maximum backoff after a failed renewal.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+/// The cache key: the requesting token and the service.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LeafKey {
+    token: AccessorId,
+    service: Name,
+}
+
+/// A cache entry. It holds a leaf, or is empty while the first leaf is being fetched.
+struct Slot {
+    leaf: watch::Sender<Option<Arc<CachedLeaf>>>,
+    /// Held while a leaf is being fetched, so that concurrent requests wait for the same result.
+    fetching: tokio::sync::Mutex<()>,
+    plan: Mutex<RenewalSchedule>,
+}
+
+/// The renewal schedule of a cached leaf.
+#[derive(Clone, Copy, Debug)]
+struct RenewalSchedule {
+    renew_at: Timestamp,
+    /// A random byte that selects the point in the renewal window.
+    spread: u8,
+    failures: u32,
+    used_at: Timestamp,
+    /// The window within which a server has requested an early renewal.
+    told: Option<Duration>,
+}
+
+#[derive(Default)]
+struct LruSlots {
+    slots: BTreeMap<LeafKey, (u64, Arc<Slot>)>,
+    by_use: BTreeMap<u64, LeafKey>,
+    uses: u64,
+}
+
+/// The result of a cache lookup.
+#[derive(Clone, Debug)]
+pub struct LeafLookup {
+    pub leaf: Arc<CachedLeaf>,
+    /// Whether the leaf was already cached, rather than fetched for this request.
+    pub is_hit: bool,
+}
+
+/// A cached leaf and its renewal status, for inspection.
+#[derive(Clone, Debug)]
+pub struct CachedLeafInfo {
+    pub service: Name,
+    /// The token that the leaf was issued to.
+    pub token: AccessorId,
+    pub leaf: Arc<CachedLeaf>,
+    /// The time of the next renewal.
+    pub renew_at: Timestamp,
+    /// The number of consecutive failed renewals.
+    pub failures: u32,
+    /// Whether a server has requested an early renewal.
+    pub is_told: bool,
+}
+
+/// The leaves that an agent or a server caches for local clients.
+pub struct LeafCache {
+    source: Arc<dyn LeafSource>,
+    kept: Mutex<LruSlots>,
+    woken: Notify,
+    log_limiter: LogLimiter,
+    metrics: Arc<Metrics>,
+}
+
+/// Returns the renewal time of a leaf that has just been issued. `spread` is a random byte that adds jitter.
+pub fn renewal_time(not_before: Timestamp, not_after: Timestamp, now: Timestamp, spread: u8) -> Timestamp {
+    let in_time = renew_at(not_before, not_after, &[spread]);
+    // If the clock is far ahead, a new leaf is due immediately. Use its remaining lifetime instead, to avoid a renewal
+    // loop.
+    let soonest = now.plus(RENEWAL_INTERVAL_MIN.min(not_after.since(now) / 2));
+    let by_the_rest = || renew_at(now.minus(BACKDATING), not_after, &[spread]).max(soonest);
+    if in_time >= soonest { in_time } else { by_the_rest() }
+}
+
+impl LeafCache {
+    pub fn new(source: Arc<dyn LeafSource>, metrics: Arc<Metrics>) -> Self {
+        Self { source, kept: Mutex::default(), woken: Notify::new(), log_limiter: LogLimiter::default(), metrics }
+    }
+
+    /// Returns a token's leaf for a service, and has one issued if necessary. The caller must have checked against the
+    /// current state that the token is authorized for the service.
+    pub async fn leaf(&self, token: AccessorId, service: &Name) -> Result<LeafLookup, IssueError> {
+        let key = LeafKey { token, service: service.clone() };
+        let slot = self.slot(&key);
+        if let Some(leaf) = self.servable(&slot) {
+            return Ok(self.hit(leaf));
+        }
+        let _turn = slot.fetching.lock().await;
+        if let Some(leaf) = self.servable(&slot) {
+            return Ok(self.hit(leaf));
+        }
+        self.metrics.count_leaf_request(LeafRequest::Miss);
+        match self.source.issue(token, service).await {
+            Ok(leaf) => Ok(LeafLookup { leaf: self.store(&slot, leaf), is_hit: false }),
+            Err(error) => {
+                self.remove(&key);
+                Err(error)
+            }
+        }
+    }
+
+    /// Waits until a token's leaf for a service is newer than `index`, or until the deadline.
+    pub async fn wait_newer(&self, token: AccessorId, service: &Name, index: u64, deadline: Instant) {
+        let slot = self.slot(&LeafKey { token, service: service.clone() });
+        let mut leaf = slot.leaf.subscribe();
+        let newer = leaf.wait_for(|leaf| leaf.as_ref().is_none_or(|leaf| leaf.index > index));
+        // The caller checks again whether the leaf was renewed, the leaf was evicted, or the deadline passed.
+        drop(timeout_at(deadline, newer).await);
+    }
+
+    /// Wakes the renewal loop, so that it immediately finds the leaves that a change of roots has made due.
+    pub fn wake(&self) {
+        self.woken.notify_one();
+    }
+
+    /// Lists the cached leaves with their service and token.
+    pub fn list(&self) -> Vec<CachedLeafInfo> {
+        let now = self.source.now();
+        let listed = self.all().into_iter().filter_map(|(key, slot)| {
+            let (leaf, plan) = (slot.leaf.borrow().clone()?, slot.plan(now));
+            let LeafKey { token, service } = key;
+            let RenewalSchedule { failures, told, .. } = plan;
+            Some(CachedLeafInfo { service, token, renew_at: plan.renew_at, leaf, failures, is_told: told.is_some() })
+        });
+        listed.collect()
+    }
+
+    /// Returns the number of cached leaves.
+    pub fn len(&self) -> usize {
+        self.lock().slots.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Updates the metrics for the number of cached leaves and the time of the next renewal.
+    pub fn update_metrics(&self) {
+        let now = self.source.now();
+        let due: Vec<Timestamp> = self.all().iter().filter_map(|(_, slot)| self.due_at(slot, now)).collect();
+        self.metrics.set_leaf_cache_status(due.len(), due.into_iter().min());
+    }
+
+    /// Renews leaves as they become due, until the future is dropped.
+    pub async fn run_renewals(&self) {
+        loop {
+            let (due, next) = self.plan_renewals();
+            stream::iter(&due).for_each_concurrent(CONCURRENT_RENEWALS_MAX, |(key, slot)| self.renew(key, slot)).await;
+            let now = self.source.now();
+            let next = due.into_iter().filter_map(|(_, slot)| self.due_at(&slot, now)).chain(next).min();
+            let delay = next.map_or(CHECK_INTERVAL_MAX, |next| next.since(now));
+            // A timeout only means that the next check is due.
+            drop(timeout(delay.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX), self.woken.notified()).await);
+        }
+    }
+
+    /// Scans the cache once. Returns the entries that are due for renewal, and the earliest due time of the others.
+    fn plan_renewals(&self) -> (Vec<(LeafKey, Arc<Slot>)>, Option<Timestamp>) {
+        let (now, mut due, mut next) = (self.source.now(), Vec::new(), None);
+        for (key, slot) in self.all() {
+            self.schedule_early_renewal(&slot, now);
+            match self.due_at(&slot, now) {
+                Some(at) if at <= now => due.push((key, slot)),
+                later => next = later.into_iter().chain(next).min(),
+            }
+        }
+        (due, next)
+    }
+
+    /// Schedules an early renewal if a server has requested one, at a random time within the requested window.
+    fn schedule_early_renewal(&self, slot: &Slot, now: Timestamp) {
+        let within = slot.leaf.borrow().as_ref().and_then(|leaf| self.source.renew_within(leaf));
+        let Some(within) = within else { return };
+        // A rotation's window shrinks as it progresses. A new time at each change would exceed the renewal rate.
+        let plan = slot.plan(now);
+        if plan.told.is_none_or(|told| within < told && plan.renew_at > now.plus(within)) {
+            let at = now.plus(within / u32::from(u8::MAX) * u32::from(self.source.spread()));
+            slot.change_plan(|plan| (plan.told, plan.renew_at) = (Some(within), plan.renew_at.min(at)));
+        }
+    }
+
+    /// Returns the time at which an entry is due for renewal, or `None` while its first leaf is being fetched.
+    fn due_at(&self, slot: &Slot, now: Timestamp) -> Option<Timestamp> {
+        let leaf = slot.leaf.borrow().clone()?;
+        let plan = slot.plan(now);
+        let must_move = plan.failures == 0
+            && match self.source.trust_status(&leaf) {
+                LeafTrust::Active => false,
+                LeafTrust::Retiring => plan.told.is_none(),
+                LeafTrust::Untrusted => true,
+            };
+        Some(if must_move { now } else { plan.renew_at })
+    }
+
+    async fn renew(&self, key: &LeafKey, slot: &Slot) {
+        let now = self.source.now();
+        if !self.source.is_authorized(key.token, &key.service) {
+            return self.evict(key, EvictionReason::NotEntitled);
+        }
+        if now.since(slot.plan(now).used_at) >= IDLE_MAX {
+            return self.evict(key, EvictionReason::Idle);
+        }
+        let _turn = slot.fetching.lock().await;
+        if self.due_at(slot, now).is_none_or(|due| due > now) {
+            return;
+        }
+        match self.source.issue(key.token, &key.service).await {
+            Ok(leaf) => {
+                self.store(slot, leaf);
+                self.metrics.count_renewal(RenewalOutcome::Done);
+            }
+            Err(IssueError::PermissionDenied { .. }) => self.evict(key, EvictionReason::NotEntitled),
+            Err(error) => {
+                self.metrics.count_renewal(RenewalOutcome::Failed);
+                if let Some(suppressed) = self.log_limiter.admit("renewal") {
+                    log::warn!(service = %key.service, token = %key.token, suppressed, "cannot renew a leaf certificate: {error}");
+                }
+                slot.postpone(now, self.source.spread());
+            }
+        }
+    }
+
+    fn store(&self, slot: &Slot, leaf: CachedLeaf) -> Arc<CachedLeaf> {
+        let now = self.source.now();
+        let spread = self.source.spread();
+        let renew_at = renewal_time(leaf.not_before, leaf.not_after, now, spread);
+        slot.change_plan(|plan| *plan = RenewalSchedule { renew_at, spread, failures: 0, told: None, ..*plan });
+        self.metrics.count_leaf_cached();
+        let leaf = Arc::new(leaf);
+        slot.leaf.send_replace(Some(leaf.clone()));
+        leaf
+    }
+
+    /// Returns the entry's leaf if it is currently valid and trusted.
+    fn servable(&self, slot: &Slot) -> Option<Arc<CachedLeaf>> {
+        let leaf = slot.leaf.borrow().clone()?;
+        let now = self.source.now();
+        let is_valid = leaf.not_before <= now && now < leaf.not_after;
+        let is_trusted = self.source.trust_status(&leaf) != LeafTrust::Untrusted;
+        (is_valid && is_trusted).then_some(leaf)
+    }
+
+    fn hit(&self, leaf: Arc<CachedLeaf>) -> LeafLookup {
+        self.metrics.count_leaf_request(LeafRequest::Hit);
+        LeafLookup { leaf, is_hit: true }
+    }
+
+    /// Returns the entry for a key and marks it as most recently used. Evicts the least recently used entry if the
+    /// cache is full.
+    fn slot(&self, key: &LeafKey) -> Arc<Slot> {
+        let now = self.source.now();
+        let mut kept = self.lock();
+        let slot = kept.touch(key, now);
+        if kept.slots.len() > LEAVES_MAX {
+            kept.drop_oldest();
+            self.metrics.count_eviction(EvictionReason::Full);
+        }
+        slot
+    }
+
+    fn evict(&self, key: &LeafKey, reason: EvictionReason) {
+        self.remove(key);
+        self.metrics.count_eviction(reason);
+    }
+
+    fn remove(&self, key: &LeafKey) {
+        self.lock().remove(key);
+    }
+
+    fn all(&self) -> Vec<(LeafKey, Arc<Slot>)> {
+        self.lock().slots.iter().map(|(key, (_, slot))| (key.clone(), slot.clone())).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LruSlots> {
+        // Poisoning is harmless: at worst, a panic leaves an entry out of the LRU order.
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LruSlots {
+    fn touch(&mut self, key: &LeafKey, now: Timestamp) -> Arc<Slot> {
+        self.uses += 1;
+        let used = self.uses;
+        let (former, slot) = self.slots.entry(key.clone()).or_insert_with(|| (used, Arc::new(Slot::new(now))));
+        slot.change_plan(|plan| plan.used_at = now);
+        let (former, slot) = (std::mem::replace(former, used), slot.clone());
+        self.by_use.remove(&former);
+        self.by_use.insert(used, key.clone());
+        slot
+    }
+
+    fn drop_oldest(&mut self) {
+        if let Some(key) = self.by_use.first_key_value().map(|(_, key)| key.clone()) {
+            self.remove(&key);
+        }
+    }
+
+    fn remove(&mut self, key: &LeafKey) {
+        if let Some((used, slot)) = self.slots.remove(key) {
+            self.by_use.remove(&used);
+            // Wake the clients that wait for a newer leaf, so that they retry and get the actual error.
+            slot.leaf.send_replace(None);
+        }
+    }
+}
+
+impl RenewalSchedule {
+    /// Returns the latest acceptable renewal time, regardless of what the clock showed when the renewal was scheduled.
+    fn latest(&self, leaf: &CachedLeaf, now: Timestamp) -> Option<Timestamp> {
+        let in_time = renew_at(leaf.not_before, leaf.not_after, &[self.spread]);
+        let after_failure = (self.failures > 0).then(|| now.plus(BACKOFF_MAX));
+        // A window of zero must not cancel the backoff, or every leaf would be retried at each check.
+        let delay_min = if self.failures > 0 { BACKOFF_MIN } else { Duration::ZERO };
+        let as_told = self.told.map(|within| now.plus(within.max(delay_min)));
+        // A leaf with a lifetime of a few minutes would be due again immediately. See [`renewal_time`].
+        let is_long = in_time >= leaf.not_before.plus(BACKDATING + RENEWAL_INTERVAL_MIN);
+        [(is_long && now < in_time).then_some(in_time), after_failure, as_told].into_iter().flatten().min()
+    }
+}
+
+impl Slot {
+    fn new(now: Timestamp) -> Self {
+        let plan = RenewalSchedule { renew_at: now, spread: 0, failures: 0, used_at: now, told: None };
+        Self { leaf: watch::Sender::new(None), fetching: tokio::sync::Mutex::default(), plan: Mutex::new(plan) }
+    }
+
+    /// Returns the renewal schedule. It is corrected so that a clock that was temporarily ahead does not delay the
+    /// renewal.
+    fn plan(&self, now: Timestamp) -> RenewalSchedule {
+        let leaf = self.leaf.borrow().clone();
+        let mut plan = self.plan.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = leaf.and_then(|leaf| plan.latest(&leaf, now));
+        plan.renew_at = latest.map_or(plan.renew_at, |latest| plan.renew_at.min(latest));
+        *plan
+    }
+
+    fn change_plan(&self, change: impl FnOnce(&mut RenewalSchedule)) {
+        change(&mut self.plan.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Postpones the renewal after a failure, with exponential backoff and jitter over half of the delay.
+    fn postpone(&self, now: Timestamp, spread: u8) {
+        self.change_plan(|plan| {
+            let pause = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay_after(plan.failures);
+            plan.failures += 1;
+            plan.renew_at = now.plus(pause / 2 + pause / 2 / u32::from(u8::MAX) * u32::from(spread));
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests;

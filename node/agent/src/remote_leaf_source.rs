@@ -1,0 +1,287 @@
+//! The leaf source of an agent. The agent generates the key, a server signs and records the certificate, and the agent
+//! verifies the response before caching it.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    acl::AccessorId,
+    id::Revision,
+    key::{Der, KeyKind},
+    root::RootPhase,
+    spiffe::{Identity, Name, SpiffeId},
+    time::Timestamp,
+    x509::{
+        CertificateFacts,
+        chain::verify_chain_for_both_roles,
+        request::{RequestedName, build_csr},
+        signature_cache::SignatureCache,
+    },
+};
+use carrack_base::{
+    grpc_client::{call_with_timeout, failure_reason},
+    jitter::spread,
+    keys::secret::{KeyFactory, SecretKey},
+    log,
+    log_limiter::LogLimiter,
+    telemetry::metrics::Metrics,
+};
+use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
+use carrack_ports::{Entropy, error_chain::format_chain};
+use carrack_proto::server::{SignRequest, SignResponse, certificates_client::CertificatesClient};
+use futures::future::{BoxFuture, FutureExt, TryFutureExt};
+use tonic::{
+    Code, Request, Status,
+    metadata::{Ascii, MetadataValue},
+};
+
+use crate::{
+    data_directory::AgentIdentity,
+    issue_error::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM},
+    leaf_source::{CachedLeaf, LeafSource, LeafTrust},
+    server_connection::ServerLink,
+    state_cache::StateCache,
+};
+
+/// Timeout for a server to sign and record a leaf.
+const SIGN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time that a request waits for a server connection.
+const CONNECTION_WAIT: Duration = Duration::from_secs(1);
+
+/// Maximum number of interned issuer certificates. Each server has one issuer and replaces it periodically.
+const ISSUERS_MAX: usize = 64;
+
+/// A leaf source that requests certificates from the servers.
+pub struct RemoteLeafSource {
+    pub identity: AgentIdentity,
+    pub state_cache: Arc<StateCache>,
+    pub link: Arc<ServerLink>,
+    pub key_maker: Arc<dyn KeyFactory>,
+    /// The key type of leaves, regardless of the CA's key type.
+    pub key_kind: KeyKind,
+    pub entropy: Arc<dyn Entropy>,
+    pub issuers: Mutex<BTreeSet<Der>>,
+    pub signatures: SignatureCache,
+    pub metrics: Arc<Metrics>,
+    pub log_limiter: LogLimiter,
+}
+
+impl RemoteLeafSource {
+    async fn sign(&self, token: AccessorId, service: &Name) -> Result<CachedLeaf, IssueError> {
+        let (secret, rights) = self.state_cache.token_by_accessor(token).ok_or_else(IssueError::token_not_found)?;
+        // With a slow clock, every attempt would be recorded in the issuance log, but no certificate would be valid
+        // here.
+        self.state_cache.slow_clock().map_or(Ok(()), |text| Err(IssueError::Unavailable(text)))?;
+        // The same applies to a certificate under a revoked root.
+        let revoked = self.state_cache.bundle().filter(|bundle| bundle.is_active_root_revoked);
+        revoked
+            .and_then(|bundle| bundle.lost_revocation())
+            .map_or(Ok(()), |text| Err(IssueError::Unavailable(text)))?;
+        let own = &self.identity;
+        let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
+        if let Err(lacks) = rights.authorizer.check_identity(&id.path) {
+            return Err(IssueError::denied(lacks.message_for(token)));
+        }
+        let unavailable = |error: &dyn std::error::Error| IssueError::Unavailable(format_chain(error));
+        let (key, signer) = self.key_maker.generate_with_signer(self.key_kind).map_err(|error| unavailable(&error))?;
+        let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id.clone())));
+        let csr = csr.map_err(|error| unavailable(&error))?;
+        // A new leaf supersedes the previous one in the same slot of the issuance log, so each token gets its own slot.
+        let request = SignRequest { csr: csr.as_bytes().to_vec().into(), slot: token.to_string() };
+        let secret = MetadataValue::try_from(secret.to_string()).map_err(|error| unavailable(&error))?;
+        let signed = self.request_signature(&request, &secret).await?;
+        self.verify_response(signed, &id, key, signer.public_key().digest())
+    }
+
+    fn is_in_deleted_namespace(&self, service: &Name) -> bool {
+        let is_own = |deleted: &Name| deleted.as_str() == service.namespace();
+        self.state_cache.bundle().is_some_and(|bundle| bundle.told.deleted_namespaces.iter().any(is_own))
+    }
+
+    async fn request_signature(
+        &self,
+        request: &SignRequest,
+        secret: &MetadataValue<Ascii>,
+    ) -> Result<SignResponse, IssueError> {
+        let connection = self.link.connection(CONNECTION_WAIT).await.ok_or_else(|| {
+            let trouble = self.state_cache.last_contact().trouble.unwrap_or_else(|| "no server has responded".into());
+            IssueError::Unavailable(format!("no server is reachable to sign the certificate: {trouble}"))
+        })?;
+        let send = |channel| {
+            call_with_timeout(SIGN_TIMEOUT, request.clone(), |mut request: Request<SignRequest>| {
+                request.metadata_mut().insert("x-consul-token", secret.clone());
+                self.link.add_process_id(request.metadata_mut());
+                async move { CertificatesClient::new(channel).sign(request).await }
+            })
+        };
+        self.link
+            .request_certificate(connection, SIGN_TIMEOUT, send)
+            .await
+            .map_err(|status| issue_error_from_status(&status))
+    }
+
+    /// Counts a failed issuance or renewal, and logs it at a limited rate.
+    fn report_failure(&self, service: &Name, error: &IssueError) {
+        let reason = match error {
+            IssueError::InvalidRequest(_) => "invalid_request",
+            IssueError::PermissionDenied { .. } => "permission_denied",
+            IssueError::RateLimited { .. } => "rate_limited",
+            IssueError::Halted | IssueError::HaltUnknown(_) => "halted",
+            IssueError::NoDiskSpace(_) => NO_ROOM,
+            _ => "unavailable",
+        };
+        self.metrics.count_agent_issuance_failure(reason);
+        if let Some(suppressed) = self.log_limiter.admit(reason) {
+            log::warn!(%service, %error, suppressed, "certificate issuance failed");
+        }
+    }
+
+    /// Interns an issuer certificate, because thousands of leaves share the same one.
+    fn intern_issuer(&self, der: Der) -> Der {
+        let mut issuers = self.issuers.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = issuers.get(&der) {
+            return known.clone();
+        }
+        if issuers.len() >= ISSUERS_MAX {
+            issuers.clear();
+        }
+        issuers.insert(der.clone());
+        der
+    }
+
+    /// Verifies that a signed certificate matches the request and chains to a root in the trust bundle. Otherwise it is
+    /// not cached.
+    fn verify_response(
+        &self,
+        signed: SignResponse,
+        id: &SpiffeId,
+        key: SecretKey,
+        public_key: carrack_authority::id::Digest,
+    ) -> Result<CachedLeaf, IssueError> {
+        let wrong = |what: String| {
+            IssueError::Unavailable(format!("the agent discarded the certificate that a server signed: {what}"))
+        };
+        let facts = CertificateFacts::read(&signed.certificate).map_err(|error| wrong(format_chain(&error)))?;
+        if facts.public_key.digest() != public_key {
+            return Err(wrong("the certificate does not match the key that this agent generated".into()));
+        }
+        if !self.state_cache.record_leaf_validity(facts.not_before) {
+            return Err(wrong(
+                self.state_cache
+                    .slow_clock()
+                    .unwrap_or_else(|| "the certificate was not yet valid when the agent received it".into()),
+            ));
+        }
+        let bundle = self.state_cache.bundle().ok_or_else(|| wrong("the agent has no trust bundle yet".into()))?;
+        let anchors: Vec<&[u8]> = bundle.anchors().into_iter().map(Der::as_bytes).collect();
+        let chain: Vec<&[u8]> = signed.chain.iter().map(|der| &**der).collect();
+        let named = verify_chain_for_both_roles(&signed.certificate, &chain, &anchors, self.now(), &self.signatures);
+        let named = named.map_err(|error| wrong(format_chain(&error)))?;
+        if named != *id {
+            return Err(wrong(format!("the certificate has the wrong SPIFFE ID `{named}`")));
+        }
+        let above = signed.chain.first().and_then(|issuer| CertificateFacts::read(issuer).ok());
+        let signed_by = above.and_then(|above| Some((above.public_key.id, above.authority_key_id?)));
+        let (issuer, root) = signed_by
+            .ok_or_else(|| wrong("the issuer certificate is missing or has no authority key identifier".into()))?;
+        Ok(CachedLeaf {
+            certificate: Der::from(&*signed.certificate),
+            chain: signed.chain.iter().map(|der| self.intern_issuer(Der::from(&**der))).collect(),
+            serial: facts.serial,
+            identity: Arc::new(Identity::Spiffe(named)),
+            not_before: facts.not_before,
+            not_after: facts.not_after,
+            issuer,
+            root,
+            index: signed.revision,
+            // Servers of older releases do not send the revision of the service's DNS names, so use that of the
+            // issuance.
+            named_at: Revision(if signed.named_at == 0 { signed.revision } else { signed.named_at }),
+            key,
+        })
+    }
+}
+
+impl LeafSource for RemoteLeafSource {
+    fn issue<'a>(&'a self, token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<CachedLeaf, IssueError>> {
+        self.sign(token, service).inspect_err(|error| self.report_failure(service, error)).boxed()
+    }
+
+    fn is_authorized(&self, token: AccessorId, service: &Name) -> bool {
+        let found = self.state_cache.token_by_accessor(token);
+        found.is_some_and(|(_, rights)| rights.authorizer.service_write(service))
+            && !self.is_in_deleted_namespace(service)
+    }
+
+    fn trust_status(&self, leaf: &CachedLeaf) -> LeafTrust {
+        let Some(bundle) = self.state_cache.bundle() else { return LeafTrust::Untrusted };
+        if leaf.service().is_some_and(|service| self.is_in_deleted_namespace(service)) {
+            return LeafTrust::Untrusted;
+        }
+        let is_revoked = bundle.told.revoked_issuers.find(&leaf.issuer).is_some();
+        let root = bundle.roots().iter().find(|known| known.made.id == leaf.root);
+        match root.map(|root| root.phase) {
+            Some(RootPhase::Active) if !is_revoked => LeafTrust::Active,
+            Some(_) => LeafTrust::Retiring,
+            None => LeafTrust::Untrusted,
+        }
+    }
+
+    fn renew_within(&self, leaf: &CachedLeaf) -> Option<Duration> {
+        let bundle = self.state_cache.bundle()?;
+        let renamed = leaf.service().and_then(|service| bundle.told.renamed.get(service));
+        let is_revoked = self.state_cache.is_revoked(&leaf.serial);
+        leaf.renew_within(is_revoked, renamed.copied(), bundle.told.leaving.get(&leaf.issuer).copied())
+    }
+
+    fn now(&self) -> Timestamp {
+        self.state_cache.now()
+    }
+
+    fn spread(&self) -> u8 {
+        spread(&*self.entropy)
+    }
+}
+
+/// Returns the machine-readable error code of a gRPC status.
+fn error_code(status: &Status) -> Option<&str> {
+    status.metadata().get(ERROR_CODE)?.to_str().ok()
+}
+
+/// Converts a server's gRPC status back to the error of its issuance service.
+fn issue_error_from_status(status: &Status) -> IssueError {
+    let text = status.message().to_owned();
+    match status.code() {
+        Code::InvalidArgument => IssueError::InvalidRequest(text),
+        Code::PermissionDenied | Code::Unauthenticated => {
+            let header = status.metadata().get(ERROR_REASON).map(MetadataValue::as_bytes);
+            // 403 is the HTTP equivalent of these gRPC codes.
+            IssueError::PermissionDenied { reason: ErrorReason::from_response(header, 403, &text), text }
+        }
+        Code::ResourceExhausted => IssueError::RateLimited { reason: text, retry_after: Duration::from_secs(1) },
+        Code::DeadlineExceeded => IssueError::OutcomeUnknown,
+        Code::FailedPrecondition => IssueError::Halted,
+        Code::Unavailable if error_code(status) == Some(HALT_UNKNOWN) => IssueError::HaltUnknown(text),
+        Code::Unavailable if error_code(status) == Some(NO_ROOM) => IssueError::NoDiskSpace(text),
+        _ => IssueError::Unavailable(format!("the server failed to sign the certificate: {}", failure_reason(status))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_namespace_is_recognized_from_current_and_released_servers() {
+        let mut current = Status::permission_denied("any wording");
+        current.metadata_mut().insert(ERROR_REASON, MetadataValue::from_static("namespace_not_found"));
+        let released = Status::permission_denied("Permission denied: namespace `shop` not found");
+        for status in [current, released] {
+            let (text, reason) = (status.message().into(), Some(ErrorReason::NamespaceNotFound));
+            assert_eq!(issue_error_from_status(&status), IssueError::PermissionDenied { text, reason });
+        }
+    }
+}

@@ -1,0 +1,546 @@
+//! The agent's cache of state from its servers: the trust bundle, token permissions, intentions and revoked leaves. The
+//! connected server keeps it up to date. While disconnected, the agent makes decisions from the last state that it
+//! received.
+
+mod changes;
+mod last_contact;
+mod not_yet_valid;
+mod revoked;
+mod server_time;
+mod updates;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use carrack_authority::{
+    acl::{AccessorId, token::secret_digest},
+    id::{Digest, KeyId, Revision, Serial},
+    intention::IntentionsBySource,
+    key::Der,
+    root::Root,
+    spiffe::Name,
+    stable_text::ACL_NOT_FOUND,
+    time::Timestamp,
+};
+use carrack_base::{crl_subscriptions::CrlSubscriptions, leaf_files::LeafFileProblems, telemetry::labels::TopicKind};
+use carrack_ports::WallClock;
+use carrack_proto::convert::agent::{BundleUpdate, TokenPermissions};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, timeout_at},
+};
+use uuid::Uuid;
+
+pub use self::last_contact::LastContact;
+use self::{not_yet_valid::NotYetValidLeaf, server_time::ServersTime};
+use crate::known_revocations::KnownRevocations;
+
+/// Maximum number of topics that an agent subscribes to, at about 2 KiB each. This is enough for every service with a
+/// leaf on one host. A server's per-agent limit is slightly higher.
+pub const TOPICS_MAX: usize = 24_000;
+/// An agent that was stopped or suspended for longer than this fetches the trust bundle before it serves requests,
+/// because it may have missed a rotation.
+const SUSPEND_MAX: Duration = Duration::from_secs(60);
+/// The agent unsubscribes from a topic that no client has requested for this long, as Consul's agents do.
+const IDLE_MAX: Duration = Duration::from_secs(72 * 3600);
+
+/// The trust bundle that a server sent, with its revision.
+#[derive(Clone, Debug)]
+pub struct CachedBundle {
+    pub revision: Revision,
+    /// The server's message, corrected with the revocations that the agent has received earlier.
+    pub told: BundleUpdate,
+    /// The roots that the server wrongly trusts, because it has lost one of those revocations.
+    pub disputed_roots: BTreeSet<KeyId>,
+    /// Whether the server issues under a revoked root.
+    pub is_active_root_revoked: bool,
+}
+
+impl CachedBundle {
+    pub fn roots(&self) -> &[Root] {
+        &self.told.roots
+    }
+
+    /// Describes a revocation that the servers have lost.
+    pub(super) fn lost_revocation(&self) -> Option<String> {
+        let root = self.disputed_roots.first()?;
+        Some(format!(
+            "the servers have lost the revocation of root {root} or of one of its issuers, which this agent still \
+             enforces; run `carrack status` for the next steps"
+        ))
+    }
+
+    /// Returns the root certificates.
+    pub fn anchors(&self) -> Vec<&Der> {
+        self.told.roots.iter().map(|root| &root.made.certificate).collect()
+    }
+}
+
+/// Data that an agent subscribes to in addition to the trust bundle.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Topic {
+    /// The permissions of the token whose secret has this digest.
+    Token(Digest),
+    /// The intentions for connections to this service.
+    Destination(Name),
+    /// The revoked leaves.
+    Revoked,
+}
+
+/// The cached state of a topic.
+#[derive(Clone, Debug)]
+enum TopicState {
+    /// No server has responded yet.
+    Pending,
+    Permissions(Arc<TokenPermissions>),
+    Intentions(Arc<IntentionsBySource>),
+    Revoked(Arc<BTreeSet<Serial>>),
+    /// No token has this secret.
+    TokenNotFound,
+    /// The server rejected the subscription, for this reason.
+    Refused(String),
+    /// The server cannot serve the topic at the moment, for this reason.
+    Unavailable(String),
+}
+
+impl TopicState {
+    const fn has_data(&self) -> bool {
+        matches!(self, Self::Permissions(_) | Self::Intentions(_) | Self::Revoked(_))
+    }
+}
+
+/// The reason why an agent lacks the data for a decision.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CacheLookupError {
+    /// No token has this secret.
+    #[error("{ACL_NOT_FOUND}")]
+    TokenNotFound,
+    /// The server rejected the request.
+    #[error("{0}")]
+    Refused(String),
+    /// The server cannot serve the request at the moment.
+    #[error("the server that this agent is connected to cannot serve this request: {0}")]
+    Unavailable(String),
+    /// No server responded in time.
+    #[error("no server responded in time: {0}")]
+    NoResponse(String),
+}
+
+struct Slot {
+    /// The ACL token secret that authorizes this subscription. For a token's permissions, it is that token's secret.
+    /// For a service's intentions, it is the secret of the client that requested them.
+    secret: Option<Uuid>,
+    known: watch::Sender<TopicState>,
+    /// Whether the entry is stale, for example after a suspension. A stale entry is not used until a server has sent it
+    /// again.
+    is_doubted: bool,
+    /// The token's accessor ID, once a server has sent it.
+    accessor: Option<AccessorId>,
+    used: u64,
+    used_at: Instant,
+}
+
+#[derive(Default)]
+struct Topics {
+    slots: BTreeMap<Topic, Slot>,
+    by_accessor: BTreeMap<AccessorId, Topic>,
+    by_use: BTreeMap<u64, Topic>,
+    uses: u64,
+    /// The requests that are queued for the connected server. `None` while disconnected, because the agent resubscribes
+    /// to every topic when it reconnects.
+    asks: Option<VecDeque<TopicRequest>>,
+}
+
+/// A request to the connected server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum TopicRequest {
+    /// Subscribes to a topic, with the ACL token secret that authorizes the subscription. For a token's permissions, it
+    /// is that token's secret. For a service's intentions, it is that of a token that may read them.
+    Subscribe(Topic, Option<Uuid>),
+    /// Unsubscribes from a topic.
+    Unsubscribe(Topic),
+}
+
+/// The state that an agent has received from its servers.
+pub struct StateCache {
+    bundle: watch::Sender<Option<Arc<CachedBundle>>>,
+    revocations: watch::Sender<KnownRevocations>,
+    topics: Mutex<Topics>,
+    asked: Notify,
+    /// Whether the agent has received the trust bundle since it started or resumed. It serves no requests until then.
+    is_fresh: AtomicBool,
+    /// The time at which the agent was last seen running, in milliseconds since the Unix epoch. Zero means never.
+    awake_at: AtomicU64,
+    /// The last contact with a server, and the last failure.
+    heard: watch::Sender<LastContact>,
+    /// The newest revision that any server has sent.
+    newest: AtomicU64,
+    /// Tracks whether the latest leaf shows that this host's clock is behind.
+    early: NotYetValidLeaf,
+    /// The time that the servers last reported.
+    servers_time: ServersTime,
+    /// Problems with the certificate files that this agent writes.
+    files: Arc<LeafFileProblems>,
+    crls: CrlSubscriptions,
+    clock: Arc<dyn WallClock>,
+}
+
+impl StateCache {
+    pub fn new(clock: Arc<dyn WallClock>, revocations: KnownRevocations) -> Self {
+        Self {
+            revocations: watch::Sender::new(revocations),
+            bundle: watch::Sender::new(None),
+            topics: Mutex::default(),
+            asked: Notify::new(),
+            is_fresh: AtomicBool::new(false),
+            awake_at: AtomicU64::new(0),
+            heard: watch::Sender::new(LastContact::default()),
+            newest: AtomicU64::new(0),
+            early: NotYetValidLeaf::default(),
+            servers_time: ServersTime::default(),
+            files: Arc::default(),
+            crls: CrlSubscriptions::default(),
+            clock,
+        }
+    }
+
+    pub fn bundle(&self) -> Option<Arc<CachedBundle>> {
+        self.bundle.borrow().clone()
+    }
+
+    /// Subscribes to updates of the trust bundle.
+    pub fn bundles(&self) -> watch::Receiver<Option<Arc<CachedBundle>>> {
+        self.bundle.subscribe()
+    }
+
+    /// Subscribes to the revocations that must be stored for the next start.
+    pub fn known_revocations(&self) -> watch::Receiver<KnownRevocations> {
+        self.revocations.subscribe()
+    }
+
+    /// Returns the last contact with a server. While a server is connected, the error describes a revocation that the
+    /// servers have lost, or a problem with the certificate files.
+    pub fn last_contact(&self) -> LastContact {
+        let problem = self.bundle().and_then(|bundle| bundle.lost_revocation()).or_else(|| self.files.text());
+        self.heard.borrow().clone().with_problem(problem)
+    }
+
+    pub const fn crls(&self) -> &CrlSubscriptions {
+        &self.crls
+    }
+
+    pub fn file_errors(&self) -> &Arc<LeafFileProblems> {
+        &self.files
+    }
+
+    /// Returns the maximum age of the cached state: zero while a server is connected, and otherwise the time since the
+    /// last contact.
+    pub fn staleness(&self) -> Duration {
+        let heard = self.heard.borrow();
+        match (&heard.server, heard.at) {
+            (Some(_), _) | (None, None) => Duration::ZERO,
+            (None, Some(at)) => at.elapsed(),
+        }
+    }
+
+    pub fn now(&self) -> Timestamp {
+        self.clock.now()
+    }
+
+    /// Returns the reason why the agent must not serve requests, or `None` if its state is fresh.
+    pub fn stale_reason(&self) -> Option<String> {
+        if self.is_fresh.load(Ordering::Acquire) && !self.was_suspended() {
+            return None;
+        }
+        let LastContact { trouble, removal, .. } = self.last_contact();
+        if let Some(removal) = removal {
+            return Some(format!("this agent was removed or replaced, and no longer serves requests; {removal}"));
+        }
+        let trouble = trouble.unwrap_or_else(|| "no connection has been attempted yet".into());
+        Some(format!(
+            "this agent has just started or resumed from a suspension, and cannot serve requests until a server has \
+             sent it the trust bundle; server status: {trouble}"
+        ))
+    }
+
+    /// Records a new leaf's `not_before`, and returns whether the leaf is valid by this host's clock.
+    pub(super) fn record_leaf_validity(&self, not_before: Timestamp) -> bool {
+        self.early.record_leaf(not_before, self.now())
+    }
+
+    /// Returns an error message if the latest leaf shows that this host's clock is behind.
+    pub fn slow_clock(&self) -> Option<String> {
+        self.early.slow_clock(self.now())
+    }
+
+    /// Records the time that a server has just reported.
+    pub(super) fn record_server_time(&self, time: Timestamp) {
+        self.servers_time.record(time);
+    }
+
+    /// Returns an error message if this host's clock is behind, based on the latest leaf or on the time that a server
+    /// reported.
+    pub fn clock_problem(&self) -> Option<String> {
+        self.slow_clock().or_else(|| self.servers_time.slow_clock(self.now()))
+    }
+
+    /// Returns whether the agent was suspended for longer than [`SUSPEND_MAX`]. The first request after a suspension
+    /// can arrive before any background task runs.
+    fn was_suspended(&self) -> bool {
+        match self.awake_at.load(Ordering::Acquire) {
+            0 => false,
+            awake_at => self.now().since(Timestamp(awake_at)) > SUSPEND_MAX,
+        }
+    }
+
+    /// Records that the agent is running, and returns whether it had been suspended for too long.
+    pub fn detect_suspend(&self) -> bool {
+        let has_slept = self.was_suspended();
+        if has_slept {
+            self.mark_stale();
+        }
+        self.awake_at.store(self.now().0.max(1), Ordering::Release);
+        has_slept
+    }
+
+    /// Returns the permissions of a token. Waits for a server's response if the token is not cached yet.
+    pub async fn permissions(
+        &self,
+        secret: Uuid,
+        deadline: Instant,
+    ) -> Result<Arc<TokenPermissions>, CacheLookupError> {
+        let topic = Topic::Token(secret_digest(&secret));
+        match self.fetch_topic(&topic, Some(secret), deadline).await? {
+            TopicState::Permissions(rights) if rights.expires_at.is_none_or(|end| self.now() < end) => Ok(rights),
+            _ => {
+                self.lock().unsubscribe(&topic);
+                self.asked.notify_one();
+                Err(CacheLookupError::TokenNotFound)
+            }
+        }
+    }
+
+    /// Returns the intentions for connections to a service. `secret` belongs to a token that may read them.
+    pub async fn intentions(
+        &self,
+        target: &Name,
+        secret: Option<Uuid>,
+        deadline: Instant,
+    ) -> Result<Arc<IntentionsBySource>, CacheLookupError> {
+        match self.fetch_topic(&Topic::Destination(target.clone()), secret, deadline).await? {
+            TopicState::Intentions(intentions) => Ok(intentions),
+            _ => Err(CacheLookupError::Refused(
+                "a server sent an unexpected response to a request for a service's intentions".into(),
+            )),
+        }
+    }
+
+    pub async fn revoked(&self, deadline: Instant) -> Result<Arc<BTreeSet<Serial>>, CacheLookupError> {
+        match self.fetch_topic(&Topic::Revoked, None, deadline).await? {
+            TopicState::Revoked(revoked) => Ok(revoked),
+            _ => Err(CacheLookupError::Refused(
+                "a server sent an unexpected response to a request for the list of revoked certificates".into(),
+            )),
+        }
+    }
+
+    async fn fetch_topic(
+        &self,
+        topic: &Topic,
+        secret: Option<Uuid>,
+        deadline: Instant,
+    ) -> Result<TopicState, CacheLookupError> {
+        let mut known = self.subscribe(topic, secret);
+        // If clients disconnect before the response arrives, the last one cancels the subscription.
+        let _unanswered = PendingLookup { state_cache: self, topic };
+        loop {
+            known.mark_unchanged();
+            // The order matters: a change since `mark_unchanged` is read below, and a later one wakes this task.
+            let is_doubted = self.is_stale(topic);
+            let now = known.borrow().clone();
+            match now {
+                // The topic has already been removed, so the next request queries a server again.
+                TopicState::TokenNotFound => return Err(CacheLookupError::TokenNotFound),
+                TopicState::Refused(reason) => return Err(CacheLookupError::Refused(reason)),
+                TopicState::Unavailable(reason) => return Err(CacheLookupError::Unavailable(reason)),
+                known if known.has_data() && !is_doubted => return Ok(known),
+                _ => {}
+            }
+            match timeout_at(deadline, known.changed()).await {
+                Ok(Ok(())) => {}
+                // The topic was evicted, or no server responded.
+                Ok(Err(_)) | Err(_) => {
+                    let trouble = self
+                        .heard
+                        .borrow()
+                        .trouble
+                        .clone()
+                        .unwrap_or_else(|| "no connection error was recorded".into());
+                    return Err(CacheLookupError::NoResponse(trouble));
+                }
+            }
+        }
+    }
+
+    /// Waits until the token's permissions change or the agent unsubscribes from the token.
+    pub async fn wait_for_permission_change(&self, secret: Uuid) {
+        let topic = Topic::Token(secret_digest(&secret));
+        let known = self.lock().slots.get(&topic).map(|slot| slot.known.subscribe());
+        if let Some(mut known) = known {
+            // An error means that the agent has unsubscribed, which also counts as a change.
+            drop(known.changed().await);
+        }
+    }
+
+    /// Returns the secret and the permissions of a cached token, by its accessor ID.
+    pub fn token_by_accessor(&self, accessor: AccessorId) -> Option<(Uuid, Arc<TokenPermissions>)> {
+        let topics = self.lock();
+        let slot = topics.slots.get(topics.by_accessor.get(&accessor)?)?;
+        let rights = match &*slot.known.borrow() {
+            TopicState::Permissions(rights) => rights.clone(),
+            _ => return None,
+        };
+        let secret = slot.secret?;
+        rights.expires_at.is_none_or(|end| self.now() < end).then_some((secret, rights))
+    }
+
+    pub fn token_count(&self) -> usize {
+        self.lock().by_accessor.len()
+    }
+
+    /// Returns the number of subscribed topics of each kind.
+    pub fn topic_counts(&self) -> [(TopicKind, usize); 3] {
+        let topics = self.lock();
+        let count = |is_one: fn(&Topic) -> bool| topics.slots.keys().filter(|topic| is_one(topic)).count();
+        [
+            (TopicKind::Token, count(|topic| matches!(topic, Topic::Token(_)))),
+            (TopicKind::Destination, count(|topic| matches!(topic, Topic::Destination(_)))),
+            (TopicKind::Revoked, count(|topic| matches!(topic, Topic::Revoked))),
+        ]
+    }
+
+    fn subscribe(&self, topic: &Topic, secret: Option<Uuid>) -> watch::Receiver<TopicState> {
+        let now = Instant::now();
+        let mut topics = self.lock();
+        topics.uses += 1;
+        let used = topics.uses;
+        if let Some(slot) = topics.slots.get_mut(topic) {
+            let former = std::mem::replace(&mut slot.used, used);
+            slot.used_at = now;
+            let known = slot.known.subscribe();
+            topics.by_use.remove(&former);
+            topics.by_use.insert(used, topic.clone());
+            return known;
+        }
+        if topics.slots.len() >= TOPICS_MAX
+            && let Some(oldest) = topics.by_use.first_key_value().map(|(_, topic)| topic.clone())
+        {
+            topics.unsubscribe(&oldest);
+        }
+        let known = watch::Sender::new(TopicState::Pending);
+        let receiver = known.subscribe();
+        topics
+            .slots
+            .insert(topic.clone(), Slot { secret, known, is_doubted: false, accessor: None, used, used_at: now });
+        topics.by_use.insert(used, topic.clone());
+        topics.enqueue(TopicRequest::Subscribe(topic.clone(), secret));
+        drop(topics);
+        self.asked.notify_one();
+        receiver
+    }
+
+    /// Cancels a pending subscription when its last waiting client has gone away.
+    fn cancel_pending(&self, topic: &Topic) {
+        let mut topics = self.lock();
+        let is_last =
+            |slot: &Slot| matches!(*slot.known.borrow(), TopicState::Pending) && slot.known.receiver_count() <= 1;
+        if topics.slots.get(topic).is_some_and(is_last) {
+            topics.unsubscribe(topic);
+        }
+    }
+
+    /// Unsubscribes from topics that no client has requested recently.
+    pub fn unsubscribe_idle(&self) {
+        let now = Instant::now();
+        let mut topics = self.lock();
+        let idle = topics.slots.iter().filter(|(_, slot)| now.duration_since(slot.used_at) >= IDLE_MAX);
+        let idle: Vec<Topic> = idle.map(|(topic, _)| topic.clone()).collect();
+        for topic in &idle {
+            topics.unsubscribe(topic);
+        }
+    }
+
+    /// Queues a subscription to every topic for a newly connected server.
+    pub(super) fn resubscribe_all(&self) {
+        let mut topics = self.lock();
+        let all =
+            topics.slots.iter().map(|(topic, slot)| TopicRequest::Subscribe(topic.clone(), slot.secret)).collect();
+        topics.asks = Some(all);
+    }
+
+    pub(super) fn next_request(&self) -> Option<TopicRequest> {
+        self.lock().asks.as_mut()?.pop_front()
+    }
+
+    /// Waits until another request may have been queued.
+    pub(super) async fn wait_for_request(&self) {
+        self.asked.notified().await;
+    }
+
+    /// Returns whether a topic is stale or no longer subscribed.
+    fn is_stale(&self, topic: &Topic) -> bool {
+        self.lock().slots.get(topic).is_none_or(|slot| slot.is_doubted)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Topics> {
+        // Poisoning is harmless: at worst, a panic leaves a topic out of the LRU order.
+        self.topics.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A guard for a client that waits for the first response on a topic.
+struct PendingLookup<'a> {
+    state_cache: &'a StateCache,
+    topic: &'a Topic,
+}
+
+impl Drop for PendingLookup<'_> {
+    fn drop(&mut self) {
+        self.state_cache.cancel_pending(self.topic);
+    }
+}
+
+impl Topics {
+    fn unsubscribe(&mut self, topic: &Topic) {
+        if self.remove(topic) {
+            self.enqueue(TopicRequest::Unsubscribe(topic.clone()));
+        }
+    }
+
+    fn enqueue(&mut self, ask: TopicRequest) {
+        if let Some(asks) = &mut self.asks {
+            asks.push_back(ask);
+        }
+    }
+
+    fn remove(&mut self, topic: &Topic) -> bool {
+        let Some(slot) = self.slots.remove(topic) else { return false };
+        self.by_use.remove(&slot.used);
+        // A new token with the same accessor ID may have replaced this entry.
+        if let Some(accessor) = slot.accessor
+            && self.by_accessor.get(&accessor) == Some(topic)
+        {
+            self.by_accessor.remove(&accessor);
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -1,0 +1,258 @@
+//! The proxy's client for the local agent. It watches the proxy's certificate and requests authorization decisions.
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    key::Der,
+    spiffe::{Name, SpiffeId, SpiffePath, TrustDomain},
+    time::Timestamp,
+    x509::{
+        der,
+        pem::{encode, encode_certificates},
+    },
+};
+use carrack_base::{
+    grpc_client::{call_with_timeout, connect, failure_reason},
+    keys::{
+        aws_lc::AwsLcKeyFactory,
+        secret::{KeyFactory, SecretKey},
+        server_keys::ServerCredential,
+    },
+    log,
+    tls::{
+        clock::TlsClock,
+        mesh::{MeshPeer, MeshTls},
+    },
+};
+use carrack_client::url::encode_path_segment;
+use carrack_ports::error_chain::format_chain;
+use carrack_proto::{
+    envoy_auth::{AttributeContext, CheckRequest, Peer, authorization_client::AuthorizationClient},
+    socket::{Change, ChangesRequest, connections_client::ConnectionsClient},
+    workload::{X509svid, X509svidRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient},
+};
+use tokio::{sync::watch, time::sleep};
+use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
+
+use crate::ProxyPorts;
+
+/// The context extension that names the destination service in an authorization request, for a proxy that serves
+/// several.
+pub const SERVICE_EXTENSION: &str = "carrack.service";
+/// The context extension that marks the recheck of an open connection, so that it is not counted as a new one.
+pub const RECHECK_EXTENSION: &str = "carrack.again";
+/// Delay before retrying a failed request to the agent.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Timeout of an authorization request. It is longer than the agent's own timeout for querying its server.
+const AUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A proxy's client for the local agent.
+pub(super) struct AgentClient {
+    socket: PathBuf,
+    /// The service to represent, if the agent provides several identities.
+    wanted: Option<Name>,
+    /// The namespace that the user specified, unless it is `default`.
+    namespace: Option<Name>,
+    ports: ProxyPorts,
+    mesh: MeshTls,
+    /// The service that the proxy represents and its trust domain, once it has a leaf.
+    service: watch::Sender<Option<(Name, TrustDomain)>>,
+    /// The connection to the agent, while the agent is reachable.
+    channel: watch::Sender<Option<Channel>>,
+    /// The last error from the agent or from connecting to it.
+    trouble: Mutex<String>,
+}
+
+/// The agent's authorization decision for a client.
+pub(super) struct Verdict {
+    pub(super) is_allowed: bool,
+    pub(super) reason: String,
+}
+
+impl AgentClient {
+    pub(super) fn new(socket: PathBuf, wanted: Option<Name>, namespace: Option<Name>, ports: ProxyPorts) -> Self {
+        let clock = ports.wall_clock.clone();
+        let mesh = MeshTls::new(TlsClock::new(move || clock.now()));
+        let (service, channel) = (watch::Sender::new(None), watch::Sender::new(None));
+        Self { socket, wanted, namespace, ports, mesh, service, channel, trouble: Mutex::default() }
+    }
+
+    pub(super) fn mesh(&self) -> &MeshTls {
+        &self.mesh
+    }
+
+    /// Returns the service that this proxy represents, and its trust domain. Waits until the proxy has its leaf.
+    pub(super) async fn service(&self) -> (Name, TrustDomain) {
+        let mut service = self.service.subscribe();
+        loop {
+            if let Some(service) = service.borrow_and_update().clone() {
+                return service;
+            }
+            // This cannot fail, because `self` owns the sender.
+            drop(service.changed().await);
+        }
+    }
+
+    /// Watches the proxy's certificate. While the agent is unreachable, the proxy keeps using the last one.
+    pub(super) async fn watch_certificate(&self) {
+        let mut said = String::new();
+        loop {
+            let why = match self.watch_certificate_once(&mut said).await {
+                Ok(()) => "the agent ended the stream".to_owned(),
+                Err(status) => failure_reason(&status),
+            };
+            self.last_error().clone_from(&why);
+            if why != said {
+                let socket = self.socket.display();
+                log::warn!("cannot get a certificate from the agent at {socket}; retrying: {why}");
+                said = why;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn last_error(&self) -> MutexGuard<'_, String> {
+        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Opens a new connection to the agent.
+    pub(super) async fn connect(&self) -> Result<Channel, Status> {
+        let (path, sockets) = (self.socket.clone(), self.ports.sockets.clone());
+        let channel = connect(|endpoint| endpoint, move || sockets.connect(&path)).await;
+        channel.map_err(|error| Status::unavailable(format_chain(&error)))
+    }
+
+    async fn watch_certificate_once(&self, said: &mut String) -> Result<(), Status> {
+        // Authorization must not depend on issuance: open connections must be deniable even while the agent cannot
+        // provide a certificate.
+        let connected = self.connect().await;
+        self.channel.send_replace(connected.as_ref().ok().cloned());
+        let (channel, request) = (connected?, workload_request(X509svidRequest {}));
+        let mut answers = SpiffeWorkloadApiClient::new(channel).fetch_x509svid(request).await?.into_inner();
+        while let Some(answer) = answers.message().await? {
+            self.install_svid(answer.svids)?;
+            said.clear();
+        }
+        Ok(())
+    }
+
+    fn is_wanted(&self, service: &Name) -> bool {
+        match (&self.wanted, &self.namespace) {
+            (Some(wanted), _) => wanted == service,
+            (None, Some(namespace)) => service.namespace() == namespace.as_str(),
+            (None, None) => true,
+        }
+    }
+
+    /// Describes the requested identity as the user would type it.
+    fn describe_wanted(&self) -> String {
+        match (&self.wanted, &self.namespace) {
+            (Some(wanted), Some(_)) => format!("{}/{}", wanted.namespace(), wanted.local()),
+            (Some(wanted), None) => wanted.to_string(),
+            (None, Some(namespace)) => format!("a service of the namespace `{namespace}`"),
+            (None, None) => "a service".into(),
+        }
+    }
+
+    /// Installs the leaf of the requested service.
+    fn install_svid(&self, svids: Vec<X509svid>) -> Result<(), Status> {
+        let is_it = |svid: &X509svid| {
+            let service = service_from_id(&svid.spiffe_id);
+            service.filter(|service| self.is_wanted(service))
+        };
+        let names: Vec<String> = svids.iter().map(|svid| svid.spiffe_id.clone()).collect();
+        let mut fitting = svids.into_iter().filter_map(|svid| Some((is_it(&svid)?, svid)));
+        let (service, svid) = match (fitting.next(), fitting.next()) {
+            (Some(only), None) => only,
+            (Some(_), Some(_)) => {
+                let names = names.join(", ");
+                return Err(Status::failed_precondition(format!(
+                    "this process has several identities ({names}); choose one with --service"
+                )));
+            }
+            (None, _) => {
+                let wanted = self.describe_wanted();
+                return Err(Status::failed_precondition(format!(
+                    "this process has the identity {}, not {wanted}. A binding rule that was created after the \
+                     process logged in applies only to the next login; delete the login's token, which `carrack acl \
+                     token list` shows",
+                    names.join(", ")
+                )));
+            }
+        };
+        let wrong = |error: &dyn std::error::Error| Status::internal(format_chain(error));
+        let id: SpiffeId = svid.spiffe_id.parse().map_err(|error| wrong(&error))?;
+        let chain_pem = encode_certificates(&certificates(&svid.x509_svid)?);
+        let credential = ServerCredential { key: key(&svid)?, chain_pem };
+        self.mesh.set_identity(&credential, id.trust_domain.clone()).map_err(|error| wrong(&error))?;
+        let identity = (service, id.trust_domain);
+        self.service.send_if_modified(|known| known.replace(identity.clone()) != Some(identity));
+        Ok(())
+    }
+
+    /// Requests a decision on whether a client may connect to the service. `is_open` marks the recheck of an open
+    /// connection.
+    pub(super) async fn authorize(&self, service: &Name, peer: &MeshPeer, is_open: bool) -> Result<Verdict, Status> {
+        let away = || Status::unavailable(format!("the agent is unreachable: {}", self.last_error()));
+        let channel = self.channel.borrow().clone().ok_or_else(away)?;
+        let certificate = encode_path_segment(&encode_certificates(&peer.chain));
+        let again = is_open.then(|| (RECHECK_EXTENSION.to_owned(), String::new()));
+        let context_extensions =
+            again.into_iter().chain([(SERVICE_EXTENSION.to_owned(), service.to_string())]).collect();
+        let attributes = AttributeContext {
+            source: Some(Peer { principal: peer.id.to_string(), certificate }),
+            context_extensions,
+            ..AttributeContext::default()
+        };
+        let question = CheckRequest { attributes: Some(attributes) };
+        let mut client = AuthorizationClient::new(channel);
+        let answer = call_with_timeout(AUTHORIZATION_TIMEOUT, question, |request| client.check(request)).await?;
+        let status = answer.status.unwrap_or_default();
+        Ok(Verdict { is_allowed: status.code == 0, reason: status.message })
+    }
+
+    /// Opens a stream that signals when open connections must be authorized again.
+    pub(super) async fn changes(&self, service: &Name) -> Result<Streaming<Change>, Status> {
+        let mut channels = self.channel.subscribe();
+        // This cannot fail, because `self` owns the sender.
+        let channel = channels.wait_for(Option::is_some).await.ok().and_then(|channel| channel.clone());
+        let channel = channel.ok_or_else(|| Status::unavailable("the proxy is shutting down"))?;
+        let question = ChangesRequest { service: service.to_string() };
+        Ok(ConnectionsClient::new(channel).changes(question).await?.into_inner())
+    }
+
+    /// Waits until the wall clock reaches `time`.
+    pub(super) async fn sleep_until(&self, time: Timestamp) {
+        sleep(time.since(self.ports.wall_clock.now())).await;
+    }
+}
+
+/// Adds the metadata that the Workload API requires.
+pub(super) fn workload_request<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("workload.spiffe.io", MetadataValue::from_static("true"));
+    request
+}
+
+fn service_from_id(id: &str) -> Option<Name> {
+    match id.parse::<SpiffeId>().ok()?.path {
+        SpiffePath::Service { service, .. } => Some(service),
+        _ => None,
+    }
+}
+
+pub(super) fn certificates(joined: &[u8]) -> Result<Vec<Der>, Status> {
+    der::split(joined).map_err(|error| Status::internal(error.to_string()))
+}
+
+fn key(svid: &X509svid) -> Result<SecretKey, Status> {
+    let pem = zeroize::Zeroizing::new(encode("PRIVATE KEY", &Der::from(&*svid.x509_svid_key)));
+    AwsLcKeyFactory.import(&pem).map_err(|error| Status::internal(error.to_string()))
+}
+
+/// An agent client that the proxy's tasks share.
+pub(super) type SharedAgent = Arc<AgentClient>;

@@ -1,0 +1,249 @@
+//! A gateway forwards TLS connections to the addresses that its route table lists for their SNI. It does not terminate
+//! TLS, so it has no key, and the proxies at both ends still verify and authorize each other.
+
+mod loops;
+mod metrics;
+mod pending_hellos;
+mod route_table;
+
+use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc};
+
+use arc_swap::ArcSwap;
+use axum::{Router, http::StatusCode, routing::get};
+use carrack_base::{
+    log,
+    log_limiter::LogLimiter,
+    network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
+    tls::{
+        HANDSHAKE_TIMEOUT,
+        client_hello::{ClientHello, ClientHelloError, ClientHelloParser, UNRECOGNIZED_NAME_ALERT},
+    },
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::Semaphore,
+    time::timeout,
+};
+
+pub use self::route_table::{RouteTable, RouteTableError};
+use self::{
+    loops::LoopDetector,
+    metrics::{GatewayMetrics, RouteMetrics},
+    pending_hellos::PendingHellos,
+};
+use crate::{
+    accept::serve_connections,
+    endpoints::{Declined, Endpoints, Selection, within_timeout},
+    metered::Metered,
+    metrics::OpenConnectionGuard,
+    relay::relay,
+};
+
+/// Maximum number of connections. Each has up to 128 KiB of buffers.
+pub const CONNECTIONS_MAX: usize = 16_384;
+/// Connections without a complete ClientHello can use at most one part in this many of the connection limit.
+const PENDING_SHARE_DIVISOR: usize = 4;
+/// Buffer size for the first bytes in each direction. It holds a typical ClientHello or the response to one.
+const FIRST_READ_BYTES: usize = 8 << 10;
+
+/// The reason why a connection was not forwarded.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("the client closed the connection before it had sent a ClientHello")]
+    Closed,
+    #[error("the client did not complete its ClientHello in time")]
+    Slow,
+    #[error(transparent)]
+    NotTls(#[from] ClientHelloError),
+    #[error("the client sent no SNI; name a datacenter in its upstream")]
+    MissingName,
+    #[error("the route table has no route for {0}")]
+    UnknownName(String),
+    #[error("a connection for {0} has reached this gateway twice; check the route tables of all gateways for a loop")]
+    Loop(String),
+    #[error("no destination of {0} responded: {1}")]
+    Unreachable(String, io::Error),
+}
+
+impl Refusal {
+    /// Returns the value of the `reason` label.
+    const fn label(&self) -> &'static str {
+        match self {
+            Self::Closed => "closed",
+            Self::Slow => "slow",
+            Self::NotTls(_) => "not_tls",
+            Self::MissingName => "missing_name",
+            Self::UnknownName(_) => "unknown_name",
+            Self::Loop(_) => "loop",
+            Self::Unreachable(..) => "unreachable",
+        }
+    }
+}
+
+struct Route {
+    addresses: Vec<String>,
+    endpoints: Arc<Endpoints>,
+    metrics: RouteMetrics,
+}
+
+/// A connection to a destination that has responded to the ClientHello.
+struct Forwarded {
+    route: Arc<Route>,
+    hello: ClientHello,
+    destination: BoxedRelayStream,
+    response: Vec<u8>,
+}
+
+pub struct Gateway {
+    network: Arc<dyn RelayNetwork>,
+    routes: ArcSwap<BTreeMap<String, Arc<Route>>>,
+    connections_max: usize,
+    permits: Arc<Semaphore>,
+    pending: PendingHellos,
+    loops: LoopDetector,
+    metrics: GatewayMetrics,
+    log_limiter: LogLimiter,
+}
+
+impl Gateway {
+    pub fn new(network: Arc<dyn RelayNetwork>, table: &RouteTable, connections_max: usize) -> Arc<Self> {
+        let gateway = Self {
+            network,
+            routes: ArcSwap::default(),
+            connections_max,
+            permits: Arc::new(Semaphore::new(connections_max)),
+            pending: PendingHellos::new(connections_max.div_ceil(PENDING_SHARE_DIVISOR)),
+            loops: LoopDetector::default(),
+            metrics: GatewayMetrics::new(connections_max),
+            log_limiter: LogLimiter::default(),
+        };
+        gateway.set_routes(table);
+        Arc::new(gateway)
+    }
+
+    /// Replaces the routes for new connections. An unchanged route keeps the health of its addresses.
+    pub fn set_routes(&self, table: &RouteTable) {
+        let former = self.routes.load();
+        let routes = table.iter().map(|(name, addresses)| {
+            let unchanged = former.get(name).filter(|route| route.addresses == *addresses).cloned();
+            let route = unchanged.unwrap_or_else(|| {
+                let endpoints =
+                    Endpoints::new(self.network.clone(), &[(name.as_str(), &addresses[..])], Selection::Distant);
+                Arc::new(Route { addresses: addresses.clone(), endpoints, metrics: self.metrics.add_route(name) })
+            });
+            (name.clone(), route)
+        });
+        let routes: BTreeMap<_, _> = routes.collect();
+        former.keys().filter(|name| !routes.contains_key(*name)).for_each(|name| self.metrics.remove_route(name));
+        self.metrics.set_route_table(Some(routes.len()));
+        self.routes.store(Arc::new(routes));
+    }
+
+    /// Records that the route file is invalid, until the next call of [`Self::set_routes`].
+    pub fn mark_routes_outdated(&self) {
+        self.metrics.set_route_table(None);
+    }
+
+    /// Accepts connections until the future is dropped. Open connections continue after that.
+    pub async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>) {
+        serve_connections(listener, self.permits.clone(), |stream, from| self.clone().serve(stream, from)).await;
+    }
+
+    /// Waits until no connection is open. Call it only after dropping [`Self::run`].
+    pub async fn wait_until_idle(&self) {
+        // This cannot fail, because the semaphore is never closed. Meanwhile, `/readyz` sees no available permit.
+        let _ = self.permits.acquire_many(u32::try_from(self.connections_max).unwrap_or(u32::MAX)).await;
+    }
+
+    /// Returns the router for `/metrics`, `/livez` and `/readyz`.
+    pub fn monitoring_router(self: &Arc<Self>) -> Router {
+        let (gateway, permits) = (self.clone(), self.permits.clone());
+        let ready = move || {
+            std::future::ready(match permits.available_permits() {
+                0 => {
+                    (StatusCode::SERVICE_UNAVAILABLE, "the gateway is stopping, or has reached its connection limit\n")
+                }
+                _ => (StatusCode::OK, "ok\n"),
+            })
+        };
+        let router = super::metrics::router(move || gateway.metrics.text());
+        router.route("/livez", get(async || "ok\n")).route("/readyz", get(ready))
+    }
+
+    async fn serve(self: Arc<Self>, mut client: BoxedRelayStream, from: SocketAddr) {
+        let result = match self.connect(&mut client).await {
+            Ok(forwarded) => forward(client, forwarded).await,
+            Err(refusal) => self.refuse(client, from, &refusal).await,
+        };
+        if let Err(error) = result {
+            log::debug!(%from, %error, "a connection through the gateway failed");
+        }
+    }
+
+    async fn connect(&self, client: &mut BoxedRelayStream) -> Result<Forwarded, Refusal> {
+        let reading = timeout(HANDSHAKE_TIMEOUT, self.pending.unless_evicted(read_hello(client)));
+        let hello = reading.await.ok().flatten().ok_or(Refusal::Slow)??;
+        let name = hello.server_name.as_deref().ok_or(Refusal::MissingName)?;
+        let route = route_table::find(&self.routes.load(), name).cloned();
+        let route = route.ok_or_else(|| Refusal::UnknownName(name.into()))?;
+        let visit = self.loops.enter(&hello.records).ok_or_else(|| Refusal::Loop(name.into()))?;
+        let connected = route.endpoints.connect(|stream, _| within_timeout(send_hello(stream, &hello.records))).await;
+        let (destination, response) = connected.map_err(|error| Refusal::Unreachable(name.into(), error))?;
+        visit.succeed();
+        Ok(Forwarded { route, hello, destination, response })
+    }
+
+    async fn refuse(&self, mut client: BoxedRelayStream, from: SocketAddr, refusal: &Refusal) -> io::Result<()> {
+        let reason = refusal.label();
+        self.metrics.count_refusal(reason);
+        // The TCP health checks of load balancers close their connections without sending anything.
+        if !matches!(refusal, Refusal::Closed)
+            && let Some(suppressed) = self.log_limiter.admit(reason)
+        {
+            log::warn!(%from, reason, suppressed, "refused a connection: {refusal}");
+        }
+        if matches!(refusal, Refusal::MissingName | Refusal::UnknownName(_)) {
+            client.write_all(&UNRECOGNIZED_NAME_ALERT).await?;
+            client.shutdown().await?;
+        }
+        Ok(())
+    }
+}
+
+async fn read_hello(client: &mut BoxedRelayStream) -> Result<ClientHello, Refusal> {
+    let (mut parser, mut buffer) = (ClientHelloParser::default(), Vec::with_capacity(FIRST_READ_BYTES));
+    while client.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) {
+        if let Some(hello) = parser.push(&buffer)? {
+            return Ok(hello);
+        }
+        buffer.clear();
+    }
+    Err(Refusal::Closed)
+}
+
+/// Sends the ClientHello, and returns the first bytes of the response. Another gateway accepts a connection even if it
+/// cannot forward it. Its refusal says nothing about the other names of a wildcard route.
+async fn send_hello(mut destination: BoxedRelayStream, records: &[u8]) -> io::Result<(BoxedRelayStream, Vec<u8>)> {
+    destination.write_all(records).await?;
+    let mut response = Vec::with_capacity(FIRST_READ_BYTES);
+    if !destination.read_buf(&mut response).await.is_ok_and(|count| count > 0) {
+        Err(io::Error::other(Declined("the destination closed the connection without a response")))
+    } else if response == UNRECOGNIZED_NAME_ALERT {
+        Err(io::Error::other(Declined("the destination has no route for this name")))
+    } else {
+        Ok((destination, response))
+    }
+}
+
+async fn forward(client: BoxedRelayStream, forwarded: Forwarded) -> io::Result<()> {
+    let Forwarded { route, hello, mut destination, response } = forwarded;
+    let RouteMetrics { connections, open, bytes } = &route.metrics;
+    connections.inc();
+    bytes.inc_by((hello.records.len() + hello.rest.len()) as u64);
+    let (_open, mut client) = (OpenConnectionGuard::new(open.clone()), Metered::new(client, bytes.clone()));
+    client.write_all(&response).await?;
+    // Early data is sent only now, so that trying several addresses cannot replay it.
+    destination.write_all(&hello.rest).await?;
+    drop((hello, response));
+    relay(&mut client, &mut *destination).await
+}

@@ -1,0 +1,185 @@
+//! The inbound side of the proxy. Each client presents its leaf, and the agent authorizes the connection. Open
+//! connections are authorized again whenever the data behind the decision changes.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use carrack_authority::spiffe::Name;
+use carrack_base::{
+    log,
+    network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
+    tls::mesh::MeshPeer,
+};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::sleep,
+};
+
+use crate::{
+    CONNECTIONS_MAX,
+    accept::serve_connections,
+    agent::SharedAgent,
+    endpoints::{Endpoints, Selection},
+    metered::Metered,
+    metrics::{Direction, Outcome, ProxyMetrics},
+    relay::relay,
+};
+
+/// Delay before retrying after a failed request to the agent.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// A client connection that is established or waiting for authorization.
+struct OpenConnection {
+    peer: MeshPeer,
+    /// The reason for closing the connection. Empty while it may stay open.
+    ended: watch::Sender<String>,
+}
+
+/// The listener through which other services reach the local program.
+pub(super) struct Inbound {
+    agent: SharedAgent,
+    service: Name,
+    to: String,
+    program: Arc<Endpoints>,
+    open: Mutex<BTreeMap<u64, Arc<OpenConnection>>>,
+    numbers: AtomicU64,
+    metrics: Arc<ProxyMetrics>,
+}
+
+/// A guard that removes a connection from the set of open connections when dropped.
+struct ConnectionGuard<'a> {
+    inbound: &'a Inbound,
+    number: u64,
+}
+
+impl Drop for ConnectionGuard<'_> {
+    fn drop(&mut self) {
+        self.inbound.lock().remove(&self.number);
+    }
+}
+
+impl Inbound {
+    pub(super) fn new(
+        agent: SharedAgent,
+        service: Name,
+        network: Arc<dyn RelayNetwork>,
+        to: String,
+        metrics: Arc<ProxyMetrics>,
+    ) -> Arc<Self> {
+        let program = Endpoints::new(network, &[("", std::slice::from_ref(&to))], Selection::First);
+        Arc::new(Self { agent, service, to, program, open: Mutex::default(), numbers: AtomicU64::new(0), metrics })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<OpenConnection>>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Serves clients until the future is dropped.
+    pub(super) async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>) {
+        tokio::join!(self.accept(listener), self.reauthorize_on_change());
+    }
+
+    async fn accept(self: &Arc<Self>, listener: Box<dyn RelayListener>) {
+        let serve = |stream, from| {
+            let inbound = self.clone();
+            async move {
+                if let Err(error) = inbound.serve(stream).await {
+                    log::debug!(%from, %error, "an inbound connection failed");
+                }
+            }
+        };
+        serve_connections(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), serve).await;
+    }
+
+    async fn serve(&self, stream: BoxedRelayStream) -> io::Result<()> {
+        let accepted = self.agent.mesh().accept(stream).await;
+        let (mut client, peer) = accepted.inspect_err(|_| self.metrics.count(Direction::In, "", Outcome::Refused))?;
+        let name = peer.id.to_string();
+        let open = Arc::new(OpenConnection { peer, ended: watch::Sender::new(String::new()) });
+        let number = self.numbers.fetch_add(1, Ordering::Relaxed);
+        // Register the connection before authorizing it, so that a concurrent change is not missed.
+        self.lock().insert(number, open.clone());
+        let _entered = ConnectionGuard { inbound: self, number };
+        match self.agent.authorize(&self.service, &open.peer, false).await {
+            Ok(verdict) if verdict.is_allowed => self.metrics.count(Direction::In, &name, Outcome::Allowed),
+            Ok(verdict) => {
+                self.metrics.count(Direction::In, &name, Outcome::Denied);
+                log::info!(client = name, reason = verdict.reason, "denied a client connection");
+                return Ok(());
+            }
+            Err(status) => {
+                self.metrics.count(Direction::In, &name, Outcome::Undecided);
+                log::warn!(
+                    client = name,
+                    reason = status.message(),
+                    "rejected a client connection, because the agent returned no authorization decision"
+                );
+                return Ok(());
+            }
+        }
+        let program = self.program.connect(|stream, _| std::future::ready(Ok(stream))).await.inspect_err(|error| {
+            log::warn!(to = self.to, %error, "cannot connect to the local program behind this proxy");
+        })?;
+        let mut program = Metered::new(program, self.metrics.bytes(Direction::In, &name));
+        let mut ended = open.ended.subscribe();
+        let _open = self.metrics.track_open(Direction::In, &name);
+        let reason = tokio::select! {
+            // A denial that arrived while the proxy was connecting must be seen before the first byte is relayed.
+            biased;
+            // This cannot fail, because `open` owns the sender.
+            Ok(why) = ended.wait_for(|why| !why.is_empty()) => why.clone(),
+            // The agent does not verify a federation partner's leaf that has no intermediates, so the proxy checks the
+            // trust bundle itself.
+            why = self.agent.mesh().wait_until_distrusted(&open.peer) => why,
+            () = self.agent.sleep_until(open.peer.not_after) => {
+                log::info!(client = name, "closing a connection because the client's certificate has expired; the client must reconnect \
+                     with its current certificate");
+                return Ok(());
+            }
+            relayed = relay(&mut *client, &mut program) => return relayed,
+        };
+        log::info!(client = name, reason, "closing an open connection because the client is now denied");
+        self.metrics.count(Direction::In, &name, Outcome::Ended);
+        Ok(())
+    }
+
+    /// Authorizes all open connections again whenever the agent reports a change.
+    async fn reauthorize_on_change(&self) {
+        loop {
+            if let Ok(mut changes) = self.agent.changes(&self.service).await {
+                while let Ok(Some(_)) = changes.message().await {
+                    while !self.reauthorize_all().await {
+                        sleep(RETRY_DELAY).await;
+                    }
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Closes the connections that are now denied. Returns whether the agent made a decision for every connection.
+    async fn reauthorize_all(&self) -> bool {
+        // Connections with the same leaf get the same decision.
+        let mut by_leaf: BTreeMap<Vec<u8>, Vec<Arc<OpenConnection>>> = BTreeMap::new();
+        for open in self.lock().values() {
+            let leaf = open.peer.chain.first().map(|leaf| leaf.as_bytes().to_vec()).unwrap_or_default();
+            by_leaf.entry(leaf).or_default().push(open.clone());
+        }
+        let mut is_whole = true;
+        for all in by_leaf.into_values() {
+            match self.agent.authorize(&self.service, &all[0].peer, true).await {
+                Ok(verdict) if verdict.is_allowed => {}
+                Ok(verdict) => all.iter().for_each(|open| drop(open.ended.send_replace(verdict.reason.clone()))),
+                Err(_) => is_whole = false,
+            }
+        }
+        is_whole
+    }
+}

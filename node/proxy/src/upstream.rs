@@ -1,0 +1,110 @@
+//! The outbound side of the proxy. Local programs connect in plaintext, and the proxy connects to an instance of the
+//! upstream over mTLS. It verifies the upstream's certificate before it sends any data, and resets the connection when
+//! that certificate is no longer valid.
+
+use std::sync::Arc;
+
+use carrack_authority::spiffe::{Name, SpiffeId, TrustDomain};
+use carrack_base::{
+    log,
+    network::relay::{BoxedRelayStream, RelayListener, RelayNetwork},
+    tls::mesh::{ExpectedPeer, MeshDialer},
+};
+use futures::TryFutureExt;
+use tokio::sync::Semaphore;
+
+use crate::{
+    CONNECTIONS_MAX, SniRequired, Upstream, UpstreamTarget,
+    accept::serve_connections,
+    agent::SharedAgent,
+    endpoints::{Endpoints, Selection},
+    metered::Metered,
+    metrics::{Direction, Outcome, ProxyMetrics},
+    relay::relay,
+};
+
+/// The listener of one upstream.
+pub(super) struct Outbound {
+    agent: SharedAgent,
+    /// The upstream's name in logs and metrics: a service name in the local trust domain, or a full SPIFFE ID.
+    name: String,
+    /// The dialer and the datacenter of each group of addresses.
+    dialers: Vec<(MeshDialer, Option<Name>)>,
+    endpoints: Arc<Endpoints>,
+    metrics: Arc<ProxyMetrics>,
+}
+
+impl Outbound {
+    pub(super) fn new(
+        agent: SharedAgent,
+        upstream: &Upstream,
+        trust_domain: &TrustDomain,
+        network: Arc<dyn RelayNetwork>,
+        metrics: Arc<ProxyMetrics>,
+    ) -> Result<Arc<Self>, SniRequired> {
+        let (mut dialers, mut groups, mut selection) = (Vec::new(), Vec::new(), Selection::RoundRobin);
+        for group in &upstream.groups {
+            let expected = match (upstream.target.clone(), group.datacenter.clone()) {
+                (UpstreamTarget::Id(id), _) => ExpectedPeer::Id(id),
+                (UpstreamTarget::Service(service), None) => ExpectedPeer::Service(service),
+                (UpstreamTarget::Service(service), Some(datacenter)) => {
+                    ExpectedPeer::InDatacenter(SpiffeId::service(trust_domain.clone(), datacenter, service))
+                }
+            };
+            let sni = upstream.sni(group, trust_domain)?;
+            if sni.is_some() {
+                selection = Selection::Distant;
+            }
+            dialers.push((agent.mesh().dialer(expected, sni), group.datacenter.clone()));
+            groups.push((group.datacenter.as_ref().map_or("", Name::as_str), &group.addresses[..]));
+        }
+        let (name, endpoints) = (upstream.target.to_string(), Endpoints::new(network, &groups, selection));
+        Ok(Arc::new(Self { agent, name, dialers, endpoints, metrics }))
+    }
+
+    /// Serves local programs until the future is dropped.
+    pub(super) async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>) {
+        let serve = |stream, _| {
+            let outbound = self.clone();
+            async move { outbound.serve(stream).await }
+        };
+        serve_connections(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), serve).await;
+    }
+
+    async fn serve(&self, program: BoxedRelayStream) {
+        let (name, metrics) = (self.name.as_str(), &self.metrics);
+        let handshake = |stream, group: usize| {
+            let (dialer, datacenter) = &self.dialers[group];
+            dialer.connect(stream).map_ok(move |connection| (connection, datacenter))
+        };
+        let ((mut service, peer), datacenter) = match self.endpoints.connect(handshake).await {
+            Ok(connected) => connected,
+            Err(error) => {
+                metrics.count(Direction::Out, name, Outcome::Refused);
+                log::warn!(service = name, %error, "cannot connect to an upstream service");
+                return;
+            }
+        };
+        metrics.count(Direction::Out, name, Outcome::Allowed);
+        if let Some(datacenter) = datacenter {
+            metrics.count_datacenter(name, datacenter);
+        }
+        let _open = metrics.track_open(Direction::Out, name);
+        let mut program = Metered::new(program, metrics.bytes(Direction::Out, name));
+        tokio::select! {
+            // A revocation that arrived during the handshake must be seen before the first byte is relayed.
+            biased;
+            reason = self.agent.mesh().wait_until_distrusted(&peer) => {
+                log::warn!(service = name, reason, "resetting a connection because the upstream is no longer trusted");
+                metrics.count(Direction::Out, name, Outcome::Ended);
+            }
+            // An expired certificate cannot be revoked, so a connection must not outlive it.
+            () = self.agent.sleep_until(peer.not_after) => {
+                log::info!(service = name, "resetting a connection because the upstream's certificate has expired");
+            }
+            relayed = relay(&mut program, &mut *service) => if let Err(error) = relayed {
+                log::debug!(service = name, %error, "a connection to an upstream service failed");
+            }
+        }
+    }
+}
