@@ -159,9 +159,9 @@ fn code_in_the_wrong_layer_is_reported() {
         ("node/src/cli/a.rs", "#[derive(Debug, Deserialize)] struct Token;"),
         ("node/api/src/http/a.rs", "context.replica.propose(command)"),
         ("node/api/src/http/a.rs", "serde_json::from_slice(&request.body)"),
-        ("node/daemon/src/service/a.rs", "session.server().replica.propose(command)"),
-        ("node/daemon/src/service/a.rs", "fn check() -> Result<(), String>"),
-        ("node/daemon/src/service/a.rs", "StatusCode::CONFLICT"),
+        ("node/server/src/service/a.rs", "session.server().replica.propose(command)"),
+        ("node/server/src/service/a.rs", "fn check() -> Result<(), String>"),
+        ("node/server/src/service/a.rs", "StatusCode::CONFLICT"),
     ] {
         assert_eq!(layers::violations(path, code).len(), 1, "{code}");
         assert_eq!(layers::violations(path, &format!("// {code}")), [""; 0]);

@@ -15,8 +15,8 @@ use carrack_base::{
     },
 };
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
-use carrack_daemon::server::acme;
 use carrack_ports::BoxedStream;
+use carrack_server::acme;
 use futures::{TryFutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{HeaderMap, Request, client::conn::http1::SendRequest};

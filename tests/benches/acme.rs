@@ -10,7 +10,7 @@ use carrack_authority::{
     Entry, State,
     acme::{AcmeRecord, ORDER_TTL, ORDERS_PER_ACCOUNT_MAX},
 };
-use carrack_daemon::backup::file::Backup;
+use carrack_server::backup::file::Backup;
 use carrack_tests::{
     acme::{AcmeClient, create_credential},
     cluster::Cluster,

@@ -20,10 +20,10 @@ use carrack_base::{
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
     system::SystemClock,
 };
-use carrack_daemon::server::issuance::service::{
+use carrack_ports::WallClock;
+use carrack_server::issuance::service::{
     DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
 };
-use carrack_ports::WallClock;
 use carrack_startup::{Server, StartMode};
 use carrack_tests::{
     in_process::{Datacenter, until},

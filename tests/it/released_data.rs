@@ -6,8 +6,8 @@ use carrack_authority::{
     id::FeatureLevel,
     x509::{CertificateFacts, common_name, pem},
 };
-use carrack_daemon::backup::file::Backup;
 use carrack_proto::stored::state_digest;
+use carrack_server::backup::file::Backup;
 use carrack_tests::{
     acme::AcmeClient,
     csr::CsrKey,

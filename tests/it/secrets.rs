@@ -6,7 +6,7 @@ use std::{fs, ops::RangeInclusive, os::unix::fs::PermissionsExt, path::Path, thr
 
 use carrack_api::http::routes::ROUTES;
 use carrack_base::keys::sealing::{AgeSealer, Sealer};
-use carrack_daemon::server::enroll::join_token::JoinTokenText;
+use carrack_server::enroll::join_token::JoinTokenText;
 use carrack_tests::{
     cluster::Cluster,
     command::Carrack,

@@ -19,14 +19,14 @@ use carrack_base::{
     system::SystemClock,
     telemetry::{logs, logs::FILTER_VARIABLE},
 };
-use carrack_daemon::server::{
+use carrack_ports::WallClock;
+use carrack_raft::ports::FatalHook;
+use carrack_server::{
     ServerPorts,
     enroll::{
         federation_token::create_federation_token, join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT,
     },
 };
-use carrack_ports::WallClock;
-use carrack_raft::ports::FatalHook;
 use carrack_startup::{Server, StartMode};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};

@@ -1,6 +1,6 @@
 //! Checks the direction of dependencies between workspace crates. Any crate may dev-depend on `workspace-hack`.
-//! - `tests -> { simulation, node } -> startup -> ui -> api -> { daemon, proxy }`
-//! - `{ daemon, proxy } -> { agent, integrations } -> base`
+//! - `tests -> { simulation, node } -> startup -> ui -> api -> { server, proxy }`
+//! - `{ server, proxy } -> { agent, integrations } -> base`
 //! - `base -> { raft, federation } -> proto -> authority` and `raft -> ports -> authority`
 //! - `integrations -> aws-pca` and `integrations -> pkcs11 -> authority`
 //! - `agent -> client -> authority` and `simulation -> still-clock`
@@ -19,7 +19,7 @@ const LAYERS: [&[&str]; 12] = [
     &["carrack-raft", "carrack-federation"],
     &["carrack-base"],
     &["carrack-integrations", "carrack-agent"],
-    &["carrack-daemon", "carrack-proxy"],
+    &["carrack-server", "carrack-proxy"],
     &["carrack-api"],
     &["carrack-ui"],
     &["carrack-startup"],
@@ -146,9 +146,9 @@ mod tests {
             ("carrack", "carrack-simulation (dev)"),
             ("carrack-simulation", "carrack-tests"),
             ("carrack-simulation", "carrack"),
-            ("carrack-daemon", "carrack-api"),
-            ("carrack-agent", "carrack-daemon"),
-            ("carrack-proxy", "carrack-daemon"),
+            ("carrack-server", "carrack-api"),
+            ("carrack-agent", "carrack-server"),
+            ("carrack-proxy", "carrack-server"),
             ("carrack-integrations", "carrack-raft"),
             ("carrack-client", "carrack-base"),
             ("carrack-base", STILL_CLOCK),

@@ -12,7 +12,7 @@ const TESTED_ALONE: [&str; 16] = [
     "carrack-tests",
     "carrack-startup",
     "carrack-api",
-    "carrack-daemon",
+    "carrack-server",
     "carrack-agent",
     "carrack-proxy",
     "carrack-integrations",

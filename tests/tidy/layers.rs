@@ -6,7 +6,7 @@ use regex::Regex;
 
 const FRONT_ENDS: &[&str] = &["node/src/cli", "node/ui/src"];
 const HANDLERS: &[&str] = &["node/api/src/http"];
-const SERVICES: &[&str] = &["node/daemon/src/service"];
+const SERVICES: &[&str] = &["node/server/src/service"];
 
 /// A pattern that the production code in some directories must not contain.
 struct Rule {

@@ -25,7 +25,7 @@ const ALLOWED: [(&str, usize, &str); 11] = [
     ("node/src/cli/access/audit/file_lines.rs", 1, "streams an audit log of any size in bounded lines"),
     ("node/src/cli/cluster/import.rs", 2, "streams a Consul snapshot, whose reader has its own limits"),
     ("node/base/src/leaf_files/directory.rs", 3, "directory locks and syncs"),
-    ("node/daemon/src/server/enroll/formation_guards.rs", 1, "a directory sync"),
+    ("node/server/src/enroll/formation_guards.rs", 1, "a directory sync"),
     ("node/ports/src/directory.rs", 3, "carrack's own files, such as Raft snapshots, and a directory sync"),
     ("node/src/cli/files.rs", 2, "passes standard input to the reader, and syncs a directory"),
 ];

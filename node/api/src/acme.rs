@@ -11,15 +11,13 @@ use axum::{
     routing::{any, post},
 };
 use carrack_base::{jwt::printable, log};
-use carrack_daemon::{
-    audit::trail::{RequestSource, new_request_id},
-    server::{
-        acme::{
-            self, AcmeBody, AcmeCall, AcmeResponse, PEER_FINALIZE_PATH, PEER_NONCE_PATH, PREFIX,
-            problem::{Problem, ProblemType},
-        },
-        context::ServerContext,
+use carrack_server::{
+    acme::{
+        self, AcmeBody, AcmeCall, AcmeResponse, PEER_FINALIZE_PATH, PEER_NONCE_PATH, PREFIX,
+        problem::{Problem, ProblemType},
     },
+    audit::trail::{RequestSource, new_request_id},
+    context::ServerContext,
 };
 use serde_json::json;
 

@@ -4,9 +4,9 @@ use std::{net::IpAddr, sync::Arc};
 
 use carrack_authority::audit::Actor;
 use carrack_base::tls::peer::PeerIdentity;
-use carrack_daemon::{
+use carrack_server::{
     audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail, new_request_id},
-    server::context::ServerContext,
+    context::ServerContext,
 };
 use tonic::{Code, Request, Status};
 

@@ -11,7 +11,6 @@ mod peer_calls;
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_daemon::server::{context::ServerContext, federation::wan::WAN_MESSAGE_BYTES_MAX};
 use carrack_proto::{
     agent::{agents_server::AgentsServer, calls_server::CallsServer},
     server::{
@@ -19,6 +18,7 @@ use carrack_proto::{
         formation_server::FormationServer, peer_calls_server::PeerCallsServer,
     },
 };
+use carrack_server::{context::ServerContext, federation::wan::WAN_MESSAGE_BYTES_MAX};
 use tonic::{
     Request,
     service::{Routes, interceptor::InterceptedService},

@@ -40,6 +40,6 @@ pub fn router(api_state: &Arc<ApiState>, listener: Listener) -> axum::Router {
     }
 }
 
-pub(crate) fn server_context(api_state: &ApiState) -> Arc<carrack_daemon::server::context::ServerContext> {
+pub(crate) fn server_context(api_state: &ApiState) -> Arc<carrack_server::context::ServerContext> {
     api_state.context.clone()
 }

@@ -15,18 +15,16 @@ use carrack_authority::{
     spiffe::{Identity, Name},
 };
 use carrack_base::log;
-use carrack_daemon::{
-    audit::trail::{Refusal, RequestSource, RequestTrail, new_request_id},
-    server::{
-        context::ServerContext,
-        issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf},
-    },
-};
 use carrack_integrations::auth::kubernetes::{
     BoundPod, KubernetesError, TOKEN_BYTES_MAX,
     account::{Account, is_object_name},
     mesh::Mesh,
     settings::Settings,
+};
+use carrack_server::{
+    audit::trail::{Refusal, RequestSource, RequestTrail, new_request_id},
+    context::ServerContext,
+    issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf},
 };
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;

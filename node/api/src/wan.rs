@@ -25,7 +25,6 @@ use carrack_base::{
     log,
     tls::wan_port::{PeerDatacenter, attach_peer_datacenter},
 };
-use carrack_daemon::server::federation::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX};
 use carrack_federation::{
     IssuerSigner, Log,
     ports::IssuerSigningRequest,
@@ -50,6 +49,7 @@ use carrack_proto::{
         UploadCrlResponse, wan_server,
     },
 };
+use carrack_server::federation::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService, transport::Server};
 
@@ -101,7 +101,7 @@ impl WanService {
 
 /// Commits a command to the Raft log, to record information that another datacenter reported about itself.
 async fn record(log: &ReplicaLog, command: Command) -> Result<(), Status> {
-    let outcome = log.propose(command, carrack_daemon::server::reconciler::PROPOSE_TIMEOUT).await;
+    let outcome = log.propose(command, carrack_server::reconciler::PROPOSE_TIMEOUT).await;
     let outcome = outcome.map_err(|error| Status::unavailable(error.to_string()))?;
     outcome.into_result().map(drop).map_err(|rejection| Status::failed_precondition(rejection.to_string()))
 }

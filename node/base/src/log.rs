@@ -11,15 +11,20 @@ pub use crate::{log_debug as debug, log_error as error, log_info as info, log_wa
 
 /// Maximum length of a log target, twice the longest current module path. A longer target is a compile error.
 const TARGET_BYTES_MAX: usize = 128;
-/// Maps each crate name to the prefix that replaces it in log targets.
-const TARGET_PREFIXES: [(&str, &str); 7] = [
+/// Maps the start of a module path to the prefix that replaces it in log targets. The first matching row applies.
+const TARGET_PREFIXES: [(&str, &str); 12] = [
     ("carrack_api", "carrack::api"),
     ("carrack_startup", "carrack::startup"),
     ("carrack_base", "carrack"),
     ("carrack_integrations", "carrack"),
     ("carrack_agent", "carrack::agent"),
     ("carrack_proxy", "carrack::proxy"),
-    ("carrack_daemon", "carrack"),
+    ("carrack_server::audit", "carrack::audit"),
+    ("carrack_server::backup", "carrack::backup"),
+    ("carrack_server::consul", "carrack::consul"),
+    ("carrack_server::leader", "carrack::leader"),
+    ("carrack_server::service", "carrack::service"),
+    ("carrack_server", "carrack::server"),
 ];
 
 /// The log target of a module. It is built at compile time, because `tracing` requires a constant.
@@ -94,7 +99,10 @@ mod tests {
     #[test]
     fn targets_are_those_that_released_filters_name() {
         assert_eq!(Target::for_module("carrack_base::tls::acceptor").as_str(), "carrack::tls::acceptor");
-        assert_eq!(Target::for_module("carrack_daemon::leader::rotate").as_str(), "carrack::leader::rotate");
+        assert_eq!(Target::for_module("carrack_server::leader::rotate").as_str(), "carrack::leader::rotate");
+        assert_eq!(Target::for_module("carrack_server::crl::sync").as_str(), "carrack::server::crl::sync");
+        assert_eq!(Target::for_module("carrack_agent::leaf_cache").as_str(), "carrack::agent::leaf_cache");
+        assert_eq!(Target::for_module("carrack_proxy::gateway").as_str(), "carrack::proxy::gateway");
         assert_eq!(Target::for_module("carrack_api::http::serve").as_str(), "carrack::api::http::serve");
     }
 }

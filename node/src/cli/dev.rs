@@ -21,8 +21,8 @@ use std::{
 
 use carrack_authority::spiffe::Name;
 use carrack_base::config::ConfigError;
-use carrack_daemon::server::enroll::one_time_token::CreateTokenError;
 use carrack_ports::error_chain::find_cause;
+use carrack_server::enroll::one_time_token::CreateTokenError;
 use carrack_startup::{AgentStartError, StartError};
 use tokio::time::Instant;
 use zeroize::Zeroizing;

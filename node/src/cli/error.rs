@@ -14,9 +14,9 @@ use carrack_client::{
     endpoints::{LOG_IN, READ_AGENT_CACHE, READ_STATUS},
     error_reason::ErrorReason,
 };
-use carrack_daemon::backup::error::BackupError;
 use carrack_ports::error_chain::{find_cause, format_chain, readable_message};
 use carrack_proxy::ProxyError;
+use carrack_server::backup::error::BackupError;
 use carrack_startup::{AgentStartError, GatewayStartError, RecoverError, StartError};
 use serde_json::json;
 

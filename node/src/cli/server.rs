@@ -12,8 +12,8 @@ use carrack_base::{
     config::{ConfigError, LoadedConfig, Purpose, local_address_for},
     data_directory::is_initialized,
 };
-use carrack_daemon::server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText};
 use carrack_ports::error_chain::describe;
+use carrack_server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText};
 use carrack_startup::StartMode;
 use clap::Args;
 

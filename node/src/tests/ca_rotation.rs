@@ -12,7 +12,7 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
-use carrack_daemon::service::rotation::cross_signing::will_cross_sign;
+use carrack_server::service::rotation::cross_signing::will_cross_sign;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};

@@ -6,7 +6,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId},
     x509::{CertificateFacts, RequestedName, build_csr, pem},
 };
-use carrack_daemon::server::enroll::join_token::JoinTokenText;
+use carrack_server::enroll::join_token::JoinTokenText;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

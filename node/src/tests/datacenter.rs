@@ -12,7 +12,7 @@ use carrack_api::http::{ApiState, Listener, router};
 use carrack_authority::{id::FeatureLevel, plan::upgrade::upgrade};
 use carrack_base::config::{self, Layers, Purpose};
 use carrack_client::error_reason::ErrorReason;
-use carrack_daemon::server::ServerPorts;
+use carrack_server::ServerPorts;
 use carrack_startup::{Server, StartMode};
 use serde_json::{Value, json};
 use tempfile::TempDir;

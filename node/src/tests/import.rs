@@ -10,7 +10,7 @@ use carrack_authority::{
     id::KeyId,
     import::{ImportStep, Migration},
 };
-use carrack_daemon::consul::ConsulExport;
+use carrack_server::consul::ConsulExport;
 use serde_json::{Value, json};
 
 use super::{ca_rotation::propose, datacenter::Datacenter};

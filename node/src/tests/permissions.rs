@@ -6,7 +6,7 @@ use carrack_api::http::{
     request::authorization::RoutePermission,
     routes::{NamespaceUse, ROUTES, Route},
 };
-use carrack_daemon::audit::trail::AuditAction;
+use carrack_server::audit::trail::AuditAction;
 use serde_json::json;
 
 use super::datacenter::Datacenter;

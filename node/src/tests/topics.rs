@@ -4,8 +4,8 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{acl::token::secret_digest, spiffe::Name};
-use carrack_daemon::server::agent_feed::topics::{Subscriptions, Topic, TopicValue};
 use carrack_proto::agent::follow_response::Told;
+use carrack_server::agent_feed::topics::{Subscriptions, Topic, TopicValue};
 use serde_json::json;
 use tokio::time::timeout;
 

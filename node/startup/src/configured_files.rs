@@ -10,9 +10,9 @@ use carrack_base::{
     system::SystemClock,
     tls::identity::ServerIdentity,
 };
-use carrack_daemon::server::{enroll::join_secret::JoinSecret, key_encryption::check_settings};
 use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
 use carrack_ports::{WallClock, error_chain::format_chain};
+use carrack_server::{enroll::join_secret::JoinSecret, key_encryption::check_settings};
 
 use crate::initial_setup::{read_auth, read_management_token};
 

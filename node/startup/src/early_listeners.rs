@@ -10,7 +10,7 @@ use carrack_base::{
     telemetry::{labels::Port, metrics::Metrics},
     tls::acceptor::{Acceptor, ConnectionLimits},
 };
-use carrack_daemon::server::ports::ServerPorts;
+use carrack_server::ports::ServerPorts;
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,

@@ -24,18 +24,16 @@ use carrack_base::{
         identity::ServerIdentity,
     },
 };
-use carrack_daemon::{
-    backup::schedule::backup_of,
-    server::{
-        cluster::member_record::SERVER_KEY_KIND,
-        enroll::{
-            federation_token::FederationTokenText, formation_client::PeerClient, join::JoiningServer,
-            join_secret::JoinSecret,
-        },
-        reconciler::StepError,
-    },
-};
 use carrack_ports::error_chain::describe;
+use carrack_server::{
+    backup::schedule::backup_of,
+    cluster::member_record::SERVER_KEY_KIND,
+    enroll::{
+        federation_token::FederationTokenText, formation_client::PeerClient, join::JoiningServer,
+        join_secret::JoinSecret,
+    },
+    reconciler::StepError,
+};
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 use uuid::Uuid;
 

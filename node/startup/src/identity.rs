@@ -8,7 +8,7 @@ use carrack_base::{
     data_directory::{DataDirectory, DirectoryState, NodeIdentity},
     log,
 };
-use carrack_daemon::server::enroll::{
+use carrack_server::enroll::{
     bootstrap::FIRST_NODE,
     federation_token::FederationTokenText,
     join::{JoinError, JoiningServer, join},

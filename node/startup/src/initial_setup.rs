@@ -11,14 +11,12 @@ use carrack_authority::{
     root::Ca,
 };
 use carrack_base::{config::FormationSettings, input_file::read_text, log};
-use carrack_daemon::{
-    server::{
-        context::ServerContext,
-        reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
-    },
+use carrack_raft::AppliedState;
+use carrack_server::{
+    context::ServerContext,
+    reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
     service::{login::initial::InitialAuth, parse_uuid},
 };
-use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 use uuid::{Builder, Uuid};

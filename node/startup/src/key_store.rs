@@ -4,11 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::backoff::Backoff;
 use carrack_base::{config::Config, data_directory::DataDirectory, keys::store::KeyStore, log};
-use carrack_daemon::server::{
+use carrack_ports::error_chain::format_chain;
+use carrack_server::{
     ServerPorts,
     key_encryption::{KeyEncryptionError, KeyStoreOpener, OpenedKeys},
 };
-use carrack_ports::error_chain::format_chain;
 use tokio::{sync::watch, time::sleep};
 
 use super::server::OPENING;

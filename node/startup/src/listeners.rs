@@ -18,8 +18,8 @@ use carrack_base::{
         raft_port::attach_peer_server,
     },
 };
-use carrack_daemon::server::{cluster::transport::Transport, context::ServerContext};
 use carrack_ports::BoxedStream;
+use carrack_server::{cluster::transport::Transport, context::ServerContext};
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,

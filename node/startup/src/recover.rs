@@ -21,19 +21,17 @@ use carrack_base::{
     },
     tls::{any_server::probe_unverified_server_id, clock::TlsClock},
 };
-use carrack_daemon::{
+use carrack_integrations::provider::BuiltinProvider;
+use carrack_raft::StoreImport;
+use carrack_server::{
+    ServerPorts,
     backup::{
         drill::{TestCertificate, issue_test_certificate},
         recover::{RecoveredServer, UnlockedBackup, first_node_and_index},
     },
-    server::{
-        ServerPorts,
-        key_encryption::{KeyEncryptionError, KeyStoreOpener},
-        reconciler::StepError,
-    },
+    key_encryption::{KeyEncryptionError, KeyStoreOpener},
+    reconciler::StepError,
 };
-use carrack_integrations::provider::BuiltinProvider;
-use carrack_raft::StoreImport;
 use futures::future::join_all;
 
 /// The server to recover a backup on.

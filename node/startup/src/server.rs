@@ -7,7 +7,7 @@ use std::{
 
 use carrack_authority::time::format_short_duration;
 use carrack_base::{config::Config, data_directory::DataDirectory, log};
-use carrack_daemon::server::{ServerPorts, context::ServerContext};
+use carrack_server::{ServerPorts, context::ServerContext};
 use futures::future::BoxFuture;
 use tokio::{sync::watch, task::JoinSet};
 

@@ -19,31 +19,6 @@ use carrack_base::{
     telemetry::{metrics::Metrics, traffic::Traffic},
     tls::{clock::TlsClock, wan_dialer::WanDialer},
 };
-use carrack_daemon::{
-    audit::{AuditLog, AuditPorts, objects},
-    backup::Backups,
-    server::{
-        agent_feed::{overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
-        cluster::{discovery::PeerDiscovery, peer_health::PeerHealth, transport::Transport},
-        context::{ServerContext, ServerIdentityInfo},
-        enroll::{bootstrap::FIRST_NODE, federation_token::FederationTokenText, join_token::JoinTokenText},
-        federation::{
-            forwarding::WanForwarder,
-            wan::{PrimaryWanClient, ProviderSigner, ReplicaLog, WanChannels},
-        },
-        https_certificate::HttpsCertificate,
-        issuance::{
-            halt_timer::HaltTimer,
-            jwt_keys::JwtKeys,
-            linkerd_identity::LinkerdListener,
-            listener_leaf::ListenerLeaf,
-            service::{IssuanceService, jwt_svid::JwtSvidIssuer},
-        },
-        key_encryption::KeyEncryption,
-        ports::ServerPorts,
-        reconciler::TaskErrors,
-    },
-};
 use carrack_federation::secondary::SecondaryStatus;
 use carrack_integrations::{
     auth::kubernetes::{
@@ -55,6 +30,29 @@ use carrack_integrations::{
 use carrack_raft::{
     Replica, ReplicaOptions, ReplicaPorts, Tuning,
     ports::{AuditSink, ListenerProbe},
+};
+use carrack_server::{
+    agent_feed::{overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
+    audit::{AuditLog, AuditPorts, objects},
+    backup::Backups,
+    cluster::{discovery::PeerDiscovery, peer_health::PeerHealth, transport::Transport},
+    context::{ServerContext, ServerIdentityInfo},
+    enroll::{bootstrap::FIRST_NODE, federation_token::FederationTokenText, join_token::JoinTokenText},
+    federation::{
+        forwarding::WanForwarder,
+        wan::{PrimaryWanClient, ProviderSigner, ReplicaLog, WanChannels},
+    },
+    https_certificate::HttpsCertificate,
+    issuance::{
+        halt_timer::HaltTimer,
+        jwt_keys::JwtKeys,
+        linkerd_identity::LinkerdListener,
+        listener_leaf::ListenerLeaf,
+        service::{IssuanceService, jwt_svid::JwtSvidIssuer},
+    },
+    key_encryption::KeyEncryption,
+    ports::ServerPorts,
+    reconciler::TaskErrors,
 };
 use futures::future::FutureExt;
 use tokio::sync::watch;

@@ -6,12 +6,12 @@ use carrack_authority::{id::NodeId, spiffe::Name};
 use carrack_base::{
     data_directory::DataDirectoryError, keys::store::KeyStoreError, tls::identity::CertificateFileError,
 };
-use carrack_daemon::server::{
+use carrack_raft::{InitializeError, OpenError};
+use carrack_server::{
     enroll::{join::JoinError, join_primary::JoinPrimaryError, join_secret::JoinSecretError},
     key_encryption::KeyEncryptionError,
     reconciler::StepError,
 };
-use carrack_raft::{InitializeError, OpenError};
 
 use super::listeners::ListenError;
 

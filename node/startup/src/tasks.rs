@@ -4,8 +4,36 @@ use std::sync::{Arc, Mutex};
 
 use carrack_authority::federation::Datacenter;
 use carrack_base::{config::Recovery, tls::clock::TlsClock};
-use carrack_daemon::{
+use carrack_federation::secondary::SecondaryStatus;
+use carrack_server::{
+    agent_feed::{
+        acknowledge::acknowledge_bundles,
+        connections::announce_agents,
+        shared_messages::{self, SharedMessages},
+        traffic::record_flows,
+    },
     backup::schedule::BackupTask,
+    cluster::{
+        disk_reserve::DiskReserveTask, leaderless::LeaderlessTask, member_record::MemberRecordTask, peer_health,
+        trust_task::TrustTask,
+    },
+    context::ServerContext,
+    enroll::{
+        bootstrap::{BootstrapSettings, BootstrapTask},
+        federation_token::FederationTokenText,
+        formation_guards::{MarkerTask, UnlistedMembersTask},
+        join_primary::JoinPrimaryTask,
+        join_secret::JoinSecretTask,
+        reattach::ReattachTask,
+    },
+    federation::{
+        handback::HandbackHoldTask,
+        leaf_revocations::ForwardRevocationsTask,
+        refresh_hint::RefreshHintTask,
+        secondary::replicate_from_primary,
+        wan::{PrimaryWanClient, ReplicaLog, WanChannels},
+    },
+    issuance::{issuer_renewal::OwnIssuerTask, jwt_key_task::JwtKeyTask, listener_leaf::ListenerLeafTask},
     leader::{
         compromise::CompromiseTask,
         federated_bundles::FederatedBundlesTask,
@@ -25,38 +53,13 @@ use carrack_daemon::{
         sign::{SERVER_CERTIFICATE_TTL, SignTask},
         survivor::SurvivorTask,
     },
-    server::{
-        agent_feed::{
-            acknowledge::acknowledge_bundles, connections::announce_agents, shared_messages,
-            shared_messages::SharedMessages, traffic::record_flows,
-        },
-        cluster::{
-            disk_reserve::DiskReserveTask, leaderless::LeaderlessTask, member_record::MemberRecordTask, peer_health,
-            trust_task::TrustTask,
-        },
-        context::ServerContext,
-        enroll::{
-            bootstrap::{BootstrapSettings, BootstrapTask},
-            federation_token::FederationTokenText,
-            formation_guards::{MarkerTask, UnlistedMembersTask},
-            join_primary::JoinPrimaryTask,
-            join_secret::JoinSecretTask,
-            reattach::ReattachTask,
-        },
-        federation::{
-            handback::HandbackHoldTask,
-            leaf_revocations::ForwardRevocationsTask,
-            refresh_hint::RefreshHintTask,
-            secondary::replicate_from_primary,
-            wan::{PrimaryWanClient, ReplicaLog, WanChannels},
-        },
-        issuance::{issuer_renewal::OwnIssuerTask, jwt_key_task::JwtKeyTask, listener_leaf::ListenerLeafTask},
-        monitoring::{metrics_task::refresh_metrics, reports, reports::settings::shared_values},
-        reconciler::{Task, run},
+    monitoring::{
+        metrics_task::refresh_metrics,
+        reports::{self, settings::shared_values},
     },
+    reconciler::{Task, run},
     service::login::extension::ExtendLoginsTask,
 };
-use carrack_federation::secondary::SecondaryStatus;
 use tokio::sync::watch;
 
 use super::{
@@ -100,7 +103,7 @@ impl ServerBuilder {
             BackupTask::new(context.clone(), self.config.backup.clone()).map(|task| Arc::new(task) as Arc<dyn Task>),
         );
         all.push(Arc::new(JwtKeyTask::new(context.clone())));
-        all.extend(carrack_daemon::server::crl::tasks(context, self.keys.clone()));
+        all.extend(carrack_server::crl::tasks(context, self.keys.clone()));
         all.push(Arc::new(FenceTask::new(context.clone())));
         all.push(Arc::new(SecondPrimaryTask(context.clone())));
         all.push(Arc::new(HandbackHoldTask { replica: context.replica.clone(), leading_since: Default::default() }));
@@ -267,5 +270,5 @@ pub(super) fn start_streams(
         tasks.spawn(audit.flush_periodically(replica.clone(), stopped.clone()));
     }
     tasks.spawn(refresh_metrics(context.clone(), stopped.clone()));
-    tasks.spawn(carrack_daemon::leader::pod_signer::run(context.clone()));
+    tasks.spawn(carrack_server::leader::pod_signer::run(context.clone()));
 }

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderName, HeaderValue, Method, StatusCode, header, request::Parts},
     response::Response,
 };
-use carrack_daemon::audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail};
+use carrack_server::audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail};
 use tokio::time::timeout;
 
 use crate::{LINK_PATH, Ui, api::Failure, session::Session, sign_in};

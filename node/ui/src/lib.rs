@@ -23,7 +23,7 @@ use axum::{
     routing::{any, get},
 };
 use carrack_api::http::Listener;
-use carrack_daemon::server::context::ServerContext;
+use carrack_server::context::ServerContext;
 use tokio::sync::Semaphore;
 
 use self::{api::Failure, browser::BrowserRequest, session::Sessions, visit::Visit};

@@ -16,7 +16,7 @@ use carrack_authority::{
     root::Ca,
     time::Timestamp,
 };
-use carrack_daemon::server::context::ServerContext;
+use carrack_server::context::ServerContext;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 

@@ -11,7 +11,7 @@ use carrack_client::{
     cluster::{SignInRequest, UiLink},
     endpoints::{CREATE_SIGN_IN_LINK, SIGN_IN},
 };
-use carrack_daemon::{audit::trail::new_request_id, service::parse_uuid};
+use carrack_server::{audit::trail::new_request_id, service::parse_uuid};
 use serde_json::json;
 use uuid::Uuid;
 

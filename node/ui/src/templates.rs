@@ -9,7 +9,7 @@ use carrack_authority::{
 };
 use carrack_base::terminal_text::{multi_line, single_line};
 use carrack_client::ca::describe_phase;
-use carrack_daemon::audit::record::parse_time;
+use carrack_server::audit::record::parse_time;
 use minijinja::{
     Environment, Error, UndefinedBehavior, Value,
     value::{Kwargs, Serde},
@@ -217,7 +217,7 @@ mod tests {
         );
         let (schemas, code) = (schemas(name), rust_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")));
         let shows_records = ["audit.html", "parts.html", "rotation.html"].contains(&name);
-        let record = if shows_records { include_str!("../../daemon/src/audit/record.rs") } else { "" };
+        let record = if shows_records { include_str!("../../server/src/audit/record.rs") } else { "" };
         let is_defined = |field: &&str| {
             let is_in_record =
                 record.contains(&format!("\"{field}\"")) || record.split([' ', ':']).any(|word| is_name(word, field));

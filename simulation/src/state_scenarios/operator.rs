@@ -89,7 +89,7 @@ impl Operator<'_> {
     pub(super) fn restore(&mut self, backup: &State) -> Result<(), Rejection> {
         let changes = restore::plan(&self.primary.state, backup, &|method| Ok(method.clone())).changes;
         let id = Uuid::from_u128(self.random.random());
-        let commands = carrack_daemon::backup::restore::commands(&self.primary.state, id, changes);
+        let commands = carrack_server::backup::restore::commands(&self.primary.state, id, changes);
         commands
             .expect("failed to encode the commands that restore the backup")
             .into_iter()

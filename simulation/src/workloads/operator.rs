@@ -13,7 +13,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_agent::enroll::agent_token::AgentTokenText;
 use carrack_authority::{issuer::IssuerPhase, root::Ca, time::format_go_duration, x509::pem};
-use carrack_daemon::server::enroll::{
+use carrack_server::enroll::{
     federation_token::FederationTokenText, join_token::JoinTokenText, one_time_token::TOKEN_TTL_DEFAULT,
 };
 use futures::future::join_all;

@@ -9,8 +9,8 @@ use carrack_authority::{
     plan::compromise::{CompromiseBlocker, CompromiseStep, respond},
     time::Timestamp,
 };
-use carrack_daemon::server::context::ServerContext;
 use carrack_raft::Role;
+use carrack_server::context::ServerContext;
 
 use super::{agent::has_reconnected, convergence::not_converged, record::WorkloadRecord, tokens::pods::is_orphan};
 use crate::world::{

@@ -11,7 +11,7 @@ use carrack_authority::{
     spiffe::TrustDomain,
     time::Timestamp,
 };
-use carrack_daemon::server::enroll::join_token::JoinTokenText;
+use carrack_server::enroll::join_token::JoinTokenText;
 use serde_json::Value;
 
 use super::{StolenMaterial, handshake::LeafKey, prober::Bundle, root_lineage::RootLineage};

@@ -19,17 +19,17 @@ use carrack_base::{
     open_files::OpenFileLimit,
     tls::tap::TapFactory,
 };
-use carrack_daemon::server::{
-    ServerPorts,
-    context::ServerContext,
-    enroll::{federation_token::FederationTokenText, join_token::JoinTokenText},
-};
 use carrack_ports::{Workers, error_chain::format_chain};
 use carrack_proto::stored::{
     self, Kind as StoredKind,
     v1::{HighWater, LogId},
 };
 use carrack_raft::{engine::Slot, ports::FatalHook};
+use carrack_server::{
+    ServerPorts,
+    context::ServerContext,
+    enroll::{federation_token::FederationTokenText, join_token::JoinTokenText},
+};
 use carrack_startup::{Server as Node, StartMode};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};

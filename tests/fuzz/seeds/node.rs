@@ -13,9 +13,9 @@ use carrack_authority::{
     x509::pem,
 };
 use carrack_base::jwt::{document, jwk, svid};
-use carrack_daemon::server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText};
 use carrack_fuzz::{LOGIN_CLAIMS, NOW, TestSigner, trust_domain};
 use carrack_proto::stored::{self, Kind, Schema};
+use carrack_server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText};
 use serde_json::json;
 
 use crate::{DAY, Result, write};

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use carrack_daemon::consul::{ConsulExport, snapshot};
+use carrack_server::consul::{ConsulExport, snapshot};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

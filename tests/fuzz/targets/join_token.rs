@@ -4,8 +4,8 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_agent::enroll::agent_token::AgentTokenText;
-use carrack_daemon::server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText};
 use carrack_fuzz::accepted;
+use carrack_server::enroll::{federation_token::FederationTokenText, join_token::JoinTokenText};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {

@@ -20,8 +20,8 @@ use carrack_base::keys::{
     sealing::{AgeSealer, Sealer},
     secret::KeyFactory,
 };
-use carrack_daemon::backup::file::{self, Backup};
 use carrack_proto::stored::{self, Kind, Schema, backup::BackupHead};
+use carrack_server::backup::file::{self, Backup};
 use carrack_tests::command::Carrack;
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use sha2::{Digest as _, Sha256};

@@ -23,22 +23,6 @@ use carrack_authority::{
     x509::csr::{CsrLimits, VerifiedCsr},
 };
 use carrack_base::{http_date, log, tls::peer::PeerIdentity};
-use carrack_daemon::{
-    audit::trail::{AuditAction, RequestTrail},
-    server::{
-        agent_feed::shared_messages::bundle,
-        context::ServerContext,
-        issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject},
-        reconciler::PROPOSE_TIMEOUT,
-    },
-    service::{
-        ServiceError,
-        login::{
-            node_pods::log_in_pod,
-            unix::{HostProgram, log_in_program},
-        },
-    },
-};
 use carrack_proto::{
     agent::{
         Caller, CrlAdmission, CrlSubscriber, FollowRequest, FollowResponse, JoinRequest, LoggedIn, Nothing,
@@ -47,6 +31,20 @@ use carrack_proto::{
     convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY, traffic_from_wire},
 };
 use carrack_raft::ProposeError;
+use carrack_server::{
+    agent_feed::shared_messages::bundle,
+    audit::trail::{AuditAction, RequestTrail},
+    context::ServerContext,
+    issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject},
+    reconciler::PROPOSE_TIMEOUT,
+    service::{
+        ServiceError,
+        login::{
+            node_pods::log_in_pod,
+            unix::{HostProgram, log_in_program},
+        },
+    },
+};
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 

@@ -11,17 +11,15 @@ use carrack_authority::{
 };
 use carrack_base::tls::peer::PeerIdentity;
 use carrack_client::error_reason::ERROR_REASON;
-use carrack_daemon::{
-    audit::trail::RequestTrail,
-    server::{
-        context::ServerContext,
-        issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject},
-    },
-    service::parse_uuid,
-};
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::server::{SignRequest, SignResponse, certificates_server};
 use carrack_raft::AppliedState;
+use carrack_server::{
+    audit::trail::RequestTrail,
+    context::ServerContext,
+    issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject},
+    service::parse_uuid,
+};
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::{
     Request, Response, Status,

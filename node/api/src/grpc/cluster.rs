@@ -14,25 +14,23 @@ use carrack_authority::{
     x509::csr::{CsrLimits, VerifiedServerCsr},
 };
 use carrack_base::{keys::sealing::Recipient, log, tls::peer::PeerIdentity};
-use carrack_daemon::server::{
-    cluster::leadership_transfer::transfer_as_leader,
-    context::ServerContext,
-    monitoring::reports::{has_recorded_key, server_report},
-    reconciler::PROPOSE_TIMEOUT,
-};
-use carrack_daemon::{
-    audit::{
-        query,
-        trail::{AuditAction, RequestTrail},
-    },
-    leader::fence::handle_fence_request,
-};
 use carrack_proto::server::{
     FenceRequest, FenceResponse, FindRequest, FindResponse, JoinRequest, JoinResponse, Peer, ReadAuditLogRequest,
     ReadAuditLogResponse, ReportRequest, ReportResponse, TransferLeadershipRequest, TransferLeadershipResponse,
     cluster_server,
 };
 use carrack_raft::ProposeError;
+use carrack_server::{
+    audit::{
+        query,
+        trail::{AuditAction, RequestTrail},
+    },
+    cluster::leadership_transfer::transfer_as_leader,
+    context::ServerContext,
+    leader::fence::handle_fence_request,
+    monitoring::reports::{has_recorded_key, server_report},
+    reconciler::PROPOSE_TIMEOUT,
+};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 

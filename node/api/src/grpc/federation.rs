@@ -3,25 +3,27 @@
 
 use std::sync::Arc;
 
-use carrack_authority::audit::Actor;
 use carrack_authority::{
     Command, Rejection, State,
     acl::token::federation_secret_digest,
+    audit::Actor,
     federation::{AdmitDatacenter, DatacenterInfo},
-    levels::CRLS,
-    levels::TAKEOVER,
+    levels::{CRLS, TAKEOVER},
     redacted::Redacted,
     spiffe::Name,
     takeover::LostServers,
 };
 use carrack_base::log;
-use carrack_daemon::audit::trail::{AuditAction, RequestTrail};
-use carrack_daemon::server::{context::ServerContext, reconciler::PROPOSE_TIMEOUT};
 use carrack_proto::{
     convert::wan::{der_from_wire, der_to_wire, uuid_from_wire, uuid_to_wire},
     server::{JoinFederationRequest, JoinFederationResponse, WelcomeRequest, WelcomeResponse, federation_server},
 };
 use carrack_raft::ProposeError;
+use carrack_server::{
+    audit::trail::{AuditAction, RequestTrail},
+    context::ServerContext,
+    reconciler::PROPOSE_TIMEOUT,
+};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 

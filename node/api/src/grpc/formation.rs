@@ -7,24 +7,22 @@ use carrack_authority::{
     Command, audit::Actor, formation::EmptyServer, levels::JOIN_SECRETS, member::AdmitServer, spiffe::Name,
 };
 use carrack_base::log;
-use carrack_daemon::{
-    audit::trail::RequestTrail,
-    server::{
-        context::ServerContext,
-        enroll::{
-            formation_client::empty_server_to_wire,
-            join_secret::{SecretHolder, authenticate},
-            replacement::remove_former_member,
-        },
-        reconciler::PROPOSE_TIMEOUT,
-    },
-};
 use carrack_ports::error_chain::describe;
 use carrack_proto::server::{
     JoinResponse, ProbeResponse, SecretJoinRequest, SecretJoinResponse, SecretProof,
     formation_server::{
         FormationServer, {self},
     },
+};
+use carrack_server::{
+    audit::trail::RequestTrail,
+    context::ServerContext,
+    enroll::{
+        formation_client::empty_server_to_wire,
+        join_secret::{SecretHolder, authenticate},
+        replacement::remove_former_member,
+    },
+    reconciler::PROPOSE_TIMEOUT,
 };
 use tokio::{sync::watch, time::Instant};
 use tonic::{Request, Response, Status, service::Routes};

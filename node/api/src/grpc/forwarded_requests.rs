@@ -6,11 +6,11 @@ use std::sync::Arc;
 use async_stream::stream;
 use axum::Router;
 use carrack_authority::stable_text::RATE_LIMITED;
-use carrack_daemon::server::federation::forwarding::{request_from_wire, response_to_wire};
 use carrack_proto::{
     agent::{CallRequest, CallResponse, calls_server},
     convert::agent::{call_from_wire, call_response_to_wire},
 };
+use carrack_server::federation::forwarding::{request_from_wire, response_to_wire};
 use tokio::{
     sync::{Semaphore, watch},
     time::sleep,

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use axum::Router;
 use carrack_authority::{id::NodeId, x509::ServerId};
-use carrack_daemon::server::federation::forwarding::{request_from_wire, response_to_wire};
 use carrack_proto::{
     agent::CallRequest,
     convert::agent::{call_from_wire, call_response_to_wire},
     server::{PeerCallRequest, PeerCallResponse, peer_calls_server},
 };
+use carrack_server::federation::forwarding::{request_from_wire, response_to_wire};
 use tonic::{Request, Response, Status};
 
 use super::cluster::authenticate_member;

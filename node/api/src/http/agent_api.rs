@@ -32,9 +32,9 @@ use carrack_base::{
     telemetry::{metrics::Metrics, traffic::Traffic},
     tls::peer::ConnectionSlot,
 };
-use carrack_daemon::audit::trail::RequestSource;
 use carrack_ports::Entropy;
 use carrack_proto::convert::agent::TokenPermissions;
+use carrack_server::audit::trail::RequestSource;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 

@@ -12,9 +12,9 @@ use axum::{
 };
 use carrack_authority::{Rejection, State, id::RequestId, member::Member, redacted::Redacted, spiffe::Name};
 use carrack_base::{log, tls::peer::ConnectionSlot};
-use carrack_daemon::{
+use carrack_server::{
     audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail, new_request_id},
-    server::federation::forwarding::AttestedCaller,
+    federation::forwarding::AttestedCaller,
 };
 use tokio::time::{Duration, Instant, timeout_at};
 

@@ -20,7 +20,7 @@ use carrack_authority::{
 };
 use carrack_base::json_body::BodyError;
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
-use carrack_daemon::server::enroll::one_time_token::CreateTokenError;
+use carrack_server::enroll::one_time_token::CreateTokenError;
 
 /// The response header that carries an error's stable machine-readable code.
 pub const ERROR_CODE: HeaderName = HeaderName::from_static(carrack_client::header::ERROR_CODE);

@@ -1,7 +1,7 @@
 //! Handlers that plan, apply and finish an import from Consul.
 
 use carrack_client::import::{ImportReport, MigrationStatus};
-use carrack_daemon::service::import;
+use carrack_server::service::import;
 
 use crate::http::{request::context::RequestContext, response::Reply};
 

@@ -13,11 +13,9 @@ use carrack_client::{
     cluster::{EmptyRequest, JoinToken},
     endpoints,
 };
-use carrack_daemon::{
+use carrack_server::{
     audit::trail::RequestTrail,
-    service::login::{
-        LoginResult, LoginScope, {self},
-    },
+    service::login::{self, LoginResult, LoginScope},
 };
 
 use super::{

@@ -12,7 +12,7 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::acl::{NamespaceContents, NamespaceEntry, NamespaceRequest};
-use carrack_daemon::service::{
+use carrack_server::service::{
     acl::namespaces::{NamespaceDraft, default_namespace_entry, namespace_entry, new_record},
     login::namespace_references,
     random_uuid,

@@ -9,19 +9,15 @@ use std::sync::LazyLock;
 use axum::http::Method;
 use carrack_authority::federation::Table;
 use carrack_client::endpoints::*;
-use carrack_daemon::{
+use carrack_server::{
     backup::ARCHIVE_BYTES_MAX,
     consul::EXPORT_BYTES_MAX,
     service::{
         ca_config::lost_keys,
-        compromise::{
-            exposure, {self},
-        },
+        compromise::{self, exposure},
         import::finish::finish as finish_import,
         login::dry_run,
-        rotation::{
-            meshes, root_csr, server_ca, {self as rotations},
-        },
+        rotation::{self as rotations, meshes, root_csr, server_ca},
     },
 };
 

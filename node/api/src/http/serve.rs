@@ -17,8 +17,8 @@ use carrack_base::{
     log,
     tls::{connection::Connection, peer::PeerIdentity},
 };
-use carrack_daemon::audit::trail::{RequestSource, new_request_id};
 use carrack_ports::Entropy;
+use carrack_server::audit::trail::{RequestSource, new_request_id};
 use futures::{FutureExt, Stream, StreamExt};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},

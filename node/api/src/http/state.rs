@@ -7,8 +7,8 @@ use std::{
 
 use carrack_agent::leaf_cache::LeafCache;
 use carrack_authority::{WatchKey, root::Ca};
-use carrack_daemon::server::{context::ServerContext, issuance::local_leaf_source::LocalLeafSource};
 use carrack_raft::WATCHERS_MAX;
+use carrack_server::{context::ServerContext, issuance::local_leaf_source::LocalLeafSource};
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep_until},

@@ -14,7 +14,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use carrack_client::vault::VaultResponse;
-use carrack_daemon::service::random_uuid;
+use carrack_server::service::random_uuid;
 use serde::Serialize;
 use serde_json::json;
 

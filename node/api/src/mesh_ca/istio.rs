@@ -10,12 +10,12 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::{csr::CSR_BYTES_MAX, pem},
 };
-use carrack_daemon::server::context::ServerContext;
 use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::istio::{
     IstioCertificateRequest, IstioCertificateResponse,
     istio_certificate_service_server::{IstioCertificateService, IstioCertificateServiceServer},
 };
+use carrack_server::context::ServerContext;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 

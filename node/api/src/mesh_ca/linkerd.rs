@@ -9,12 +9,12 @@ use carrack_authority::{
     x509::dns_name::{DnsName, LINKERD_SERVICE},
 };
 use carrack_base::tls::acceptor::HandshakeObserver;
-use carrack_daemon::server::{context::ServerContext, issuance::linkerd_identity::LinkerdListener};
 use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::linkerd::{
     CertifyRequest, CertifyResponse, Timestamp,
     identity_server::{Identity as Service, IdentityServer},
 };
+use carrack_server::{context::ServerContext, issuance::linkerd_identity::LinkerdListener};
 use tonic::{Request, Response, Status};
 
 use super::{ReviewError, ReviewedAccount, Reviewer};

@@ -23,9 +23,9 @@ use carrack_base::{
     log,
     log_limiter::LogLimiter,
 };
-use carrack_daemon::{server::federation::forwarding::ForwardedRequest, service::parse_uuid};
 use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
 use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::TokenPermissions};
+use carrack_server::{federation::forwarding::ForwardedRequest, service::parse_uuid};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::{Code, Status};

@@ -10,11 +10,11 @@ use carrack_base::{
     jwt::{document, jwk, svid},
     local_sockets::Caller,
 };
-use carrack_daemon::server::federation::forwarding::ForwardedRequest;
 use carrack_proto::workload::{
     JwtBundlesResponse, Jwtsvid, JwtsvidRequest, ListValue, Struct, ValidateJwtsvidRequest, ValidateJwtsvidResponse,
     Value as ProtoValue, value::Kind,
 };
+use carrack_server::federation::forwarding::ForwardedRequest;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;

@@ -8,12 +8,12 @@ use carrack_authority::{
     levels::CRLS,
     x509::ServerId,
 };
-use carrack_daemon::server::crl::FETCH_WAIT;
 use carrack_federation::ports::Log;
 use carrack_proto::{
     convert::crl::{inventory_from_wire, inventory_to_wire, item_from_wire, item_to_wire},
     wan::{FetchCrlsRequest, FetchCrlsResponse, UploadCrlRequest, UploadCrlResponse},
 };
+use carrack_server::crl::FETCH_WAIT;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 

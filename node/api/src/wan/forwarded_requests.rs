@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use axum::Router;
 use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
-use carrack_daemon::server::federation::{
-    forwarding::{request_from_wire, response_to_wire},
-    wan::WAN_MESSAGE_BYTES_MAX,
-};
 use carrack_proto::{
     convert::wan::table_from_wire,
     wan::{
         AwaitReplicationRequest, AwaitReplicationResponse, CallRequest, CallResponse, ReportRoleRequest,
         ReportRoleResponse, calls_server,
     },
+};
+use carrack_server::federation::{
+    forwarding::{request_from_wire, response_to_wire},
+    wan::WAN_MESSAGE_BYTES_MAX,
 };
 use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};

@@ -7,7 +7,7 @@ use std::{
 };
 
 use carrack_authority::{federation::DATACENTERS_MAX, spiffe::Name};
-use carrack_daemon::server::issuance::rate_limit::CsrRateLimiter;
+use carrack_server::issuance::rate_limit::CsrRateLimiter;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     time::Instant,

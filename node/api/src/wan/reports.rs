@@ -8,9 +8,6 @@ use carrack_authority::{
     takeover::{HandbackPart, NO_MANAGEMENT_TOKEN},
 };
 use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
-use carrack_daemon::server::{
-    context::ServerContext, federation::wan::ReplicaLog, monitoring::reports::datacenter_report,
-};
 use carrack_proto::{
     server::{
         DatacenterReport, HandbackRequest, HandbackResponse, SupersedeRequest, SupersedeResponse, reports_server,
@@ -19,6 +16,7 @@ use carrack_proto::{
         Kind, {self},
     },
 };
+use carrack_server::{context::ServerContext, federation::wan::ReplicaLog, monitoring::reports::datacenter_report};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
 use super::{PeerInterceptor, REQUEST_BYTES_MAX, WanParts, peer, quotas::DatacenterQuotas, record};

@@ -9,12 +9,12 @@ use carrack_authority::{
     x509::ServerId,
 };
 use carrack_base::log;
-use carrack_daemon::server::federation::leaf_revocations::{REVOKED_AT_ONCE_MAX, find_leaves};
 use carrack_federation::Log;
 use carrack_proto::{
     convert::wan::revocation_from_wire,
     wan::{FindLeavesRequest, FindLeavesResponse, ForwardRevocationsRequest, ForwardRevocationsResponse},
 };
+use carrack_server::federation::leaf_revocations::{REVOKED_AT_ONCE_MAX, find_leaves};
 use tonic::{Request, Response, Status};
 
 use super::{WanService, malformed, peer};

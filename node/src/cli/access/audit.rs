@@ -6,7 +6,7 @@ mod sources;
 
 use std::path::PathBuf;
 
-use carrack_daemon::audit::{
+use carrack_server::audit::{
     query::Filter,
     record::{LogName, Record},
     verify::{Report, Verifier},

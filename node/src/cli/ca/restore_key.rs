@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use carrack_authority::root::{Ca, LOST_PROVIDER, NewRoot};
 use carrack_client::{ca::RootKeyRequest, endpoints};
-use carrack_daemon::backup::recover::UnlockedBackup;
+use carrack_server::backup::recover::UnlockedBackup;
 use serde_json::json;
 
 use crate::cli::{

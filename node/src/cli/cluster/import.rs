@@ -18,7 +18,7 @@ use carrack_base::config::CertificateFiles;
 use carrack_client::endpoints::{
     APPLY_IMPORT, FINISH_IMPORT, LIST_ROOTS, PLAN_IMPORT, READ_AGENT_SELF, READ_TOKEN_SECRETS,
 };
-use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, ImportOptions, snapshot};
+use carrack_server::consul::{ConsulExport, EXPORT_BYTES_MAX, ImportOptions, snapshot};
 use clap::{Args, Subcommand, ValueEnum};
 
 use crate::cli::{

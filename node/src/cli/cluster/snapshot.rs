@@ -14,7 +14,7 @@ use carrack_client::{
     backup::RestoreResponse,
     endpoints::{PLAN_RESTORE, READ_LEADER, RESTORE_BACKUP, SAVE_BACKUP},
 };
-use carrack_daemon::backup::{ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, file::Backup, may_be_archive};
+use carrack_server::backup::{ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, file::Backup, may_be_archive};
 use clap::Subcommand;
 use serde_json::json;
 

@@ -14,12 +14,10 @@ use carrack_base::{
     data_directory::is_initialized,
     open_files::OpenFileLimit,
 };
-use carrack_daemon::{
-    server::{
-        ServerPorts,
-        enroll::{
-            agent_token::create_agent_token, federation_token::create_federation_token, join_token::create_join_token,
-        },
+use carrack_server::{
+    ServerPorts,
+    enroll::{
+        agent_token::create_agent_token, federation_token::create_federation_token, join_token::create_join_token,
     },
     service::login::unix::UNIX,
 };
@@ -228,7 +226,7 @@ fn is_ready(server: &Server, count: usize) -> bool {
 fn describe_unready(servers: &[Server], count: usize) -> String {
     let mut texts = Vec::new();
     for server in servers.iter().filter(|server| !is_ready(server, count)) {
-        let context: &Arc<carrack_daemon::server::context::ServerContext> = server.context();
+        let context: &Arc<carrack_server::context::ServerContext> = server.context();
         let status = context.replica.status();
         let troubles: Vec<String> =
             context.troubles.list().into_iter().map(|(task, text)| format!("{task}: {text}")).collect();

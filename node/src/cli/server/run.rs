@@ -13,8 +13,8 @@ use carrack_base::{
     open_files::OpenFileLimit,
     telemetry::{hardening::harden_process, logs},
 };
-use carrack_daemon::server::{ServerPorts, cluster::leadership_transfer::transfer_before_shutdown};
 use carrack_proxy::{ProxyOptions, ProxyPorts};
+use carrack_server::{ServerPorts, cluster::leadership_transfer::transfer_before_shutdown};
 use carrack_startup::{Agent, AgentPorts, GatewayOptions, RunningGateway, Server, StartError, StartMode};
 use indicatif::ProgressBar;
 use tokio::time::timeout;

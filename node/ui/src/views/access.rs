@@ -4,7 +4,7 @@ use axum::{http::StatusCode, response::Response};
 use carrack_client::endpoints::{
     LIST_AUTH_METHODS, LIST_BINDING_RULES, LIST_POLICIES, LIST_ROLES, LIST_TOKENS, READ_POLICY,
 };
-use carrack_daemon::service::parse_uuid;
+use carrack_server::service::parse_uuid;
 use serde_json::{json, value::RawValue};
 
 use super::paginate;

@@ -8,7 +8,7 @@ use carrack_client::{
     audit::{AuditPage, AuditServers},
     endpoints::{LIST_AUDIT_SERVERS, READ_AUDIT_LOG},
 };
-use carrack_daemon::audit::record::{ChangeEntry, Record};
+use carrack_server::audit::record::{ChangeEntry, Record};
 use futures::future::join_all;
 use serde_json::{Value, json};
 

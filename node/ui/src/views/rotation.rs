@@ -5,7 +5,7 @@ use carrack_client::{
     ca::{CaStatus, DatacenterProgress, RotationEntry},
     endpoints::READ_CA_STATUS,
 };
-use carrack_daemon::audit::record::Record;
+use carrack_server::audit::record::Record;
 use serde_json::{Value, json};
 
 use super::audit;

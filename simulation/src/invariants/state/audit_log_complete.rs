@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{Command, Outcome};
 use carrack_base::data_directory::AUDIT;
-use carrack_daemon::audit::{
+use carrack_server::audit::{
     record::{LogName, Record},
     verify::Verifier,
 };

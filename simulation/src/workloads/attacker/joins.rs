@@ -15,8 +15,8 @@ use carrack_base::{
         clock::TlsClock,
     },
 };
-use carrack_daemon::server::enroll::join_token::JoinTokenText;
 use carrack_proto::server::{JoinRequest, JoinResponse, cluster_client::ClusterClient};
+use carrack_server::enroll::join_token::JoinTokenText;
 use futures::FutureExt;
 use rand::{Rng, RngExt, seq::IndexedRandom};
 use serde_json::json;

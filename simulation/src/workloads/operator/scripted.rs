@@ -14,7 +14,7 @@ use std::{
 };
 
 use carrack_authority::State;
-use carrack_daemon::backup::recover::UnlockedBackup;
+use carrack_server::backup::recover::UnlockedBackup;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};

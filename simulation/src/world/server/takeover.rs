@@ -3,11 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_base::config::{Config, HostPort};
-use carrack_daemon::{
-    backup::recover::UnlockedBackup,
-    server::{ServerPorts, enroll::federation_token::FederationTokenText},
-};
 use carrack_ports::error_chain::format_chain;
+use carrack_server::{ServerPorts, backup::recover::UnlockedBackup, enroll::federation_token::FederationTokenText};
 use carrack_startup::{RecoverOptions, StartMode, advertised_addresses, recover};
 use tokio::time::sleep;
 

@@ -5,13 +5,15 @@ use carrack_authority::{
     id::Revision,
     time::Timestamp,
 };
-use carrack_daemon::{
-    server::{agent_feed::shared_messages::SharedMessages, context::ServerContext, reconciler::PROPOSE_TIMEOUT},
-    service::{ServiceError, crl},
-};
 use carrack_proto::{
     agent::{CrlAdmission, CrlSubscriber, FollowResponse, Nothing, follow_response::Told},
     convert::crl::crl_to_wire,
+};
+use carrack_server::{
+    agent_feed::shared_messages::SharedMessages,
+    context::ServerContext,
+    reconciler::PROPOSE_TIMEOUT,
+    service::{ServiceError, crl},
 };
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};

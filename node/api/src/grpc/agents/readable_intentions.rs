@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{State, acl::AccessorId, id::Digest, intention::Party, spiffe::Name, time::Timestamp};
-use carrack_daemon::server::agent_feed::topics::{Subscriptions, Topic};
+use carrack_server::agent_feed::topics::{Subscriptions, Topic};
 
 /// The error message for a destination that none of the agent's tokens may read.
 pub(super) const NOT_READABLE: &str =

@@ -11,16 +11,16 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_base::log;
-use carrack_daemon::server::{
+use carrack_proto::agent::{
+    FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response, subscribe,
+};
+use carrack_server::{
     agent_feed::{
         connections::AgentPresence,
         shared_messages::SharedMessages,
         topics::{Subscriptions, Topic, TopicValue},
     },
     context::ServerContext,
-};
-use carrack_proto::agent::{
-    FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response, subscribe,
 };
 use futures::{Stream, StreamExt};
 use tokio::{

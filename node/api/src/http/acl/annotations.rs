@@ -7,8 +7,8 @@ use carrack_authority::{
     levels::ANNOTATIONS,
     spiffe::DEFAULT_NAMESPACE,
 };
-use carrack_daemon::service::acl::written_form::DEFAULT_PARTITION;
 use carrack_raft::ProposalResult;
+use carrack_server::service::acl::written_form::DEFAULT_PARTITION;
 
 use crate::http::{error::HttpError, request::context::RequestContext};
 

@@ -15,8 +15,8 @@ use carrack_client::{
     acl::{BootstrapRequest, TokenEntry},
     value::Secret,
 };
-use carrack_daemon::service::{acl::tokens::chosen_uuid, random_uuid};
 use carrack_ports::error_chain::format_chain;
+use carrack_server::service::{acl::tokens::chosen_uuid, random_uuid};
 use subtle::ConstantTimeEq;
 use uuid::Uuid;
 

@@ -6,7 +6,7 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_client::acl::TokenExpansion;
-use carrack_daemon::service::acl::{entries::policy_entry, roles::role_entry};
+use carrack_server::service::acl::{entries::policy_entry, roles::role_entry};
 
 pub(super) fn expand(token: &Token, state: &State, server: &Name) -> TokenExpansion {
     // A token's namespace is stored as one of its roles, but must not be listed as a role.

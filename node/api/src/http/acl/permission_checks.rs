@@ -3,7 +3,7 @@
 
 use carrack_authority::{acl::rules::Resource, redacted::Redacted, spiffe::Name};
 use carrack_client::acl::{PermissionCheck, PermissionCheckResult};
-use carrack_daemon::service::acl::links::namespace;
+use carrack_server::service::acl::links::namespace;
 
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 

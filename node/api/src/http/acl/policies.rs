@@ -12,7 +12,7 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{PolicyEntry, PolicyRequest};
-use carrack_daemon::service::{
+use carrack_server::service::{
     acl::{
         entries::{policy_entry, policy_list_entry},
         links::{check_policy_name, policy_named},

@@ -13,7 +13,7 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{RoleEntry, RoleRequest};
-use carrack_daemon::service::{
+use carrack_server::service::{
     acl::{
         links::{check_role_name, role_named},
         roles::{RoleDraft, role_entry},

@@ -10,7 +10,7 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_client::acl::{PolicyEntry, PolicyTemplate, TemplateVariables};
-use carrack_daemon::service::acl::{entries::policy_entry, links::non_empty};
+use carrack_server::service::acl::{entries::policy_entry, links::non_empty};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 

@@ -7,9 +7,9 @@ use carrack_authority::{
 };
 use carrack_base::keys::token_secrets::{KEY_BYTES, TokenCipherError};
 use carrack_client::acl::TokenSecretsSetting;
-use carrack_daemon::service::{ServiceError, acl::token_secrets::cipher, random_uuid};
 use carrack_integrations::provider::SealRecipients;
 use carrack_ports::error_chain::format_chain;
+use carrack_server::service::{ServiceError, acl::token_secrets::cipher, random_uuid};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 

@@ -17,7 +17,8 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_client::acl::{CloneTokenRequest, TokenDetails, TokenEntry, TokenRequest};
-use carrack_daemon::service::{
+use carrack_integrations::auth::kubernetes::account::Account;
+use carrack_server::service::{
     acl::{
         entries::{anonymous_token_entry, policy_exists, token_entry, with_secret},
         token_secrets::{cipher, encrypt},
@@ -26,7 +27,6 @@ use carrack_daemon::service::{
     },
     parse_id, random_uuid,
 };
-use carrack_integrations::auth::kubernetes::account::Account;
 use uuid::Uuid;
 
 use super::{expanded_token::expand, token_secrets};

@@ -5,13 +5,13 @@ use std::time::Duration;
 use axum::http::Method;
 use carrack_agent::{server_connection::ServerLink, state_cache::StateCache};
 use carrack_base::grpc_client::failure_reason;
-use carrack_daemon::server::federation::{
-    forwarding::{ForwardedRequest, ForwardedResponse, response_from_wire, to_wire},
-    wan::WAN_MESSAGE_BYTES_MAX,
-};
 use carrack_proto::{
     agent::calls_client::CallsClient,
     convert::agent::{call_response_from_wire, call_to_wire},
+};
+use carrack_server::federation::{
+    forwarding::{ForwardedRequest, ForwardedResponse, response_from_wire, to_wire},
+    wan::WAN_MESSAGE_BYTES_MAX,
 };
 use tokio::time::timeout;
 use tonic::{Code, Status};

@@ -2,7 +2,7 @@
 
 use carrack_authority::{Command, acl::AccessorId};
 use carrack_client::acme::{AcmeCredentialEntry, AcmeCredentialRequest, NewAcmeCredential};
-use carrack_daemon::service::{acme, parse_id, parse_namespace, parse_service};
+use carrack_server::service::{acme, parse_id, parse_namespace, parse_service};
 
 use crate::http::{
     error::HttpError,

@@ -4,11 +4,9 @@ use axum::body::Bytes;
 use carrack_authority::WatchKey;
 use carrack_base::json_body;
 use carrack_client::ca::{CaConfigPlan, CaConfigRequest, CaConfigResponse};
-use carrack_daemon::service::{
+use carrack_server::service::{
     Session,
-    ca_config::{
-        CaConfigUpdate, ConfigOutcome, lost_keys, {self},
-    },
+    ca_config::{self, CaConfigUpdate, ConfigOutcome, lost_keys},
     rotation::{Mode, post_quantum::CONFIRMATION},
 };
 

@@ -23,7 +23,7 @@ use carrack_client::{
     },
     value::Text,
 };
-use carrack_daemon::service::{Session, crl};
+use carrack_server::service::{Session, crl};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::{Instant, sleep};
 

@@ -12,7 +12,7 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::ca::{ReleasedDnsName, ServiceNamesEntry, ServiceNamesRequest};
-use carrack_daemon::service::{Session, parse_service};
+use carrack_server::service::{Session, parse_service};
 
 use crate::http::{
     error::HttpError,

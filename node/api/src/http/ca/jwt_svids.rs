@@ -10,7 +10,7 @@ use carrack_base::{
     log,
 };
 use carrack_client::ca::{JwtKeyEntry, JwtSvidRequest, JwtSvidResponse};
-use carrack_daemon::{server::issuance::service::jwt_svid::SvidRequest, service::parse_service};
+use carrack_server::{issuance::service::jwt_svid::SvidRequest, service::parse_service};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

@@ -20,8 +20,8 @@ use carrack_base::log;
 use carrack_client::ca::{
     BulkRevocationRequest, LeafRevocationRequest, LeafRevocations, RevokedLeaf, UnreachedDatacenter,
 };
-use carrack_daemon::{
-    server::federation::leaf_revocations::{FoundLeaf, LeafOwner, LeafSelector, REVOKED_AT_ONCE_MAX},
+use carrack_server::{
+    federation::leaf_revocations::{FoundLeaf, LeafOwner, LeafSelector, REVOKED_AT_ONCE_MAX},
     service::{compromise::exposure::trusted_removed_datacenters, parse_uuid},
 };
 use futures::future::join_all;

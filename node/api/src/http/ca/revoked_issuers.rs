@@ -4,7 +4,7 @@
 use carrack_authority::{Command, WatchKey, revocation::RevokedIssuer};
 use carrack_base::log;
 use carrack_client::ca::{IssuerRevocationRequest, RevokedIssuerEntry};
-use carrack_daemon::service::compromise::exposure::key_id;
+use carrack_server::service::compromise::exposure::key_id;
 
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 

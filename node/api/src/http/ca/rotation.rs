@@ -7,12 +7,9 @@ use carrack_client::ca::{
     CaStatus, RootCsrRequest, RootCsrResponse, RootImportRequest, RootImportResponse, RotationControlRequest,
     RotationOptions, RotationPlan, RotationStartResponse,
 };
-use carrack_daemon::service::{
+use carrack_server::service::{
     Session, ca_status,
-    rotation::{
-        post_quantum::CONFIRMATION,
-        root_csr, {self},
-    },
+    rotation::{self, post_quantum::CONFIRMATION, root_csr},
 };
 
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};

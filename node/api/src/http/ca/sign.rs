@@ -8,7 +8,7 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::ca::{HaltRequest, SignRequest, SignedCertificate};
-use carrack_daemon::server::issuance::service::{
+use carrack_server::issuance::service::{
     DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
 };
 

@@ -12,8 +12,8 @@ use carrack_authority::{
 };
 use carrack_base::{jwt::document, log};
 use carrack_client::ca::{BundleRequest, FederatedBundleEntry};
-use carrack_daemon::service::Session;
 use carrack_integrations::auth::endpoint::check_bundle_url;
+use carrack_server::service::Session;
 use serde_json::Value;
 
 use crate::http::{

@@ -9,9 +9,9 @@ use axum::{
 };
 use carrack_authority::{State, spiffe::Name, stable_text::PERMISSION_DENIED, x509::ServerId};
 use carrack_base::log;
-use carrack_daemon::{
+use carrack_server::{
     audit::trail::{RequestSource, new_request_id},
-    server::federation::forwarding::{AttestedCaller, ForwardedRequest, ForwardedResponse},
+    federation::forwarding::{AttestedCaller, ForwardedRequest, ForwardedResponse},
 };
 use tower::ServiceExt;
 

@@ -13,12 +13,10 @@ use carrack_authority::{
     State, WatchKey, federation::Table, member::Member, redacted::Redacted, stable_text::NO_PATH_TO_DATACENTER,
 };
 use carrack_base::log;
-use carrack_daemon::{
+use carrack_server::{
     audit::trail::{AuditAction, RequestSource},
-    server::{
-        cluster::peer_calls,
-        federation::forwarding::{AttestedCaller, ForwardedRequest, ForwardedResponse, WanForwardError},
-    },
+    cluster::peer_calls,
+    federation::forwarding::{AttestedCaller, ForwardedRequest, ForwardedResponse, WanForwardError},
 };
 use tokio::time::Instant;
 

@@ -11,7 +11,7 @@ use axum::{
 };
 use carrack_authority::{State, acl::token::secret_digest, federation::Table, redacted::Redacted};
 use carrack_base::{json_body, log};
-use carrack_daemon::{server::issuance::service::TOKEN_IS_STALE, service::acl::tokens::TokenDraft};
+use carrack_server::{issuance::service::TOKEN_IS_STALE, service::acl::tokens::TokenDraft};
 
 use super::outbound::{ForwardableRequest, REPLICATION_TIMEOUT, forwards_digest};
 use crate::http::{

@@ -17,7 +17,7 @@ use carrack_authority::{
 };
 use carrack_base::jwt::document;
 use carrack_client::intention::{AuthorizeResponse, ConnectionRequest};
-use carrack_daemon::service::parse_service;
+use carrack_server::service::parse_service;
 use tokio::time::Instant;
 
 use crate::http::{

@@ -8,7 +8,7 @@ use carrack_authority::{
 };
 use carrack_base::json_body;
 use carrack_client::intention::{EntryDeletion, SERVICE_INTENTIONS};
-use carrack_daemon::service::{
+use carrack_server::service::{
     ServiceError,
     intention::{entries::config_entry, parse_entry},
 };

@@ -13,7 +13,7 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_client::intention::{CheckResponse, ExplainResponse, IntentionEntry};
-use carrack_daemon::service::{intention::entries::intention_entry, parse_id};
+use carrack_server::service::{intention::entries::intention_entry, parse_id};
 use uuid::Uuid;
 
 use super::{

@@ -7,7 +7,7 @@ use carrack_authority::{
     intention::{Intention, Party},
 };
 use carrack_client::intention::{IntentionIdResponse, IntentionRequest};
-use carrack_daemon::service::{
+use carrack_server::service::{
     intention::{IntentionDraft, entries::entry_meta},
     random_uuid,
 };

@@ -5,12 +5,11 @@ use carrack_authority::{
     spiffe::DEFAULT_NAMESPACE, stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{AuthMethodRequest, MethodEntry};
-use carrack_daemon::service::login::{
-    auth_methods::{MethodDraft, method_list_entry, read_config},
-    kubernetes,
-    kubernetes::stored_settings,
-};
 use carrack_integrations::auth::kubernetes::KUBERNETES;
+use carrack_server::service::login::{
+    auth_methods::{MethodDraft, method_list_entry, read_config},
+    kubernetes::{self, stored_settings},
+};
 
 use crate::http::{
     acl::annotations,

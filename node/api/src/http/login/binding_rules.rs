@@ -5,7 +5,7 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
 };
 use carrack_client::acl::{BindingRuleRequest, RuleEntry};
-use carrack_daemon::service::{
+use carrack_server::service::{
     login::{
         binding_rules::{RuleDraft, rule_entry, rule_warning},
         unix,

@@ -5,7 +5,7 @@ use carrack_client::{
     acl::LoginRequest,
     vault::{VaultAuth, VaultLoginRequest, VaultResponse},
 };
-use carrack_daemon::service::{
+use carrack_server::service::{
     Session,
     acl::entries::granted_names,
     login::{LoginResult, LoginScope, log_in},

@@ -1,7 +1,7 @@
 //! `GET /v1/carrack/activity`: issuance and denials per minute, for the last hour. It needs no quorum.
 
 use carrack_client::cluster::Activity;
-use carrack_daemon::server::monitoring::denial_history::{minutes_ago, per_minute};
+use carrack_server::monitoring::denial_history::{minutes_ago, per_minute};
 
 use crate::http::{request::context::RequestContext, response::Reply};
 

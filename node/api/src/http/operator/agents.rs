@@ -6,7 +6,7 @@ use carrack_authority::{
     Command, State, WatchKey, agent::ProvenNode, id::Digest, levels::readers::Reader, redacted::Redacted, spiffe::Name,
 };
 use carrack_client::cluster::{AgentEntry, JoinToken, JoinTokenRequest};
-use carrack_daemon::server::{
+use carrack_server::{
     agent_feed::connections::ConnectedAgent,
     enroll::{agent_token::create_agent_token, one_time_token::TOKEN_TTL_DEFAULT},
 };

@@ -2,7 +2,7 @@
 
 use carrack_authority::{levels::AUDIT_ACTORS, redacted::Redacted};
 use carrack_client::audit::{AuditPage, AuditServers};
-use carrack_daemon::audit::{
+use carrack_server::audit::{
     query::{self, Cursor, Filter, Page, Query},
     record::{LogName, parse_time},
 };

@@ -12,14 +12,11 @@ use carrack_client::{
     backup::{DifferenceEntry, RestoreResponse},
     value::Archive,
 };
-use carrack_daemon::{
-    backup::{
-        error::BackupError,
-        {self},
-    },
+use carrack_proto::stored::backup::BackupHead;
+use carrack_server::{
+    backup::{self, error::BackupError},
     service::{ServiceError, random_uuid},
 };
-use carrack_proto::stored::backup::BackupHead;
 
 use crate::http::{
     error::HttpError,

@@ -10,8 +10,8 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_client::cluster::{ClockStatus, EmptyRequest, ServerClockEntry};
-use carrack_daemon::service::Session;
 use carrack_raft::VoterClocks;
+use carrack_server::service::Session;
 use tokio::time::{Instant, sleep};
 
 use super::raft;

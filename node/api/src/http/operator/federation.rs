@@ -4,8 +4,8 @@ pub(crate) mod confirmation;
 
 use carrack_authority::{Command, WatchKey, spiffe::Name};
 use carrack_client::federation::{FederationResponse, FederationToken, FederationTokenRequest};
-use carrack_daemon::{
-    server::enroll::{
+use carrack_server::{
+    enroll::{
         federation_token::{ExternalAddresses, create_federation_token_via},
         one_time_token::TOKEN_TTL_DEFAULT,
     },

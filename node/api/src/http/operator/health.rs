@@ -15,8 +15,8 @@ use carrack_base::telemetry::{
     prometheus_text::MetricsFormat,
 };
 use carrack_client::{node::MetricsSummary, value::Text};
-use carrack_daemon::{
-    server::monitoring::{alerts, reports::settings},
+use carrack_server::{
+    monitoring::{alerts, reports::settings},
     service::status::{
         federation::time_since_last_reports,
         problems,

@@ -9,11 +9,9 @@ use carrack_client::{
     cluster::{EmptyRequest, JoinToken, JoinTokenRequest, LeadershipTransfer},
     status::MemberEntry,
 };
-use carrack_daemon::{
-    server::{
-        cluster::{leadership_transfer, quorum_check::RemainingVoters},
-        enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
-    },
+use carrack_server::{
+    cluster::{leadership_transfer, quorum_check::RemainingVoters},
+    enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
     service::status::{members, replica::ReplicaSummary},
 };
 use tokio::time::Instant;

@@ -5,8 +5,8 @@ use carrack_client::{
     cluster::{RaftConfiguration, RaftServer},
     node::GossipMember,
 };
-pub(crate) use carrack_daemon::server::cluster::quorum_check::name;
-use carrack_daemon::service::status::replica::ReplicaSummary;
+pub(crate) use carrack_server::cluster::quorum_check::name;
+use carrack_server::service::status::replica::ReplicaSummary;
 
 use super::agent_self::{
     MemberStatus, VERSION, {self},

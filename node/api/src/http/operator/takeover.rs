@@ -3,12 +3,12 @@
 use carrack_authority::{Command, State, federation::Table, root::Ca, spiffe::Name, takeover::LostServers};
 use carrack_base::log;
 use carrack_client::backup::{PromotionRequest, PromotionResponse};
-use carrack_daemon::{
-    server::issuance::service::TOKEN_IS_STALE,
-    service::{ca_config::lost_keys, status::federation::last_contact},
-};
 use carrack_federation::takeover::promotion::{
     Promotion, PromotionError, {self},
+};
+use carrack_server::{
+    issuance::service::TOKEN_IS_STALE,
+    service::{ca_config::lost_keys, status::federation::last_contact},
 };
 use zeroize::Zeroizing;
 

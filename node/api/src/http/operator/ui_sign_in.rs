@@ -9,7 +9,7 @@ use std::{
 
 use carrack_authority::{acl::AccessorId, id::RequestId};
 use carrack_client::cluster::{EmptyRequest, SignInLink, SignInRequest};
-use carrack_daemon::audit::trail::new_request_id;
+use carrack_server::audit::trail::new_request_id;
 use tokio::time::Instant;
 
 use crate::http::{

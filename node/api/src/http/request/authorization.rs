@@ -12,7 +12,7 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
-use carrack_daemon::server::issuance::service::TOKEN_IS_STALE;
+use carrack_server::issuance::service::TOKEN_IS_STALE;
 use subtle::ConstantTimeEq;
 
 use super::parameters::{Parameters, PresentedSecret};

@@ -7,7 +7,7 @@ use axum::{
     http::{HeaderMap, header},
 };
 use bytes::BytesMut;
-use carrack_daemon::backup::{ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, may_be_archive};
+use carrack_server::backup::{ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, may_be_archive};
 use futures::StreamExt;
 use tokio::time::timeout;
 

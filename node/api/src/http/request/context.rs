@@ -14,11 +14,11 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_client::Operation;
-use carrack_daemon::{
+use carrack_raft::{AppliedState, ProposalResult, ProposeError, ReadError, TooManyWatchers};
+use carrack_server::{
     audit::trail::{AuditAction, RequestTrail},
     service::status::readiness::superseded_problem,
 };
-use carrack_raft::{AppliedState, ProposalResult, ProposeError, ReadError, TooManyWatchers};
 use futures::future::{BoxFuture, select_all};
 use serde::Serialize;
 use tokio::{

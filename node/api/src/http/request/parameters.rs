@@ -9,8 +9,8 @@ use axum::{
 };
 use carrack_authority::{acl::token::secret_digest, id::Digest, redacted::Redacted, spiffe::Name};
 use carrack_base::{config::duration, expression::Expression, telemetry::prometheus_text::MetricsFormat};
-use carrack_daemon::{server::federation::forwarding::AttestedCaller, service::parse_uuid};
 use carrack_ports::Entropy;
+use carrack_server::{federation::forwarding::AttestedCaller, service::parse_uuid};
 use serde_json::Value;
 use uuid::Uuid;
 use zeroize::Zeroizing;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use carrack_authority::Command;
-use carrack_daemon::{
+use carrack_raft::{AppliedState, ProposalResult};
+use carrack_server::{
     audit::trail::RequestTrail,
-    server::context::ServerContext,
+    context::ServerContext,
     service::{ServiceError, Session, SessionView},
 };
-use carrack_raft::{AppliedState, ProposalResult};
 use futures::future::BoxFuture;
 
 use super::context::{RequestContext, StateView};

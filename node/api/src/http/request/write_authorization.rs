@@ -14,7 +14,7 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
-use carrack_daemon::service::parse_namespace;
+use carrack_server::service::parse_namespace;
 
 use super::authorization::{Caller, RequiredPermission, RoutePermission};
 use crate::http::error::HttpError;

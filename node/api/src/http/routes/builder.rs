@@ -3,7 +3,7 @@
 use axum::http::Method;
 use carrack_authority::federation::Table;
 use carrack_client::Endpoint;
-use carrack_daemon::audit::trail::AuditAction;
+use carrack_server::audit::trail::AuditAction;
 
 use super::handler::Handler;
 use crate::http::request::{

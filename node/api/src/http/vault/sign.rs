@@ -15,7 +15,7 @@ use carrack_authority::{
 };
 use carrack_base::config::duration;
 use carrack_client::vault::{VaultResponse, VaultSignRequest, VaultSignResponse};
-use carrack_daemon::server::issuance::service::{
+use carrack_server::issuance::service::{
     DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
 };
 use serde_json::Value;

@@ -6,7 +6,7 @@ use carrack_client::{
     cluster::EmptyRequest,
     vault::{VaultResponse, VaultTokenLookup},
 };
-use carrack_daemon::service::{acl::entries::granted_names, login::log_out};
+use carrack_server::service::{acl::entries::granted_names, login::log_out};
 
 use super::respond;
 use crate::http::{

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use carrack_daemon::audit::record::Record;
+use carrack_server::audit::record::Record;
 use flate2::bufread::MultiGzDecoder;
 use serde_json::Value;
 

@@ -4,11 +4,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{id::RequestId, spiffe::DEFAULT_NAMESPACE, time::Timestamp};
 use carrack_base::{config::duration, system::SystemClock};
-use carrack_daemon::audit::{
+use carrack_ports::WallClock;
+use carrack_server::audit::{
     query::Filter,
     record::{LogName, Record, parse_time},
 };
-use carrack_ports::WallClock;
 use clap::Args;
 
 use super::{

@@ -11,7 +11,7 @@ use carrack_client::{
     audit::AuditServers,
     endpoints::{LIST_AUDIT_SERVERS, READ_AUDIT_LOG},
 };
-use carrack_daemon::audit::{
+use carrack_server::audit::{
     query::Filter,
     record::{LogName, RECORD_START},
 };

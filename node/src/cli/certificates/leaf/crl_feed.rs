@@ -17,8 +17,8 @@ use carrack_client::{
     ca::{CrlChanges, CrlEntry, CrlSubscriptionRequest},
     endpoints::{READ_CRL_CHANGES, SUBSCRIBE_TO_CRLS},
 };
-use carrack_daemon::service::compromise::exposure::key_id;
 use carrack_ports::error_chain::format_chain;
+use carrack_server::service::compromise::exposure::key_id;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::sleep;
 

@@ -1,6 +1,8 @@
 //! `carrack leaf list|revoke|revoked`: lists the certificates that a datacenter has issued, revokes them, and lists
 //! revocations.
 
+use std::time::Duration;
+
 use carrack_authority::spiffe::SpiffeId;
 use carrack_client::{
     Preserved,
@@ -10,10 +12,9 @@ use carrack_client::{
     },
     endpoints::{LIST_LEAVES, LIST_REVOCATIONS, REVOKE_LEAF, REVOKE_LEAVES},
 };
-use carrack_daemon::server::federation::leaf_revocations::REVOKED_AT_ONCE_MAX;
+use carrack_server::federation::leaf_revocations::REVOKED_AT_ONCE_MAX;
 use clap::{ArgGroup, Args};
 use serde_json::json;
-use std::time::Duration;
 use uuid::Uuid;
 
 use super::enforcement::Enforcement;

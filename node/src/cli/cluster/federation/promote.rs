@@ -7,7 +7,7 @@ use carrack_client::{
     backup::{PromotionRequest, PromotionResponse},
     endpoints::{CREATE_BINDING_RULE, DELETE_AUTH_METHOD, LIST_AUTH_METHODS, PROMOTE_DATACENTER, WRITE_AUTH_METHOD},
 };
-use carrack_daemon::{
+use carrack_server::{
     backup::recover::UnlockedBackup,
     service::{
         ServiceError,

@@ -12,7 +12,7 @@ use carrack_client::{
     },
     header,
 };
-use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, UNREAD_CATALOG, gateway_key, list, text};
+use carrack_server::consul::{ConsulExport, EXPORT_BYTES_MAX, UNREAD_CATALOG, gateway_key, list, text};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde_json::Value;

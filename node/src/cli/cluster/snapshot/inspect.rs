@@ -13,13 +13,11 @@ use carrack_base::{
     },
     system::SystemClock,
 };
-use carrack_daemon::backup::{
-    file::Backup,
-    secrets::{
-        RecoveredSecrets, {self},
-    },
-};
 use carrack_ports::WallClock;
+use carrack_server::backup::{
+    file::Backup,
+    secrets::{self, RecoveredSecrets},
+};
 use serde::Serialize;
 
 use super::{read_archive, unusable};

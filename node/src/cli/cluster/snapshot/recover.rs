@@ -19,11 +19,11 @@ use carrack_base::{
     system::SystemClock,
     telemetry::hardening::harden_process,
 };
-use carrack_daemon::{
-    backup::{file::Backup, recover::UnlockedBackup, schedule::newest_backup, secrets},
-    server::ServerPorts,
-};
 use carrack_ports::WallClock;
+use carrack_server::{
+    ServerPorts,
+    backup::{file::Backup, recover::UnlockedBackup, schedule::newest_backup, secrets},
+};
 use carrack_startup::{RecoverError, RecoverOptions, Recovered, advertised_addresses, drill, recover};
 use serde_json::json;
 

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::state::Cluster;
 use carrack_base::config::{LoadedConfig, Recovery};
-use carrack_daemon::server::context::ServerContext;
+use carrack_server::context::ServerContext;
 
 /// Interval at which a starting server checks whether its replicated state contains the cluster record.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -10,7 +10,7 @@ use carrack_authority::{
     x509::CertificateFacts,
 };
 use carrack_base::keys::{aws_lc::AwsLcKeyFactory, sealing::AgeSealer};
-use carrack_daemon::backup::{file::Backup, recover::UnlockedBackup, secrets};
+use carrack_server::backup::{file::Backup, recover::UnlockedBackup, secrets};
 use rand::{RngExt, seq::IteratorRandom};
 use serde_json::{Value, json};
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{root::Ca, takeover::HANDBACK_HOLD_MAX, x509::pem};
-use carrack_daemon::backup::recover::UnlockedBackup;
+use carrack_server::backup::recover::UnlockedBackup;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

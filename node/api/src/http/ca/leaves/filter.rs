@@ -9,7 +9,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
 };
-use carrack_daemon::service::{parse_service, parse_uuid};
+use carrack_server::service::{parse_service, parse_uuid};
 use uuid::Uuid;
 
 use super::serial;

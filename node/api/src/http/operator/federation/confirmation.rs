@@ -11,8 +11,8 @@ use carrack_authority::{
     rotation::STANDING_REPORT_INTERVAL,
 };
 use carrack_client::federation::{ConfirmationResponse, UnconfirmedDatacenter};
-use carrack_daemon::{
-    server::monitoring::reports::exchange::poll_peers,
+use carrack_server::{
+    monitoring::reports::exchange::poll_peers,
     service::{Session, status::federation::last_contact},
 };
 use tokio::time::{Instant, sleep, timeout};

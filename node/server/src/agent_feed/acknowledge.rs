@@ -1,0 +1,180 @@
+//! Records in the Raft log which trust bundle this server's agents are using, once per bundle revision.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use carrack_authority::{
+    Command, State, WatchKey,
+    id::{Digest, Revision},
+    levels::AGENT_BUNDLE_QUERIES,
+    plan::acknowledge::{AcknowledgeStep, AgentsView, ObservedAgent, acknowledge, awaits_every_agent},
+    root::Ca,
+    spiffe::Name,
+};
+use carrack_base::log;
+use carrack_ports::error_chain::format_chain;
+use carrack_proto::raft::AgentsHere;
+use futures::future::{FutureExt, select_all};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::connections::{ANNOUNCED_MAX, disconnect_grace};
+use crate::{
+    context::ServerContext,
+    reconciler::{PROPOSE_TIMEOUT, StepError},
+};
+
+/// Debounce interval. Agents adopt a new bundle at about the same time, so their updates are handled in one check.
+const DEBOUNCE: Duration = Duration::from_millis(20);
+/// Delay before retrying a failed acknowledgement.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which a restarted server queries the other servers about the agents that have not reconnected to it.
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum interval between checks while nothing changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The parts of the replicated state that determine whether this server must acknowledge a trust bundle.
+const WATCHED: [WatchKey; 5] = [
+    WatchKey::Roots(Ca::Mesh),
+    WatchKey::Roots(Ca::Server),
+    WatchKey::RevokedIssuers,
+    WatchKey::Acknowledgements,
+    WatchKey::Agents,
+];
+
+/// The timers of the acknowledgement loop. They are not persisted across restarts.
+struct AckTimers {
+    /// The newest bundle revision, and the time at which it was first seen.
+    newest: (Revision, Instant),
+    /// The time at which lagging agents were last reported.
+    reported: Option<Instant>,
+    /// Until this time, agents that were connected before this server restarted may still be live.
+    unknown_until: Instant,
+    /// Until then, the agents that have reported the newest bundle to any server.
+    holders: BTreeSet<Digest>,
+    /// The earliest time for the next query about the other agents.
+    query_at: Instant,
+}
+
+/// Acknowledges trust bundles until the server stops. `is_first` is true on this server's very first start.
+pub async fn acknowledge_bundles(context: Arc<ServerContext>, is_first: bool) {
+    let mut stopped = context.stopped.clone();
+    let now = Instant::now();
+    let unknown_until = if is_first { now } else { now + disconnect_grace() };
+    let (newest, holders) = ((Revision::default(), now), BTreeSet::new());
+    let mut memory = AckTimers { newest, reported: None, unknown_until, holders, query_at: now };
+    let work = async {
+        loop {
+            if let Err(error) = acknowledge_or_wait(&context, &mut memory).await {
+                log::debug!(error = %format_chain(&*error), "cannot record that this server's agents have applied the \
+                    trust bundle; retrying");
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        // An error means that the server was dropped, which also ends this task.
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+    }
+}
+
+/// Runs one iteration: proposes an acknowledgement if one is due, and otherwise waits for a change.
+async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) -> Result<(), StepError> {
+    let (replica, node) = (&context.replica, context.identity.node);
+    let state = replica.state().state.clone();
+    let newest = state.bundle_revision();
+    if memory.newest.0 != newest {
+        (memory.newest, memory.holders) = ((newest, Instant::now()), BTreeSet::new());
+    }
+    let is_owed = state.acknowledgement(node).is_none_or(|acknowledged| acknowledged.bundle < newest);
+    let awaits_all = awaits_every_agent(&state);
+    let is_waiting = is_owed && (awaits_all || Instant::now() < memory.unknown_until);
+    let missing = if is_waiting { agents_without_bundle(context, &state, memory).await } else { Vec::new() };
+    let is_held = is_waiting && missing.is_empty();
+    let (agents, left) = context.agents.live(|key| state.agent_by_key(key).is_some());
+    let agents = agents.into_iter().map(|agent| {
+        let (has, known_for) = (agent.has_bundle, agent.since.elapsed());
+        ObservedAgent { node: agent.node, has, known_for }
+    });
+    let mut agents: Vec<ObservedAgent> = agents.collect();
+    if awaits_all {
+        let (has, known_for) = (Revision::default(), Duration::MAX);
+        agents.extend(missing.into_iter().map(|node| ObservedAgent { node, has, known_for }));
+    }
+    agents.sort_by(|one, other| one.node.cmp(&other.node));
+    agents.dedup_by(|later, earlier| later.node == earlier.node);
+    let seen = AgentsView {
+        agents,
+        newest_for: memory.newest.1.elapsed(),
+        reported: memory.reported.map(|at| at.elapsed()),
+        unknown_for: if is_held {
+            Duration::ZERO
+        } else {
+            memory.unknown_until.saturating_duration_since(Instant::now())
+        },
+    };
+    match acknowledge(&state, node, &seen) {
+        AcknowledgeStep::Wait(next) => {
+            let wait = next
+                .into_iter()
+                .chain(left)
+                .chain(is_waiting.then_some(QUERY_INTERVAL))
+                .fold(CHECK_INTERVAL, Duration::min);
+            wait_for_change(context, &state, wait).await;
+            Ok(())
+        }
+        AcknowledgeStep::Report { bundle, lagging } => {
+            if lagging.count > 0 {
+                memory.reported = Some(Instant::now());
+                log::warn!(
+                    count = lagging.count,
+                    bundle = newest.0,
+                    "some agents have not adopted the newest trust bundle"
+                );
+            }
+            let command = Command::AcknowledgeBundle { node, bundle, lagging };
+            let proposed = replica.propose(command, Instant::now() + PROPOSE_TIMEOUT).await?;
+            proposed.outcome.into_result()?;
+            // Wait until the command is applied locally. Otherwise the next iteration would propose it again.
+            replica.wait_index(proposed.index, Instant::now() + PROPOSE_TIMEOUT).await;
+            Ok(())
+        }
+    }
+}
+
+/// Returns the registered agents that have not reported the newest trust bundle to this server or to another one.
+async fn agents_without_bundle(context: &ServerContext, state: &State, memory: &mut AckTimers) -> Vec<Name> {
+    let bundle = memory.newest.0;
+    let is_unknown = |key: &Digest| !memory.holders.contains(key) && !context.agents.has_bundle(key, bundle);
+    let mut unknown = Vec::from_iter(state.agents().filter(|agent| is_unknown(&agent.public_key)));
+    if state.supports(AGENT_BUNDLE_QUERIES) && Instant::now() >= memory.query_at {
+        for agents in unknown.chunks(ANNOUNCED_MAX) {
+            let bundle_holders = agents.iter().map(|agent| agent.public_key.0.to_vec().into()).collect();
+            let query = AgentsHere { agents: Vec::new(), bundle_holders, bundle: bundle.0 };
+            let holders = context.replica.broadcast_agents(&query).await.into_iter().flat_map(|it| it.bundle_holders);
+            memory.holders.extend(holders.filter_map(|key| key.as_ref().try_into().ok().map(Digest)));
+        }
+        unknown.retain(|agent| !memory.holders.contains(&agent.public_key));
+        if !unknown.is_empty() {
+            memory.query_at = Instant::now() + QUERY_INTERVAL;
+        }
+    }
+    unknown.into_iter().map(|agent| agent.node.clone()).collect()
+}
+
+async fn wait_for_change(context: &ServerContext, state: &State, wait: Duration) {
+    let deadline = Instant::now() + wait;
+    let changes = WATCHED.iter().map(|key| {
+        let after = state.modified(key);
+        async move {
+            if context.replica.wait_for(*key, after, deadline).await.is_err() {
+                // The limit on watchers has been reached, so fall back to the deadline.
+                sleep_until(deadline).await;
+            }
+        }
+        .boxed()
+    });
+    let agents = async {
+        context.agents.changed().await;
+        sleep(DEBOUNCE).await;
+    };
+    select_all(changes.chain([agents.boxed(), sleep_until(deadline).boxed()])).await;
+}

@@ -1,0 +1,143 @@
+//! Builds the messages that this server sends to every agent. Each is built once and shared by all streams.
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    State, WatchKey,
+    crl::Crls,
+    id::Revision,
+    member::Member,
+    plan::reissue::early_renewal_windows,
+    root::{Ca, Root},
+    spiffe::Name,
+};
+use carrack_base::log;
+use carrack_proto::{
+    agent,
+    convert::agent::{BundleUpdate, bundle_to_wire},
+};
+use futures::future::select_all;
+use tokio::{
+    sync::watch,
+    time::{Duration, Instant},
+};
+
+use crate::context::ServerContext;
+
+/// Timeout of one wait for a state change.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The state that is sent to every agent.
+#[derive(Clone, Debug, Default)]
+pub struct SharedMessages {
+    /// The trust bundle and the revision of its last change. `None` until the datacenter is initialized.
+    pub bundle: Option<(Revision, Arc<agent::Bundle>)>,
+    /// Whether this server is being removed. Its agents must move to another server before it stops receiving updates.
+    pub is_leaving: bool,
+    /// The CRLs for the agents that request them. They come from the same state as the trust bundle.
+    pub crls: Crls,
+    pub crl_revision: Revision,
+}
+
+/// The tables that the shared messages are built from.
+const WATCHED: [WatchKey; 7] = [
+    WatchKey::Roots(Ca::Mesh),
+    WatchKey::Roots(Ca::Server),
+    WatchKey::RevokedIssuers,
+    WatchKey::Members,
+    WatchKey::ServiceNames,
+    WatchKey::JwtKeys,
+    WatchKey::FederatedBundles,
+];
+/// Maximum number of services whose DNS name changes are sent to agents. Services with older changes get their new
+/// names at the next regular renewal.
+const RENAMED_MAX: usize = 256;
+
+/// Keeps the shared messages up to date until `stopped` becomes true.
+pub async fn publish_shared_messages(
+    context: Arc<ServerContext>,
+    told: watch::Sender<Arc<SharedMessages>>,
+    mut stopped: watch::Receiver<bool>,
+) {
+    let replica = &context.replica;
+    let work = async {
+        loop {
+            let state = replica.state().state.clone();
+            publish(&told, &state, &context);
+            let deadline = Instant::now() + WATCH_TIMEOUT;
+            let keys = WATCHED.iter().chain(&[WatchKey::Crls]);
+            let changes = keys.map(|key| Box::pin(replica.wait_for(*key, state.modified(key), deadline)));
+            if let (Err(error), ..) = select_all(changes).await {
+                log::warn!(%error, "cannot watch the replicated state for changes; updates to agents are delayed");
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+    }
+}
+
+fn publish(told: &watch::Sender<Arc<SharedMessages>>, state: &State, context: &ServerContext) {
+    let bundle = bundle(state, context).map(|bundle| Arc::new(bundle_to_wire(&bundle)));
+    let revision = WATCHED.iter().map(|key| state.modified(key)).max().unwrap_or_default();
+    let bundle = bundle.map(|bundle| (revision, bundle));
+    let is_leaving = state.member(context.identity.node).is_some_and(|member| member.is_leaving);
+    told.send_if_modified(|told| {
+        // The revision comes from the tables, so every server reports the same revision for the same bundle. An agent
+        // that switches servers uses it to detect a lagging server.
+        let revision_of =
+            |bundle: &Option<(Revision, Arc<agent::Bundle>)>| bundle.as_ref().map(|(revision, _)| *revision);
+        let is_news = revision_of(&told.bundle) != revision_of(&bundle) || told.crl_revision != state.crl_revision();
+        if is_news {
+            *told = Arc::new(SharedMessages {
+                bundle,
+                is_leaving,
+                crls: state.crls().clone(),
+                crl_revision: state.crl_revision(),
+            });
+        }
+        is_news
+    });
+}
+
+/// Builds the bundle message: the data that verifiers trust, and the addresses of this datacenter's servers. Returns
+/// `None` until the datacenter is initialized.
+pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
+    let cluster = state.cluster()?;
+    let stays = |member: &&Arc<Member>| !member.is_leaving;
+    let bare = |root: &Arc<Root>| {
+        let mut root = Root::clone(root);
+        root.made.sealed_key = None;
+        root
+    };
+    Some(BundleUpdate {
+        default_policy: context.default_policy,
+        cluster: cluster.id,
+        trust_domain: cluster.trust_domain.clone(),
+        primary: state.primary().unwrap_or(&cluster.datacenter).clone(),
+        roots: state.roots(Ca::Mesh).bundle().iter().map(bare).collect(),
+        server_roots: state.server_trust_anchors(),
+        servers: state.members().filter(stays).map(|member| member.addresses.grpc.clone()).collect(),
+        revoked_issuers: state.revoked_issuers().clone(),
+        issuers: state.shared_issuer_certificates(),
+        leaving: early_renewal_windows(state, context.renewals_per_second),
+        deleted_namespaces: state.deleted_namespaces().filter_map(|name| Name::parse_namespace(name).ok()).collect(),
+        renamed: state
+            .named_services()
+            .latest()
+            .take(RENAMED_MAX)
+            .map(|record| (record.service.clone(), record.modified))
+            .collect(),
+        jwt_keys: state.jwt_keys().map(|key| key.public_key.clone()).collect(),
+        federated_bundles: state
+            .federated_bundles()
+            .filter(|bundle| !bundle.document.is_empty())
+            .map(|bundle| (bundle.trust_domain.clone(), bundle.document.clone()))
+            .collect(),
+        sequence: state.bundle_sequence(),
+        revoked_keys: state.revoked_keys().collect(),
+        expiry_cutoff: Some(state.expiry_cutoff()),
+    })
+}

@@ -1,0 +1,281 @@
+//! The topics that agents subscribe to in addition to the trust bundle. When a topic's data changes, the server
+//! evaluates it once and notifies every subscribed stream. A stream therefore needs no watcher of its own on the
+//! replica, and a change costs one evaluation regardless of the number of subscribers.
+
+mod subscription;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    State, WatchKey,
+    acl::AccessorId,
+    id::{Digest, FeatureLevel, Revision},
+    levels::readers::is_readable,
+    spiffe::Name,
+    stable_text::PERMISSION_DENIED,
+};
+use carrack_proto::{
+    agent::{Nothing, follow_response::Told},
+    convert::agent::{TokenPermissions, intentions_to_wire, permissions_to_wire, revoked_to_wire},
+};
+use carrack_raft::{Replica, StateChange};
+use tokio::{
+    sync::watch,
+    time::{MissedTickBehavior, interval},
+};
+use uuid::Uuid;
+
+use self::subscription::Notifier;
+pub use self::subscription::{SubscriptionLimitError, Subscriptions};
+
+/// Interval at which a secondary datacenter checks whether its replicated tokens have become too stale.
+const TOKEN_STALENESS_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Data that an agent's stream can subscribe to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    /// Whether this public key belongs to a registered agent.
+    Agent(Digest),
+    /// The permissions of the token whose secret has this digest.
+    Token(Digest),
+    /// The intentions that apply to connections to this service.
+    Destination(Name),
+    /// The intentions for connections to this service, for an agent of an older release. Omits intentions that need a
+    /// higher feature level than the given one.
+    DestinationAt(Name, FeatureLevel),
+    /// The revoked leaves.
+    Revoked,
+}
+
+/// The current value of a topic, shared by all subscribers.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TopicValue {
+    /// The revision of the state that the value was computed from.
+    pub revision: u64,
+    /// The message for the subscribers.
+    pub told: Told,
+}
+
+impl TopicValue {
+    /// Returns whether this value ends the subscription, because the token or agent does not exist or the data cannot
+    /// be sent.
+    pub fn is_terminal(&self) -> bool {
+        matches!(self.told, Told::NoToken(_) | Told::Refused(_) | Told::Unavailable(_))
+    }
+}
+
+/// The topics that agents subscribe to on this server.
+pub struct Topics {
+    replica: Replica,
+    token_staleness_max: Option<Duration>,
+    board: Mutex<TopicRegistry>,
+}
+
+#[derive(Default)]
+struct TopicRegistry {
+    feeds: BTreeMap<Arc<Topic>, Feed>,
+    by_key: BTreeMap<WatchKey, BTreeSet<Arc<Topic>>>,
+    followed: usize,
+    streams: u64,
+}
+
+/// A topic that has subscribers.
+struct Feed {
+    found: Arc<TopicValue>,
+    /// The revision at which the topic was last evaluated.
+    looked_at: u64,
+    /// The parts of the replicated state that the topic's value depends on.
+    keys: Vec<WatchKey>,
+    /// The subscribers, keyed by stream ID and subscription number.
+    followers: BTreeMap<(u64, u32), Arc<Notifier>>,
+}
+
+impl Topics {
+    pub fn new(replica: Replica, token_staleness_max: Option<Duration>) -> Self {
+        Self { replica, token_staleness_max, board: Mutex::default() }
+    }
+
+    /// Returns the total number of subscriptions across all streams.
+    pub fn subscription_count(&self) -> usize {
+        self.lock().followed
+    }
+
+    /// Re-evaluates topics as the state changes, until `stopped` becomes true.
+    pub async fn run(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
+        let work = async {
+            let mut changes = self.replica.changes();
+            // Streams that subscribed before this task started may have missed changes.
+            self.refresh_matching(|_| true).await;
+            let mut staleness_checks = interval(TOKEN_STALENESS_CHECK_INTERVAL);
+            staleness_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                tokio::select! {
+                    changed = changes.next() => match changed {
+                        Some(StateChange::Keys(keys)) => self.refresh_keys(&keys).await,
+                        Some(StateChange::Everything) => self.refresh_matching(|_| true).await,
+                        None => return,
+                    },
+                    // In a secondary datacenter, tokens become stale while the primary is unreachable.
+                    _ = staleness_checks.tick(), if self.token_staleness_max.is_some() => {
+                        self.refresh_matching(|topic| matches!(topic, Topic::Token(_))).await;
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            () = work => {}
+            _ = stopped.wait_for(|stopped| *stopped) => {}
+        }
+    }
+
+    async fn refresh_keys(&self, keys: &BTreeSet<WatchKey>) {
+        let touched = {
+            let board = self.lock();
+            keys.iter().filter_map(|key| board.by_key.get(key)).flatten().cloned().collect()
+        };
+        self.refresh_topics(touched).await;
+    }
+
+    async fn refresh_matching(&self, is_asked: impl Fn(&Topic) -> bool) {
+        let asked = self.lock().feeds.keys().filter(|topic| is_asked(topic)).cloned().collect();
+        self.refresh_topics(asked).await;
+    }
+
+    async fn refresh_topics(&self, topics: BTreeSet<Arc<Topic>>) {
+        for topic in topics {
+            if let Some(feed) = self.lock().feeds.get_mut(&topic) {
+                self.refresh(&topic, feed);
+            }
+            // A global change notifies thousands of streams, so yield to other tasks.
+            tokio::task::consume_budget().await;
+        }
+    }
+
+    /// Re-evaluates a topic, and notifies its subscribers if the value has changed. The caller holds the registry's
+    /// lock, so an older state is never evaluated after a newer one.
+    fn refresh(&self, topic: &Topic, feed: &mut Feed) {
+        let state = self.replica.state().state.clone();
+        if feed.is_current(topic, &state) {
+            return;
+        }
+        feed.looked_at = state.index();
+        let told = self.evaluate(&state, topic);
+        if told != feed.found.told {
+            feed.found = Arc::new(TopicValue { revision: state.index(), told });
+            feed.notify_subscribers();
+        }
+    }
+
+    fn new_feed(&self, topic: &Topic) -> Feed {
+        let state = self.replica.state().state.clone();
+        let told = self.evaluate(&state, topic);
+        let keys = match topic {
+            Topic::Agent(key) => vec![WatchKey::Agent(*key)],
+            Topic::Token(_) => {
+                accessor_of(&told).map_or_else(Vec::new, |it| vec![WatchKey::Token(it), WatchKey::Policies])
+            }
+            Topic::Destination(name) | Topic::DestinationAt(name, _) => WatchKey::intentions_matching(name).to_vec(),
+            Topic::Revoked => vec![WatchKey::Revocations],
+        };
+        let found = Arc::new(TopicValue { revision: state.index(), told });
+        Feed { found, looked_at: state.index(), keys, followers: BTreeMap::new() }
+    }
+
+    /// Computes the message for a topic from the given state.
+    fn evaluate(&self, state: &State, topic: &Topic) -> Told {
+        match topic {
+            Topic::Agent(key) if state.agent_by_key(key).is_some() => Told::Alive(Nothing {}),
+            Topic::Agent(_) => Told::NoToken(Nothing {}),
+            Topic::Token(secret) => self.evaluate_token(state, secret),
+            Topic::Destination(name) => {
+                let intentions = state.intentions().matching_destination(name);
+                Told::Intentions(intentions_to_wire(intentions.map(|intention| &**intention)))
+            }
+            Topic::DestinationAt(name, level) => {
+                let intentions = state.intentions().matching_destination(name).map(|intention| &**intention);
+                Told::Intentions(intentions_to_wire(intentions.filter(|intention| is_readable(*intention, *level))))
+            }
+            Topic::Revoked => Told::Revoked(revoked_to_wire(state.revocations(), state.expiry_cutoff())),
+        }
+    }
+
+    /// Computes the message with a token's permissions from the given state.
+    fn evaluate_token(&self, state: &State, secret: &Digest) -> Told {
+        let now = self.replica.cluster_time();
+        let Some(token) = state.acl().token_by_secret(secret, now) else { return Told::NoToken(Nothing {}) };
+        if state.is_stale(token, now, self.token_staleness_max) {
+            return Told::Refused(format!("{PERMISSION_DENIED}{}", crate::issuance::service::TOKEN_IS_STALE));
+        }
+        Told::Rights(permissions_to_wire(&TokenPermissions {
+            accessor: token.accessor,
+            expires_at: token.expires_at,
+            modified: token.modified,
+            authorizer: state.authorizer(token),
+            namespace: state.namespace_of(token),
+        }))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, TopicRegistry> {
+        // Poisoning is harmless: at worst, a panic leaves a topic without subscribers.
+        self.board.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl TopicRegistry {
+    /// Returns the shared instance of a topic.
+    fn intern(&self, topic: Topic) -> Arc<Topic> {
+        self.feeds.get_key_value(&topic).map_or_else(|| Arc::new(topic), |(known, _)| known.clone())
+    }
+
+    /// Stores a topic's value and subscribers. A topic without subscribers is removed from the index instead.
+    fn store(&mut self, topic: Arc<Topic>, feed: Feed) {
+        for key in &feed.keys {
+            if !feed.followers.is_empty() {
+                self.by_key.entry(*key).or_default().insert(topic.clone());
+            } else if let Some(topics) = self.by_key.get_mut(key) {
+                topics.remove(&topic);
+                if topics.is_empty() {
+                    self.by_key.remove(key);
+                }
+            }
+        }
+        if !feed.followers.is_empty() {
+            self.feeds.insert(topic, feed);
+        }
+    }
+
+    fn unsubscribe(&mut self, topic: &Arc<Topic>, place: (u64, u32)) {
+        let Some(mut feed) = self.feeds.remove(topic) else { return };
+        if feed.followers.remove(&place).is_some() {
+            self.followed -= 1;
+        }
+        self.store(topic.clone(), feed);
+    }
+}
+
+impl Feed {
+    /// Returns whether the topic's inputs are unchanged since its last evaluation. Always `false` for a token, whose
+    /// permissions also depend on time.
+    fn is_current(&self, topic: &Topic, state: &State) -> bool {
+        let is_changed = || self.keys.iter().any(|key| state.modified(key) > Revision(self.looked_at));
+        !matches!(topic, Topic::Token(_)) && !is_changed()
+    }
+
+    fn notify_subscribers(&self) {
+        for ((_, number), notifier) in &self.followers {
+            notifier.notify(*number, self.found.clone());
+        }
+    }
+}
+
+/// Returns the accessor ID of the token in a permissions message.
+fn accessor_of(told: &Told) -> Option<AccessorId> {
+    match told {
+        Told::Rights(rights) => Uuid::from_slice(&rights.accessor).ok().map(AccessorId),
+        _ => None,
+    }
+}

@@ -1,0 +1,69 @@
+//! Records the service-to-service flows that this server's agents report. To limit writes to the Raft log, new flows
+//! are recorded promptly and known flows only once an hour.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    Command, State,
+    levels::FLOWS,
+    time::Timestamp,
+    traffic::{FLOWS_PER_REPORT_MAX, TrafficObservation},
+};
+use carrack_base::log;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use crate::{context::ServerContext, reconciler::PROPOSE_TIMEOUT};
+
+/// The interval over which reports are batched into one log entry.
+const BATCH_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which the last-seen time of an unchanged flow is updated.
+const UNCHANGED_FLOW_INTERVAL: Duration = Duration::from_secs(3600);
+/// Minimum interval between updates of a flow whose decision keeps alternating between allow and deny.
+const CHANGED_FLOW_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Records the agents' traffic reports until `stopped` becomes true. Counts from the last hour are lost when this
+/// server exits.
+pub async fn record_flows(context: Arc<ServerContext>, mut stopped: watch::Receiver<bool>) {
+    let work = async {
+        loop {
+            if context.traffic.is_empty() {
+                context.traffic.wait_for_new_flow().await;
+            }
+            sleep(BATCH_INTERVAL).await;
+            record(&context).await;
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+    }
+}
+
+async fn record(context: &ServerContext) {
+    let (state, now) = (context.replica.state().state.clone(), context.replica.cluster_time());
+    if !state.supports(FLOWS) {
+        return;
+    }
+    let due = context.traffic.take(FLOWS_PER_REPORT_MAX, |seen| is_due(&state, seen, now));
+    if due.is_empty() {
+        return;
+    }
+    let deadline = Instant::now() + PROPOSE_TIMEOUT;
+    let outcome = match context.replica.propose(Command::NoteFlows(due.clone()), deadline).await {
+        Ok(proposed) => proposed.outcome.into_result().map_err(|rejection| rejection.to_string()),
+        Err(error) => Err(error.to_string()),
+    };
+    if let Err(reason) = outcome {
+        log::debug!(reason, "cannot record the traffic flows; retrying later");
+        due.into_iter().for_each(|seen| context.traffic.add(seen));
+    }
+}
+
+fn is_due(state: &State, seen: &TrafficObservation, now: Timestamp) -> bool {
+    let Some(known) = state.flows().find(&seen.destination, &seen.source) else { return true };
+    let is_changed = known.seen.is_allowed != seen.is_allowed || known.seen.decider != seen.decider;
+    now.since(known.last_at) >= if is_changed { CHANGED_FLOW_INTERVAL } else { UNCHANGED_FLOW_INTERVAL }
+}

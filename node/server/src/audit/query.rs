@@ -1,0 +1,155 @@
+//! Searches the audit log of this server, or of another server in the datacenter.
+
+use std::{fmt, num::NonZeroU32, str::FromStr, time::Duration};
+
+use carrack_authority::{member::Member, time::Timestamp};
+use carrack_base::grpc_client::failure_reason;
+use carrack_ports::error_chain::format_chain;
+use carrack_proto::server::{ReadAuditLogRequest, ReadAuditLogResponse, cluster_client::ClusterClient};
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use super::record::{LogName, Record};
+use crate::{context::ServerContext, monitoring::reports::exchange::channel_to};
+
+/// Timeout for reading one page from another server.
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A position in one log of one server. The default is the beginning.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Cursor {
+    pub(super) file: u64,
+    pub(super) offset: u64,
+}
+
+impl Cursor {
+    pub const END: Self = Self { file: u64::MAX, offset: u64::MAX };
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.file, self.offset)
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parse =
+            |(file, offset): (&str, &str)| Some(Self { file: file.parse().ok()?, offset: offset.parse().ok()? });
+        text.split_once('.').and_then(parse).ok_or("expected the Cursor of an earlier response")
+    }
+}
+
+/// The conditions that a record must meet.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Filter {
+    pub since: Option<Timestamp>,
+    pub until: Option<Timestamp>,
+    /// The actor's accessor ID or its first 8 or more characters, token description, login identity, auth method, name or type.
+    pub actor: Option<String>,
+    /// An action such as `token.create`, or its first part such as `token`.
+    pub action: Option<String>,
+    /// Text in the record's target, or in the target of one of its changes.
+    pub target: Option<String>,
+    pub request_id: Option<String>,
+}
+
+impl Filter {
+    pub fn matches(&self, record: &Record) -> bool {
+        let actor = &record.actor;
+        let is_accessor =
+            |text: &str| text.len() >= 8 && actor.accessor_id.as_ref().is_some_and(|id| id.starts_with(text));
+        let names = [&actor.description, &actor.identity, &actor.auth_method, &actor.name];
+        let mut targets = record.changes.iter().map(|change| &change.target).chain([&record.target]);
+        self.since.is_none_or(|since| record.time >= since)
+            && self.until.is_none_or(|until| record.time <= until)
+            && self.actor.as_ref().is_none_or(|it| {
+                is_accessor(it) || names.into_iter().flatten().chain([&actor.kind]).any(|name| name == it)
+            })
+            && self
+                .action
+                .as_deref()
+                .is_none_or(|it| record.action == it || record.action.split('.').next() == Some(it))
+            && self.target.as_deref().is_none_or(|it| targets.any(|target| target.contains(it)))
+            && self.request_id.as_ref().is_none_or(|it| record.request_id.as_ref() == Some(it))
+    }
+
+    /// Keeps a damaged line, because the reader has to learn that a record may be missing.
+    pub(super) fn keeps(&self, line: &str) -> bool {
+        *self == Self::default() || Record::parse_verified(line).is_none_or(|(record, _)| self.matches(&record))
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Query {
+    pub log: LogName,
+    pub cursor: Cursor,
+    pub filter: Filter,
+    /// If set, the search runs backwards from the cursor, and returns at most this many lines.
+    pub newest: Option<NonZeroU32>,
+}
+
+/// The matching lines in one part of a log. It can be empty although the log has more matches.
+#[derive(Clone, Debug)]
+pub struct Page {
+    pub lines: Vec<String>,
+    pub cursor: Cursor,
+    pub has_more: bool,
+}
+
+/// Reads a page of the audit log of `server`. The error is a reason for the operator.
+pub async fn read(context: &ServerContext, server: &Member, query: Query) -> Result<Page, String> {
+    if server.node == context.identity.node {
+        return read_local(context, query).await;
+    }
+    let Filter { since, until, actor, action, target, request_id } = query.filter;
+    let request = ReadAuditLogRequest {
+        node_id: context.identity.node.0,
+        log: query.log.to_string(),
+        cursor: Some(query.cursor.to_string()),
+        since_ms: since.map(|time| time.0),
+        until_ms: until.map(|time| time.0),
+        actor,
+        action,
+        target,
+        request_id,
+        newest: query.newest.map(NonZeroU32::get),
+    };
+    let call = async {
+        let channel = channel_to(context, server).await.map_err(|error| format_chain(&error))?;
+        ClusterClient::new(channel).read_audit_log(request).await.map_err(|status| match status.code() {
+            Code::Unimplemented => "it runs a release without an audit log".into(),
+            _ => failure_reason(&status),
+        })
+    };
+    let response = timeout(PEER_TIMEOUT, call).await.map_err(|_| "it did not respond in time")??;
+    let ReadAuditLogResponse { lines, cursor, has_more } = response.into_inner();
+    Ok(Page { lines, cursor: cursor.parse()?, has_more })
+}
+
+/// Handles the request of another server, which the caller has authenticated.
+pub async fn serve_peer(context: &ServerContext, request: ReadAuditLogRequest) -> Result<ReadAuditLogResponse, Status> {
+    let ReadAuditLogRequest { log, cursor, since_ms, until_ms, actor, action, target, request_id, newest, .. } =
+        request;
+    let query = Query {
+        newest: newest.and_then(NonZeroU32::new),
+        log: log.parse().map_err(Status::invalid_argument)?,
+        cursor: cursor.map(|cursor| cursor.parse()).transpose().map_err(Status::invalid_argument)?.unwrap_or_default(),
+        filter: Filter {
+            since: since_ms.map(Timestamp),
+            until: until_ms.map(Timestamp),
+            actor,
+            action,
+            target,
+            request_id,
+        },
+    };
+    let Page { lines, cursor, has_more } = read_local(context, query).await.map_err(Status::failed_precondition)?;
+    Ok(ReadAuditLogResponse { lines, cursor: cursor.to_string(), has_more })
+}
+
+async fn read_local(context: &ServerContext, query: Query) -> Result<Page, String> {
+    context.audit.as_ref().ok_or("its audit log is disabled (audit.disabled)")?.read(query).await
+}

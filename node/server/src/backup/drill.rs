@@ -1,0 +1,76 @@
+//! Issues and verifies the test certificate of a recovery drill. It contacts no peer and no CA provider.
+
+use carrack_authority::{
+    State,
+    key::{Der, KeyKind},
+    leaf::{LeafIssuer, LeafProfile},
+    root::{BUILTIN, Ca, Root},
+    spiffe::Identity,
+    x509::{
+        CertificateFacts, CsrLimits, RequestedName, Usage, VerifiedCsr, VerifiedIssuerCsr, build_csr, verify_chain,
+        verify_server_chain,
+    },
+};
+use carrack_base::keys::{secret::KeyFactory, serial::random_serial};
+use carrack_integrations::provider::{CaProvider, IssuerToSign};
+
+use super::recover::RecoveredServer;
+use crate::reconciler::StepError;
+
+/// The service for which a drill issues its certificate.
+const SERVICE: &str = "carrack-drill";
+
+/// The certificate that a drill issued. Its private key is discarded.
+#[derive(Clone, Debug)]
+pub struct TestCertificate {
+    /// The SPIFFE ID in the certificate.
+    pub identity: String,
+    /// The certificate, followed by its issuer if it is a leaf.
+    pub chain: Vec<Der>,
+    /// Whether the certificate is a leaf under the mesh CA's active root. Otherwise, the backup does not contain that
+    /// root's key, and this is the recovered server's own certificate.
+    pub is_leaf: bool,
+}
+
+/// Issues a certificate with the keys that `server` can decrypt from the recovered `state`.
+pub async fn issue_test_certificate(
+    server: &RecoveredServer<'_>,
+    state: &State,
+    key_factory: &dyn KeyFactory,
+) -> Result<TestCertificate, StepError> {
+    let mesh_root = state.roots(Ca::Mesh).active().filter(|root| root.made.provider == BUILTIN);
+    if let Some(root) = mesh_root.filter(|_| state.primary().is_none()) {
+        return issue_leaf(server, state, root, key_factory).await;
+    }
+    let root = state.roots(Ca::Server).active().ok_or("the server CA has no root")?;
+    let own = state.member(server.identity.node).and_then(|member| member.certificate.as_ref());
+    let own = &own.ok_or("the recovered server has no certificate")?.certificate;
+    let id = verify_server_chain(own.as_bytes(), &[], &[root.made.certificate.as_bytes()], server.now, Usage::Server)?;
+    Ok(TestCertificate { identity: id.to_string(), chain: vec![own.clone()], is_leaf: false })
+}
+
+async fn issue_leaf(
+    server: &RecoveredServer<'_>,
+    state: &State,
+    root: &Root,
+    key_factory: &dyn KeyFactory,
+) -> Result<TestCertificate, StepError> {
+    let (own, now, ttl) = (server.identity, server.now, state.ca_config().config.leaf_ttl);
+    let new_signer = || key_factory.generate(KeyKind::EcP256).and_then(|key| key_factory.signer(&key));
+    let issuer_key = new_signer()?;
+    let csr = build_csr(&*issuer_key, &RequestedName::Issuer(&own.trust_domain))?;
+    let csr = VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default())?;
+    let (datacenter, serial) = (own.datacenter.clone(), random_serial(server.entropy));
+    let to_sign = IssuerToSign { csr, datacenter: datacenter.clone(), server: own.name.clone(), now, ttl, serial };
+    let issuer = server.builtin.sign_issuer(root, to_sign).await?.der;
+
+    let root = root.made.certificate.as_bytes();
+    let facts = CertificateFacts::read(root)?;
+    let leaf_issuer = LeafIssuer::new(issuer.clone(), &facts, issuer_key, own.trust_domain.clone(), datacenter)?;
+    let id = format!("spiffe://{}/ns/default/dc/{}/svc/{SERVICE}", own.trust_domain, own.datacenter);
+    let csr = &VerifiedCsr::for_local_key(&*new_signer()?, Identity::Spiffe(id.parse()?));
+    let leaf =
+        leaf_issuer.sign(&LeafProfile { csr, serial: random_serial(server.entropy), now, clocks: now, ttl })?.der;
+    let id = verify_chain(leaf.as_bytes(), &[issuer.as_bytes()], &[root], now, Usage::Client)?;
+    Ok(TestCertificate { identity: id.to_string(), chain: vec![leaf, issuer], is_leaf: true })
+}

@@ -1,0 +1,101 @@
+//! Detects which servers of the datacenter are unreachable from this one, and which have wrong clocks. It runs on every
+//! server, not only on the leader.
+
+mod latency;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{id::NodeId, time::Timestamp};
+use tokio::{sync::watch, time::sleep};
+
+pub use self::latency::LatencyMonitor;
+use crate::context::ServerContext;
+
+/// Interval between probes of the other servers.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// A server that is unreachable for less than this is assumed to be restarting.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
+
+/// The results of the latest probes of the other servers.
+#[derive(Debug, Default)]
+pub struct PeerHealth {
+    /// The cluster time since which each unreachable server has not responded.
+    since: Mutex<BTreeMap<NodeId, Timestamp>>,
+    /// The servers whose clocks differ too much from the majority, each with its offset in milliseconds. A positive
+    /// offset is ahead.
+    wrong_clocks: Mutex<Vec<(NodeId, i64)>>,
+    /// The links to other servers that are too slow.
+    pub latency: LatencyMonitor,
+}
+
+impl PeerHealth {
+    /// Returns the servers that have been unreachable for longer than a restart takes, and since when.
+    pub fn unreachable_servers(&self, now: Timestamp) -> Vec<(NodeId, Timestamp)> {
+        let silent = self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let lasting = silent.iter().filter(|(_, since)| now.since(**since) >= UNREACHABLE_AFTER);
+        lasting.map(|(node, since)| (*node, *since)).collect()
+    }
+
+    /// Returns the servers whose clocks are wrong, each with the milliseconds by which it is ahead.
+    pub fn wrong_clocks(&self) -> Vec<(NodeId, i64)> {
+        self.wrong_clocks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn record_unreachable(&self, silent: impl Iterator<Item = NodeId>, now: Timestamp) {
+        let mut known = self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        *known = silent.map(|node| (node, known.get(&node).copied().unwrap_or(now))).collect();
+    }
+}
+
+/// Probes the other servers until `stopped` becomes true.
+pub async fn monitor_peers(context: Arc<ServerContext>, mut stopped: watch::Receiver<bool>) {
+    tokio::select! {
+        biased;
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+        () = poll_voters(&context) => {}
+        () = context.silence.latency.run(&context.replica) => {}
+    }
+}
+
+async fn poll_voters(context: &ServerContext) {
+    let mut leadership = context.replica.subscribe();
+    loop {
+        let former = leadership.borrow().leader;
+        tokio::select! {
+            // After a leader change, probe early, because an unreachable server may have returned. Once Raft has shut
+            // down, this wait always fails immediately.
+            Ok(_) = leadership.wait_for(|now| now.leader.is_some() && now.leader != former) => {}
+            () = sleep(PROBE_INTERVAL) => {}
+        }
+        let asked_at = context.replica.cluster_time();
+        let answering = context.replica.reachable_voters().await;
+        let voters = context.replica.subscribe().borrow().membership.voters.clone();
+        context.silence.record_unreachable(voters.into_iter().filter(|voter| !answering.contains(voter)), asked_at);
+        let wrong = context.replica.voter_clocks().await.skewed().collect();
+        *context.silence.wrong_clocks.lock().unwrap_or_else(PoisonError::into_inner) = wrong;
+        context
+            .metrics
+            .set_unreachable_servers(context.silence.unreachable_servers(context.replica.cluster_time()).len());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_silent_since_it_was_first_missed_and_until_it_answers() {
+        let silence = PeerHealth::default();
+        let at = |seconds: u64| Timestamp(1_000_000 + seconds * 1000);
+        silence.record_unreachable([NodeId(2), NodeId(3)].into_iter(), at(0));
+        assert_eq!(silence.unreachable_servers(at(14)), []);
+        silence.record_unreachable([NodeId(3)].into_iter(), at(10));
+        assert_eq!(silence.unreachable_servers(at(20)), [(NodeId(3), at(0))]);
+        silence.record_unreachable([].into_iter(), at(20));
+        assert_eq!(silence.unreachable_servers(at(90)), []);
+    }
+}

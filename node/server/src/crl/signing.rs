@@ -1,0 +1,130 @@
+//! Signs CRLs. Each server signs those of its own issuers, and the primary's leader has the CA provider sign those of
+//! the roots.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    Command, State, WatchKey,
+    crl::{CrlCommand, CrlRecord},
+    issuer::Issuer,
+    plan::{
+        renew::RECHECK_INTERVAL,
+        sign_crl::{next_issuer_crl, next_root_crl, unlisted_revocations},
+    },
+    root::{Ca, Root},
+    x509::{CertificateFacts, crl::CrlContents},
+};
+use carrack_base::keys::server_keys::ServerKeys;
+use carrack_raft::AppliedState;
+use futures::future::{BoxFuture, FutureExt};
+use tokio::time::{Instant, sleep};
+
+use super::commit;
+use crate::{
+    context::ServerContext,
+    reconciler::{ItemFailures, PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
+};
+
+/// Minimum interval between two CRLs of one issuer. `thisUpdate` must increase, and has a resolution of one second.
+const SIGNING_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between two scans of the revocations, which can change with every log entry.
+const SCAN_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) struct IssuerCrlTask {
+    pub(super) context: Arc<ServerContext>,
+    pub(super) keys: Arc<ServerKeys>,
+}
+
+impl Task for IssuerCrlTask {
+    fn name(&self) -> &'static str {
+        "sign the CRLs of this server's issuers"
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Revocations, WatchKey::Issuers, WatchKey::Crls, WatchKey::Cluster]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            if self.due(&observed.state)?.is_empty() {
+                sleep(SCAN_INTERVAL).await;
+                return Ok(Step::Idle(RECHECK_INTERVAL));
+            }
+            // A restarted server may not have applied its own latest CRL yet, and would reuse that number.
+            let read = self.context.replica.read_linearizable(Instant::now() + PROPOSE_TIMEOUT).await?;
+            let mut failures = ItemFailures::default();
+            for (issuer, contents) in self.due(&read.state)? {
+                failures.check(format!("issuer {}", issuer.id), self.sign(&read.state, &issuer, &contents).await);
+            }
+            sleep(SIGNING_INTERVAL).await;
+            failures.into_result(Step::Acted)
+        }
+        .boxed()
+    }
+}
+
+impl IssuerCrlTask {
+    /// Returns the CRLs to sign. `carrack status` reports the revocations of an issuer whose key is missing.
+    fn due(&self, state: &State) -> Result<Vec<(Arc<Issuer>, CrlContents)>, StepError> {
+        let (node, mut unlisted, mut due) = (self.context.identity.node, unlisted_revocations(state), Vec::new());
+        for issuer in state.issuers().filter(|issuer| issuer.node == node && state.member(node).is_some()) {
+            let serials = unlisted.remove(&issuer.id).unwrap_or_default();
+            if let Some(contents) = next_issuer_crl(state, issuer, serials, self.context.now())?
+                && self.keys.held_issuer(issuer.id)?.is_some()
+            {
+                due.push((issuer.clone(), contents));
+            }
+        }
+        Ok(due)
+    }
+
+    async fn sign(&self, state: &State, issuer: &Issuer, contents: &CrlContents) -> Result<(), StepError> {
+        let key = self.keys.held_issuer(issuer.id)?.ok_or("the issuer's key has been deleted")?;
+        let root = state.roots(Ca::Mesh).find(&issuer.root).ok_or("the issuer's root has left the trust bundle")?;
+        let crl = contents.sign(&CertificateFacts::read(issuer.certificate.as_bytes())?, &*self.keys.signer(&key)?)?;
+        let record = CrlRecord::verify(&root.made, Some(issuer.certificate.clone()), crl)?;
+        commit(&self.context.replica, Command::Crl(CrlCommand::Publish(record.into()))).await
+    }
+}
+
+pub(super) struct RootCrlTask(pub(super) Arc<ServerContext>);
+
+impl Task for RootCrlTask {
+    fn name(&self) -> &'static str {
+        "sign the CRLs of the roots"
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Roots(Ca::Mesh), WatchKey::CaConfig, WatchKey::Cluster]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let (state, mut failures) = (&observed.state, ItemFailures::default());
+            for root in state.roots(Ca::Mesh).bundle() {
+                let has_key = state.primary().is_none() && !root.made.is_key_lost();
+                if let Some(contents) = next_root_crl(state, &root, self.0.now()).filter(|_| has_key) {
+                    failures.check(format!("root {}", root.made.id), self.sign(state, &root, contents).await);
+                }
+            }
+            failures.into_result(Step::Idle(RECHECK_INTERVAL))
+        }
+        .boxed()
+    }
+}
+
+impl RootCrlTask {
+    async fn sign(&self, state: &State, root: &Root, contents: CrlContents) -> Result<(), StepError> {
+        let crl = self.0.providers.for_root(state, root)?.sign_crl(root, contents).await?;
+        let record = CrlRecord::verify(&root.made, None, crl)?;
+        commit(&self.0.replica, Command::Crl(CrlCommand::Publish(record.into()))).await
+    }
+}

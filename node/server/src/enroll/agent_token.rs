@@ -1,0 +1,44 @@
+//! Creates agent tokens: one-time secrets that the agent on a new host uses to join.
+
+use std::time::Duration;
+
+use carrack_agent::enroll::agent_token::{AgentTokenText, KIND};
+use carrack_authority::{
+    Command,
+    agent::{AGENT_TOKEN_TTL_MAX, AgentToken, ProvenNode},
+    id::Revision,
+    spiffe::Name,
+    time::Timestamp,
+};
+
+use super::one_time_token::{CreateTokenError, NewToken, commit};
+use crate::{audit::trail::RequestTrail, context::ServerContext};
+
+/// Creates an agent token for one host. Returns the token and its expiry time.
+pub async fn create_agent_token(
+    context: &ServerContext,
+    node: Name,
+    proven: Option<ProvenNode>,
+    ttl: Duration,
+    request: Option<&RequestTrail>,
+) -> Result<(AgentTokenText, Timestamp), CreateTokenError> {
+    let applied = context.replica.state();
+    let NewToken { secret, pin, addresses, expires_at } =
+        NewToken::generate(context, &applied.state, KIND, ttl, AGENT_TOKEN_TTL_MAX)?;
+    let text = AgentTokenText {
+        secret,
+        pin,
+        addresses,
+        trust_domain: context.identity.trust_domain.clone(),
+        datacenter: context.identity.datacenter.clone(),
+        node: node.clone(),
+    };
+    let (secret, created) = (text.digest(), Revision::default());
+    let token = AgentToken { secret, node, expires_at, consumed: None, created };
+    let command = match proven {
+        Some(proven) => Command::CreateAgentTokenForNode(token, proven.into()),
+        None => Command::CreateAgentToken(token),
+    };
+    commit(context, command, request).await?;
+    Ok((text, expires_at))
+}

@@ -1,0 +1,95 @@
+//! Carries a secondary's handback to the primary, and ends the hold of a recovered datacenter that receives none.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use carrack_authority::{
+    Command, State, WatchKey, federation::Datacenter, id::FeatureLevel, plan::renew::RECHECK_INTERVAL,
+    takeover::HandbackPart,
+};
+use carrack_base::{
+    grpc_client::{call_with_timeout, failure_reason},
+    log,
+};
+use carrack_federation::takeover::handback::{self, HandbackError, HandbackPort, remaining_hold};
+use carrack_proto::{
+    server::{HandbackRequest, reports_client::ReportsClient},
+    stored::{self, Kind, Schema},
+};
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt};
+use tokio::time::Instant;
+use tonic::{Code, transport::Channel};
+
+use super::wan::WanChannels;
+use crate::reconciler::{Step, StepError, Task, TaskScope, propose};
+
+/// Timeout for the primary to commit one part.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(crate) async fn hand_back(channels: &WanChannels, state: &State, primary: &Datacenter) -> Result<(), StepError> {
+    handback::hand_back(&HandbackClient(channels.connect_any(primary).await?.channel), state).await?;
+    log::info!(primary = %primary.name, "handed back this datacenter's revocations, roots and issuers to the primary");
+    Ok(())
+}
+
+struct HandbackClient(Channel);
+
+impl HandbackPort for HandbackClient {
+    fn send<'a>(&'a self, part: &'a HandbackPart, level: FeatureLevel) -> BoxFuture<'a, Result<(), HandbackError>> {
+        async move {
+            let part = stored::encode(Kind::Handback, Schema::for_level(level), part);
+            let request =
+                HandbackRequest { part: part.map_err(|error| HandbackError::Failed(error.to_string()))?.into() };
+            let mut client = ReportsClient::new(self.0.clone());
+            let sent =
+                call_with_timeout(RESPONSE_TIMEOUT, request, |request| async move { client.hand_back(request).await });
+            sent.await.map(drop).map_err(|status| match status.code() {
+                Code::InvalidArgument | Code::FailedPrecondition => HandbackError::Rejected(failure_reason(&status)),
+                _ => HandbackError::Failed(failure_reason(&status)),
+            })
+        }
+        .boxed()
+    }
+}
+
+/// The leader task that lets a recovered datacenter serve clients if another datacenter does not connect in time.
+pub struct HandbackHoldTask {
+    pub replica: Replica,
+    /// The time at which this server first was the leader.
+    pub leading_since: OnceLock<Instant>,
+}
+
+impl Task for HandbackHoldTask {
+    fn name(&self) -> &'static str {
+        "wait for other datacenters after a recovery"
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            match remaining_hold(&observed.state, self.leading_since.get_or_init(Instant::now).elapsed()) {
+                None => Ok(Step::Idle(RECHECK_INTERVAL)),
+                Some(Duration::ZERO) => {
+                    propose(&self.replica, Command::EndHandbackHold).await?;
+                    log::warn!(
+                        "another datacenter has not connected since the recovery; this datacenter now serves clients \
+                         without the revocations that only the other one has"
+                    );
+                    Ok(Step::Acted)
+                }
+                Some(remaining) => Ok(Step::Idle(remaining)),
+            }
+        }
+        .boxed()
+    }
+}

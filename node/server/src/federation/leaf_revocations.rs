@@ -1,0 +1,180 @@
+//! Carries leaf revocations between datacenters under the servers' own identities. A secondary forwards the revocations
+//! that it has committed, and the primary searches the secondaries' issuance logs for the leaves to revoke.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    State, WatchKey,
+    acl::AccessorId,
+    error_text::counted,
+    federation::Datacenter,
+    id::Serial,
+    issuance::{Grant, IssuanceRecord},
+    revocation::{REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX},
+    spiffe::{Identity, Name, SpiffeId, SpiffePath},
+    time::Timestamp,
+};
+use carrack_base::grpc_client::call_with_timeout;
+use carrack_proto::{
+    convert::wan::{MalformedMessage, revocation_to_wire, serial_from_wire, uuid_from_wire, uuid_to_wire},
+    wan::{self, FindLeavesRequest, FindLeavesResponse, ForwardRevocationsRequest, find_leaves_request::Subject},
+};
+use carrack_raft::AppliedState;
+use futures::future::{BoxFuture, FutureExt};
+use tonic::Code;
+
+use super::wan::WanChannels;
+use crate::reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope};
+
+/// Maximum number of leaves that one request revokes.
+pub const REVOKED_AT_ONCE_MAX: usize = REVOCATIONS_MAX / 10;
+/// Timeout for the search of another datacenter's issuance log.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before revocations are forwarded again, if the primary has not replicated them back.
+const RESEND_DELAY: Duration = Duration::from_secs(5);
+/// Interval between checks while there is nothing to forward.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The leader task that sends a secondary's revocations to the primary, until the primary has replicated them back.
+pub struct ForwardRevocationsTask {
+    pub channels: Arc<WanChannels>,
+}
+
+impl Task for ForwardRevocationsTask {
+    fn name(&self) -> &'static str {
+        "forward revocations to the primary"
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Revocations]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let state = &observed.state;
+            let batch = state.unforwarded_revocations().take(REVOCATIONS_PER_BATCH_MAX);
+            let revocations = Vec::from_iter(batch.map(|revocation| revocation_to_wire(revocation)));
+            let primary = state.primary().and_then(|name| state.datacenter(name));
+            let Some(primary) = primary.filter(|_| !revocations.is_empty()) else {
+                return Ok(Step::Idle(CHECK_INTERVAL));
+            };
+            let sent = async {
+                let reached = self.channels.connect_any(primary).await?;
+                let (mut client, request) = (reached.wan(), ForwardRevocationsRequest { revocations });
+                let send = |request| async move { client.forward_revocations(request).await };
+                let sent = call_with_timeout(PROPOSE_TIMEOUT, request, send).await;
+                sent.map_err(|status| self.channels.handle_failure(&reached, &status))
+            };
+            sent.await.map(|_| Step::Idle(RESEND_DELAY)).map_err(|error| {
+                let count = counted(state.unforwarded_revocations().count() as u64, "certificate");
+                format!("other datacenters may still accept {count} that this datacenter has revoked: {error}").into()
+            })
+        }
+        .boxed()
+    }
+}
+
+/// The owner of the leaves that an operator revokes.
+#[derive(Clone, Debug)]
+pub enum LeafOwner {
+    Identity(SpiffeId),
+    Token(AccessorId),
+}
+
+/// Selects the unexpired leaves of an identity or a token.
+#[derive(Clone, Debug)]
+pub struct LeafSelector {
+    pub owner: LeafOwner,
+    /// If set, only leaves in this namespace match. A leaf that is not for a service belongs to `default`.
+    pub namespace: Option<Name>,
+}
+
+/// An unexpired leaf in the issuance log of some datacenter.
+#[derive(Clone, Debug)]
+pub struct FoundLeaf {
+    pub serial: Serial,
+    pub identity: String,
+    pub not_after: Timestamp,
+}
+
+impl LeafSelector {
+    /// Searches this datacenter's issuance log, and returns the oldest leaf first. A truncated result omits revoked
+    /// leaves first, so that a repeated request makes progress.
+    pub fn search(&self, state: &State, now: Timestamp) -> Vec<FoundLeaf> {
+        let log = state.issuances();
+        let identity;
+        let mut records: Vec<&IssuanceRecord> = match &self.owner {
+            LeafOwner::Identity(id) => {
+                identity = Arc::new(Identity::Spiffe(id.clone()));
+                log.for_identity(&identity).collect()
+            }
+            LeafOwner::Token(accessor) => log.for_grant(&Grant::Token(*accessor)).collect(),
+        };
+        records.retain(|record| record.issuance.not_after >= now && self.is_in_namespace(&record.issuance.identity));
+        records.sort_by_cached_key(|record| state.revocations().find_by_serial(&record.issuance.serial).is_some());
+        records.truncate(REVOKED_AT_ONCE_MAX);
+        records.sort_by_key(|record| record.sequence);
+        let leaves = records.into_iter().map(|record| &record.issuance);
+        leaves
+            .map(|it| FoundLeaf { serial: it.serial, identity: it.identity.to_string(), not_after: it.not_after })
+            .collect()
+    }
+
+    fn is_in_namespace(&self, identity: &Identity) -> bool {
+        self.namespace.as_ref().is_none_or(|wanted| match identity {
+            Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => {
+                service.namespace() == wanted.as_str()
+            }
+            Identity::Spiffe(_) | Identity::LinkerdDns(_) => wanted.is_default(),
+        })
+    }
+
+    /// Searches a secondary's issuance log. The error is the reason why that datacenter was not searched.
+    pub async fn search_in(&self, channels: &WanChannels, other: &Datacenter) -> Result<Vec<FoundLeaf>, String> {
+        let subject = match &self.owner {
+            LeafOwner::Identity(id) => Subject::SpiffeId(id.to_string()),
+            LeafOwner::Token(accessor) => Subject::Accessor(uuid_to_wire(accessor.0)),
+        };
+        let namespace = self.namespace.as_ref().map(Name::to_string).unwrap_or_default();
+        let reached = channels.connect_any(other).await.map_err(|error| error.to_string())?;
+        let (mut client, request) = (reached.wan(), FindLeavesRequest { subject: Some(subject), namespace });
+        let found =
+            call_with_timeout(SEARCH_TIMEOUT, request, |request| async move { client.find_leaves(request).await });
+        let found = found.await.map_err(|status| match status.code() {
+            Code::Unimplemented => "its servers run an older release".to_owned(),
+            _ => channels.handle_failure(&reached, &status).to_string(),
+        })?;
+        let leaf = |it: wan::FoundLeaf| {
+            let serial = serial_from_wire(&it.serial).map_err(|error| error.to_string())?;
+            Ok(FoundLeaf { serial, identity: it.identity, not_after: Timestamp(it.not_after_ms) })
+        };
+        found.leaves.into_iter().take(REVOKED_AT_ONCE_MAX).map(leaf).collect()
+    }
+}
+
+/// Answers the primary's search of this datacenter's issuance log.
+pub fn find_leaves(
+    request: FindLeavesRequest,
+    state: &State,
+    now: Timestamp,
+) -> Result<FindLeavesResponse, MalformedMessage> {
+    let malformed = |what, reason: &dyn ToString| MalformedMessage { what, reason: reason.to_string() };
+    let owner = match request.subject.ok_or_else(|| malformed("subject", &"the field is missing"))? {
+        Subject::SpiffeId(id) => LeafOwner::Identity(id.parse().map_err(|error| malformed("SPIFFE ID", &error))?),
+        Subject::Accessor(id) => LeafOwner::Token(AccessorId(uuid_from_wire("accessor ID", &id)?)),
+    };
+    let namespace = Some(request.namespace).filter(|name| !name.is_empty()).map(|name| Name::parse_namespace(&name));
+    let namespace = namespace.transpose().map_err(|error| malformed("namespace", &error))?;
+    let leaf = |it: FoundLeaf| wan::FoundLeaf {
+        serial: it.serial.0.to_vec().into(),
+        identity: it.identity,
+        not_after_ms: it.not_after.0,
+    };
+    Ok(FindLeavesResponse {
+        leaves: LeafSelector { owner, namespace }.search(state, now).into_iter().map(leaf).collect(),
+    })
+}

@@ -1,0 +1,61 @@
+//! Reloads the operator's HTTPS certificate when its files change.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use carrack_base::{
+    config::CertificateFiles,
+    log,
+    tls::identity::{CertificateFileError, ServerIdentity},
+};
+use carrack_ports::{WallClock, error_chain::format_chain};
+use tokio::{sync::watch, task::spawn_blocking, time::timeout};
+
+use crate::monitoring::reports::lock;
+
+/// The files are polled, because inotify misses changes on network file systems and behind Kubernetes' symlinks.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The certificate in `https.cert_file`.
+pub struct HttpsCertificate {
+    pub identity: Arc<ServerIdentity>,
+    files: CertificateFiles,
+    clock: Arc<dyn WallClock>,
+    /// The error of the last reload.
+    error: Mutex<Option<String>>,
+}
+
+impl HttpsCertificate {
+    pub fn load(files: CertificateFiles, clock: Arc<dyn WallClock>) -> Result<Arc<Self>, CertificateFileError> {
+        let identity = Arc::<ServerIdentity>::default();
+        identity.load_files(&files, clock.now())?;
+        Ok(Arc::new(Self { identity, files, clock, error: Mutex::default() }))
+    }
+
+    /// Rereads the files. Logs a new certificate, and an error that differs from the previous one.
+    pub fn reload(&self) {
+        let mut last_error = lock(&self.error);
+        let loaded = self.identity.load_files(&self.files, self.clock.now()).map_err(|error| format_chain(&error));
+        match &loaded {
+            Ok(true) => log::info!("reloaded the HTTPS certificate"),
+            Err(error) if last_error.as_ref() != Some(error) => {
+                log::error!(error, "cannot reload the HTTPS certificate; keeping the current one");
+            }
+            _ => {}
+        }
+        *last_error = loaded.err();
+    }
+
+    /// Reloads the files until `stopped` becomes `true`.
+    #[expect(clippy::disallowed_methods, reason = "simulated servers have no certificate files")]
+    pub async fn reload_periodically(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
+        while timeout(RELOAD_INTERVAL, stopped.wait_for(|stopped| *stopped)).await.is_err() {
+            let certificate = self.clone();
+            if let Err(error) = spawn_blocking(move || certificate.reload()).await {
+                log::error!(%error, "cannot reload the HTTPS certificate");
+            }
+        }
+    }
+}

@@ -1,0 +1,380 @@
+//! Obtains and renews this server's issuer certificate. The task generates a key, requests a certificate through the
+//! Raft log, verifies the certificate that the leader signs, and activates it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    Command, State, WatchKey,
+    federation::Table,
+    id::{KeyId, NodeId, Revision},
+    issuer::{Issuer, IssuerPhase, IssuerRequest},
+    levels::CRLS,
+    plan::{
+        renew::{OwnIssuerStatus, RECHECK_INTERVAL, issuer_renewal_time, next_root_to_request, own_issuers},
+        sign_crl::is_withdrawn,
+    },
+    root::Ca,
+    time::Timestamp,
+    x509::{
+        CertificateFacts, RequestedName, build_csr,
+        chain::check_issuer,
+        csr::{CsrLimits, VerifiedIssuerCsr},
+        served_chain::ParentCertificates,
+    },
+};
+use carrack_base::{keys::server_keys::ServerKeys, log};
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt};
+use tokio::time::Instant;
+
+use super::service::{ActiveIssuer, IssuanceService};
+use crate::reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope};
+
+/// The name of [`OwnIssuerTask`] in logs and in `carrack status`.
+pub const OWN_ISSUER: &str = "renew this server's issuer";
+
+/// The issuers that this process has requested, each with the time at which it arrived.
+///
+/// If cluster time is ahead by about an issuer's TTL, a correctly dated issuer can be due for renewal on arrival. A
+/// replacement would be due as well, so renewal waits for half of the issuer's remaining lifetime.
+#[derive(Default)]
+struct RequestedIssuers(Mutex<BTreeMap<KeyId, Option<Timestamp>>>);
+
+impl RequestedIssuers {
+    fn track(&self, issuer: KeyId) {
+        self.lock().insert(issuer, None);
+    }
+
+    fn has(&self, issuer: &KeyId) -> bool {
+        self.lock().contains_key(issuer)
+    }
+
+    /// Returns, for each root, the time until which renewal is deferred because a usable issuer was already due on
+    /// arrival.
+    fn deferred_until(
+        &self,
+        state: &State,
+        now: Timestamp,
+        signs: impl Fn(&Issuer) -> bool,
+    ) -> BTreeMap<KeyId, Timestamp> {
+        let mut fresh = self.lock();
+        let is_asked_for = |id: &KeyId| state.issuer_requests().any(|request| request.key == *id);
+        fresh.retain(|id, _| state.issuer(id).is_some() || is_asked_for(id));
+        let rests = fresh.iter_mut().filter_map(|(id, came_at)| {
+            let issuer = state.issuer(id).filter(|issuer| signs(issuer))?;
+            let came_at = *came_at.get_or_insert(now);
+            let until = came_at.plus(issuer.not_after.since(came_at) / 2);
+            (issuer_renewal_time(issuer) <= came_at && now < until).then_some((issuer.root, until))
+        });
+        rests.collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<KeyId, Option<Timestamp>>> {
+        // Poisoning is harmless: each update is atomic, so a panic cannot leave the map inconsistent.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Backoff, per root, for replacing issuers that are not yet valid according to a secondary's clocks.
+///
+/// A replacement helps if the primary's clocks were ahead and have been corrected. It does not help if the secondary's
+/// clocks are behind. The server cannot distinguish the two cases, so it backs off exponentially.
+#[derive(Default)]
+struct NotYetValidBackoff(Mutex<BTreeMap<KeyId, KeyBackoff>>);
+
+impl NotYetValidBackoff {
+    /// Returns, for each root, the time until which no replacement for these not-yet-valid issuers is requested.
+    fn deferred_until<'a>(
+        &self,
+        early: impl Iterator<Item = &'a Issuer>,
+        now: Timestamp,
+    ) -> BTreeMap<KeyId, Timestamp> {
+        let mut waits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (former, mut rests) = (std::mem::take(&mut *waits), BTreeMap::new());
+        for issuer in early {
+            let wait = KeyBackoff::after(former.get(&issuer.root).copied(), issuer.id, now);
+            waits.insert(issuer.root, wait);
+            let until = wait.since.plus(wait.patience).min(issuer_renewal_time(issuer));
+            rests.extend((now < until).then_some((issuer.root, until)));
+        }
+        rests
+    }
+}
+
+/// The timeout of this server's pending issuer request. See [`choose_root`].
+#[derive(Default)]
+struct PendingRequestTimer(Mutex<Option<KeyBackoff>>);
+
+#[derive(Clone, Copy)]
+struct KeyBackoff {
+    key: KeyId,
+    since: Timestamp,
+    patience: Duration,
+}
+
+impl KeyBackoff {
+    const DELAY_MIN: Duration = Duration::from_secs(60);
+    /// The backoff grows to an hour, because the primary keeps a record of every issuer that it signs until that issuer
+    /// expires.
+    const DELAY_MAX: Duration = Duration::from_secs(3600);
+
+    /// Returns the backoff for the issuer key `key`. If the previous backoff (`former`) is for the same key, it
+    /// continues. A new key starts a delay that is twice as long.
+    fn after(former: Option<Self>, key: KeyId, now: Timestamp) -> Self {
+        match former {
+            Some(wait) if wait.key == key => Self { since: wait.since.min(now), ..wait },
+            Some(wait) => Self { key, since: now, patience: (wait.patience * 2).min(Self::DELAY_MAX) },
+            None => Self { key, since: now, patience: Self::DELAY_MIN },
+        }
+    }
+}
+
+impl PendingRequestTimer {
+    /// Returns the key of the pending request if that request has timed out. In a secondary, the primary must have been
+    /// reachable for long enough.
+    fn timed_out_key(&self, state: &State, node: NodeId, now: Timestamp) -> Option<KeyId> {
+        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let request = state.issuer_requests().find(|request| request.node == node);
+        let Some(request) = request.filter(|_| !state.is_halted()) else {
+            *waiting = None;
+            return None;
+        };
+        let wait = KeyBackoff::after(*waiting, request.key, now);
+        *waiting = Some(wait);
+        let was_reachable = state.primary().is_none()
+            || state.replication_progress(Table::Ca).heard_at > wait.since.plus(wait.patience / 2);
+        (was_reachable && now >= wait.since.plus(wait.patience)).then_some(wait.key)
+    }
+}
+
+/// Returns the root under which to request an issuer now. `timed_out` is the key of a request that has timed out.
+///
+/// A server has only one pending request. A root that cannot sign must not block the other root, because the rotation
+/// that replaces it waits for this server's issuer. A timed-out request therefore yields to another root.
+///
+/// If no other root needs a request, a secondary repeats its request with a new key. The primary always returns the
+/// same certificate for the same key, and that one is not valid here if the primary's clocks were hours ahead.
+fn choose_root(
+    state: &State,
+    own: &[OwnIssuerStatus],
+    deferred: &BTreeMap<KeyId, Timestamp>,
+    timed_out: Option<KeyId>,
+) -> Option<KeyId> {
+    let stalled = state.issuer_requests().find(|request| Some(request.key) == timed_out).map(|request| request.root);
+    let other = next_root_to_request(own, |root| deferred.contains_key(root) || Some(*root) == stalled);
+    other.or_else(|| state.primary().and(next_root_to_request(own, |root| deferred.contains_key(root))))
+}
+
+/// The task that keeps a valid issuer active on this server.
+pub struct OwnIssuerTask {
+    node: NodeId,
+    replica: Replica,
+    keys: Arc<ServerKeys>,
+    issuance_service: Arc<IssuanceService>,
+    fresh: RequestedIssuers,
+    early: NotYetValidBackoff,
+    waiting: PendingRequestTimer,
+}
+
+impl Task for OwnIssuerTask {
+    fn name(&self) -> &'static str {
+        OWN_ISSUER
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Roots(Ca::Mesh), WatchKey::Issuers, WatchKey::CaConfig, WatchKey::Members, WatchKey::Cluster]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move { self.reconcile_issuers(&observed.state).await }.boxed()
+    }
+}
+
+impl OwnIssuerTask {
+    pub fn new(node: NodeId, replica: Replica, keys: Arc<ServerKeys>, issuance_service: Arc<IssuanceService>) -> Self {
+        Self {
+            node,
+            replica,
+            keys,
+            issuance_service,
+            fresh: RequestedIssuers::default(),
+            early: NotYetValidBackoff::default(),
+            waiting: PendingRequestTimer::default(),
+        }
+    }
+
+    async fn reconcile_issuers(&self, state: &State) -> Result<Step, StepError> {
+        if state.member(self.node).is_none() {
+            self.issuance_service.clear_issuer();
+            return Ok(Step::Idle(RECHECK_INTERVAL));
+        }
+        self.promote_certified_keys(state)?;
+        let held = self.keys.held_issuers()?;
+        if let Err(error) = self.activate_newest_issuer(state, &held) {
+            // The current issuer may be retired. The log would reject all of its leaves while this server reported no
+            // problem, so deactivate it.
+            let is_live = self
+                .issuance_service
+                .issuer()
+                .and_then(|id| state.issuer(&id))
+                .is_some_and(|issuer| self.is_own(issuer));
+            if !is_live {
+                self.issuance_service.clear_issuer();
+            }
+            return Err(error);
+        }
+        let now = self.replica.cluster_time();
+        let mut pause = RECHECK_INTERVAL;
+        let in_vain = self.waiting.timed_out_key(state, self.node, now);
+        let own = own_issuers(state, self.node, now, |id| held.contains(id) && Some(*id) != in_vain);
+        let rests = self.deferred_until(state, now, &held);
+        if let Some(root) = choose_root(state, &own, &rests, in_vain) {
+            self.request_issuer(root, in_vain).await?;
+            return Ok(Step::Acted);
+        }
+        for until in rests.values() {
+            pause = pause.min(until.since(now));
+        }
+        for own in own {
+            if let OwnIssuerStatus::Valid { renew_at, .. } = own {
+                pause = pause.min(renew_at.since(now));
+            }
+        }
+        self.delete_retired_keys(state).await?;
+        Ok(Step::Idle(pause))
+    }
+
+    /// Returns, for each root, the time until which this server does not request a new issuer.
+    fn deferred_until(&self, state: &State, now: Timestamp, held: &BTreeSet<KeyId>) -> BTreeMap<KeyId, Timestamp> {
+        let signs = |issuer: &Issuer| self.is_own(issuer) && held.contains(&issuer.id);
+        let mut rests = self.fresh.deferred_until(state, now, signs);
+        if state.primary().is_some() {
+            let clocks = state.clock().to_wall_time(now);
+            let early = state.issuers().filter(|it| signs(it) && it.not_before > clocks && self.fresh.has(&it.id));
+            rests.extend(self.early.deferred_until(early.map(|issuer| &**issuer), now));
+        }
+        rests
+    }
+
+    /// Activates each pending issuer key in the key store whose certificate is in the replicated state, under any root.
+    /// Otherwise the next pending key would overwrite it.
+    fn promote_certified_keys(&self, state: &State) -> Result<(), StepError> {
+        let (held, active) = (self.keys.held_issuers()?, self.keys.issuers()?);
+        for id in held.into_iter().filter(|id| !active.contains(id)) {
+            if state.issuer(&id).is_some_and(|issuer| self.is_own(issuer)) {
+                self.keys.activate_issuer(id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Requests an issuer with a new key. Checks the need again with a linearizable read, because a restarted server
+    /// may not have applied its earlier request or the response yet.
+    async fn request_issuer(&self, root: KeyId, in_vain: Option<KeyId>) -> Result<(), StepError> {
+        let read = self.replica.read_linearizable(Instant::now() + PROPOSE_TIMEOUT).await?;
+        let state = &read.state;
+        self.promote_certified_keys(state)?;
+        let held = self.keys.held_issuers()?;
+        let has_key = |id: &KeyId| held.contains(id) && Some(*id) != in_vain;
+        let now = self.replica.cluster_time();
+        let (own, rests) = (own_issuers(state, self.node, now, has_key), self.deferred_until(state, now, &held));
+        if choose_root(state, &own, &rests, in_vain) != Some(root) {
+            return Ok(());
+        }
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let key = self.keys.new_issuer_key(state.issuer_key_kind(&root))?;
+        let signer = self.keys.signer(&key)?;
+        let csr = build_csr(&*signer, &RequestedName::Issuer(&cluster.trust_domain))?;
+        let public_key = signer.public_key();
+        let request = IssuerRequest {
+            node: self.node,
+            root,
+            csr,
+            key: public_key.id,
+            key_kind: public_key.kind,
+            revision: Revision::default(),
+        };
+        let proposed = self.replica.propose(Command::RequestIssuer(request), Instant::now() + PROPOSE_TIMEOUT).await?;
+        proposed.outcome.into_result()?;
+        self.fresh.track(public_key.id);
+        // Wait until the request is applied locally, or the next step would repeat it.
+        self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_TIMEOUT).await;
+        Ok(())
+    }
+
+    /// Activates the newest live issuer under the active root for which this server has the key. An issuer whose key is
+    /// lost is skipped, and gets replaced.
+    fn activate_newest_issuer(&self, state: &State, held: &BTreeSet<KeyId>) -> Result<(), StepError> {
+        let (active, now) = (state.roots(Ca::Mesh).active(), self.replica.cluster_time());
+        let newest = active.and_then(|root| {
+            let own = state.issuers().filter(|issuer| self.is_own(issuer) && issuer.root == root.made.id);
+            // An expired issuer stays in the state for a while after a long outage of the datacenter. A not-yet-valid
+            // issuer was signed while the clocks were wrong.
+            let is_valid = |issuer: &Issuer| issuer.not_before <= now && now <= issuer.not_after;
+            let own = own.filter(|issuer| held.contains(&issuer.id) && is_valid(issuer));
+            let own = own.filter(|issuer| !state.crls().is_pending(&issuer.id));
+            own.max_by_key(|issuer| issuer.created).map(|issuer| (root, issuer))
+        });
+        let Some((root, issuer)) = newest else {
+            self.issuance_service.clear_issuer();
+            return Ok(());
+        };
+        let above = ParentCertificates::among(state.roots(Ca::Mesh), root)?;
+        if self.issuance_service.is_active_issuer(&issuer.id, &above) {
+            return Ok(());
+        }
+        let key = self.keys.activate_issuer(issuer.id)?;
+        let signer = self.keys.signer(&key)?;
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let (trust_domain, datacenter) = (cluster.trust_domain.clone(), cluster.datacenter.clone());
+        let root_facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
+        let certificate = issuer.certificate.as_bytes();
+        check_issuer(certificate, signer.public_key(), &root_facts, &trust_domain, self.replica.cluster_time())?;
+        // Self-test the key, so that invalid signatures are detected here instead of by every client.
+        let test = build_csr(&*signer, &RequestedName::Issuer(&trust_domain))?;
+        if let Err(error) = VerifiedIssuerCsr::verify(test.as_bytes(), &CsrLimits::default()) {
+            self.keys.delete_issuer(issuer.id)?;
+            let text = format!(
+                "the key of issuer {} produces invalid signatures and was deleted; requesting another issuer",
+                issuer.id
+            );
+            return Err(StepError::from(format!("{text}: {error}")));
+        }
+        self.issuance_service.set_issuer(ActiveIssuer::new(root, above, issuer, signer, trust_domain, datacenter)?);
+        log::info!(issuer = %issuer.id, root = %root.made.id, until = %issuer.not_after, "activated this server's issuer");
+        Ok(())
+    }
+
+    fn is_own(&self, issuer: &Issuer) -> bool {
+        issuer.node == self.node && issuer.phase == IssuerPhase::Live
+    }
+
+    /// Deletes the keys of issuers that sign neither leaves nor CRLs. Confirms with a linearizable read, because a
+    /// restarted server may not have applied the entry that makes an issuer live yet.
+    async fn delete_retired_keys(&self, state: &State) -> Result<(), StepError> {
+        let is_needed = |state: &State, id: &KeyId| {
+            let signs_crls =
+                state.supports(CRLS) && !is_withdrawn(state, id) && state.issuances().counts(id).unexpired > 0;
+            signs_crls || state.issuer(id).is_some_and(|issuer| self.is_own(issuer))
+        };
+        let held = self.keys.issuers()?;
+        if held.iter().all(|id| is_needed(state, id)) {
+            return Ok(());
+        }
+        let read = self.replica.read_linearizable(Instant::now() + PROPOSE_TIMEOUT).await?;
+        for id in held {
+            if !is_needed(&read.state, &id) {
+                self.keys.delete_issuer(id)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,217 @@
+//! This server's signing keys for JWT-SVIDs. A private key never leaves the server, and is used only after every
+//! datacenter has published its public key. A request publishes a key only if the background task has not done so yet.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    Command, State, WatchKey,
+    id::{KeyId, NodeId},
+    key::{KeyKind, Signer},
+    plan::jwt_key::is_jwt_key_due,
+    spiffe::Name,
+    time::Timestamp,
+    tombstone::Withdrawn,
+    trust::{JWT_KEY_SIGNING_PERIOD, JwtKey},
+};
+use carrack_base::{keys::server_keys::ServerKeys, log};
+use carrack_federation::PrimaryPort;
+use carrack_raft::Replica;
+use tokio::time::{Instant, timeout_at};
+
+use crate::reconciler::StepError;
+
+/// How long a request waits for every datacenter to publish this server's first key.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(8);
+/// The longest plausible signing period. A key with a longer one was created while cluster time was ahead, and is
+/// replaced immediately.
+const SIGNING_PERIOD_MAX: Duration = JWT_KEY_SIGNING_PERIOD.saturating_add(Duration::from_secs(3600));
+
+/// This server's signing keys for JWT-SVIDs.
+pub struct JwtKeys {
+    datacenter: Name,
+    node: NodeId,
+    kind: KeyKind,
+    replica: Replica,
+    keys: Arc<ServerKeys>,
+    primary: Arc<dyn PrimaryPort>,
+    /// Held while a key is being published.
+    publishing: tokio::sync::Mutex<()>,
+    signers: Mutex<BTreeMap<KeyId, Arc<dyn Signer>>>,
+}
+
+impl JwtKeys {
+    pub fn new(
+        (datacenter, node): (Name, NodeId),
+        kind: KeyKind,
+        replica: Replica,
+        keys: Arc<ServerKeys>,
+        primary: Arc<dyn PrimaryPort>,
+    ) -> Self {
+        let (publishing, signers) = (tokio::sync::Mutex::default(), Mutex::default());
+        Self { datacenter, node, kind, replica, keys, primary, publishing, signers }
+    }
+
+    /// Returns the key type that is used for new keys.
+    pub const fn kind(&self) -> KeyKind {
+        self.kind
+    }
+
+    /// Returns a signer whose public key every datacenter has published. If there is none yet, waits a few seconds for
+    /// one.
+    pub async fn signer(&self) -> Result<Arc<dyn Signer>, String> {
+        let deadline = Instant::now() + PUBLISH_TIMEOUT;
+        if let Some(signer) = self.current() {
+            return Ok(signer);
+        }
+        // Concurrent requests wait for the same key instead of each publishing one.
+        let turn = timeout_at(deadline, self.publishing.lock()).await;
+        let _turn = turn.map_err(|_| "this server's JWT signing key is still being published: try again".to_owned())?;
+        if self.published_key(&self.replica.state().state).is_none() {
+            let published = self.publish(deadline).await;
+            published.map_err(|error| format!("cannot publish this server's JWT signing key: {error}"))?;
+        }
+        loop {
+            if let Some(signer) = self.current() {
+                return Ok(signer);
+            }
+            let state = self.replica.state().state.clone();
+            if !self.wait_for_change(&state, deadline).await {
+                return Err(self.not_ready_reason(&state));
+            }
+        }
+    }
+
+    fn is_own(&self, key: &JwtKey) -> bool {
+        key.node == self.node && key.datacenter == self.datacenter
+    }
+
+    /// Returns a published key of this server that can sign now or once all datacenters confirm it.
+    fn published_key<'a>(&self, state: &'a State) -> Option<&'a Arc<JwtKey>> {
+        let now = self.replica.cluster_time();
+        state.jwt_keys().find(|key| {
+            self.is_own(key) && is_in_signing_period(key, now) && self.load_signer(&key.public_key.id).is_some()
+        })
+    }
+
+    /// Returns the signer to use now. If two keys are usable, picks the older one, so that verifiers have as long as
+    /// possible to fetch the newer one.
+    fn current(&self) -> Option<Arc<dyn Signer>> {
+        let (applied, now) = (self.replica.state(), self.replica.cluster_time());
+        let own = applied
+            .state
+            .jwt_keys()
+            .filter(|key| self.is_own(key) && is_in_signing_period(key, now) && key.can_sign(now));
+        let held = own.filter_map(|key| Some((key.signs_until, self.load_signer(&key.public_key.id)?)));
+        held.min_by_key(|(signs_until, _)| *signs_until).map(|(_, signer)| signer)
+    }
+
+    /// Returns the signer for `id`, if this server has the private key.
+    fn load_signer(&self, id: &KeyId) -> Option<Arc<dyn Signer>> {
+        let mut signers = self.signers.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(signer) = signers.get(id) {
+            return Some(signer.clone());
+        }
+        let read = || Ok::<_, StepError>(self.keys.jwt_key(*id)?.map(|key| self.keys.signer(&key)).transpose()?);
+        let signer = read().unwrap_or_else(|error| {
+            log::error!(key = %id, error = %carrack_ports::error_chain::format_chain(&*error), "a JWT signing key cannot be read and will be replaced");
+            None
+        })?;
+        signers.insert(*id, signer.clone());
+        Some(signer)
+    }
+
+    /// Publishes the first key, or the next one when the newest is past half of its signing period.
+    pub(crate) async fn publish_if_due(&self) -> Result<(), StepError> {
+        let is_due = || {
+            let applied = self.replica.state();
+            is_jwt_key_due(&applied.state, self.node, applied.cluster_time(), |id| self.load_signer(id).is_some())
+        };
+        if !is_due() {
+            return Ok(());
+        }
+        // After a restart the local state may not contain a key that is already published.
+        self.replica.read_linearizable(Instant::now() + PUBLISH_TIMEOUT).await?;
+        let _turn = self.publishing.lock().await;
+        if is_due() {
+            self.publish(Instant::now() + PUBLISH_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+
+    /// Publishes a new key, and activates it once it appears in the local state. A retry after a crash continues with
+    /// the same key.
+    async fn publish(&self, deadline: Instant) -> Result<(), StepError> {
+        let key = self.keys.pending_jwt_key(self.kind)?;
+        let signer = self.keys.signer(&key)?;
+        let public_key = signer.public_key().clone();
+        let id = public_key.id;
+        let state = self.replica.state().state.clone();
+        if state.tombstones().contains(&Withdrawn::JwtKey(id)) {
+            self.keys.discard_pending_jwt_key()?;
+            return Err("the next JWT key was revoked before this server used it; the server generates another".into());
+        }
+        let primary = state.primary().and_then(|name| state.datacenter(name)).cloned();
+        match primary {
+            Some(primary) => {
+                let publishing = self.primary.publish_jwt_key(&primary, public_key);
+                timeout_at(deadline, publishing).await.map_err(|_| "the primary did not respond in time")??;
+            }
+            None => {
+                // Below feature level 3, the state machine does not check whether this server may publish a JWT key.
+                state.check_may_publish_jwt_key(&self.datacenter, self.node)?;
+                let key = JwtKey::new(self.datacenter.clone(), self.node, public_key);
+                let proposed = self.replica.propose(Command::PublishJwtKey(Box::new(key)), deadline).await?;
+                proposed.outcome.into_result()?;
+            }
+        }
+        loop {
+            let state = self.replica.state().state.clone();
+            if state.jwt_key(&id).is_some() {
+                self.keys.activate_jwt_key(id)?;
+                log::info!(key = %id, "published this server's next JWT signing key");
+                return self.delete_unpublished(&state);
+            }
+            if !self.wait_for_change(&state, deadline).await {
+                return Err("the new JWT key did not appear in this server's replicated state in time".into());
+            }
+        }
+    }
+
+    /// Deletes the private JWT keys whose public keys are no longer published. `state` must contain the newest key,
+    /// which guarantees that `state` is also up to date for all earlier keys.
+    fn delete_unpublished(&self, state: &State) -> Result<(), StepError> {
+        for id in self.keys.jwt_keys()?.into_iter().filter(|id| state.jwt_key(id).is_none()) {
+            self.keys.delete_jwt_key(id)?;
+            self.signers.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        }
+        Ok(())
+    }
+
+    /// Waits for the published keys to change. Returns `false` if the deadline passed or the wait failed.
+    async fn wait_for_change(&self, state: &State, deadline: Instant) -> bool {
+        let waited = self.replica.wait_for(WatchKey::JwtKeys, state.modified(&WatchKey::JwtKeys), deadline).await;
+        waited.is_ok() && Instant::now() < deadline
+    }
+
+    /// Returns a message that explains why the key cannot be used for signing yet.
+    fn not_ready_reason(&self, state: &State) -> String {
+        let waiting =
+            self.published_key(state).map(|key| key.unconfirmed.iter().map(Name::to_string).collect::<Vec<_>>());
+        match waiting.filter(|waiting| !waiting.is_empty()) {
+            Some(waiting) => format!(
+                "this server's JWT signing key cannot be used until every datacenter has published it; still \
+                 waiting for {}: see `carrack federation show`",
+                waiting.join(", ")
+            ),
+            None => "this server's JWT signing key is not ready yet: try again".into(),
+        }
+    }
+}
+
+fn is_in_signing_period(key: &JwtKey, now: Timestamp) -> bool {
+    now < key.signs_until && key.signs_until <= now.plus(SIGNING_PERIOD_MAX)
+}

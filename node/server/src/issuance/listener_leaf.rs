@@ -1,0 +1,136 @@
+//! Mesh certificates that this server presents itself, on listeners whose clients verify a mesh identity instead of the
+//! server CA.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    State, WatchKey,
+    id::KeyId,
+    issuance::Keeper,
+    key::KeyKind,
+    plan::renew::{RECHECK_INTERVAL, renew_at},
+    root::{Ca, RootPhase},
+    spiffe::{Identity, SpiffeId, SpiffePath},
+    time::Timestamp,
+    x509::request::{RequestedName, build_csr},
+};
+use carrack_base::{keys::server_keys::ServerCredential, log, tls::identity::ServerIdentity};
+use carrack_raft::AppliedState;
+use futures::future::{BoxFuture, FutureExt};
+
+use super::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject};
+use crate::{
+    cluster::transport::chain_pem,
+    context::ServerContext,
+    reconciler::{Step, StepError, Task, TaskScope},
+};
+
+/// The interval for polling until this server has an issuer. It has none just after startup.
+const ISSUER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The mesh certificate of one listener.
+pub struct ListenerLeaf {
+    /// The TLS identity that the listener presents.
+    pub shown: Arc<ServerIdentity>,
+    /// A label that distinguishes this leaf from the server's other leaves.
+    slot: &'static str,
+    /// The name of the renewal task in logs and in `carrack status`.
+    about: &'static str,
+    identity: fn(&ServerContext) -> Result<Identity, StepError>,
+    kept: Mutex<Option<LeafRenewalSchedule>>,
+}
+
+/// The issuer and the renewal time of the current leaf.
+#[derive(Clone, Copy)]
+struct LeafRenewalSchedule {
+    issuer: KeyId,
+    at: Timestamp,
+}
+
+impl ListenerLeaf {
+    pub fn new(
+        slot: &'static str,
+        about: &'static str,
+        identity: fn(&ServerContext) -> Result<Identity, StepError>,
+    ) -> Self {
+        Self { shown: Arc::default(), slot, about, identity, kept: Mutex::default() }
+    }
+
+    /// Creates the bundle endpoint's leaf, which has this server's own SPIFFE ID.
+    pub fn for_bundle_endpoint() -> Self {
+        Self::new("bundle", "certificate of the SPIFFE bundle endpoint", |context| {
+            let own = &context.identity;
+            let path = SpiffePath::Server { datacenter: own.datacenter.clone() };
+            Ok(Identity::Spiffe(SpiffeId { trust_domain: own.trust_domain.clone(), path }))
+        })
+    }
+}
+
+/// The task that issues and renews a listener's leaf.
+pub struct ListenerLeafTask {
+    pub context: Arc<ServerContext>,
+    pub leaf: Arc<ListenerLeaf>,
+}
+
+impl Task for ListenerLeafTask {
+    fn name(&self) -> &'static str {
+        self.leaf.about
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Roots(Ca::Mesh), WatchKey::Issuers, WatchKey::RevokedIssuers, WatchKey::Cluster]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move { self.renew_if_due(&observed.state).await }.boxed()
+    }
+}
+
+impl ListenerLeafTask {
+    async fn renew_if_due(&self, state: &State) -> Result<Step, StepError> {
+        if self.context.issuance_service.issuer().is_none() {
+            return Ok(Step::Idle(ISSUER_POLL_INTERVAL));
+        }
+        let now = self.context.replica.cluster_time();
+        let kept = *self.leaf.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        match kept.filter(|kept| kept.at > now && is_issuer_trusted(state, &kept.issuer)) {
+            Some(kept) => Ok(Step::Idle(kept.at.since(now).min(RECHECK_INTERVAL))),
+            None => self.renew().await,
+        }
+    }
+
+    async fn renew(&self) -> Result<Step, StepError> {
+        let context = &self.context;
+        let identity = (self.leaf.identity)(context)?;
+        let key = context.key_maker.generate(KeyKind::EcP256)?;
+        let signer = context.key_maker.signer(&key)?;
+        let csr = build_csr(&*signer, &RequestedName::Leaf(&identity))?.as_bytes().to_vec();
+        let (keeper, slot) = (Keeper::Server(context.identity.node), Some(self.leaf.slot.to_owned()));
+        let (granted, dns_names) = (IssuanceCredential::Server, DnsNameSelection::Requested);
+        let issued = context
+            .issuance_service
+            .issue(IssueRequest { subject: LeafSubject::Csr(csr), granted, keeper, slot, ttl: None, dns_names })
+            .await?;
+        let chain_pem = chain_pem(&issued.certificate, &issued.chain);
+        self.leaf.shown.set_credential(&ServerCredential { key, chain_pem })?;
+        let issuance = &issued.issuance;
+        let at = renew_at(issuance.not_before, issuance.not_after, &issuance.public_key.0);
+        let kept = LeafRenewalSchedule { issuer: issuance.issuer, at };
+        *self.leaf.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(kept);
+        log::info!(name = %identity, until = %issuance.not_after, "installed a new mesh certificate on a listener");
+        Ok(Step::Acted)
+    }
+}
+
+/// Returns whether leaves from this issuer will stay trusted: its root is the active root, and it is not revoked.
+fn is_issuer_trusted(state: &State, issuer: &KeyId) -> bool {
+    let root = state.issuer(issuer).and_then(|issuer| state.roots(Ca::Mesh).find(&issuer.root));
+    root.is_some_and(|root| root.phase == RootPhase::Active) && state.revoked_issuers().find(issuer).is_none()
+}

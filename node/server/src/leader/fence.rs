@@ -1,0 +1,173 @@
+//! Fences the lost servers of a takeover if they return. The leader keeps dialing their addresses until an operator
+//! dismisses them. It also checks that no secondary was promoted at the same time.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    sync::{Arc, Mutex},
+};
+
+use carrack_authority::{
+    WatchKey,
+    id::NodeId,
+    plan::renew::RECHECK_INTERVAL,
+    takeover::{GenerationCertificate, LostServers},
+    x509::ServerId,
+};
+use carrack_base::{
+    grpc_client::{connect, failure_reason},
+    log,
+};
+use carrack_federation::takeover::{
+    fencing::{DIAL_INTERVAL, FencePort, fence_all, fence_lost_servers, is_superseded},
+    promotion::promoted_secondaries,
+};
+use carrack_ports::error_chain::format_chain;
+use carrack_proto::server::{
+    FenceRequest, SupersedeRequest, cluster_client::ClusterClient, reports_client::ReportsClient,
+};
+use carrack_raft::AppliedState;
+use futures::future::{BoxFuture, FutureExt, ready};
+use tonic::Status;
+
+use crate::{
+    context::ServerContext,
+    monitoring::reports::lock,
+    reconciler::{Step, StepError, Task, TaskScope},
+};
+
+/// The leader task that fences lost servers.
+pub struct FenceTask {
+    context: Arc<ServerContext>,
+    /// The addresses at which a server was fenced, so that each is logged once.
+    fenced: Mutex<BTreeSet<String>>,
+}
+
+impl FenceTask {
+    pub fn new(context: Arc<ServerContext>) -> Self {
+        Self { context, fenced: Mutex::default() }
+    }
+}
+
+impl Task for FenceTask {
+    fn name(&self) -> &'static str {
+        "fence lost servers"
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Cluster]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let round = fence_lost_servers(&*self.context, &observed.state).await;
+            for address in round.fenced {
+                if lock(&self.fenced).insert(address.clone()) {
+                    log::warn!(address, "a lost server has returned, and is now fenced; stop it permanently");
+                }
+            }
+            Ok(Step::Idle(round.next.unwrap_or(RECHECK_INTERVAL)))
+        }
+        .boxed()
+    }
+}
+
+/// The leader task that looks for a second primary among the secondaries that have not connected since a takeover.
+pub struct SecondPrimaryTask(pub Arc<ServerContext>);
+
+impl Task for SecondPrimaryTask {
+    fn name(&self) -> &'static str {
+        "look for a second primary"
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Cluster]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            if observed.state.awaited_handbacks().next().is_none() {
+                lock(&self.0.reports().other_primaries).clear();
+                return Ok(Step::Idle(RECHECK_INTERVAL));
+            }
+            let promoted = promoted_secondaries(&*self.0.others, &observed.state).await;
+            *lock(&self.0.reports().other_primaries) = promoted;
+            Ok(Step::Idle(DIAL_INTERVAL))
+        }
+        .boxed()
+    }
+}
+
+impl FencePort for ServerContext {
+    fn send_notice<'a>(&'a self, lost: &'a LostServers, address: &'a str) -> BoxFuture<'a, Result<(), String>> {
+        send_notice(self, lost, address).boxed()
+    }
+
+    fn configured_addresses<'a>(&'a self, lost: &'a LostServers) -> BoxFuture<'a, Vec<String>> {
+        match lost {
+            LostServers::Own(_) => ready(self.search.configured.clone()).boxed(),
+            LostServers::Primary(_, cluster) => self.search.unverified_wan_addresses_of(*cluster).boxed(),
+        }
+    }
+}
+
+async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str) -> Result<(), String> {
+    let (cluster, first_node) = match lost {
+        LostServers::Own(None) => return Err("the backup had no succession key".into()),
+        LostServers::Own(Some(certificate)) => (context.identity.cluster, certificate.first_node),
+        LostServers::Primary(_, cluster) => (*cluster, NodeId(u64::MAX)),
+    };
+    let (dialer, address) = (context.search.dialer.clone(), address.to_owned());
+    let dial = move || {
+        let (dialer, address) = (dialer.clone(), address.clone());
+        async move {
+            match dialer.dial_unverified(&address).await? {
+                (stream, ServerId { cluster: found, node, .. }) if found == cluster && node < first_node => Ok(stream),
+                (_, other) => Err(io::Error::other(format!("another server, {other}, now has this address"))),
+            }
+        }
+    };
+    let channel = connect(|endpoint| endpoint, dial).await.map_err(|error| format_chain(&error))?;
+    let sent = match lost {
+        LostServers::Own(certificate) => {
+            let signature = certificate.iter().flat_map(|certificate| certificate.signature.clone()).collect();
+            ClusterClient::new(channel).fence(FenceRequest { first_node_id: first_node.0, signature }).await.map(drop)
+        }
+        LostServers::Primary(..) => ReportsClient::new(channel).supersede(SupersedeRequest {}).await.map(drop),
+    };
+    sent.map_err(|status| failure_reason(&status))
+}
+
+/// Excludes this server if `request` proves that its datacenter was recovered on other servers. The server passes the
+/// proof on to its peers, because the backup may not list all of them.
+pub async fn handle_fence_request(context: &ServerContext, request: FenceRequest) -> Result<(), Status> {
+    let applied = context.replica.state();
+    let first_node = NodeId(request.first_node_id);
+    let certificate = GenerationCertificate { first_node, signature: request.signature.to_vec() };
+    if !is_superseded(&applied.state, context.identity.node, &certificate) {
+        return Err(Status::permission_denied(
+            "the generation certificate is not signed by this server's succession key, or is not newer than this server",
+        ));
+    }
+    if context.replica.exclusion_reason().is_some() {
+        return Ok(());
+    }
+    let reason = format!(
+        "this server is fenced: its datacenter was recovered from a backup on other servers, starting with server \
+         {first_node}. Its data may include changes that the backup lacks, and can be read with `--stale`. Afterwards, \
+         stop this server and delete its data directory (docs/operations/recovery.md)"
+    );
+    context.replica.exclude(reason).await;
+    let peers = applied.state.members().filter(|member| member.node != context.identity.node);
+    let lost = LostServers::Own(Some(certificate));
+    fence_all(context, &lost, peers.map(|member| &member.addresses.grpc).collect()).await;
+    Ok(())
+}

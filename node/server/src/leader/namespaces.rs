@@ -1,0 +1,56 @@
+//! Removes the record of a deleted namespace once its last leaf has expired in every datacenter.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    Command, WatchKey,
+    plan::{namespaces::plan, renew::RECHECK_INTERVAL},
+};
+use carrack_base::log;
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt};
+
+use crate::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
+
+/// Minimum interval between checks.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// The leader task that makes the names of deleted namespaces available again.
+pub struct NamespacesTask {
+    pub replica: Replica,
+}
+
+impl Task for NamespacesTask {
+    fn name(&self) -> &'static str {
+        "release the names of deleted namespaces for reuse"
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Policies, WatchKey::Datacenters]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let now = observed.state.now();
+            let (commands, look_again) = plan(&observed.state, now);
+            if commands.is_empty() {
+                let pause = look_again.map_or(RECHECK_INTERVAL, |at| at.since(now).clamp(CHECK_INTERVAL_MIN, RECHECK_INTERVAL));
+                return Ok(Step::Idle(pause));
+            }
+            let mut failures = ItemFailures::default();
+            for (namespace, command) in commands {
+                let frees_name = matches!(command, Command::DeleteRole { .. });
+                let result = propose(&self.replica, command).await;
+                if failures.check(format_args!("namespace {namespace}"), result).is_some() && frees_name {
+                    log::info!(%namespace, "the deleted namespace has no unexpired leaves left; its name can be reused");
+                }
+            }
+            failures.into_result(Step::Acted)
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,176 @@
+//! Monitors external CA providers. The leader keeps a session alive with each provider that holds a root. It reports
+//! failures of the active root's provider in `status`, and rotates to a new root that appears in that provider.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use carrack_authority::{
+    Command, State, WatchKey,
+    id::KeyId,
+    issuer::IssuerPhase,
+    levels::EXTERNAL_ROOTS,
+    root::{Ca, Root},
+    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    time::Timestamp,
+    x509::supplied::can_cross_sign,
+};
+use carrack_base::log;
+use carrack_integrations::provider::{Adoption, ProviderCheck, Providers, RootRequest};
+use carrack_ports::error_chain::format_chain;
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt, join, join_all};
+
+use crate::{
+    monitoring::reports::lock,
+    reconciler::{Step, StepError, Task, TaskScope, propose},
+};
+
+/// Interval between provider health checks. It is short enough to renew a token with a TTL of one minute.
+const CHECK_INTERVAL: Duration = Duration::from_secs(20);
+
+/// Interval between checks while no external provider is in use. A change to the state wakes the task earlier.
+const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// The leader task that monitors external CA providers.
+pub struct ProviderHealthTask {
+    pub replica: Replica,
+    pub providers: Providers,
+}
+
+impl Task for ProviderHealthTask {
+    fn name(&self) -> &'static str {
+        "check the CA provider's health"
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::CaConfig, WatchKey::Roots(Ca::Mesh), WatchKey::Rotation]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let state = &observed.state;
+            let active = state.roots(Ca::Mesh).active();
+            let active = active.filter(|active| state.external_provider(&active.made.provider).is_some());
+            let others = standby_providers(state);
+            if active.is_none() {
+                lock(&self.providers.credentials).clear();
+            }
+            if active.is_none() && others.is_empty() {
+                return Ok(Step::Idle(IDLE_INTERVAL));
+            }
+            let (seen, ()) = join(
+                self.check_active_provider(state, active.map(|active| &**active)),
+                self.keep_sessions_alive(state, &others),
+            )
+            .await;
+            let (Some(active), seen) = (active, seen?) else { return Ok(Step::Idle(CHECK_INTERVAL)) };
+            *lock(&self.providers.credentials) = seen.credentials;
+            let step = match seen.newer_root.filter(|root| should_rotate_to(state, active, root)) {
+                None => Ok(Step::Idle(CHECK_INTERVAL)),
+                Some(root) => self.rotate_to_new_root(state, active, root).await,
+            };
+            match (step, seen.warning) {
+                (Ok(Step::Idle(_)), Some(warning)) => Err(warning.into()),
+                (Err(error), Some(warning)) => Err(format!("{warning}; also, {}", format_chain(&*error)).into()),
+                (step, _) => step,
+            }
+        }
+        .boxed()
+    }
+}
+
+impl ProviderHealthTask {
+    async fn check_active_provider(&self, state: &State, active: Option<&Root>) -> Result<ProviderCheck, StepError> {
+        let Some(active) = active else { return Ok(ProviderCheck::default()) };
+        let seen = self.providers.for_root(state, active)?.check_health(Some(active)).await;
+        Ok(seen.map_err(|error| {
+            let until = issues_until(state, active);
+            format!(
+                "the CA provider's health check failed; leaves are issued without it until {until}: {}",
+                format_chain(&error)
+            )
+        })?)
+    }
+
+    /// Keeps sessions alive with providers whose roots may become active. Otherwise their tokens would expire before
+    /// they are needed. Failures are only logged.
+    async fn keep_sessions_alive(&self, state: &State, others: &BTreeSet<&str>) {
+        let keep = others.iter().map(|id| async move {
+            let kept = match self.providers.by_name(state, id) {
+                Ok(provider) => provider.check_health(None).await.map(drop),
+                Err(error) => Err(error),
+            };
+            if let Err(error) = kept {
+                log::debug!(
+                    provider = id,
+                    error = format_chain(&error),
+                    "cannot keep the session with a CA provider alive"
+                );
+            }
+        });
+        join_all(keep).await;
+    }
+
+    async fn rotate_to_new_root(&self, state: &State, active: &Root, root: KeyId) -> Result<Step, StepError> {
+        let provider = self.providers.for_root(state, active)?;
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let mut next = RootRequest::new(state, cluster, self.replica.cluster_time(), format!("next-{}", state.index()));
+        next.history.adoption = Adoption::Required;
+        // A rotation that cannot finish would block all others, and would start again after each rollback.
+        provider
+            .check_next_root(&next)
+            .await
+            .map_err(|error| format!("cannot rotate to the provider's new root {root}: {}", format_chain(&error)))?;
+        if !provider.can_cross_sign() || !can_cross_sign(&active.made) {
+            return Err(format!(
+                "the CA provider `{}` has the new root {root}, but the active root cannot cross-sign it; run \
+                 `carrack ca rotate --without-cross-signing` to rotate anyway",
+                active.made.provider
+            )
+            .into());
+        }
+        let (provider, key_kind) = (active.made.provider.clone(), state.ca_config().config.key_kind);
+        let request = RotationRequest {
+            cause: RotationCause::FollowsProvider,
+            expected_active: active.made.id,
+            wanted: RootSource::Generated { provider, key_kind },
+            is_cross_signed: true,
+            pauses_before_activation: false,
+            ack_timeout: ACK_TIMEOUT,
+        };
+        propose(&self.replica, Command::StartRotation(Box::new(request))).await?;
+        log::info!(%root, "starting a rotation, because the CA provider has a new root");
+        Ok(Step::Acted)
+    }
+}
+
+/// Returns the external providers, other than the active root's, that hold a root in the trust bundle or are the target
+/// of a rotation.
+fn standby_providers(state: &State) -> BTreeSet<&str> {
+    let roots = state.roots(Ca::Mesh);
+    let active = roots.active().map(|active| active.made.provider.as_str());
+    let bundle = roots.bundle();
+    let next = state.rotation().and_then(|rotation| rotation.to_make.as_ref()).map(|(provider, _)| provider.as_str());
+    let is_other =
+        |id: &&str| active != Some(*id) && (next == Some(*id) || bundle.iter().any(|root| root.made.provider == **id));
+    state.external_providers().map(|record| record.id.as_str()).filter(is_other).collect()
+}
+
+/// Returns the time until which every server of this datacenter can issue leaves without the CA provider.
+fn issues_until(state: &State, active: &Root) -> Timestamp {
+    let is_live = |phase: IssuerPhase| phase == IssuerPhase::Live;
+    let live = state.issuers().filter(|issuer| is_live(issuer.phase) && issuer.root == active.made.id);
+    live.map(|issuer| issuer.not_after).min().unwrap_or(state.now())
+}
+
+/// Returns whether to rotate to a root that has appeared in the provider. Roots that are already in the trust bundle,
+/// and roots that an operator has rolled back, are skipped.
+fn should_rotate_to(state: &State, active: &Root, root: &KeyId) -> bool {
+    let is_known = state.roots(Ca::Mesh).find(root).is_some();
+    let was_taken_back = state.last_rolled_back().is_some_and(|taken| taken.rotation.root == Some(*root));
+    let is_free = state.check_may_rotate().is_ok() && !state.clock().is_unreliable(state.now());
+    state.supports(EXTERNAL_ROOTS) && is_free && !is_known && !was_taken_back && *root != active.made.id
+}

@@ -1,0 +1,291 @@
+//! Deletes the tokens from Kubernetes logins when their service account is deleted. The leader continuously checks, in
+//! small batches, that the accounts still exist. It does the same for the pods that logged in through their node's agent.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{Command, State, WatchKey, acl::AccessorId, spiffe::Name};
+use carrack_base::log;
+use carrack_integrations::auth::kubernetes::{
+    KUBERNETES, Kubernetes, KubernetesError, account::Account, node_pods::PodKey, settings::Settings,
+};
+use carrack_ports::error_chain::format_chain;
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt, join_all};
+use tokio::time::Instant;
+
+use crate::{
+    reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose},
+    service::login::node_pods::attested_pod,
+};
+
+/// The number of service accounts that are checked per batch, and the delay between batches. Together they limit the
+/// request rate.
+const BATCH_SIZE: usize = 16;
+const BATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum duration of a round, and thus the check interval of each account if there are few.
+const ROUND_INTERVAL: Duration = Duration::from_secs(15);
+/// After this many consecutive requests without a usable response, an auth method's remaining accounts are postponed to
+/// the next round. Otherwise the timeouts of one unreachable cluster would delay the other clusters for hours.
+const CONSECUTIVE_FAILURES_MAX: usize = 2 * BATCH_SIZE;
+
+/// The name of this task in `status`.
+pub const NAME: &str = "delete tokens of deleted service accounts";
+
+/// The subject of one check.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum LoginSource {
+    Account(Account),
+    /// The pods on this Kubernetes node.
+    Node(String),
+}
+
+impl fmt::Display for LoginSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Account(account) => write!(f, "{}/{}", account.namespace, account.name),
+            Self::Node(node) => write!(f, "the pods on {node}"),
+        }
+    }
+}
+
+/// The tokens from the logins of one source through an auth method. The tokens of a node each have a pod.
+struct AccountLogins {
+    method: Name,
+    source: LoginSource,
+    tokens: Vec<(AccessorId, Option<PodKey>)>,
+}
+
+/// The progress of one pass over all service accounts.
+#[derive(Default)]
+struct Round {
+    begun: Option<Instant>,
+    left: VecDeque<AccountLogins>,
+    /// The number of consecutive requests without a usable response, by method.
+    unanswered: BTreeMap<Name, usize>,
+    /// The first postponed account of each method. The next round starts there, so failing accounts cannot starve later
+    /// ones.
+    postponed: BTreeMap<Name, LoginSource>,
+    /// The error of each account's latest check. It is kept across rounds.
+    errors: BTreeMap<(Name, LoginSource), String>,
+}
+
+impl Round {
+    fn restart(&mut self, mut accounts: Vec<AccountLogins>) {
+        let present: BTreeSet<_> = accounts.iter().map(|seen| (seen.method.clone(), seen.source.clone())).collect();
+        self.errors.retain(|key, _| present.contains(key));
+        let postponed = std::mem::take(&mut self.postponed);
+        accounts.sort_by_key(|seen| postponed.get(&seen.method).is_some_and(|first| seen.source < *first));
+        self.unanswered.clear();
+        (self.begun, self.left) = (Some(Instant::now()), accounts.into());
+    }
+
+    fn record_response(&mut self, method: &Name, is_answered: bool) {
+        let unanswered = self.unanswered.entry(method.clone()).or_default();
+        *unanswered = if is_answered { 0 } else { *unanswered + 1 };
+        if *unanswered >= CONSECUTIVE_FAILURES_MAX
+            && let Some(next) = self.left.iter().find(|seen| seen.method == *method)
+        {
+            self.postponed.insert(method.clone(), next.source.clone());
+            self.left.retain(|seen| seen.method != *method);
+        }
+    }
+}
+
+/// The leader task that deletes the tokens of service accounts that were deleted or recreated.
+pub struct ServiceAccountsTask {
+    replica: Replica,
+    kubernetes: Arc<Kubernetes>,
+    round: Mutex<Round>,
+}
+
+impl ServiceAccountsTask {
+    pub fn new(replica: Replica, kubernetes: Arc<Kubernetes>) -> Self {
+        Self { replica, kubernetes, round: Mutex::default() }
+    }
+
+    /// Returns the next batch of accounts to check, or the time to wait until the next round.
+    fn next_batch(&self, state: &State) -> Result<Vec<AccountLogins>, Duration> {
+        let mut round = self.round();
+        if round.left.is_empty() {
+            let rest = round.begun.map(|begun| ROUND_INTERVAL.saturating_sub(begun.elapsed()));
+            if let Some(rest) = rest.filter(|rest| !rest.is_zero()) {
+                return Err(rest);
+            }
+            round.restart(accounts_with_logins(state));
+        }
+        let count = round.left.len().min(BATCH_SIZE);
+        Ok(round.left.drain(..count).collect())
+    }
+
+    fn round(&self) -> MutexGuard<'_, Round> {
+        self.round.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn check_and_record(&self, state: &State, seen: AccountLogins) {
+        let result = self.check(state, &seen).await;
+        let key = (seen.method, seen.source);
+        match result {
+            Ok(()) => drop(self.round().errors.remove(&key)),
+            Err(error) => {
+                let error = format_chain(&*error);
+                if self.round().errors.insert(key.clone(), error.clone()).as_ref() != Some(&error) {
+                    log::warn!(method = key.0.as_str(), account = %key.1, error, "cannot check whether a Kubernetes service account or pod still exists");
+                }
+            }
+        }
+    }
+
+    async fn check(&self, state: &State, seen: &AccountLogins) -> Result<(), StepError> {
+        let Some(method) = state.logins().method(&seen.method) else { return Ok(()) };
+        let settings = Settings::from_stored(&method.config)?;
+        let orphans = self.orphaned_tokens(seen, &settings).await;
+        self.round().record_response(
+            &seen.method,
+            !matches!(orphans, Err(KubernetesError::Unavailable(_) | KubernetesError::Busy)),
+        );
+        match orphans {
+            Err(KubernetesError::Busy) => Ok(()),
+            Ok(orphans) if orphans.is_empty() => Ok(()),
+            Ok(orphans) => {
+                let (method, count) = (seen.method.as_str(), orphans.len());
+                log::info!(method, account = %seen.source, count, "a Kubernetes service account or pod was deleted; \
+                    deleting the ACL tokens that were issued to it at login");
+                for accessor in orphans {
+                    let deleted = propose(&self.replica, Command::DeleteToken { accessor }).await;
+                    deleted.map_err(|error| {
+                        format!(
+                            "the service account or pod was deleted, but deleting its tokens failed: {}",
+                            format_chain(&*error)
+                        )
+                    })?;
+                }
+                Ok(())
+            }
+            Err(KubernetesError::ReviewerToken(why)) => {
+                Err(format!("the Kubernetes token reviewer JWT cannot be used: {why}").into())
+            }
+            Err(trouble) => Err(format!("the request to the Kubernetes API server failed: {trouble}").into()),
+        }
+    }
+
+    /// Returns the tokens whose service account or pod no longer exists.
+    async fn orphaned_tokens(
+        &self,
+        seen: &AccountLogins,
+        settings: &Settings,
+    ) -> Result<Vec<AccessorId>, KubernetesError> {
+        let (method, mut tokens) = (&seen.method, Vec::from_iter(&seen.tokens));
+        match &seen.source {
+            LoginSource::Account(account) if self.kubernetes.account_exists(method, settings, account).await? => {
+                tokens.clear()
+            }
+            LoginSource::Account(_) => {}
+            LoginSource::Node(node) => {
+                let pods = seen.tokens.iter().filter_map(|(_, pod)| pod.as_ref()).collect();
+                let now = self.replica.cluster_time();
+                let stopped = self.kubernetes.stopped_pods(method, settings, (node, pods), now).await?;
+                tokens.retain(|(_, pod)| pod.as_ref().is_some_and(|pod| stopped.contains(pod)));
+            }
+        }
+        Ok(tokens.into_iter().map(|(accessor, _)| *accessor).collect())
+    }
+}
+
+impl Task for ServiceAccountsTask {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[]
+    }
+
+    fn persistent_errors(&self) -> Option<String> {
+        let mut failures = ItemFailures::default();
+        for ((method, source), error) in &self.round().errors {
+            failures.add(format_args!("{source}"), format_args!("auth method `{method}`: {error}"));
+        }
+        let summary = failures.summary()?;
+        Some(format!("cannot check whether service accounts that have logged in still exist: {summary}"))
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            match self.next_batch(&observed.state) {
+                Ok(accounts) => {
+                    join_all(accounts.into_iter().map(|seen| self.check_and_record(&observed.state, seen))).await;
+                    Ok(Step::Idle(BATCH_INTERVAL))
+                }
+                Err(rest) => Ok(Step::Idle(rest)),
+            }
+        }
+        .boxed()
+    }
+}
+
+/// Returns the service accounts and nodes that have tokens from logins.
+fn accounts_with_logins(state: &State) -> Vec<AccountLogins> {
+    let mut found: BTreeMap<(Name, LoginSource), Vec<_>> = BTreeMap::new();
+    for method in state.logins().methods().filter(|method| method.kind == KUBERNETES) {
+        for accessor in state.acl().login_tokens(&method.name) {
+            let token = state.acl().token(accessor, state.now()).filter(|token| method.owns_token(token));
+            let Some(token) = token else { continue };
+            let account = Account::from_description(&token.description).map(|it| (LoginSource::Account(it), None));
+            let pod = attested_pod(state, accessor).map(|(node, pod)| (LoginSource::Node(node), Some(pod)));
+            for (source, pod) in account.into_iter().chain(pod) {
+                found.entry((method.name.clone(), source)).or_default().push((accessor, pod));
+            }
+        }
+    }
+    found.into_iter().map(|((method, source), tokens)| AccountLogins { method, source, tokens }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn accounts() -> Vec<AccountLogins> {
+        let of_method = |method: &'static str| {
+            (0..3 * CONSECUTIVE_FAILURES_MAX).map(move |number| AccountLogins {
+                method: Name::parse("auth method", method).unwrap(),
+                source: LoginSource::Account(Account {
+                    namespace: "shop".into(),
+                    name: format!("{number:03}"),
+                    uid: "uid".into(),
+                }),
+                tokens: Vec::new(),
+            })
+        };
+        of_method("down").chain(of_method("up")).collect()
+    }
+
+    #[tokio::test]
+    async fn an_unresponsive_cluster_is_postponed_and_none_of_its_accounts_starves() {
+        let (mut round, mut checked_while_down) = (Round::default(), BTreeSet::new());
+        for _ in 0..3 {
+            round.restart(accounts());
+            let (mut up, mut down) = (0, 0);
+            while let Some(seen) = round.left.pop_front() {
+                let is_up = seen.method.as_str() == "up";
+                round.record_response(&seen.method, is_up);
+                if is_up {
+                    up += 1;
+                } else {
+                    down += 1;
+                    checked_while_down.insert(seen.source);
+                }
+            }
+            assert_eq!((up, down), (3 * CONSECUTIVE_FAILURES_MAX, CONSECUTIVE_FAILURES_MAX));
+        }
+        assert_eq!(checked_while_down.len(), 3 * CONSECUTIVE_FAILURES_MAX);
+    }
+}

@@ -1,0 +1,129 @@
+//! Signs the pending requests in the replicated state. The server CA signs server certificates, and the mesh CA's
+//! provider signs issuers.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    Command, State, WatchKey,
+    issuer::SignedIssuer,
+    member::ServerCertificate,
+    plan::{
+        renew::RECHECK_INTERVAL,
+        sign::{SignIssuer, SignServerCertificate, issuers, server_certificates},
+    },
+    root::Ca,
+    x509::csr::{CsrLimits, VerifiedIssuerCsr, VerifiedServerCsr},
+};
+use carrack_base::keys::serial::random_serial;
+use carrack_integrations::provider::{BuiltinProvider, IssuerToSign, Providers, builtin::ServerToSign};
+use carrack_ports::Entropy;
+use carrack_raft::{AppliedState, Replica};
+use futures::future::{BoxFuture, FutureExt};
+
+use crate::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
+
+/// The lifetime of a server certificate. It is renewed after half of this time.
+pub const SERVER_CERTIFICATE_TTL: Duration = Duration::from_secs(30 * 86_400);
+
+/// The leader task that signs the servers' certificate and issuer requests.
+pub struct SignTask {
+    pub replica: Replica,
+    pub entropy: Arc<dyn Entropy>,
+    pub builtin: Arc<BuiltinProvider>,
+    pub providers: Providers,
+    pub server_certificate_ttl: Duration,
+}
+
+impl Task for SignTask {
+    fn name(&self) -> &'static str {
+        "sign the servers' pending CSRs"
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Members, WatchKey::Issuers, WatchKey::Roots(Ca::Mesh), WatchKey::Roots(Ca::Server)]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move { self.sign_all(&observed.state).await }.boxed()
+    }
+}
+
+impl SignTask {
+    /// Signs every pending request. A request that fails does not block the others.
+    async fn sign_all(&self, state: &State) -> Result<Step, StepError> {
+        let (certificates, issuers) = (server_certificates(state), issuers(state));
+        if certificates.is_empty() && issuers.is_empty() {
+            return Ok(Step::Idle(RECHECK_INTERVAL));
+        }
+        let mut failures = ItemFailures::default();
+        for request in certificates {
+            let item = format!("the server certificate of {}", request.member.name);
+            failures.check(item, self.sign_server(state, request).await);
+        }
+        for request in issuers {
+            let item = format!("the issuer certificate of {}", request.member.name);
+            failures.check(item, self.sign_issuer(state, request).await);
+        }
+        failures.into_result(Step::Acted)
+    }
+
+    async fn sign_server(&self, state: &State, wanted: SignServerCertificate) -> Result<(), StepError> {
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let csr = VerifiedServerCsr::verify_with_names(wanted.request.csr.as_bytes(), &CsrLimits::default())?;
+        let to_sign = ServerToSign {
+            csr,
+            cluster,
+            member: &wanted.member,
+            now: self.replica.cluster_time(),
+            ttl: self.server_certificate_ttl,
+            serial: random_serial(&*self.entropy),
+        };
+        let signed = self.builtin.sign_server(&wanted.root, &to_sign)?;
+        let certificate = ServerCertificate {
+            certificate: signed.der,
+            public_key: wanted.request.public_key,
+            root: wanted.root.made.id,
+            not_before: signed.facts.not_before,
+            not_after: signed.facts.not_after,
+        };
+        let (node, expected) = (wanted.member.node, wanted.request.revision);
+        propose(&self.replica, Command::RecordServerCertificate { node, expected, certificate }).await?;
+        Ok(())
+    }
+
+    async fn sign_issuer(&self, state: &State, wanted: SignIssuer) -> Result<(), StepError> {
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let csr = VerifiedIssuerCsr::verify(wanted.request.csr.as_bytes(), &CsrLimits::default())?;
+        if *csr.trust_domain() != cluster.trust_domain {
+            let (theirs, ours) = (csr.trust_domain(), &cluster.trust_domain);
+            return Err(format!(
+                "the issuer CSR is for the trust domain {theirs}, but this cluster's trust domain is {ours}"
+            )
+            .into());
+        }
+        let ttl = state.ca_config().config.intermediate_ttl;
+        let (now, ttl) = state.clock().ca_validity(self.replica.cluster_time(), ttl);
+        let to_sign = IssuerToSign {
+            csr,
+            datacenter: cluster.datacenter.clone(),
+            server: wanted.member.name.clone(),
+            now,
+            ttl,
+            serial: random_serial(&*self.entropy),
+        };
+        let signed = self.providers.for_root(state, &wanted.root)?.sign_issuer(&wanted.root, to_sign).await?;
+        let answer = SignedIssuer {
+            node: wanted.request.node,
+            expected: wanted.request.revision,
+            certificate: signed.der,
+            not_before: signed.facts.not_before,
+            not_after: signed.facts.not_after,
+        };
+        propose(&self.replica, Command::RecordIssuer(answer)).await?;
+        Ok(())
+    }
+}

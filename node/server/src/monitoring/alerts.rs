@@ -1,0 +1,374 @@
+//! Compromised roots and stalled rotations, for `carrack status` and the metrics of every server.
+//!
+//! Only the primary records compromised servers and rotations. A secondary uses the primary's report, and the taints
+//! that it replicates.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use carrack_authority::{
+    State,
+    crl::CrlGap,
+    federation::Datacenter,
+    id::{KeyId, NodeId},
+    mesh::OutdatedMesh,
+    plan::{
+        compromise::{CompromiseBlocker, CompromiseStep, respond, respond_to_datacenter},
+        crl::CrlWait,
+        rotate::{LocalPrerequisite, RotationBlocker, RotationPlan, replaces_cross_signer, rotate},
+    },
+    root::{Ca, Root, RootPhase},
+    rotation::{Rotation, RotationCause},
+    spiffe::Name,
+    time::Timestamp,
+    x509::supplied::is_generated,
+};
+
+use super::{meshes, reports::lock};
+use crate::{context::ServerContext, leader::rotate::ROTATE};
+
+/// A rotation without progress for this long is stalled. Restarting a server delays a healthy rotation by up to two
+/// minutes.
+const STALLED_AFTER: Duration = Duration::from_secs(300);
+
+/// A root in the trust bundle that is compromised or tainted, or leads to a revoked root.
+#[derive(Clone, Debug)]
+pub struct RootAlert {
+    pub id: KeyId,
+    /// Whether this datacenter currently issues certificates under this root.
+    pub is_active: bool,
+    /// A description of the problem, with the commands that resolve it.
+    pub problem: String,
+}
+
+fn primary(state: &State) -> Option<&Datacenter> {
+    state.datacenter(state.primary()?).map(|primary| &**primary)
+}
+
+/// Returns the compromised and tainted roots in this datacenter's trust bundle.
+pub fn compromised_roots(context: &ServerContext, state: &State) -> Vec<RootAlert> {
+    // A compromised root never becomes safe again, so even an outdated report is used.
+    let report = primary(state).and_then(|primary| context.reports().latest(primary, context.replica.cluster_time()));
+    let bundle = state.roots(Ca::Mesh).bundle();
+    let alerts = bundle.iter().filter_map(|root| {
+        let id = root.made.id;
+        let problem = match state.primary() {
+            None => root_problem(state, root)?,
+            Some(primary) => {
+                let reported = report.iter().flat_map(|it| &it.compromised_roots).find(|it| *it.id == id.0[..]);
+                let problem = reported.map(|it| it.problem.clone()).or_else(|| root_problem(state, root))?;
+                format!("{problem} (run the commands in the primary datacenter {primary})")
+            }
+        };
+        Some(RootAlert { id, is_active: root.phase == RootPhase::Active, problem })
+    });
+    alerts.collect()
+}
+
+fn root_problem(state: &State, root: &Root) -> Option<String> {
+    let id = root.made.id;
+    let server = state.compromised_servers().find(|server| state.is_exposed(root, &server.datacenter, server.node));
+    let is_being_replaced = state.rotation().is_some_and(|it| it.cause == RotationCause::Compromise && it.former == id);
+    let (tainted, datacenter) = (state.tainted(&id), state.revoked_datacenter_under(&id));
+    let what = match (server, tainted) {
+        (Some(server), _) => {
+            let name = server.name.as_ref().map_or_else(|| server.node.to_string(), Name::to_string);
+            format!("compromised root {id} (server {}/{name} could sign under it)", server.datacenter)
+        }
+        _ if let Some(revoked) = datacenter => {
+            format!("compromised root {id} (the revoked datacenter {} can sign under it)", revoked.name)
+        }
+        _ if state.was_root_revoked(&id) => format!("root {id}, which another datacenter has revoked,"),
+        _ if is_being_replaced || tainted.is_some_and(|it| it.is_compromised) => format!("compromised root {id}"),
+        _ if let Some(revoked) = state.revoked_root_behind(&id) => {
+            return Some(cross_signer_problem(state, root, revoked));
+        }
+        (None, Some(_)) => format!("tainted root {id}"),
+        (None, None) => return None,
+    };
+    let step = server.map(|server| respond(state, server));
+    let step = step.or_else(|| datacenter.map(|revoked| respond_to_datacenter(state, revoked)));
+    let revoke = format!("`carrack ca revoke --root {id} --force`");
+    Some(match (root.phase, state.rotation()) {
+        (RootPhase::Active, _) => format!(
+            "the {what} is still active, so new certificates are issued under it. {}; then remove the root with \
+             {revoke}",
+            replacement_step(state, server.map(|server| server.node), step)
+        ),
+        (RootPhase::Prepared, Some(rotation)) => format!(
+            "the {what} is in the trust bundle, and rotation {0} would activate it. Cancel that rotation with \
+             `carrack ca rollback {0}`, or let it finish; in both cases the leader then rotates to a safe root",
+            rotation.id
+        ),
+        _ => format!(
+            "the {what} is still in the trust bundle, so verifiers accept any certificate under it. Remove it with \
+             {revoke}; certificates under it are then rejected until they are renewed (`carrack ca status` lists \
+             them)"
+        ),
+    })
+}
+
+/// Describes a root that is not compromised itself, but makes verifiers accept the root `revoked`.
+fn cross_signer_problem(state: &State, root: &Root, revoked: KeyId) -> String {
+    let id = root.made.id;
+    let revoke = format!("`carrack ca revoke --root {id} --force`");
+    let next = match root.phase {
+        RootPhase::Retired => format!(
+            "The leader removes it once its certificates are renewed (`carrack ca status` lists them). To remove it \
+             now, run {revoke}"
+        ),
+        _ if state.rotation().is_some() || state.is_halted() || state.primary().is_some() => {
+            format!("{}; the leader then removes the root", replacement_step(state, None, None))
+        }
+        _ if replaces_cross_signer(state, root) => "The leader rotates the root, and then removes it".into(),
+        _ if is_generated(&root.made) => "Run `carrack ca rotate`; the leader then removes the root".into(),
+        _ => {
+            "carrack never replaces a root that an operator has supplied for this reason. Rotate to a root with a new \
+              key, for example with `carrack ca csr` and `carrack ca import`; the leader then removes this one"
+                .into()
+        }
+    };
+    format!(
+        "verifiers accept certificates under the revoked or compromised root {revoked} through a cross-signed \
+         certificate, as long as the {} root {id} is in the trust bundle. {next}",
+        root.phase.as_str()
+    )
+}
+
+/// Returns the operator's next step towards replacing the active root. `step` is the leader's next step in the response
+/// to the compromised `server`, or to a revoked datacenter.
+fn replacement_step(state: &State, server: Option<NodeId>, step: Option<CompromiseStep>) -> String {
+    if state.primary().is_some() {
+        return "Run `carrack ca status` in this datacenter to see why the datacenter has not switched to the new root"
+            .into();
+    }
+    match (server, step) {
+        (Some(node), Some(CompromiseStep::Wait(CompromiseBlocker::RemovalElsewhere(datacenter)))) => {
+            return format!(
+                "The rotation starts when the server is removed. {}",
+                remote_removal_advice(&datacenter, node)
+            );
+        }
+        (Some(node), Some(CompromiseStep::Wait(CompromiseBlocker::Removal))) => {
+            return format!("The rotation starts when the server is removed: run `carrack members remove {node}`");
+        }
+        (_, Some(CompromiseStep::Wait(CompromiseBlocker::LastServer))) => {
+            return "The rotation starts when the server is removed, but it is the only one: join another server"
+                .into();
+        }
+        (_, Some(CompromiseStep::Wait(CompromiseBlocker::Clocks))) => {
+            return "The rotation is blocked because cluster time has jumped: check it with `carrack clock status`"
+                .into();
+        }
+        (_, Some(CompromiseStep::Wait(CompromiseBlocker::BundleFull))) => {
+            let bundle = state.roots(Ca::Mesh).bundle();
+            if let Some(oldest) = bundle.iter().find(|root| root.phase == RootPhase::Retired) {
+                let id = oldest.made.id;
+                return format!(
+                    "The trust bundle is full: make room for a new root with `carrack ca revoke --root {id} --force`"
+                );
+            }
+        }
+        _ => {}
+    }
+    match state.rotation() {
+        _ if state.is_halted() => "Resume issuing with `carrack ca unhalt`, so that the root can be rotated".into(),
+        Some(rotation) if state.is_paused_for_linkerd(rotation, state.now()) => {
+            format!("Rotation {} waits for new Linkerd trust anchors (`carrack ca status` has the steps)", rotation.id)
+        }
+        Some(rotation) if rotation.is_paused => format!("Continue rotation {} with `carrack ca resume`", rotation.id),
+        Some(rotation) => format!(
+            "Wait for rotation {} (`carrack ca status --watch`), or skip its waits with `carrack ca rotate \
+             --force-activate`",
+            rotation.id
+        ),
+        None => {
+            "Rotate the root with `carrack ca rotate --without-cross-signing`, unless the leader starts a rotation \
+         first"
+                .into()
+        }
+    }
+}
+
+/// Returns the operator's options while another datacenter has not removed its compromised server.
+pub fn remote_removal_advice(datacenter: &Name, node: NodeId) -> String {
+    format!(
+        "From feature level 4, {datacenter} removes the server as soon as it receives the revocation; below that, run \
+         `carrack ca revoke --server {node}` there. If {datacenter} is unreachable, has no other server or cannot be \
+         trusted, run `carrack ca revoke --datacenter {datacenter}`"
+    )
+}
+
+/// Returns a problem if an agent of this server knows of a revocation that this datacenter has lost.
+pub fn lost_revocation(context: &ServerContext, state: &State) -> Option<String> {
+    let (agent, root) = context.agents.disputed_root(|id| state.roots(Ca::Mesh).find(id).is_some())?;
+    let is_active = state.roots(Ca::Mesh).active().is_some_and(|active| active.made.id == root);
+    let rotate = if is_active { "`carrack ca rotate --without-cross-signing`, and then " } else { "" };
+    Some(format!(
+        "the agent `{agent}` reports that root {root} or one of its issuers was revoked, but this datacenter has \
+         returned to an older state and lost that revocation. Agents that know of a revoked root keep their \
+         certificates, and get none under it. Connect any surviving datacenter. If there is none, run {rotate}`carrack \
+         ca revoke --root {root} --force` in the primary"
+    ))
+}
+
+/// Plans the rotation's next step. Also returns the last time at which the rotation was waiting intentionally, because
+/// such time does not count towards a stall.
+pub(crate) fn observe_rotation(context: &ServerContext, state: &State) -> (RotationPlan, Timestamp) {
+    let now = context.replica.cluster_time();
+    let absent: BTreeSet<NodeId> = context.silence.unreachable_servers(now).into_iter().map(|(node, _)| node).collect();
+    let next = rotate(state, now, &absent, context.polled_refresh_hint);
+    let mut held_at = lock(&context.reports().rotation_held_at);
+    if is_waiting_intentionally(&next.waits) {
+        *held_at = now;
+    }
+    (next, *held_at)
+}
+
+fn is_waiting_intentionally(waits: &[RotationBlocker]) -> bool {
+    waits.iter().any(|waits| {
+        matches!(waits, RotationBlocker::Paused | RotationBlocker::Partners { .. } | RotationBlocker::Mesh(_))
+            || matches!(waits, RotationBlocker::Crls(CrlWait::Root(CrlGap::RootNotValidYet { .. })))
+    })
+}
+
+/// Returns the problem to report if the root rotation is stalled.
+pub fn stalled_rotation(context: &ServerContext, state: &State) -> Option<String> {
+    let now = context.replica.cluster_time();
+    if let Some(primary) = primary(state) {
+        let problem = context.reports().current(primary, now)?.stalled_rotation?;
+        return Some(format!("in the primary datacenter {}, {problem}", primary.name));
+    }
+    let error = match context.replica.status().heard_leader {
+        Some(leader) if leader != context.identity.node => context.reports().rotation_error_of(leader),
+        _ => context.troubles.error_for(ROTATE),
+    };
+    let Some(rotation) = state.rotation() else {
+        return error.map(|error| format!("the root rotation is stalled and has not started: {error}"));
+    };
+    let (next, held_at) = observe_rotation(context, state);
+    let published_at = rotation.root.and_then(|id| state.roots(Ca::Mesh).find(&id)).map(|root| root.phase_since);
+    let progress_at = rotation.began_at.max(published_at.unwrap_or_default()).max(held_at);
+    // A stolen issuer key stays usable while the rotation waits for a mesh.
+    let has_revoked_issuer = state.revoked_issuers().all().any(|revoked| revoked.root == rotation.former);
+    for blocker in next.waits.iter().filter(|_| has_revoked_issuer) {
+        if let RotationBlocker::Mesh(mesh) = blocker {
+            let wait = meshes::describe_wait(mesh);
+            return Some(format!("root rotation {} replaces the root of a revoked issuer, but {wait}", rotation.id));
+        }
+    }
+    let is_compromise = rotation.cause == RotationCause::Compromise || state.compromised_servers().next().is_some();
+    let reason = stall_reason(rotation, &next.waits, error, is_compromise, (progress_at, now))?;
+    Some(format!("root rotation {} is stalled: {reason}", rotation.id))
+}
+
+fn stall_reason(
+    rotation: &Rotation,
+    waits: &[RotationBlocker],
+    error: Option<String>,
+    is_compromise: bool,
+    (progress_at, now): (Timestamp, Timestamp),
+) -> Option<String> {
+    let rollback = format!("cancel the rotation with `carrack ca rollback {}`", rotation.id);
+    if let Some(error) = error {
+        return Some(format!(
+            "the rotation's next step fails: {error}. The leader keeps retrying. Fix the cause, or {rollback}"
+        ));
+    }
+    // No operator has seen the steps of a rotation that the leader has started.
+    let is_automatic =
+        !matches!(rotation.cause, RotationCause::Operator | RotationCause::Configuration | RotationCause::RollBack);
+    for blocker in waits.iter().filter(|_| is_automatic) {
+        if let RotationBlocker::Mesh(linkerd @ OutdatedMesh::Linkerd { .. }) = blocker {
+            return Some(meshes::describe_wait(linkerd));
+        }
+    }
+    if waits.contains(&RotationBlocker::Paused) {
+        return is_compromise.then(|| {
+            "the rotation is paused although a server is compromised. Continue it with `carrack ca resume`".into()
+        });
+    }
+    if !waits.contains(&RotationBlocker::Decision)
+        && (is_waiting_intentionally(waits) || now.since(progress_at) < STALLED_AFTER)
+    {
+        return None;
+    }
+    let list = |names: &[Name]| names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
+    let causes = waits.iter().filter_map(|waits| match waits {
+        RotationBlocker::Local(LocalPrerequisite::Agents { servers, .. }) => {
+            Some(format!("; the agents connected to {} do not have the new root", list(servers)))
+        }
+        RotationBlocker::Local(LocalPrerequisite::Issuers { servers }) => {
+            Some(format!("; there is no issuer under the new root on {}", list(servers)))
+        }
+        RotationBlocker::Local(LocalPrerequisite::PodBundles { methods }) => {
+            Some(format!("; the ClusterTrustBundle of the auth method {} does not have the new root", list(methods)))
+        }
+        RotationBlocker::Datacenter { name, lacks, .. } => Some(format!("; datacenter {name} {lacks}")),
+        RotationBlocker::Crls(wait) => Some(format!("; {wait}")),
+        RotationBlocker::Paused
+        | RotationBlocker::Decision
+        | RotationBlocker::Partners { .. }
+        | RotationBlocker::Mesh(_) => None,
+    });
+    let can_force = waits.iter().any(|it| {
+        matches!(
+            it,
+            RotationBlocker::Datacenter { .. }
+                | RotationBlocker::Crls(CrlWait::Subscribers { .. })
+                | RotationBlocker::Local(LocalPrerequisite::Agents { .. } | LocalPrerequisite::PodBundles { .. })
+        )
+    });
+    let force = if can_force { " stop waiting with `carrack ca rotate --force-activate`," } else { "" };
+    Some(format!(
+        "the rotation has made no progress since {progress_at}{}. Fix the cause (see `carrack ca status` on the \
+         leader),{force} or {rollback}",
+        causes.collect::<String>()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_authority::{id::Revision, plan::rotate::RemotePrerequisite, rotation::ACK_TIMEOUT};
+
+    use super::*;
+
+    fn reason(
+        waits: &[RotationBlocker],
+        error: Option<&str>,
+        is_compromise: bool,
+        idle_seconds: u64,
+    ) -> Option<String> {
+        let rotation = Rotation {
+            id: Revision(7),
+            cause: RotationCause::Operator,
+            former: KeyId([1; 20]),
+            to_make: None,
+            root: None,
+            is_cross_signed: true,
+            is_paused: false,
+            is_forced: false,
+            ack_timeout: ACK_TIMEOUT,
+            began_at: Timestamp::EPOCH,
+            activated_at: None,
+            modified: Revision(7),
+        };
+        let times = (Timestamp::EPOCH, Timestamp::from_seconds(idle_seconds));
+        stall_reason(&rotation, waits, error.map(Into::into), is_compromise, times)
+    }
+
+    #[test]
+    fn a_rotation_is_stalled_by_a_failing_step_or_a_long_wait_but_not_by_a_deliberate_wait() {
+        let name = Name::parse("datacenter", "dc2").unwrap();
+        let behind =
+            [RotationBlocker::Datacenter { name, heard_at: None, lacks: RemotePrerequisite::Root, has_active: true }];
+        assert_eq!(reason(&behind, None, false, 299), None);
+        let stalled = reason(&behind, None, false, 300).unwrap();
+        assert!(stalled.contains("datacenter dc2 does not have the new root"), "{stalled}");
+        assert!(stalled.contains("--force-activate") && stalled.contains("ca rollback 7"), "{stalled}");
+        assert!(reason(&[RotationBlocker::Decision], None, false, 1).is_some());
+        assert!(reason(&[], Some("Vault is sealed"), false, 0).unwrap().contains("Vault is sealed"));
+        assert_eq!(reason(&[RotationBlocker::Partners { until: Timestamp::EPOCH }], None, false, 9000), None);
+        assert_eq!(reason(&[RotationBlocker::Decision, RotationBlocker::Paused], None, false, 9000), None);
+        assert!(reason(&[RotationBlocker::Paused], None, true, 0).unwrap().contains("carrack ca resume"));
+    }
+}

@@ -1,0 +1,383 @@
+//! Reports that servers and datacenters exchange for `carrack status`: settings, replication progress and alerts.
+//!
+//! Each server polls the other servers of its datacenter. A secondary's leader exchanges reports with the primary, so
+//! the primary never has to dial a secondary. Reports are kept in memory. Older releases send none, which is not an
+//! error.
+
+pub mod exchange;
+pub mod post_quantum;
+pub mod settings;
+pub mod workers;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
+};
+
+use carrack_authority::{
+    State,
+    federation::{DATACENTERS_MAX, Datacenter, Table},
+    id::{Digest, NodeId},
+    member::{MEMBERS_MAX, Member},
+    root::ROOTS_MAX,
+    spiffe::Name,
+    time::Timestamp,
+};
+use carrack_base::config::key_encryption::{OFF, WRAPPING_KEY};
+use carrack_proto::server::{CompromisedRoot, DatacenterReport, ReportResponse, ServerSettings};
+use tokio::time::Instant;
+use tonic::transport::Channel;
+
+use self::{
+    settings::{Scope, SettingValues},
+    workers::WorkerProblems,
+};
+use super::{alerts, meshes, supplied_certificates};
+use crate::{
+    cluster::transport::recorded_keys, context::ServerContext, issuance::service::missing_issuer_reason,
+    leader::rotate::ROTATE,
+};
+
+/// A datacenter's report is current for this long, which covers a leader election and several lost exchanges.
+const REPORT_TTL: Duration = Duration::from_secs(60);
+/// A server that has just joined or restarted gets this long to obtain an issuer before the others report it.
+const NOT_ISSUING_GRACE: Duration = Duration::from_secs(30);
+/// The maximum length of a reported problem. Longer ones are truncated.
+const TEXT_CHARACTERS_MAX: usize = 2048;
+
+/// The reports that one server has received.
+#[derive(Default)]
+pub struct Reports {
+    own_settings: OnceLock<SettingValues>,
+    /// The channel to, and the report of, each server of this datacenter that responded to the last poll.
+    peers: Mutex<BTreeMap<NodeId, (Channel, ReportResponse)>>,
+    /// The reports that other datacenters sent to this server.
+    datacenters: Mutex<BTreeMap<Name, DatacenterReport>>,
+    /// The problem to report while the primary rejects this datacenter as unknown.
+    removal: Mutex<Option<String>>,
+    /// The last time at which the rotation was paused or waiting for federated trust domains.
+    pub(crate) rotation_held_at: Mutex<Timestamp>,
+    pub pod_signers: WorkerProblems,
+    /// The secondaries that acted as a primary when this server, as the leader of a primary, last queried them.
+    pub(crate) other_primaries: Mutex<Vec<Name>>,
+    /// The members that this server's formation addresses omitted when it last resolved them.
+    pub(crate) unlisted_members: Mutex<Vec<Name>>,
+    pub(super) stored_certificates: supplied_certificates::StoredCertificates,
+    not_issuing_since: Mutex<Option<Instant>>,
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Reports {
+    /// Records this server's settings. Only the first call has an effect.
+    pub fn set_own_settings(&self, settings: SettingValues) {
+        self.own_settings.get_or_init(|| settings);
+    }
+
+    /// Stores the report that `datacenter` sent to this server.
+    pub fn receive(&self, state: &State, datacenter: &Name, report: DatacenterReport, now: Timestamp) {
+        let report = DatacenterReport { datacenter: datacenter.to_string(), received_at_ms: now.0, ..bounded(report) };
+        let mut datacenters = lock(&self.datacenters);
+        datacenters.insert(datacenter.clone(), report);
+        datacenters.retain(|name, _| state.datacenter(name).is_some());
+    }
+
+    /// Returns the newest report from `datacenter` that any server of this datacenter has received, regardless of its
+    /// age.
+    pub fn latest(&self, datacenter: &Datacenter, now: Timestamp) -> Option<DatacenterReport> {
+        let own = lock(&self.datacenters).get(&datacenter.name).cloned();
+        let peers = lock(&self.peers);
+        let relayed = peers.values().flat_map(|(_, response)| &response.datacenters);
+        let is_usable = |report: &&DatacenterReport| {
+            let received_at = Timestamp(report.received_at_ms);
+            // A report from before the join belongs to a removed datacenter with the same name. A report dated in the
+            // future was received before `carrack clock set-back`.
+            report.datacenter == datacenter.name.as_str()
+                && (datacenter.is_primary || received_at >= datacenter.joined_at)
+                && received_at.since(now) < REPORT_TTL
+        };
+        relayed.chain(&own).filter(is_usable).max_by_key(|report| report.received_at_ms).cloned()
+    }
+
+    /// Returns the newest report from `datacenter`, unless it is outdated.
+    pub fn current(&self, datacenter: &Datacenter, now: Timestamp) -> Option<DatacenterReport> {
+        self.latest(datacenter, now).filter(|report| now.since(Timestamp(report.received_at_ms)) < REPORT_TTL)
+    }
+
+    /// Returns the rotation error that another server of this datacenter reported.
+    pub(crate) fn rotation_error_of(&self, node: NodeId) -> Option<String> {
+        lock(&self.peers).get(&node)?.1.rotation_error.clone()
+    }
+
+    /// Returns the members that servers with empty disks would not find before they form a second CA.
+    pub fn unlisted_members(&self) -> Vec<Name> {
+        lock(&self.unlisted_members).clone()
+    }
+
+    /// Returns the problem to report while the primary rejects this secondary as unknown.
+    pub fn removal(&self) -> Option<String> {
+        lock(&self.removal).clone()
+    }
+}
+
+/// Returns every server of this datacenter with its values of the settings that must match within `scope` (one
+/// datacenter or all). The settings are empty for a server that has not responded.
+fn local_servers(context: &ServerContext, state: &State, scope: Scope) -> Vec<ServerSettings> {
+    let reports = context.reports();
+    let peers = lock(&reports.peers);
+    let servers = state.members().map(|member| {
+        let values = if member.node == context.identity.node {
+            reports.own_settings.get()
+        } else {
+            peers.get(&member.node).map(|(_, response)| &response.settings)
+        };
+        let values = values.map(|values| settings::select(values, scope)).unwrap_or_default();
+        ServerSettings { node_id: member.node.0, node_name: member.name.to_string(), values }
+    });
+    servers.collect()
+}
+
+/// Returns whether `key` is the digest of a public key recorded for the server `member`. A peer with such a key may
+/// read [`server_report`].
+pub fn has_recorded_key(member: &Arc<Member>, key: Digest) -> bool {
+    recorded_keys(member).contains(&key)
+}
+
+/// Returns this server's report for the other servers of its datacenter.
+pub fn server_report(context: &ServerContext) -> ReportResponse {
+    let reports = context.reports();
+    ReportResponse {
+        settings: reports.own_settings.get().cloned().unwrap_or_default(),
+        rotation_error: context.troubles.error_for(ROTATE),
+        datacenters: lock(&reports.datacenters).values().cloned().collect(),
+        backup_problem: context.backups.schedule.problem(context.replica.cluster_time()),
+        audit_problem: context.audit.as_ref().and_then(|audit| audit.problem()),
+        audit_retention_problem: context
+            .audit
+            .as_ref()
+            .and_then(|it| it.retention_problem(context.replica.cluster_time())),
+        pod_signer_problem: reports.pod_signers.first(),
+        second_primary_problem: second_primary_problem(context),
+        lost_revocation_problem: alerts::lost_revocation(context, &context.replica.state().state),
+        supplied_certificate_problem: supplied_certificates::problems(
+            &supplied_certificates::local(context),
+            context.replica.cluster_time(),
+        )
+        .into_iter()
+        .next(),
+        agent_files_problem: context.agents.files_problem(),
+        issuing_problem: issuing_problem(context),
+        key_encryption: own_key_encryption(context),
+        wrapping_key_problem: context.key_encryption.as_ref().and_then(|it| it.restart_problem()),
+        plaintext_keys_problem: context.key_encryption.as_ref().and_then(|it| it.plaintext_problem()),
+    }
+}
+
+fn own_key_encryption(context: &ServerContext) -> Option<String> {
+    Some(context.key_encryption.as_ref()?.active_backend()?.as_str().into())
+}
+
+/// Returns the backend that protects the private keys of a server, or `off`. Returns `None` if that server has not
+/// responded.
+pub fn key_encryption(context: &ServerContext, node: NodeId) -> Option<String> {
+    let backend = if node == context.identity.node {
+        own_key_encryption(context)
+    } else {
+        lock(&context.reports().peers).get(&node)?.1.key_encryption.clone()
+    };
+    Some(backend.unwrap_or_else(|| OFF.into()))
+}
+
+/// Returns one problem for each server of this datacenter that could not decrypt its private keys after a restart.
+pub fn wrapping_key_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.wrapping_key_problem.clone())
+}
+
+/// Returns the problems with plaintext keys in a datacenter that uses key encryption.
+pub fn plaintext_keys_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    let mut problems = server_problems(context, state, |report| report.plaintext_keys_problem.clone());
+    let responding =
+        state.members().filter_map(|member| Some((member.name.as_str(), key_encryption(context, member.node)?)));
+    let (plaintext, encrypted): (Vec<_>, Vec<_>) = responding.partition(|(_, backend)| backend == OFF);
+    if !plaintext.is_empty() && !encrypted.is_empty() {
+        problems.push(format!(
+            "some servers encrypt their private keys, but these do not: {}. A copy of one of their disks still \
+             compromises the CA; set {WRAPPING_KEY} on every server",
+            Vec::from_iter(plaintext.into_iter().map(|(name, _)| name)).join(", ")
+        ));
+    }
+    problems
+}
+
+fn issuing_problem(context: &ServerContext) -> Option<String> {
+    let (state, leader) = (&context.replica.state().state, context.replica.subscribe().borrow().leader);
+    let unreachable = context.silence.unreachable_servers(context.replica.cluster_time());
+    let leader = leader.filter(|leader| unreachable.iter().any(|(node, _)| node == leader));
+    let problem = match leader.and_then(|leader| state.member(leader)) {
+        Some(leader) => Some(format!(
+            "issuance fails, because the leader {} is unreachable at its advertised address {}; check the network, and \
+             the leader's advertise.address",
+            leader.name, leader.addresses.raft
+        )),
+        None if context.issuance_service.issuer().is_some() => None,
+        None => Some(format!(
+            "issuance fails, because the server has {}",
+            missing_issuer_reason(state, context.identity.node)
+        )),
+    };
+    let mut since = lock(&context.reports().not_issuing_since);
+    *since = problem.as_ref().map(|_| since.unwrap_or_else(Instant::now));
+    problem.filter(|_| since.is_some_and(|since| since.elapsed() >= NOT_ISSUING_GRACE))
+}
+
+/// Returns one problem for each other server of this datacenter that responds, but cannot issue certificates.
+pub fn issuing_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    let peers = lock(&context.reports().peers);
+    let problem = |member: &Arc<Member>| {
+        Some(format!("on server {}, {}", member.name, peers.get(&member.node)?.1.issuing_problem.as_ref()?))
+    };
+    state.members().filter(|member| !member.is_leaving).filter_map(problem).collect()
+}
+
+/// Returns one problem for each server of this datacenter with a certificate file that is about to expire.
+pub fn supplied_certificate_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.supplied_certificate_problem.clone())
+}
+
+/// Returns one problem for each server of this datacenter with agents whose certificate files or reload hooks fail.
+pub fn agent_files_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.agent_files_problem.clone())
+}
+
+fn second_primary_problem(context: &ServerContext) -> Option<String> {
+    let state = &context.replica.state().state;
+    let name = lock(&context.reports().other_primaries).iter().find(|name| state.awaits_handback(name)).cloned()?;
+    context.replica.status().leadership.is_ready_leader().then(|| {
+        format!(
+            "a query found that datacenter `{name}` was promoted too, so neither datacenter receives the other's \
+             revocations and token deletions. Keep one primary, and reattach the other to it \
+             (docs/operations/recovery.md)"
+        )
+    })
+}
+
+/// Returns the leader's problem with another datacenter that was promoted too.
+pub fn second_primary_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.second_primary_problem.clone())
+}
+
+/// Returns one problem for each server of this datacenter with an agent that knows of a lost revocation.
+pub fn lost_revocation_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.lost_revocation_problem.clone())
+}
+
+/// Returns one problem for each server of this datacenter whose scheduled backups fail or are overdue.
+pub fn backup_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.backup_problem.clone())
+}
+
+/// Returns one problem for each server of this datacenter that cannot write its audit log.
+pub fn audit_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.audit_problem.clone())
+}
+
+/// Returns one problem for each server of this datacenter whose audit log has deleted recent records.
+pub fn audit_retention_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.audit_retention_problem.clone())
+}
+
+/// Returns the leader's problem with pod certificates.
+pub fn pod_signer_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.pod_signer_problem.clone())
+}
+
+fn server_problems(
+    context: &ServerContext,
+    state: &State,
+    select: fn(&ReportResponse) -> Option<String>,
+) -> Vec<String> {
+    let problems = state.members().filter_map(|member| {
+        let problem = if member.node == context.identity.node {
+            select(&server_report(context))
+        } else {
+            select(&lock(&context.reports().peers).get(&member.node)?.1)
+        };
+        Some(format!("on server {}, {}", member.name, problem?))
+    });
+    problems.collect()
+}
+
+/// Returns this datacenter's report for another datacenter.
+pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterReport {
+    let revision = |table| {
+        let cursor = state.replication_progress(table).cursor;
+        if cursor.reading.is_none() && cursor.after.is_none() { cursor.revision.0 } else { 0 }
+    };
+    let mut report = DatacenterReport {
+        servers: local_servers(context, state, Scope::Federation),
+        ca_revision: revision(Table::Ca),
+        revocations_revision: revision(Table::Revocations),
+        revoked_issuers_revision: revision(Table::RevokedIssuers),
+        is_halted: state.is_halted(),
+        ..DatacenterReport::default()
+    };
+    if state.primary().is_none() {
+        let roots = alerts::compromised_roots(context, state).into_iter();
+        report.compromised_roots =
+            roots.map(|root| CompromisedRoot { id: root.id.0.to_vec().into(), problem: root.problem }).collect();
+        report.stalled_rotation = alerts::stalled_rotation(context, state);
+        let now = context.replica.cluster_time();
+        report.cut_off_meshes = meshes::cut_off_problems(state, now);
+        report.meshes_with_revoked_root = meshes::revoked_root_problems(state, now);
+    } else {
+        report.post_quantum = Some(post_quantum::readiness(context, state, post_quantum::REPORTED_RECORDS_MAX));
+    }
+    report
+}
+
+fn shorten(text: &str) -> String {
+    text.chars().take(TEXT_CHARACTERS_MAX).collect()
+}
+
+fn bounded(mut report: DatacenterReport) -> DatacenterReport {
+    report.servers.truncate(MEMBERS_MAX);
+    report.servers.retain(|server| Name::parse("node name", &server.node_name).is_ok());
+    for server in &mut report.servers {
+        server.values = settings::select(&server.values, Scope::Federation);
+    }
+    report.compromised_roots.truncate(ROOTS_MAX);
+    for root in &mut report.compromised_roots {
+        root.problem = shorten(&root.problem);
+    }
+    if let Some(readiness) = &mut report.post_quantum {
+        readiness.outdated_agents = readiness.outdated_agents.as_deref().map(shorten);
+        readiness.consumers =
+            readiness.consumers.iter().take(post_quantum::CONSUMER_KINDS_MAX).map(|it| shorten(it)).collect();
+    }
+    report.stalled_rotation = report.stalled_rotation.as_deref().map(shorten);
+    for problems in [&mut report.cut_off_meshes, &mut report.meshes_with_revoked_root] {
+        *problems = problems.iter().take(meshes::PROBLEMS_MAX).map(|it| shorten(it)).collect();
+    }
+    report
+}
+
+fn bounded_response(mut response: ReportResponse) -> ReportResponse {
+    response.settings = settings::select(&response.settings, Scope::Datacenter);
+    response.datacenters = response.datacenters.into_iter().take(DATACENTERS_MAX).map(bounded).collect();
+    response.backup_problem = response.backup_problem.as_deref().map(shorten);
+    response.audit_problem = response.audit_problem.as_deref().map(shorten);
+    response.audit_retention_problem = response.audit_retention_problem.as_deref().map(shorten);
+    response.second_primary_problem = response.second_primary_problem.as_deref().map(shorten);
+    response.lost_revocation_problem = response.lost_revocation_problem.as_deref().map(shorten);
+    response.supplied_certificate_problem = response.supplied_certificate_problem.as_deref().map(shorten);
+    response.agent_files_problem = response.agent_files_problem.as_deref().map(shorten);
+    response.issuing_problem = response.issuing_problem.as_deref().map(shorten);
+    response.key_encryption = response.key_encryption.as_deref().map(shorten);
+    response.wrapping_key_problem = response.wrapping_key_problem.as_deref().map(shorten);
+    response.plaintext_keys_problem = response.plaintext_keys_problem.as_deref().map(shorten);
+    response.pod_signer_problem = response.pod_signer_problem.as_deref().map(shorten);
+    response
+}

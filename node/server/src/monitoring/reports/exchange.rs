@@ -1,0 +1,206 @@
+//! The tasks that fetch reports: from the other servers of this datacenter, and from the primary.
+
+use std::{io, sync::Arc, time::Duration};
+
+use carrack_authority::{
+    State, WatchKey,
+    federation::{Datacenter, Table},
+    member::Member,
+    time::Timestamp,
+};
+use carrack_base::{
+    grpc_client::{call_with_timeout, connect, failure_reason},
+    log,
+};
+use carrack_ports::error_chain::{describe, format_chain};
+use carrack_proto::server::{
+    ReportRequest, ReportResponse, cluster_client::ClusterClient, reports_client::ReportsClient,
+};
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::transport::Channel;
+
+use super::{bounded_response, datacenter_report, lock};
+use crate::{
+    context::ServerContext,
+    federation::{handback::hand_back, wan::WanChannels},
+};
+
+/// Interval between polls of the other servers, and between reports of an idle secondary.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout of one report exchange with another server.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Shortest interval between reports to the primary, which rate-limits them.
+const INTERVAL_MIN: Duration = Duration::from_millis(250);
+/// A secondary is considered disconnected if its last recorded contact with the primary is older than this. While
+/// connected, its leader records a contact every 30 s.
+const RECORDED_CONTACT_AGE_MAX: Duration = Duration::from_secs(45);
+/// The tables whose replication `ca halt` and the revocation commands wait for.
+const CONFIRMED_TABLES: [Table; 3] = [Table::Ca, Table::Revocations, Table::RevokedIssuers];
+
+/// Exchanges reports until the server stops.
+pub async fn run(context: Arc<ServerContext>, channels: Arc<WanChannels>) {
+    let polling = async {
+        loop {
+            poll_peers(&context).await;
+            sleep(INTERVAL).await;
+        }
+    };
+    let mut stopped = context.stopped.clone();
+    tokio::select! {
+        () = polling => {}
+        () = report_to_primary(&context, &channels) => {}
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+    }
+    // Dropping the channels closes the connections to the other servers.
+    lock(&context.reports().peers).clear();
+}
+
+/// Fetches the report of every other server of this datacenter. Each result is stored when it arrives, so the future
+/// may be cancelled.
+pub async fn poll_peers(context: &ServerContext) {
+    let (applied, peers) = (context.replica.state(), &context.reports().peers);
+    lock(peers).retain(|node, _| applied.state.member(*node).is_some());
+    let others = applied.state.members().filter(|member| member.node != context.identity.node);
+    let polls = others.map(|member| async move {
+        let polled = timeout(RESPONSE_TIMEOUT, poll(context, member)).await;
+        match polled.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
+            Ok(report) => drop(lock(peers).insert(member.node, report)),
+            // Not worth a warning: `carrack status` detects unreachable servers separately, and older releases send no
+            // report.
+            Err(error) => {
+                log::debug!(server = %member.name, error, "cannot fetch a peer server's status report");
+                lock(peers).remove(&member.node);
+            }
+        }
+    });
+    join_all(polls).await;
+}
+
+async fn poll(context: &ServerContext, member: &Member) -> Result<(Channel, ReportResponse), String> {
+    let channel = channel_to(context, member).await.map_err(|error| format_chain(&error))?;
+    let request = ReportRequest { node_id: context.identity.node.0 };
+    let response =
+        ClusterClient::new(channel.clone()).report(request).await.map_err(|status| failure_reason(&status))?;
+    Ok((channel, bounded_response(response.into_inner())))
+}
+
+/// Returns the open channel to another server of this datacenter, or a new one.
+pub(crate) async fn channel_to(context: &ServerContext, member: &Member) -> Result<Channel, tonic::transport::Error> {
+    let open = lock(&context.reports().peers).get(&member.node).map(|(channel, _)| channel.clone());
+    match open {
+        Some(channel) => Ok(channel),
+        None => connect_to(context, member).await,
+    }
+}
+
+/// Connects to the gRPC port of another server of this datacenter.
+pub(crate) async fn connect_to(context: &ServerContext, member: &Member) -> Result<Channel, tonic::transport::Error> {
+    let (dialer, address) = (context.search.dialer.clone(), member.addresses.grpc.clone());
+    let expected = (context.identity.cluster, member.node);
+    let dial = move || {
+        let (dialer, address) = (dialer.clone(), address.clone());
+        async move {
+            let (stream, server) = dialer.dial(&address).await?;
+            if (server.cluster, server.node) != expected {
+                return Err(io::Error::other(format!("a different server, {server}, responded at this address")));
+            }
+            Ok(stream)
+        }
+    };
+    connect(|endpoint| endpoint, dial).await
+}
+
+async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
+    loop {
+        let applied = context.replica.state();
+        let state = &applied.state;
+        let Some(primary) = state.primary().and_then(|name| state.datacenter(name)) else {
+            *lock(&context.reports().removal) = None;
+            sleep(INTERVAL).await;
+            continue;
+        };
+        let is_leader = context.replica.status().leadership.is_ready_leader();
+        let is_exchanged = is_leader && exchange(context, channels, state, primary).await;
+        let is_removed =
+            !is_exchanged && has_lost_contact(context, state, primary) && channels.is_unknown_to(primary).await;
+        *lock(&context.reports().removal) = is_removed.then(|| removal_problem(context, primary));
+        sleep(INTERVAL_MIN).await;
+        wait_for_progress(context, state).await;
+    }
+}
+
+/// Returns whether this datacenter has joined the primary, but this server sees no sign that it is still connected.
+fn has_lost_contact(context: &ServerContext, state: &State, primary: &Datacenter) -> bool {
+    let (now, heard_at) = (context.replica.cluster_time(), state.replication_progress(Table::Datacenters).heard_at);
+    if heard_at == Timestamp::EPOCH {
+        return false;
+    }
+    if let Some(status) = &*context.secondary.borrow() {
+        return !status.streams.values().any(|stream| stream.is_open);
+    }
+    match context.reports().latest(primary, now) {
+        Some(report) => now.since(Timestamp(report.received_at_ms)) > 3 * INTERVAL,
+        None => now.since(heard_at) > RECORDED_CONTACT_AGE_MAX,
+    }
+}
+
+/// Sends this datacenter's report to the primary and stores the primary's report. Returns whether the exchange
+/// succeeded.
+async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State, primary: &Datacenter) -> bool {
+    let response = async {
+        let reached = channels.connect_any(primary).await.map_err(|error| error.to_string())?;
+        let mut client = ReportsClient::new(reached.channel);
+        let report = datacenter_report(context, state);
+        let response =
+            call_with_timeout(RESPONSE_TIMEOUT, report, |request| async move { client.exchange(request).await });
+        response.await.map_err(|status| failure_reason(&status))
+    };
+    match response.await {
+        Ok(report) => {
+            let awaits_handback = report.awaits_handback;
+            context.reports().receive(state, &primary.name, report, context.replica.cluster_time());
+            if awaits_handback && let Err(error) = hand_back(channels, state, primary).await {
+                log::warn!(
+                    error = describe(&*error),
+                    "cannot hand back this datacenter's records to the primary; retrying"
+                );
+            }
+            true
+        }
+        // Not worth a warning: the replication streams report an unreachable primary, and older releases lack this
+        // service.
+        Err(error) => {
+            log::debug!(error, "cannot exchange status reports with the primary datacenter");
+            false
+        }
+    }
+}
+
+fn removal_problem(context: &ServerContext, primary: &Datacenter) -> String {
+    let (own, primary) = (&context.identity.datacenter, &primary.name);
+    format!(
+        "this datacenter was removed from the federation: the primary `{primary}` no longer knows `{own}`, after \
+         `carrack federation remove` or a restore from an older backup. It receives no revocations, tokens or \
+         intentions, and issues certificates until its issuers expire. To retire it, stop its servers. To join \
+         again, restart one of them with `--join-primary` and a new token from `carrack federation token \
+         --datacenter {own}` in {primary}"
+    )
+}
+
+/// Waits until one of [`CONFIRMED_TABLES`] has advanced since `reported`, or for [`INTERVAL`].
+async fn wait_for_progress(context: &ServerContext, reported: &State) {
+    let cursors = |state: &State| CONFIRMED_TABLES.map(|table| state.replication_progress(table).cursor);
+    let deadline = Instant::now() + INTERVAL;
+    while Instant::now() < deadline {
+        let applied = context.replica.state();
+        if cursors(&applied.state) != cursors(reported) {
+            return;
+        }
+        let seen = applied.state.modified(&WatchKey::Replication);
+        if let Err(error) = context.replica.wait_for(WatchKey::Replication, seen, deadline).await {
+            log::debug!(%error, "cannot watch replication progress; sending the next report after the full interval");
+            sleep_until(deadline).await;
+        }
+    }
+}

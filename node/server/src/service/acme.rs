@@ -1,0 +1,105 @@
+//! Creates and lists the credentials with which ACME clients register their accounts.
+
+use std::time::Duration;
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use carrack_authority::{
+    Command, State,
+    acme::{AcmeCommand, AcmeCredential, NewCredential},
+    levels::ACME,
+    root::SealedKey,
+    spiffe::Name,
+    time::format_go_duration,
+};
+use carrack_client::{
+    acl::{ServiceIdentityEntry, TokenRequest},
+    acme::{AcmeCredentialEntry, NewAcmeCredential},
+    warning::{Warning, WarningCode},
+};
+use carrack_integrations::provider::SealRecipients;
+use carrack_ports::error_chain::format_chain;
+use zeroize::Zeroizing;
+
+use super::{ServiceError, Session, acl::tokens::TokenDraft, parse_namespace, random_uuid};
+use crate::{acme, context::ServerContext};
+
+/// The shortest `LeafCertTTL` with which a client that checks once a day can miss one renewal.
+const DAILY_RENEWAL_TTL_MIN: Duration = Duration::from_secs(72 * 3600);
+
+pub fn entry(credential: &AcmeCredential, state: &State) -> AcmeCredentialEntry {
+    let token = state.acl().token(credential.id, state.now());
+    AcmeCredentialEntry {
+        key_id: credential.id.to_string(),
+        service: credential.service.to_string(),
+        description: token.map(|token| token.description.clone()).unwrap_or_default(),
+        create_time: token.map(|token| token.created_at.floor_to_second().to_string()).unwrap_or_default(),
+        accounts: state.acme().accounts_of(credential.id).count(),
+        certificates_in_use: state.acme_leaves_in_use(credential).count(),
+    }
+}
+
+/// Creates a credential and its local token. The token's secret is discarded, so only ACME can use the token.
+pub async fn create(
+    session: &dyn Session,
+    service: Name,
+    description: Option<String>,
+) -> Result<NewAcmeCredential, ServiceError> {
+    let (server, view) = (session.server(), session.committed_view().await?);
+    let (state, namespace) = (view.state(), parse_namespace(service.namespace())?);
+    state.require(ACME)?;
+    let draft = TokenDraft::new(TokenRequest {
+        description: description.unwrap_or_else(|| format!("ACME credential of {service}")),
+        service_identities: vec![ServiceIdentityEntry {
+            service_name: service.local().into(),
+            datacenters: Vec::new(),
+        }],
+        local: Some(true),
+        ..TokenRequest::default()
+    })?;
+    let token = draft.into_new(state, &namespace, random_uuid(server), &random_uuid(server), session.now())?;
+    let mut credential = AcmeCredential { id: token.accessor, service, salt: [0; 32], is_exposed: false };
+    server.entropy.fill(&mut credential.salt);
+    let key = state.acme().key().is_none().then(|| generate_key(server, state)).transpose()?;
+    let new = NewCredential { token, credential: credential.clone(), key };
+    let proposed = session.propose(Command::Acme(AcmeCommand::CreateCredential(Box::new(new)))).await?;
+    let state = &session.latest_state_after(proposed.index).await.state;
+    let mac_key = acme::mac_key(server, state, &credential).map_err(|problem| {
+        ServiceError::Unavailable(format!("{}; delete the unusable credential {}", problem.detail, credential.id))
+    })?;
+    let directory_url = acme::directory_url(server, state);
+    Ok(NewAcmeCredential {
+        warnings: warnings(state, &credential.service, directory_url.is_some()).into(),
+        credential: entry(&credential, state),
+        directory_url,
+        mac_key: URL_SAFE_NO_PAD.encode(*mac_key).into(),
+    })
+}
+
+fn generate_key(server: &ServerContext, state: &State) -> Result<SealedKey, ServiceError> {
+    let mut key = Zeroizing::new([0; 32]);
+    server.entropy.fill(&mut *key);
+    let recovery = state.cluster().and_then(|cluster| cluster.recovery.clone());
+    let sealed = server.builtin.seal_bytes(&*key, &SealRecipients { slots: state.sealing_slots(), recovery });
+    sealed.map_err(|error| ServiceError::Internal(format_chain(&error)))
+}
+
+fn warnings(state: &State, service: &Name, has_directory: bool) -> Vec<Warning> {
+    let names = state.named_services().for_service(service).into_iter().flat_map(|record| &record.names);
+    let ttl = state.ca_config().config.leaf_ttl;
+    // An unknown name is not repeated, because it may be a secret that was passed as the wrong argument.
+    let no_names = (names.filter_map(|name| name.as_dns()).count() == 0).then(|| {
+        "The service has no DNS name to order. An operator can add one with `carrack service names SERVICE --dns NAME`."
+            .into()
+    });
+    let short_ttl = (ttl < DAILY_RENEWAL_TTL_MIN).then(|| {
+        let (ttl, interval) = (format_go_duration(ttl), format_go_duration(ttl / 6));
+        format!("LeafCertTTL is {ttl}, so daily renewal is too rare. Make the client check at least every {interval}.")
+    });
+    let no_directory =
+        (!has_directory).then(|| "This server has no HTTPS listener. Set `listen.https` to serve ACME.".into());
+    [no_names, short_ttl, no_directory]
+        .into_iter()
+        .flatten()
+        .map(|it: String| Warning::new(WarningCode::AcmeSetup, it))
+        .collect()
+}

@@ -1,0 +1,324 @@
+//! Reports the roots, the certificates that remain under each root, the rotation in progress, and the conditions that
+//! block it.
+
+mod descriptions;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use carrack_authority::{
+    State,
+    acl::AccessorId,
+    compromise::CompromisedServer,
+    id::{KeyId, NodeId},
+    issuance::{Grant, IssuanceRecord, Keeper},
+    login::UNIX,
+    member::Member,
+    mesh::{MeshKind, OutdatedMesh},
+    plan::rotate::{activation_blockers, rotate, schedule_blocker},
+    root::{Ca, Root, RootPhase},
+    rotation::{LastRotation, Rotation, RotationCause, Standing},
+    spiffe::Name,
+    time::{Timestamp, format_go_duration},
+};
+use carrack_client::ca::{
+    CaRoot, CaStatus, CompromisedEntry, CrossCertEntry, DatacenterProgress, LeafCounts, PendingActivationEntry,
+    RotationEntry, RotationWait, ServerRootEntry, UnattendedEntry, WaitKind,
+};
+
+use super::compromise::{
+    describe_compromise_wait,
+    exposure::{self, company_root_warning, revoked_issuer_advice, trusted_removed_datacenters},
+};
+use crate::{
+    context::ServerContext,
+    issuance::service::halt_unknown_reason,
+    leader::rotate::ROTATE,
+    monitoring::{alerts, meshes},
+    service::ServiceError,
+};
+
+/// A retired root is scanned for certificates that no agent renews only if it has at most this many certificates in
+/// use.
+const UNATTENDED_SCAN_MAX: u64 = 1000;
+/// Maximum number of certificates that the status lists, per retired root, as not renewed by any agent.
+const UNATTENDED_LISTED_MAX: usize = 16;
+
+/// The certificates that are in use under a retired root.
+#[derive(Default)]
+struct RemainingLeaves {
+    unattended_count: u64,
+    unattended: Vec<UnattendedEntry>,
+    awaited_holders: Vec<String>,
+}
+
+/// Returns the status of the CA as this server sees it.
+pub fn read(server: &ServerContext, state: &State) -> Result<CaStatus, ServiceError> {
+    let (absent, now) = (server.presence.absent(&server.replica), server.replica.cluster_time());
+    let mut status = status(state, now, &absent, server.polled_refresh_hint)?;
+    // Only the leader knows why a rotation step is failing.
+    if let (Some(rotation), Some(message)) = (&mut status.rotation, server.troubles.error_for(ROTATE)) {
+        rotation.waits.push(message.clone());
+        rotation.wait_details.push(RotationWait { kind: WaitKind::StepFailed, message, ..RotationWait::default() });
+    }
+    status.schedule_held = status.schedule_held.or_else(|| server.providers.schedule_blocker(state).map(Into::into));
+    let roots = alerts::compromised_roots(server, state).into_iter().map(|root| root.problem);
+    let others = exposure::problems(state).into_iter().chain(meshes::problems(server, state));
+    status.trust_problems = Some(roots.chain(others.map(|problem| problem.message)).collect());
+    status.leader = remote_leader_name(server, state);
+    status.halt_unknown = halt_unknown_reason(state, now, server.halt_staleness_max);
+    Ok(status)
+}
+
+/// Returns the leader's name, unless this server is the leader.
+pub fn remote_leader_name(server: &ServerContext, state: &State) -> Option<String> {
+    let leader = server.replica.subscribe().borrow().leader.filter(|leader| *leader != server.identity.node)?;
+    Some(state.member(leader).map_or_else(|| leader.to_string(), |member| member.name.to_string()))
+}
+
+fn status(
+    state: &State,
+    now: Timestamp,
+    absent: &BTreeSet<NodeId>,
+    own_hint: Option<Duration>,
+) -> Result<CaStatus, ServiceError> {
+    let cluster = state.cluster().ok_or_else(ServiceError::uninitialized)?;
+    let own = (cluster.datacenter.clone(), state.own_standing(|node| absent.contains(&node)));
+    let others = state
+        .datacenters()
+        .filter_map(|other| Some((other.name.clone(), state.standing_of(&other.name)?.standing.clone())));
+    let reports: Vec<(Name, Standing)> = std::iter::once(own).chain(others).collect();
+    Ok(CaStatus {
+        datacenter: cluster.datacenter.to_string(),
+        primary: state.primary().unwrap_or(&cluster.datacenter).to_string(),
+        halted: state.is_halted(),
+        halt_unknown: None,
+        activation: state.roots(Ca::Mesh).activation(),
+        rotation: state.rotation().map(|rotation| current_rotation_entry(state, rotation, now, absent, own_hint)),
+        following: pending_activation(state, absent),
+        leader: None,
+        last_rotation: state.last_rotation().map(|last| finished_rotation_entry(last)),
+        last_rolled_back: state.last_rolled_back().map(|taken| finished_rotation_entry(taken)),
+        schedule_held: schedule_blocker(state).map(|blocker| descriptions::describe_schedule_block(blocker).into()),
+        rotation_period: state.rotation_period().map(format_go_duration),
+        roots: state.roots(Ca::Mesh).bundle().iter().map(|root| root_entry(state, root, now, &reports)).collect(),
+        datacenters: datacenters(state, &reports, now),
+        compromised_servers: state.compromised_servers().map(|server| compromised_entry(state, server)).collect(),
+        removed_datacenters: trusted_removed_datacenters(state)
+            .map(|it| exposure::removed_datacenter_entry(&it))
+            .collect(),
+        trust_problems: None,
+        compromise_warning: company_root_warning(state),
+        linkerd_anchors: (state.primary().is_none() && state.has_mesh(MeshKind::Linkerd, now))
+            .then(|| Some(state.linkerd_anchors()?.iter().map(KeyId::to_string).collect()))
+            .flatten(),
+        server_roots: state.roots(Ca::Server).bundle().iter().map(|root| server_root(state, root)).collect(),
+        log_time: now.to_string(),
+    })
+}
+
+fn compromised_entry(state: &State, server: &CompromisedServer) -> CompromisedEntry {
+    CompromisedEntry {
+        datacenter: server.datacenter.to_string(),
+        node: server.node.0,
+        node_name: server.name.as_ref().map(Name::to_string),
+        reason: server.reason.clone(),
+        since: server.reported_at.to_string(),
+        waits: describe_compromise_wait(state, server),
+    }
+}
+
+fn server_root(state: &State, root: &Root) -> ServerRootEntry {
+    let shows = |member: &&Arc<Member>| member.certificate.as_ref().is_some_and(|shown| shown.root == root.made.id);
+    ServerRootEntry {
+        id: root.made.id.to_string(),
+        phase: root.phase.as_str().into(),
+        not_after: root.made.not_after.to_string(),
+        servers: state.members().filter(shows).map(|member| member.name.to_string()).collect(),
+    }
+}
+
+fn current_rotation_entry(
+    state: &State,
+    rotation: &Rotation,
+    now: Timestamp,
+    absent: &BTreeSet<NodeId>,
+    own_hint: Option<Duration>,
+) -> RotationEntry {
+    let next = rotate(state, now, absent, own_hint);
+    let paused = rotation.is_paused || state.is_paused_for_linkerd(rotation, now);
+    let phase = descriptions::phase(state, rotation, paused, &next);
+    let wait_details = Vec::from_iter(next.waits.iter().map(|blocker| descriptions::wait(blocker, rotation, now)));
+    let cut_off_if_forced =
+        next.waits.iter().filter_map(|waits| descriptions::describe_forced_impact(waits, rotation)).collect();
+    let partner_wait_until = next.partner_wait_until().map(|until| until.to_string());
+    let outdated = state.meshes_behind_rotation(rotation, now);
+    let describe = if state.is_emergency(rotation) { meshes::describe_cut_off } else { meshes::describe_wait };
+    let istio = outdated.iter().find_map(|mesh| if let OutdatedMesh::Istio(it) = mesh { Some(it) } else { None });
+    RotationEntry {
+        paused,
+        waits: wait_details.iter().map(|wait| wait.message.clone()).collect(),
+        wait_details,
+        cut_off_if_forced,
+        partner_wait_until,
+        mesh_warnings: outdated.iter().map(describe).collect(),
+        outdated_istio_proxies: istio.map_or(0, |proxies| proxies.count),
+        istio_wait_until: istio.map(|proxies| proxies.until.to_string()),
+        resume_confirms_anchors: state.resume_confirms_anchors(rotation, now),
+        ..entry(rotation, phase.into())
+    }
+}
+
+fn pending_activation(state: &State, absent: &BTreeSet<NodeId>) -> Option<PendingActivationEntry> {
+    let pending = state.pending_activation()?;
+    let wait_details = Vec::from_iter(activation_blockers(state, absent).iter().map(descriptions::local_wait));
+    let waits = wait_details.iter().map(|wait| wait.message.clone()).collect();
+    Some(PendingActivationEntry { activation: pending.activation, root: pending.root.to_string(), waits, wait_details })
+}
+
+fn finished_rotation_entry(last: &LastRotation) -> RotationEntry {
+    let entry = entry(&last.rotation, last.end.to_string());
+    RotationEntry { ended_at: Some(last.ended_at.to_string()), ..entry }
+}
+
+fn entry(rotation: &Rotation, phase: String) -> RotationEntry {
+    RotationEntry {
+        id: rotation.id.0,
+        cause: rotation.cause.as_str().into(),
+        phase,
+        former_root: rotation.former.to_string(),
+        root: rotation.root.map(|root| root.to_string()),
+        is_cross_signed: rotation.is_cross_signed,
+        paused: rotation.is_paused,
+        forced: rotation.is_forced,
+        began_at: rotation.began_at.to_string(),
+        activated_at: rotation.activated_at.map(|at| at.to_string()),
+        rolls_back: rotation.cause == RotationCause::RollBack,
+        irreversible: rotation.cause == RotationCause::Compromise
+            || (matches!(rotation.cause, RotationCause::LostKey | RotationCause::SignedRevokedRoot)
+                && rotation.activated_at.is_some()),
+        ..RotationEntry::default()
+    }
+}
+
+fn root_entry(state: &State, root: &Root, now: Timestamp, reports: &[(Name, Standing)]) -> CaRoot {
+    let id = root.made.id;
+    let leaves = reports.iter().filter_map(|(name, report)| {
+        let left = report.for_root(&id)?;
+        let last = Some(left.last_not_after).filter(|last| *last > Timestamp::EPOCH);
+        Some(LeafCounts {
+            datacenter: name.to_string(),
+            current: left.current,
+            unexpired: left.unexpired,
+            last_not_after: last.map(|last| last.to_string()),
+        })
+    });
+    // Only the primary datacenter knows why a retired root cannot be pruned yet.
+    let knows_dependencies = root.phase == RootPhase::Retired && state.primary().is_none();
+    let depends = if knows_dependencies { state.root_dependencies(root, now) } else { Vec::new() };
+    let (pod_certificates, last_pod_refresh_at) = pod_certificates(state, root);
+    let [linkerd_certificates, istio_certificates] =
+        [MeshKind::Linkerd, MeshKind::Istio].map(|mesh| state.proxies_under(&id, mesh).count);
+    let of_pods = pod_certificates + linkerd_certificates + istio_certificates;
+    let remaining = remaining_leaves(state, root, of_pods);
+    CaRoot {
+        id: id.to_string(),
+        phase: root.phase.as_str().into(),
+        since: root.phase_since.to_string(),
+        activation: root.activation,
+        key_type: root.made.key_kind.to_string(),
+        provider: root.made.provider.clone(),
+        not_before: root.made.not_before.to_string(),
+        not_after: root.made.not_after.to_string(),
+        cross_cert: root.bridge.as_ref().map(|cross_cert| CrossCertEntry {
+            signed_by: cross_cert.signed_by.to_string(),
+            not_after: cross_cert.not_after.to_string(),
+        }),
+        tainted: state.tainted(&id).map(|tainted| tainted.reason.clone()),
+        revoked_issuer_advice: revoked_issuer_advice(state, root),
+        leaves: leaves.collect(),
+        waits: depends.iter().map(descriptions::describe_dependency).collect(),
+        unattended: remaining.unattended,
+        unattended_leaves: remaining.unattended_count,
+        awaited_holders: remaining.awaited_holders,
+        pod_certificates,
+        last_pod_refresh_at: last_pod_refresh_at.map(|time| time.to_string()),
+        linkerd_certificates,
+        istio_certificates,
+    }
+}
+
+fn pod_certificates(state: &State, root: &Root) -> (u64, Option<Timestamp>) {
+    if root.phase != RootPhase::Retired || !state.issuances().has_pod_certificates() {
+        return (0, None);
+    }
+    let pods =
+        state.in_use_under(root.made.id).filter(|record| matches!(*record.issuance.grant, Grant::ServiceAccount(_)));
+    pods.fold((0, None), |(count, last), record| (count + 1, last.max(Some(record.issuance.pod_refresh_at()))))
+}
+
+/// Returns nothing while more than `UNATTENDED_SCAN_MAX` certificates are in use, because agents are then still
+/// renewing theirs.
+fn remaining_leaves(state: &State, root: &Root, pods: u64) -> RemainingLeaves {
+    let current = || state.own_standing(|_| false).for_root(&root.made.id).map_or(0, |counts| counts.current);
+    if root.phase != RootPhase::Retired || !(1..=UNATTENDED_SCAN_MAX).contains(&current().saturating_sub(pods)) {
+        return RemainingLeaves::default();
+    }
+    let replaced = replaced_socket_logins(state);
+    let (mut remaining, mut awaited) = (RemainingLeaves::default(), BTreeSet::new());
+    for IssuanceRecord { issuance, .. } in state.in_use_under(root.made.id) {
+        let abandoned = matches!(&*issuance.grant, Grant::Token(token) if replaced.contains(token));
+        let removed_holder = match &issuance.holder.keeper {
+            Keeper::Agent(node) if state.agent(node).is_none() => Some(format!("agent {node}")),
+            Keeper::Server(node) if state.member(*node).is_none() => Some(format!("server {node}")),
+            _ => None,
+        };
+        match &issuance.holder.keeper {
+            keeper if abandoned || removed_holder.is_some() || matches!(keeper, Keeper::Login(_)) => {
+                remaining.unattended_count += 1;
+                remaining.unattended.push(UnattendedEntry {
+                    identity: issuance.identity.to_string(),
+                    serial_number: issuance.serial.to_string(),
+                    slot: issuance.holder.slot.to_string(),
+                    not_after: issuance.not_after.to_string(),
+                    abandoned,
+                    removed_holder,
+                });
+            }
+            Keeper::Agent(node) => drop(awaited.insert(format!("agent {node}"))),
+            Keeper::Server(node) => awaited.extend(state.member(*node).map(|it| format!("server {}", it.name))),
+            Keeper::Login(_) | Keeper::Pod(_) => {}
+        }
+    }
+    remaining.unattended.truncate(UNATTENDED_LISTED_MAX);
+    RemainingLeaves { awaited_holders: awaited.into_iter().take(UNATTENDED_LISTED_MAX).collect(), ..remaining }
+}
+
+/// Returns the tokens that were replaced when a program logged in again at an agent's socket. An agent keeps these
+/// tokens in memory, so after a restart it never renews their certificates. A token's description identifies the node
+/// and the program.
+fn replaced_socket_logins(state: &State) -> BTreeSet<AccessorId> {
+    let is_unix = |name: &Name| state.logins().method(name).is_some_and(|method| method.kind == UNIX);
+    let mut logins: Vec<_> =
+        state.acl().tokens().filter(|token| token.auth_method.as_ref().is_some_and(is_unix)).collect();
+    logins.sort_by_key(|token| (&token.description, token.created));
+    logins.windows(2).filter(|pair| pair[0].description == pair[1].description).map(|pair| pair[0].accessor).collect()
+}
+
+fn datacenters(state: &State, reports: &[(Name, Standing)], now: Timestamp) -> Vec<DatacenterProgress> {
+    let reported = reports.iter().map(|(name, report)| DatacenterProgress {
+        name: name.to_string(),
+        activation: report.activation,
+        halted: report.is_halted,
+        absent_servers: report.absent,
+        lagging_agents: report.lagging,
+        reported_at: Some(state.standing_of(name).map_or(now, |last| last.heard_at).to_string()),
+    });
+    let has_no_report = |name: &Name| state.primary().is_none() && reports.iter().all(|(other, _)| other != name);
+    let unreported = state.datacenters().filter(|other| has_no_report(&other.name));
+    reported
+        .chain(
+            unreported
+                .map(|other| DatacenterProgress { name: other.name.to_string(), ..DatacenterProgress::default() }),
+        )
+        .collect()
+}

@@ -1,0 +1,239 @@
+//! Responds to an operator's report that a server is compromised.
+
+pub mod exposure;
+
+use carrack_authority::{
+    Command, Rejection, State,
+    compromise::CompromisedServer,
+    federation::Datacenter,
+    id::{KeyId, NodeId},
+    levels::COMPROMISE,
+    plan::compromise::{CompromiseBlocker, CompromiseStep as Next, respond},
+    redacted::Redacted,
+    root::Ca,
+    rotation::{RETIRED_MAX, RotationCause, RotationEnd},
+    spiffe::Name,
+    x509::CertificateFacts,
+};
+use carrack_base::log;
+use carrack_client::ca::{ServerRevocationRequest, ServerRevocationResponse};
+use carrack_ports::error_chain::format_chain;
+
+use self::exposure::company_root_warning;
+use super::crl::emergency_warning;
+use crate::{
+    leader::compromise::compromise_rotation,
+    monitoring::alerts::remote_removal_advice,
+    service::{ServiceError, Session},
+};
+
+/// Revokes a compromised server of any datacenter. Runs in the primary, and is idempotent.
+///
+/// The server's issuers are revoked immediately. A server of the primary also had the root key, so once it is removed,
+/// a rotation without cross-signing replaces the root.
+pub async fn revoke_server(
+    session: &dyn Session,
+    request: ServerRevocationRequest,
+) -> Result<ServerRevocationResponse, ServiceError> {
+    let ServerRevocationRequest { datacenter, node, node_name: name, reason } = request;
+    let view = session.committed_view().await?;
+    let state = view.state();
+    state.require_primary("the revocation status of a server's issuers")?;
+    let other = datacenter.as_deref().filter(|it| state.cluster().is_none_or(|own| own.datacenter.as_str() != *it));
+    let named = match (other, name.as_deref()) {
+        (Some(other), Some(name)) => find_remote_server(session, state, find_datacenter(state, other)?, name),
+        (None, Some(name)) => find_local_server(state, name),
+        (_, None) => None,
+    };
+    let node = (node > 0).then_some(NodeId(node)).or(named).ok_or_else(|| match &name {
+        Some(name) => ServiceError::NotFound(format!(
+            "there is no server `{}` in {}: run `carrack members list` there to see the names; for a removed \
+             server, give its id",
+            Redacted::new(name),
+            other.map_or_else(|| "this datacenter".into(), |other| format!("datacenter {}", Redacted::new(other)))
+        )),
+        None => ServiceError::Invalid(
+            "NodeID is missing: run `carrack members list` in the server's datacenter to see it".into(),
+        ),
+    })?;
+    let server = RevocationTarget::find(state, datacenter.as_deref(), node)?;
+    let is_left = |id: &KeyId| state.revoked_issuers().find(id).is_none();
+    let (is_recorded, its_datacenter) = (state.supports(COMPROMISE), server.datacenter(state)?);
+    if is_recorded {
+        let (datacenter, reason) = (its_datacenter.clone(), reason.clone());
+        session.propose(Command::ReportCompromise { datacenter, node, reason }).await?;
+    }
+    let issuers = state.trusted_issuers().into_iter().filter(|it| it.datacenter == its_datacenter && it.node == node);
+    let issuers: Vec<KeyId> = issuers.map(|issuer| issuer.id).filter(is_left).collect();
+    log::warn!(datacenter = datacenter.as_deref(), %node, issuers = issuers.len(), accessor = view.accessor.map(log::display), "an operator is revoking a server");
+    for issuer in &issuers {
+        let (issuer, reason, is_forced) = (*issuer, reason.clone(), true);
+        match session.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await {
+            // The leader has removed the issuer's root from the bundle in the meantime.
+            Ok(_) | Err(ServiceError::Rejected(Rejection::NotFound { .. })) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let is_member = server.is_member(state);
+    let is_exposed = state.roots(Ca::Mesh).active().is_some_and(|root| state.is_exposed(root, &its_datacenter, node));
+    let rotation = match is_exposed && !is_member {
+        true => match start_compromise_rotation(session, state).await {
+            Ok(rotation) => Some(rotation),
+            // The leader starts the rotation as soon as it can, or has already started it.
+            Err(error) if is_recorded => {
+                log::info!("cannot start the root rotation for a compromised server yet: {error}");
+                rotation_started_since(state, session.committed_view().await?.state())
+            }
+            Err(error) => return Err(error),
+        },
+        false => None,
+    };
+    let issuers = issuers.iter().map(KeyId::to_string).collect();
+    let now = session.server().replica.state();
+    let recorded = now.state.compromised_servers().find(|it| it.node == node && it.datacenter == its_datacenter);
+    let waits = recorded.and_then(|recorded| describe_compromise_wait(&now.state, recorded)).into_iter().collect();
+    let warnings = [company_root_warning(state), emergency_warning(state, session.now())];
+    let warnings = warnings.into_iter().flatten().filter(|_| is_exposed).collect();
+    Ok(ServerRevocationResponse { node: node.0, issuers, is_member, rotation, waits, warnings })
+}
+
+/// Returns the id of the server with this name in this datacenter. If no member has the name, returns the most recently
+/// added of the removed servers that had it.
+fn find_local_server(state: &State, name: &str) -> Option<NodeId> {
+    let member = state.members().find(|member| member.name.as_str() == name).map(|member| member.node);
+    let removed = state.removed_members().filter(|removed| removed.name.as_str() == name).map(|removed| removed.node);
+    member.or_else(|| removed.max())
+}
+
+/// Returns the id of the server with this name in another datacenter. Without a current report from that datacenter,
+/// the name is looked up in the issuers that were signed for its servers.
+fn find_remote_server(session: &dyn Session, state: &State, datacenter: &Datacenter, name: &str) -> Option<NodeId> {
+    let report = session.server().reports().current(datacenter, session.now());
+    let member = report.into_iter().flat_map(|report| report.servers).find(|server| server.node_name == name);
+    member.map(|server| NodeId(server.node_id)).or_else(|| {
+        // The common name is `carrack issuer DATACENTER/SERVER KEY`. Node ids only increase, so the highest id is the
+        // newest server.
+        let part = format!(" {}/{name} ", datacenter.name);
+        let has_name =
+            |facts: CertificateFacts| facts.subject.as_bytes().windows(part.len()).any(|it| it == part.as_bytes());
+        let issuers = state.remote_issuers().filter(|issuer| issuer.datacenter == datacenter.name);
+        let named = issuers.filter(|issuer| CertificateFacts::read(issuer.certificate.as_bytes()).is_ok_and(has_name));
+        named.map(|issuer| issuer.node).max()
+    })
+}
+
+fn find_datacenter<'a>(state: &'a State, name: &str) -> Result<&'a Datacenter, ServiceError> {
+    state.datacenters().find(|other| other.name.as_str() == name).map(|other| &**other).ok_or_else(|| {
+        let is_removed = state.removed_datacenters().iter().any(|removed| removed.name.as_str() == name);
+        ServiceError::NotFound(match is_removed {
+            true => format!("datacenter `{name}` has been removed: run `carrack ca revoke --datacenter {name}`"),
+            false => format!("there is no datacenter `{}`: see `carrack federation list`", Redacted::new(name)),
+        })
+    })
+}
+
+/// Starts a rotation away from the root whose key the server may have had, and returns its id. Reuses a running
+/// rotation that was started for a compromise.
+async fn start_compromise_rotation(session: &dyn Session, state: &State) -> Result<u64, ServiceError> {
+    if let Some(rotation) = state.rotation().filter(|rotation| rotation.cause == RotationCause::Compromise) {
+        return Ok(rotation.id.0);
+    }
+    let command = compromise_rotation(state).map_err(|error| ServiceError::Unavailable(format_chain(&*error)))?;
+    Ok(session.propose(command).await?.index)
+}
+
+/// Returns the id of the rotation, started because of a compromise, that replaces the root that was active in the
+/// earlier state `before`. The rotation may already have finished.
+fn rotation_started_since(before: &State, now: &State) -> Option<u64> {
+    let former = before.roots(Ca::Mesh).active()?.made.id;
+    let last = now.last_rotation().filter(|last| last.end == RotationEnd::Finished).map(|last| &last.rotation);
+    let mut rotations = now.rotation().map(|rotation| &**rotation).into_iter().chain(last);
+    rotations.find(|it| it.cause == RotationCause::Compromise && it.former == former).map(|it| it.id.0)
+}
+
+/// Describes what the handling of a compromised server is still waiting for. Returns `None` if all steps are complete.
+pub fn describe_compromise_wait(state: &State, server: &CompromisedServer) -> Option<String> {
+    describe_step(respond(state, server), Some(server.node))
+}
+
+/// Describes the next step in the response to the compromised `server`, or to a revoked datacenter.
+pub(super) fn describe_step(step: Next, server: Option<NodeId>) -> Option<String> {
+    let waits = match step {
+        Next::Wait(waits) => waits,
+        Next::Close => return None,
+        _ => return Some("the leader is performing the next step of the response to the compromise".into()),
+    };
+    Some(match waits {
+        CompromiseBlocker::Removal => {
+            "the compromised server has not been removed from the cluster yet: run `carrack status` on the leader \
+             to see why"
+                .into()
+        }
+        CompromiseBlocker::RemovalElsewhere(datacenter) => {
+            let advice = server.map(|node| remote_removal_advice(&datacenter, node)).unwrap_or_default();
+            format!("the compromised server is still a member of {datacenter}. {advice}")
+        }
+        CompromiseBlocker::LastServer => {
+            "the compromised server cannot be removed, because it is the only server of this datacenter: join another \
+             server, or run `carrack ca revoke --datacenter` in the primary if this is a secondary"
+                .into()
+        }
+        CompromiseBlocker::OwnRotation(id) => {
+            format!("rotation {id} is switching to a new root under which the compromised keys cannot sign")
+        }
+        CompromiseBlocker::Rotation(id) => format!(
+            "rotation {id} is in progress, and must end before the rotation to a safe root can start: run `carrack \
+             ca resume` if it is paused, or cancel it with `carrack ca rollback {id}`"
+        ),
+        CompromiseBlocker::Clocks => {
+            "cluster time has jumped forward by more than a day: run `carrack clock status` to check whether it is \
+             wrong"
+                .into()
+        }
+        CompromiseBlocker::Halt => "issuing is halted: the root will be rotated after `carrack ca unhalt`".into(),
+        CompromiseBlocker::BundleFull => format!(
+            "there is no room for a new root: the bundle has {RETIRED_MAX} retired roots, and each still has \
+             certificates in use. Remove one with `carrack ca revoke --root ID --force`; its certificates are then \
+             rejected until they are renewed"
+        ),
+    })
+}
+
+/// The server to revoke, which belongs to this or another datacenter.
+enum RevocationTarget {
+    Own(NodeId),
+    Other(Name, NodeId),
+}
+
+impl RevocationTarget {
+    fn datacenter(&self, state: &State) -> Result<Name, ServiceError> {
+        match self {
+            Self::Own(_) => Ok(state.cluster().ok_or_else(ServiceError::uninitialized)?.datacenter.clone()),
+            Self::Other(datacenter, _) => Ok(datacenter.clone()),
+        }
+    }
+
+    fn find(state: &State, datacenter: Option<&str>, node: NodeId) -> Result<Self, ServiceError> {
+        let own = state.cluster().map(|cluster| cluster.datacenter.clone());
+        let unknown = || {
+            ServiceError::NotFound(format!(
+                "there is no server {node} in the specified datacenter: run `carrack members list` there to see the ids"
+            ))
+        };
+        let Some(datacenter) = datacenter.filter(|name| own.as_ref().is_none_or(|own| own.as_str() != *name)) else {
+            let is_known = state.member(node).is_some() || state.removed_member(node).is_some();
+            return if is_known { Ok(Self::Own(node)) } else { Err(unknown()) };
+        };
+        let name = find_datacenter(state, datacenter)?.name.clone();
+        let is_known =
+            state.has_reported_server(&name, node) || state.servers_of(&name).is_some_and(|it| it.is_removed(node));
+        if is_known { Ok(Self::Other(name, node)) } else { Err(unknown()) }
+    }
+
+    fn is_member(&self, state: &State) -> bool {
+        match self {
+            Self::Own(node) => state.member(*node).is_some(),
+            Self::Other(datacenter, node) => state.has_reported_server(datacenter, *node),
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Admits CRL subscribers, and reports which of them enforce a revocation.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    Command, State, WatchKey,
+    crl::{
+        CrlCommand, LATE_AFTER,
+        subscriber::{Subscriber, SubscriberId, SubscriberList},
+    },
+    error_text::counted,
+    id::{KeyId, Revision, Serial},
+    plan::{
+        crl::{MissingDeliveries, gap, start_gap},
+        sign_crl::{is_withdrawn, unlisted_revocations},
+    },
+    root::Ca,
+    time::Timestamp,
+    x509::crl::CRL_ENTRIES_MAX,
+};
+use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
+use carrack_client::ca::{CrlDatacenter, CrlEnforcement, CrlSubscriberEntry, UnlistedSerial};
+use tokio::time::Instant;
+
+use super::ServiceError;
+use crate::context::ServerContext;
+
+/// How long the first subscriber of a datacenter waits until the other datacenters have confirmed it.
+const START_WAIT: Duration = Duration::from_secs(5);
+/// How long a CRL may lack a revoked certificate before the status reports that.
+const SIGNING_GRACE: Duration = Duration::from_secs(5);
+const SUBSCRIBERS_PER_PAGE: usize = 1000;
+/// Maximum number of issuers with an outdated CRL that the status names.
+const ISSUERS_NAMED_MAX: usize = 16;
+
+/// Records a subscriber or its progress, and returns the earliest revision that it may enforce. `commit` proposes a
+/// command on behalf of the authenticated agent or token, and returns its log index.
+pub async fn subscribe<F: Future<Output = Result<u64, ServiceError>>>(
+    server: &ServerContext,
+    subscriber: Subscriber,
+    commit: impl FnOnce(Command) -> F,
+) -> Result<Revision, ServiceError> {
+    // Another server may have sent the acknowledged set. After a restore, no server reaches its revision.
+    let caught_up = server.replica.wait_index(subscriber.acknowledged.0, Instant::now() + START_WAIT).await;
+    let mut applied = caught_up.unwrap_or_else(|| server.replica.state());
+    if applied.state.updated_subscriber(&subscriber)?.is_some() {
+        let index = commit(Command::Crl(CrlCommand::Subscribe(subscriber))).await?;
+        let lagging = || ServiceError::Unavailable("this server has not applied the CRL subscription yet".into());
+        applied = server.replica.wait_index(index, Instant::now() + START_WAIT).await.ok_or_else(lagging)?;
+    }
+    let deadline = Instant::now() + START_WAIT;
+    while let Some(gap) = start_gap(&applied.state) {
+        if Instant::now() >= deadline {
+            return Err(ServiceError::Conflict(gap.to_string()));
+        }
+        let (key, seen) = (WatchKey::CrlSubscribers, Revision(applied.state.index()));
+        applied = server.replica.wait_for(key, seen, deadline).await.map_err(|_| ServiceError::Busy)?;
+    }
+    Ok(applied.state.crl_revision())
+}
+
+/// Returns one page of this datacenter's subscribers.
+pub fn subscribers(state: &State, after: Option<&str>) -> Vec<CrlSubscriberEntry> {
+    let page = state.crls().subscribers().after(after.map(|id| SubscriberId(id.into()))).take(SUBSCRIBERS_PER_PAGE);
+    let entry = |subscriber: &Subscriber| CrlSubscriberEntry {
+        id: subscriber.id.to_string(),
+        is_current: subscriber.acknowledged >= state.crl_revision(),
+        acknowledged: subscriber.acknowledged.0,
+        subscribed_at: subscriber.subscribed_at.floor_to_second().to_string(),
+        expires_at: subscriber.expires_at.floor_to_second().to_string(),
+    };
+    page.map(entry).collect()
+}
+
+/// Reports which subscribers of this datacenter reject all of `serials`. Without any, reports which have the current
+/// set of CRLs.
+pub fn enforcement(server: &ServerContext, state: &State, serials: &[Serial]) -> CrlEnforcement {
+    let mut result = CrlEnforcement { datacenter: server.identity.datacenter.to_string(), ..CrlEnforcement::default() };
+    let mut needed = if serials.is_empty() { state.crl_revision() } else { Revision::default() };
+    for serial in serials {
+        let issuer = state.issuances().find(serial).map(|record| record.issuance.issuer);
+        if issuer.is_some_and(|issuer| is_withdrawn(state, &issuer)) {
+            result.withdrawn.push(serial.to_string());
+            needed = needed.max(state.crl_revision());
+        } else if let Some(revision) = state.crls().listed_since(serial) {
+            needed = needed.max(revision);
+        } else {
+            let reason = issuer.map(|issuer| match state.revocations().find_by_serial(serial) {
+                Some(_) => unlisted_reason(state, &issuer),
+                None => "the issuing datacenter has no revocation for it".into(),
+            });
+            result.unlisted.push(UnlistedSerial { serial_number: serial.to_string(), reason });
+            needed = Revision(u64::MAX);
+        }
+    }
+    let pending = SubscriberList::from_iter(state.crls().subscribers().behind(needed));
+    result.subscribers = state.crls().subscribers().count() as u64;
+    result.enforcing = result.subscribers - pending.count;
+    result.pending = pending.named.iter().map(SubscriberId::to_string).collect();
+    result.other_datacenters = Vec::from_iter(state.datacenters().map(|other| CrlDatacenter {
+        name: other.name.to_string(),
+        has_subscribers: state.subscribed_datacenters().any(|(name, _)| *name == other.name),
+    }));
+    result
+}
+
+/// Explains why the CRL of a local issuer lacks a revoked certificate.
+fn unlisted_reason(state: &State, issuer: &KeyId) -> String {
+    let cause = match state.issuer(issuer).and_then(|issuer| state.member(issuer.node)) {
+        None => "the issuer's server has been removed".into(),
+        Some(_) if state.crls().find(issuer).is_some_and(|crl| crl.serials.len() >= CRL_ENTRIES_MAX) => {
+            format!("the CRL is full at {CRL_ENTRIES_MAX} entries")
+        }
+        Some(server) => format!("only server {} can sign that CRL, so check that it is running", server.name),
+    };
+    format!(
+        "{cause}. `carrack ca revoke --issuer {issuer} --force` makes the subscribers reject all certificates of the \
+         issuer"
+    )
+}
+
+/// Describes the revoked certificates that no CRL lists, and whose issuer this datacenter does not know.
+fn untraced_revocations(state: &State, now: Timestamp) -> Option<String> {
+    // Any of them may belong to a revoked issuer, which the status reports until its root is replaced.
+    if state.revoked_issuers().all().any(|issuer| state.roots(Ca::Mesh).find(&issuer.root).is_some()) {
+        return None;
+    }
+    let oldest_root = state.roots(Ca::Mesh).bundle().iter().map(|root| root.created).min()?;
+    let reports = Vec::from_iter(state.datacenters().filter_map(|other| state.crls().report_of(&other.name)));
+    let mut untraced = state.revocations().all().filter(|it| {
+        let may_be_valid = oldest_root < it.created && now < it.until;
+        let is_overdue = now.since(it.revoked_at) >= LATE_AFTER;
+        may_be_valid
+            && is_overdue
+            && state.issuances().find(&it.serial).is_none()
+            && state.crls().listed_since(&it.serial).is_none()
+            && !reports.iter().any(|report| report.withdrawn_serials.contains(&it.serial))
+    });
+    let first = untraced.next()?;
+    let (serial, until) = (&first.serial, first.until.floor_to_second());
+    Some(format!(
+        "the CRLs lack {}, such as {serial}, so the CRL subscribers do not enforce that. This datacenter has no \
+         record of the issuance: check the status of the issuing datacenter. If a recovery has lost the record, \
+         rotate the root and run `carrack ca revoke --root` for the old one. A mistyped serial number needs no \
+         action, and is reported until {until}",
+        counted(1 + untraced.count() as u64, "revoked certificate")
+    ))
+}
+
+/// Returns the warning for a compromise response that replaces the root.
+pub(super) fn emergency_warning(state: &State, now: Timestamp) -> Option<String> {
+    state.has_crl_subscribers().then(|| {
+        let late = late_subscribers(state, now).describe().map(|late| format!(" (already late: {late})"));
+        format!(
+            "the new root does not wait for the CRL subscribers, which reject new certificates until they have loaded \
+             its CRLs{}; `carrack status` names those that remain cut off",
+            late.unwrap_or_default()
+        )
+    })
+}
+
+fn late_subscribers(state: &State, now: Timestamp) -> MissingDeliveries {
+    let remote = state.subscribed_datacenters().filter(|(_, report)| report.late.count > 0);
+    let remote = remote.map(|(name, report)| (name.clone(), report.late.clone())).collect();
+    MissingDeliveries { local: state.crls().late_subscribers(now), remote }
+}
+
+/// Returns the problems that affect CRL subscribers.
+pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if !state.has_crl_subscribers() {
+        return problems;
+    }
+    if state.crls().is_started() {
+        let text = gap(state).map(|gap| format!("the CRL subscribers may reject valid certificates: {gap}"));
+        problems.extend(Code::CrlIncomplete.each(text));
+    } else if state.crls().subscribers().count() > 0 {
+        let text = start_gap(state).map(|gap| format!("new CRL subscribers get no CRLs yet: {gap}"));
+        problems.extend(Code::CrlIncomplete.each(text));
+    }
+    let mut unlisted = unlisted_revocations(state);
+    unlisted.retain(|_, serials| serials.values().any(|revoked_at| now.since(*revoked_at) >= SIGNING_GRACE));
+    problems.extend(Code::CrlIncomplete.each(unlisted.iter().take(ISSUERS_NAMED_MAX).filter_map(
+        |(issuer, serials)| {
+            Some(format!(
+                "the CRL of issuer {issuer} lacks {}, such as {}, so the CRL subscribers do not enforce that: {}",
+                counted(serials.len() as u64, "revoked certificate"),
+                serials.keys().next()?,
+                unlisted_reason(state, issuer)
+            ))
+        },
+    )));
+    problems.extend(Code::CrlIncomplete.each(untraced_revocations(state, now)));
+    let cut_off = MissingDeliveries::of_signing_issuers(state).describe();
+    problems.extend(Code::CrlSubscribersLate.each(cut_off.map(|names| {
+        format!(
+            "these CRL subscribers lack the CRL of an issuer that already signs, and reject its certificates: {names}"
+        )
+    })));
+    problems.extend(Code::CrlSubscribersLate.each(late_subscribers(state, now).describe().map(|names| {
+        format!(
+            "these CRL subscribers have not loaded the CRLs within {} s, so they may accept revoked certificates, and \
+             new issuers wait for them: {names}. Check their agents and reload hooks, or run `carrack ca \
+             crl-subscribers --remove ID` for one that no longer exists",
+            LATE_AFTER.as_secs()
+        )
+    })));
+    problems
+}

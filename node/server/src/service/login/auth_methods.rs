@@ -1,0 +1,214 @@
+//! Validates requests for auth methods, and renders stored auth methods.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    State,
+    acl::annotations::{AclObjectId, WrittenForm},
+    id::Revision,
+    login::{AuthMethod, NAMESPACE_RULES_MAX, NamespaceRule},
+    spiffe::{DEFAULT_NAMESPACE, Name},
+};
+use carrack_base::{config::duration, json_body};
+use carrack_client::{
+    acl::{AuthMethodRequest, MethodEntry, NamespaceRuleEntry},
+    cluster::EmptyRequest,
+};
+use carrack_integrations::auth::{jwt::JwtMethod, kubernetes::KUBERNETES};
+use serde_json::Value;
+
+use super::{
+    jwt_warnings,
+    kubernetes::{self, SettingsDraft},
+    quoted,
+    selector_fields::check_level,
+    unix::UNIX,
+    verifier::Platform,
+};
+use crate::{
+    context::ServerContext,
+    service::{
+        ServiceError,
+        acl::{
+            links::non_empty,
+            written_form::{self, tenancy_fields},
+        },
+    },
+};
+
+/// The auth method type that verifies tokens with public keys.
+const JWT: &str = "jwt";
+
+/// The allowed range of `MaxTokenTTL`, which is Consul's range for token expiration.
+const TTL_MIN: Duration = Duration::from_secs(60);
+
+const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// Renders an auth method without its settings.
+pub fn method_list_entry(method: &AuthMethod, state: &State) -> MethodEntry {
+    let form = written_form::stored(state, &AclObjectId::AuthMethod(method.name.clone()));
+    let rule = |rule: &NamespaceRule| NamespaceRuleEntry {
+        selector: rule.selector.clone(),
+        bind_namespace: rule.namespace.clone(),
+    };
+    MethodEntry {
+        name: method.name.to_string(),
+        kind: method.kind.clone(),
+        display_name: method.display_name.clone(),
+        description: method.description.clone(),
+        max_token_ttl: method.max_token_ttl.map(duration::format_like_go),
+        token_locality: method.is_global.then_some("global").or(form.names_locality.then_some("local")).map(Into::into),
+        tenancy: tenancy_fields(DEFAULT_NAMESPACE, &form),
+        namespace_rules: method.namespace_rules.iter().map(rule).collect(),
+        config: None,
+        create_index: method.created.0,
+        modify_index: method.modified.0,
+        warning: None,
+    }
+}
+
+/// Includes the settings, but never the reviewer token. Settings that cannot be parsed are omitted.
+pub fn method_entry(method: &AuthMethod, state: &State) -> MethodEntry {
+    let config = match &*method.kind {
+        KUBERNETES => kubernetes::stored_settings(method).and_then(|settings| kubernetes::config(&settings, None)),
+        _ => read_config(method),
+    };
+    MethodEntry { config: config.ok(), ..method_list_entry(method, state) }
+}
+
+/// Parses an auth method's `NamespaceRules` from a request.
+fn namespace_rules(list: Vec<NamespaceRuleEntry>) -> Result<Vec<NamespaceRule>, ServiceError> {
+    if list.len() > NAMESPACE_RULES_MAX {
+        return Err(bad(format!("there are more than {NAMESPACE_RULES_MAX} NamespaceRules")));
+    }
+    let read = |rule: NamespaceRuleEntry| {
+        let namespace = non_empty(rule.bind_namespace)
+            .ok_or_else(|| bad("a rule in NamespaceRules lacks its BindNamespace".into()))?;
+        Ok(NamespaceRule { selector: rule.selector.trim().into(), namespace })
+    };
+    list.into_iter().map(read).collect()
+}
+
+/// Rejects namespace rules that refer to variables that the auth method does not provide.
+fn check_namespace_rules(state: &State, method: &AuthMethod) -> Result<(), ServiceError> {
+    let platform = Platform::for_method(method)?;
+    method.namespace_rules.iter().try_for_each(|rule| {
+        platform.check_selector(&rule.selector)?;
+        platform.check_name("BindNamespace", &rule.namespace)?;
+        check_level(state, &rule.selector, &rule.namespace)
+    })
+}
+
+/// Parses an auth method's stored `Config`.
+pub fn read_config(method: &AuthMethod) -> Result<Value, ServiceError> {
+    let config = serde_json::from_str(&method.config);
+    config.map_err(|error| {
+        ServiceError::Internal(format!("cannot parse the stored Config of auth method `{}`: {error}", method.name))
+    })
+}
+
+fn bad(text: String) -> ServiceError {
+    ServiceError::Invalid(format!("Invalid Auth Method: {text}"))
+}
+
+/// An auth method as submitted by a client.
+pub struct MethodDraft {
+    method: AuthMethod,
+    /// The settings of a `kubernetes` auth method. They have not been stored in `method` yet.
+    kubernetes: Option<SettingsDraft>,
+    pub form: WrittenForm,
+}
+
+impl MethodDraft {
+    pub const fn name(&self) -> &Name {
+        &self.method.name
+    }
+
+    /// Builds and checks the auth method. Also returns a warning about a problem that does not prevent saving it.
+    pub async fn into_method(
+        self,
+        context: &ServerContext,
+        state: &State,
+    ) -> Result<(AuthMethod, Option<String>), ServiceError> {
+        let method = self.build(context, state)?;
+        let warning = match &*method.kind {
+            KUBERNETES => kubernetes::check_reviewer(context, &method).await?,
+            _ => jwt_warnings::on_write(&method),
+        };
+        Ok((method, warning))
+    }
+
+    /// Builds the auth method without contacting its platform.
+    pub fn build(self, context: &ServerContext, state: &State) -> Result<AuthMethod, ServiceError> {
+        let Self { mut method, kubernetes, .. } = self;
+        if let Some(settings) = kubernetes {
+            settings.apply(context, state, &mut method)?;
+        }
+        check_namespace_rules(state, &method)?;
+        Ok(method)
+    }
+
+    /// `of` is the name of the auth method that the request updates, if any.
+    pub fn new(request: AuthMethodRequest, of: Option<&Name>) -> Result<Self, ServiceError> {
+        let AuthMethodRequest { name, kind, display_name, description, token_locality: locality, config, .. } = request;
+        let form = written_form::new(written_form::names_default("Namespace", request.namespace)?, request.partition)?;
+        let form = WrittenForm { names_locality: locality.as_deref() == Some("local"), ..form };
+        let (max_token_ttl, namespace_rules) =
+            (request.max_token_ttl.non_zero(), namespace_rules(request.namespace_rules)?);
+        let (name, kind) = (resolve_name(name.as_deref(), of)?, known_kind(kind)?);
+        let method = AuthMethod {
+            name,
+            namespace_rules,
+            config: if kind == KUBERNETES { String::new() } else { config.to_string() },
+            kind,
+            display_name,
+            description,
+            max_token_ttl,
+            is_global: match locality.as_deref() {
+                None | Some("local") => false,
+                Some("global") => true,
+                Some(other) => {
+                    return Err(bad(format!("TokenLocality must be `local` or `global`, not {}", quoted(other))));
+                }
+            },
+            created: Revision::default(),
+            modified: Revision::default(),
+        };
+        if max_token_ttl.is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
+            let text = "MaxTokenTTL must be from 1m to 24h, or omitted; without it, a login token stays valid for as \
+                long as the workload renews its certificate";
+            return Err(bad(text.into()));
+        }
+        let kubernetes = match &*method.kind {
+            KUBERNETES => Some(SettingsDraft::read(config)?),
+            UNIX => json_body::from_value("Config", config).map(|EmptyRequest {}| None)?,
+            _ => JwtMethod::check(config).map(|()| None)?,
+        };
+        Ok(Self { method, kubernetes, form })
+    }
+}
+
+fn resolve_name(given: Option<&str>, of: Option<&Name>) -> Result<Name, ServiceError> {
+    let given =
+        given.map(|name| Name::parse("auth method", name).map_err(|error| bad(error.to_string()))).transpose()?;
+    match (given, of) {
+        (Some(name), Some(of)) if name != *of => {
+            Err(ServiceError::Invalid("Auth Method name in URL and payload do not match".into()))
+        }
+        (Some(name), _) => Ok(name),
+        (None, Some(of)) => Ok(of.clone()),
+        (None, None) => Err(bad("Name is required".into())),
+    }
+}
+
+fn known_kind(kind: Option<String>) -> Result<String, ServiceError> {
+    match kind.as_deref() {
+        Some(kind @ (JWT | KUBERNETES | UNIX)) => Ok(kind.into()),
+        Some(kind @ ("oidc" | "aws-iam")) => Err(ServiceError::Unsupported(format!(
+            "auth methods of Type `{kind}` are not supported; use `kubernetes` to verify tokens with a Kubernetes \
+             API server, or `jwt` to verify platform-signed tokens with public keys"
+        ))),
+        Some(kind) => Err(bad(format!("unknown Type {}; expected `kubernetes`, `jwt` or `unix`", quoted(kind)))),
+        None => Err(bad("Type is required: set it to `kubernetes`, `jwt` or `unix`".into())),
+    }
+}

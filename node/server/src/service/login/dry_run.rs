@@ -1,0 +1,210 @@
+//! Evaluates binding rules for a login, and explains why a rule grants nothing.
+
+use std::fmt::Write as _;
+
+use carrack_authority::{
+    State,
+    login::{AuthMethod, BindingRule},
+    redacted::Redacted,
+    spiffe::Name,
+    stable_text::BINDING_RULE_TEST,
+};
+use carrack_base::{log, terminal_text::shell_quote};
+use carrack_client::acl::{BindingTest, BindingTestRequest, RuleResultEntry};
+use carrack_integrations::auth::{
+    binding_rules::{BindingGrant, grant},
+    selector_cache::SelectorCache,
+};
+use serde_json::{Map, Value};
+use uuid::Uuid;
+
+use super::{
+    bearer_token, find_method, parse_method_name,
+    verifier::{Platform, VerifiedIdentity},
+};
+use crate::{
+    context::ServerContext,
+    service::{ServiceError, Session},
+};
+
+/// The prefix of attributes that hold a list of values.
+const LIST_PREFIX: &str = "list.";
+const NO_MATCH: &str = "the rule's selector does not match this login";
+
+/// The result of evaluating one binding rule for a login.
+pub struct RuleEvaluation {
+    rule: Uuid,
+    pub granted: Option<BindingGrant>,
+    why_not: Option<String>,
+}
+
+impl RuleEvaluation {
+    /// Returns the error if the login's namespace could not be determined, in which case no rule was evaluated.
+    pub fn namespace_error(&self) -> Option<&str> {
+        self.why_not.as_deref().filter(|_| self.rule.is_nil())
+    }
+}
+
+pub fn evaluate_rules(
+    server: &ServerContext,
+    state: &State,
+    method: &AuthMethod,
+    fields: &Value,
+) -> Vec<RuleEvaluation> {
+    evaluate_rules_in(state, &server.identity.datacenter, &server.selectors, method, fields)
+}
+
+pub(super) fn evaluate_rules_in(
+    state: &State,
+    datacenter: &Name,
+    selectors: &SelectorCache,
+    method: &AuthMethod,
+    fields: &Value,
+) -> Vec<RuleEvaluation> {
+    let platform = Platform::for_method(method);
+    let found = platform.and_then(|platform| Ok((platform.namespace(method, fields, state, selectors)?, platform)));
+    let (namespace, platform) = match found {
+        Ok(found) => found,
+        Err(error) => {
+            return vec![RuleEvaluation { rule: Uuid::nil(), granted: None, why_not: Some(error.to_string()) }];
+        }
+    };
+    // A claim mapping may have been removed since the rule was written. `value.team != "x"` would then match everyone.
+    let has_lost_variable = |rule: &BindingRule| {
+        let selector = Some(&rule.selector).filter(|it| !it.is_empty()).and_then(|it| selectors.get(it, state).ok());
+        selector.is_some_and(|it| !it.matches_known(fields, &|names, test| platform.provides(names, test)))
+    };
+    let rules = state.logins().rules_for_method(&method.name);
+    let evaluated = rules.map(|rule| match grant(rule, fields, state, selectors, [datacenter, &namespace]) {
+        Ok(Some(_)) if has_lost_variable(rule) => {
+            let why = "its selector uses a variable that the auth method no longer provides".into();
+            RuleEvaluation { rule: rule.id, granted: None, why_not: Some(why) }
+        }
+        Ok(Some(granted)) => RuleEvaluation { rule: rule.id, granted: Some(granted), why_not: None },
+        Ok(None) => RuleEvaluation { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
+        Err(why) => {
+            log::warn!(rule = %rule.id, why, "cannot evaluate a binding rule for a login, so the rule grants \
+                    nothing");
+            RuleEvaluation { rule: rule.id, granted: None, why_not: Some(why) }
+        }
+    });
+    evaluated.collect()
+}
+
+/// Builds the error for a login that no binding rule grants anything to. The error names the verified identity and a
+/// command that explains the result.
+pub(super) fn no_grant_error(
+    method: &AuthMethod,
+    proof: &VerifiedIdentity,
+    evaluated: &[RuleEvaluation],
+) -> ServiceError {
+    let attributes: Vec<String> = attributes(&proof.fields).iter().map(|attribute| shell_quote(attribute)).collect();
+    let who = match &proof.account {
+        Some(account) => format!("{account}, which authenticated successfully"),
+        None if attributes.is_empty() => "this login, which has no attributes that a rule could match".into(),
+        None => format!("this login with the attributes {}", attributes.join(" ")),
+    };
+    let mut command = format!("{BINDING_RULE_TEST} --method {}", method.name);
+    if !attributes.is_empty() {
+        command.push_str(" --attributes");
+    }
+    for attribute in &attributes {
+        // Writing to a string cannot fail.
+        let _ = write!(command, " {attribute}");
+    }
+    let note = proof.note.as_ref().map(|note| format!("; {note}")).unwrap_or_default();
+    let failure = evaluated.iter().find_map(|evaluated| evaluated.why_not.as_deref().filter(|why| *why != NO_MATCH));
+    let failure =
+        failure.map(|why| format!("; one binding rule could not be applied because {why}")).unwrap_or_default();
+    let text = format!(
+        "no binding rule of the auth method `{}` grants anything to {who}: run `{command}` to see why{failure}{note}",
+        method.name
+    );
+    ServiceError::NoBindingRule(text)
+}
+
+/// Formats the verified attributes as arguments for `--attributes`.
+fn attributes(fields: &Value) -> Vec<String> {
+    let mut found = Vec::new();
+    for (group, values) in fields.as_object().into_iter().flatten() {
+        for (name, value) in values.as_object().into_iter().flatten() {
+            let texts = value.as_array().map_or_else(|| vec![value], |list| list.iter().collect());
+            let texts = texts.into_iter().filter_map(Value::as_str).filter(|text| !text.is_empty());
+            found.extend(texts.map(|text| format!("{group}.{name}={text}")));
+        }
+    }
+    found
+}
+
+/// Reports what each binding rule would grant to a login, or why it would grant nothing. No token is created. The request
+/// can supply attributes directly instead of a bearer token.
+pub async fn test(session: &dyn Session, request: BindingTestRequest) -> Result<BindingTest, ServiceError> {
+    let name = parse_method_name(request.auth_method.as_deref())?;
+    let view = session.committed_view().await?;
+    let method = find_method(view.state(), &name)?;
+    let platform = Platform::for_method(method)?;
+    let proof = match request.attributes {
+        None => platform.verify(session.server(), method, bearer_token(request.bearer_token.as_ref())?).await?,
+        Some(_) if request.bearer_token.is_some() => {
+            return Err(ServiceError::Invalid(
+                "the binding rule test request has both BearerToken and Attributes; supply only one of them".into(),
+            ));
+        }
+        Some(attributes) => {
+            let fields = fields_from_attributes(&platform, attributes)?;
+            VerifiedIdentity { fields, subject: String::new(), account: None, note: None }
+        }
+    };
+    let rules = evaluate_rules(session.server(), view.state(), method, &proof.fields).into_iter().map(|evaluated| {
+        RuleResultEntry {
+            id: evaluated.rule.to_string(),
+            grant: evaluated.granted.as_ref().map(|granted| granted.describe(view.state())),
+            why_not: evaluated.why_not,
+        }
+    });
+    let rules = rules.collect();
+    Ok(BindingTest { attributes: proof.fields, rules, note: proof.note })
+}
+
+/// Converts client-supplied attributes to the fields that a verified login would have.
+fn fields_from_attributes(platform: &Platform, attributes: Map<String, Value>) -> Result<Value, ServiceError> {
+    let known = platform.variables();
+    let mut fields = Map::new();
+    for (attribute, value) in attributes {
+        let parts = attribute.split_once('.').filter(|_| known.contains(&attribute));
+        let (group, name) = parts.ok_or_else(|| {
+            let known = if known.is_empty() { "nothing".into() } else { known.join(", ") };
+            let text =
+                format!("unknown attribute {}; {}: {known}", Redacted::new(&attribute), platform.variables_intro());
+            ServiceError::Invalid(text)
+        })?;
+        let is_list = attribute.starts_with(LIST_PREFIX);
+        let is_fitting = match &value {
+            Value::String(_) => !is_list,
+            Value::Array(texts) => is_list && texts.iter().all(Value::is_string),
+            _ => false,
+        };
+        if !is_fitting {
+            let form = if is_list { "a list of strings" } else { "a string" };
+            return Err(ServiceError::Invalid(format!("the attribute {attribute} must be {form}")));
+        }
+        let group = fields.entry(group).or_insert_with(|| Value::Object(Map::new()));
+        group[name] = value;
+    }
+    Ok(Value::Object(fields))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn what_was_proven_can_be_pasted_behind_the_command() {
+        let fields =
+            json!({ "value": { "account": "web", "team": "a b'c", "none": "" }, "list": { "groups": ["x", "y"] } });
+        let words: Vec<String> = attributes(&fields).iter().map(|attribute| shell_quote(attribute)).collect();
+        assert_eq!(words, ["list.groups=x", "list.groups=y", "value.account=web", r"'value.team=a b'\''c'"]);
+    }
+}

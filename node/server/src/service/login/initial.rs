@@ -1,0 +1,59 @@
+//! Parses the file in `acl.initial_auth_file`, which holds auth methods and binding rules in the format of the HTTP API.
+
+use carrack_authority::{Command, State, id::Revision};
+use carrack_base::json_body;
+use carrack_client::acl::{AuthMethodRequest, BindingRuleRequest};
+use serde::Deserialize;
+use uuid::Builder;
+
+use super::{auth_methods::MethodDraft, binding_rules::RuleDraft};
+use crate::{context::ServerContext, service::ServiceError};
+
+/// The auth methods and binding rules of a new datacenter.
+pub struct InitialAuth {
+    methods: Vec<MethodDraft>,
+    rules: Vec<RuleDraft>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct InitialAuthFile {
+    auth_methods: Vec<AuthMethodRequest>,
+    binding_rules: Vec<BindingRuleRequest>,
+}
+
+impl InitialAuth {
+    pub fn parse(text: &str) -> Result<Self, ServiceError> {
+        let file: InitialAuthFile = json_body::decode(text.as_bytes())?;
+        Ok(Self {
+            methods: file
+                .auth_methods
+                .into_iter()
+                .map(|method| MethodDraft::new(method, None))
+                .collect::<Result<_, _>>()?,
+            rules: file.binding_rules.into_iter().map(RuleDraft::new).collect::<Result<_, _>>()?,
+        })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.methods.is_empty() && self.rules.is_empty()
+    }
+
+    /// Returns the command that creates the first record that `state` lacks.
+    pub async fn next_command(self, context: &ServerContext, state: &State) -> Result<Option<Command>, ServiceError> {
+        let expected = Revision::default();
+        if let Some(draft) = self.methods.into_iter().find(|draft| state.logins().method(draft.name()).is_none()) {
+            let (method, _) = draft.into_method(context, state).await?;
+            return Ok(Some(Command::PutAuthMethod { expected, method: Box::new(method) }));
+        }
+        for (position, draft) in (1..).zip(self.rules) {
+            // Every leader derives the same ID, so a rule is created only once.
+            let id =
+                Builder::from_random_bytes((context.identity.cluster.as_u128() ^ position).to_be_bytes()).into_uuid();
+            if state.logins().rule(&id).is_none() {
+                return Ok(Some(Command::PutBindingRule { expected, rule: Box::new(draft.into_rule(state, id)?) }));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,156 @@
+//! A server's status overview and its list of problems. They use only local state, and need no quorum.
+
+pub mod federation;
+mod integration_problems;
+pub mod problems;
+pub mod readiness;
+pub mod replica;
+mod snapshot_transfers;
+mod takeover;
+
+use carrack_authority::{
+    State,
+    issuer::{Issuer, IssuerPhase},
+    member::Member,
+    plan::upgrade::{UpgradeProgress, upgrade},
+    root::{Ca, Root},
+};
+use carrack_base::telemetry::problems::Problem;
+use carrack_client::status::{
+    BundleAcknowledgementEntry, BundleStatus, CaSummary, IssuerSummary, LeaderEntry, MemberEntry, OlderServer,
+    ProblemEntry, RootSummary, StatusResponse, UpgradeStatus,
+};
+
+use self::replica::ReplicaSummary;
+use crate::{
+    cluster::quorum_check::name as server_name,
+    context::ServerContext,
+    leader::{publish_server_ca, reviewer_tokens, service_accounts},
+    monitoring::reports,
+};
+
+/// The background tasks for logins. Their errors are not reported as CA errors.
+const LOGIN_TASKS: [&str; 3] = [service_accounts::NAME, publish_server_ca::NAME, reviewer_tokens::NAME];
+
+pub fn read(context: &ServerContext, state: &State) -> StatusResponse {
+    let (own, summary) = (&context.identity, ReplicaSummary::capture(&context.replica));
+    let leader = summary.leader.map(|node| LeaderEntry { node_id: node.0, node_name: server_name(state, node) });
+    let issuances = state.issuances();
+    let (errors, problems) = (problems::task_errors(context, &summary), problems::list(context, state));
+    StatusResponse {
+        datacenter: own.datacenter.to_string(),
+        trust_domain: own.trust_domain.to_string(),
+        cluster_id: own.cluster.to_string(),
+        node_id: own.node.0,
+        node_name: own.name.to_string(),
+        role: summary.role().into(),
+        term: summary.term,
+        leader,
+        last_log_index: summary.last_log,
+        committed_index: summary.committed,
+        applied_index: summary.applied,
+        snapshot_index: summary.snapshot,
+        snapshot_transfers: snapshot_transfers::entries(state, &summary),
+        feature_level: state.feature_level().0,
+        upgrade: Some(upgrade(state)).filter(UpgradeProgress::is_in_progress).as_ref().map(upgrade_status),
+        log_time: context.now().to_string(),
+        clock_ready: summary.is_clock_ready,
+        halted: state.is_halted(),
+        issuance_count: issuances.length(),
+        issuance_head: issuances.head().to_string(),
+        issuance_live: issuances.unexpired(),
+        current_leaves: issuances.current(),
+        members: members(context, state, &summary),
+        secondary: federation::secondary(context, state),
+        bundle: Some(bundle(state)),
+        ca: Some(ca(state, errors.into_iter().find(|(task, _)| !LOGIN_TASKS.contains(task)).map(|(_, text)| text))),
+        problems: problems.iter().map(|problem| problem.message.clone()).collect(),
+        problem_details: problems
+            .into_iter()
+            .map(|Problem { code, message }| ProblemEntry { code: code.as_str().into(), message })
+            .collect(),
+    }
+}
+
+fn bundle(state: &State) -> BundleStatus {
+    let entry = |member: &std::sync::Arc<Member>| {
+        let report = state.acknowledgement(member.node);
+        BundleAcknowledgementEntry {
+            node_name: member.name.to_string(),
+            acknowledged: report.map(|report| report.bundle.0),
+            acknowledged_at: report.map(|report| report.told_at.to_string()),
+            lagging_count: report.map_or(0, |report| report.lagging.count),
+            lagging: report
+                .map(|report| report.lagging.named.iter().map(ToString::to_string).collect())
+                .unwrap_or_default(),
+        }
+    };
+    BundleStatus { revision: state.bundle_revision().0, servers: state.members().map(entry).collect() }
+}
+
+fn ca(state: &State, last_error: Option<String>) -> CaSummary {
+    let roots = state.roots(Ca::Mesh);
+    CaSummary {
+        initialized: roots.active().is_some(),
+        active_root_id: roots.active().map(|root| root.made.id.to_string()),
+        roots: roots.bundle().iter().map(|root| root_entry(root)).collect(),
+        issuers: state.issuers().map(|issuer| issuer_entry(state, issuer)).collect(),
+        last_error,
+    }
+}
+
+fn root_entry(root: &Root) -> RootSummary {
+    RootSummary {
+        id: root.made.id.to_string(),
+        phase: root.phase.as_str().into(),
+        not_after: root.made.not_after.to_string(),
+    }
+}
+
+fn issuer_entry(state: &State, issuer: &Issuer) -> IssuerSummary {
+    IssuerSummary {
+        id: issuer.id.to_string(),
+        node_name: server_name(state, issuer.node),
+        root_id: issuer.root.to_string(),
+        not_before: issuer.not_before.to_string(),
+        not_after: issuer.not_after.to_string(),
+        phase: match issuer.phase {
+            IssuerPhase::Live => "live".into(),
+            IssuerPhase::Retired => "retired".into(),
+        },
+    }
+}
+
+pub fn upgrade_status(upgrade: &UpgradeProgress) -> UpgradeStatus {
+    let older = upgrade.older.iter();
+    let older = older.map(|(name, level)| OlderServer { node_name: name.to_string(), feature_level: level.0 });
+    UpgradeStatus {
+        feature_level: upgrade.level.0,
+        newest_feature_level: upgrade.newest.0,
+        can_finish: upgrade.can_finish(),
+        older_servers: older.collect(),
+    }
+}
+
+/// Returns the servers, ordered by node ID.
+pub fn members(context: &ServerContext, state: &State, summary: &ReplicaSummary) -> Vec<MemberEntry> {
+    state.members().map(|member| member_entry(context, state, member, summary)).collect()
+}
+
+fn member_entry(context: &ServerContext, state: &State, member: &Member, summary: &ReplicaSummary) -> MemberEntry {
+    MemberEntry {
+        node_id: member.node.0,
+        node_name: member.name.to_string(),
+        raft_address: member.addresses.raft.clone(),
+        grpc_address: member.addresses.grpc.clone(),
+        role: summary.role_of(member.node).into(),
+        voter: summary.voters.contains(&member.node),
+        leaving: member.is_leaving,
+        feature_level: member.supports.0,
+        certificate_expiry: member.certificate.as_ref().map(|certificate| certificate.not_after.to_string()),
+        reachable: summary.is_reachable(member.node),
+        replication_lag: summary.lag_of(member.node),
+        admitted_by: state.admitted_by(member.node).map(|creator| creator.to_string()),
+        key_encryption: reports::key_encryption(context, member.node),
+    }
+}

@@ -1,0 +1,348 @@
+//! Reports the other datacenters, the status of replication from the primary, and the problems with either.
+
+mod lost_activation;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use carrack_authority::{
+    State,
+    federation::{Datacenter, Table},
+    issuer::{Issuer, IssuerPhase},
+    levels::readers::{Reader, WithheldRecords},
+    spiffe::Name,
+    time::Timestamp,
+};
+use carrack_base::{
+    config::{UNLIMITED, duration},
+    telemetry::problems::{Problem, ProblemCode as Code},
+};
+use carrack_client::federation::{
+    DatacenterEntry, HiddenTokenEntry, SecondaryEntry, StreamEntry, StreamErrorKind, UnsignedIssuer, WithheldCounts,
+};
+use carrack_federation::{
+    ports::WanError,
+    secondary::{SecondaryStatus, StreamError},
+};
+
+use crate::{
+    cluster::quorum_check::name as server_name, context::ServerContext, service::ca_status::remote_leader_name,
+};
+
+/// Maximum number of listed global tokens that are shadowed by a local token. A few examples are enough for an operator
+/// to find the cause.
+const HIDDEN_TOKENS_LISTED_MAX: usize = 20;
+
+/// How long another datacenter may be out of contact before `status` reports a problem. Contact is recorded in the Raft
+/// log only every 30 s, and followers have no other source.
+const NO_CONTACT_MAX: Duration = Duration::from_secs(90);
+
+/// Returns when this datacenter last received a message from the datacenter `other`.
+pub fn last_contact(context: &ServerContext, state: &State, other: &Datacenter) -> Option<Timestamp> {
+    let recorded = if other.is_primary {
+        Table::ALL
+            .iter()
+            .map(|table| state.replication_progress(*table).heard_at)
+            .max()
+            .filter(|at| *at != Timestamp::EPOCH)
+    } else {
+        state.primary().is_none().then(|| last_report_at(state, other))
+    };
+    let report = context.reports().latest(other, context.now());
+    recorded.max(report.map(|report| Timestamp(report.received_at_ms)))
+}
+
+pub fn datacenter(context: &ServerContext, state: &State, other: &Datacenter) -> DatacenterEntry {
+    let last_contact = last_contact(context, state, other);
+    let issuers = state.remote_issuers().filter(|issuer| issuer.datacenter == other.name);
+    let expiries: Vec<Timestamp> = issuers.map(|issuer| issuer.not_after).collect();
+    let is_primary_here = state.primary().is_none();
+    let reads = state.level_of(&Reader::Datacenter(other.name.clone(), other.cluster));
+    let WithheldRecords { policies, tokens, intentions } = state.withheld_at(reads);
+    let is_all_sent = policies + tokens + intentions == 0;
+    DatacenterEntry {
+        name: other.name.to_string(),
+        cluster_id: other.cluster.to_string(),
+        primary: other.is_primary,
+        wan_addresses: other.wan_addresses.clone(),
+        known_since: other.joined_at.to_string(),
+        last_contact: last_contact.map(|at| at.to_string()),
+        last_contact_seconds_ago: last_contact.map(|at| context.now().since(at).as_secs()),
+        issuers: is_primary_here.then_some(expiries.len()),
+        issuers_until: expiries.into_iter().max().map(|end| end.to_string()),
+        feature_level: is_primary_here.then_some(reads.0),
+        withheld: (is_primary_here && !is_all_sent).then_some(WithheldCounts { policies, tokens, intentions }),
+    }
+}
+
+/// Returns this secondary's replication status. Returns `None` in the primary.
+pub fn secondary(context: &ServerContext, state: &State) -> Option<SecondaryEntry> {
+    let primary = state.primary()?.to_string();
+    let is_live = |issuer: &&Arc<Issuer>| issuer.phase == IssuerPhase::Live && issuer.not_after >= context.now();
+    let live = state.issuers().filter(is_live);
+    let expiry = live.map(|issuer| issuer.not_after).max();
+    let halt_staleness_max = context.halt_staleness_max;
+    let may_until = halt_staleness_max.map(|most| state.replication_progress(Table::Ca).heard_at.plus(most));
+    let until = expiry.map(|end| may_until.map_or(end, |may| may.min(end)));
+    let known = context.secondary.borrow().clone();
+    let known = known.as_ref();
+    let unsigned = known.into_iter().flat_map(|known| &known.unsigned);
+    Some(SecondaryEntry {
+        primary,
+        issues_until: until.map(|until| until.to_string()),
+        issues_for_seconds: until.map_or(0, |until| until.since(context.now()).as_secs()),
+        token_staleness_max: format_limit(context.token_staleness_max),
+        halt_staleness_max: format_limit(halt_staleness_max),
+        halt_unknown: state.is_halt_unknown(context.now(), halt_staleness_max),
+        streams: Table::ALL.map(|table| stream(state, known, table)).into(),
+        leader: remote_leader_name(context, state),
+        unsigned_issuers: unsigned
+            .map(|(node, reason)| UnsignedIssuer { node_name: server_name(state, *node), reason: reason.clone() })
+            .collect(),
+        unannounced: known.and_then(|known| known.unannounced.clone()),
+        refused_roots: known.and_then(|known| known.refused_roots.as_ref()).map(lost_activation::refused_roots),
+        report_error: known.and_then(|known| known.report_error.clone()),
+        hidden_tokens: hidden_tokens(state),
+    })
+}
+
+fn format_limit(most: Option<Duration>) -> String {
+    most.map_or_else(|| UNLIMITED.into(), duration::format)
+}
+
+fn hidden_tokens(state: &State) -> Vec<HiddenTokenEntry> {
+    let hidden = state.shadowed_tokens().filter_map(|token| {
+        let local = state.shadowing_local_token(token)?.accessor.to_string();
+        Some(HiddenTokenEntry { accessor: token.accessor.to_string(), local })
+    });
+    hidden.take(HIDDEN_TOKENS_LISTED_MAX).collect()
+}
+
+fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> StreamEntry {
+    let progress = state.replication_progress(table);
+    let stream = known.and_then(|known| known.streams.get(&table));
+    let had_contact = progress.heard_at != Timestamp::EPOCH;
+    let error = stream.and_then(|stream| stream.trouble.as_ref());
+    StreamEntry {
+        table: table.as_str().into(),
+        revision: progress.cursor.revision.0,
+        reading: progress.cursor.reading.is_some(),
+        last_contact: had_contact.then(|| progress.heard_at.to_string()),
+        open: known.map(|_| stream.is_some_and(|stream| stream.is_open)),
+        // The lag is unknown while the stream is closed.
+        lag: stream.filter(|stream| stream.is_open).map(|stream| stream.lag),
+        last_contact_seconds_ago: stream.and_then(|stream| stream.heard).map(|at| at.elapsed().as_secs()),
+        error: error.map(ToString::to_string),
+        error_kind: error_kind(error),
+    }
+}
+
+const fn error_kind(error: Option<&StreamError>) -> StreamErrorKind {
+    match error {
+        Some(StreamError::Wan(WanError::Unreachable { .. })) => StreamErrorKind::Unreachable,
+        Some(StreamError::Wan(WanError::Tls { .. })) => StreamErrorKind::Tls,
+        _ => StreamErrorKind::Other,
+    }
+}
+
+/// Returns the federation problems that `status` reports.
+pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
+    let Some(entry) = secondary(context, state) else {
+        return Code::RootsRefused
+            .each(lost_activation::refusing_datacenter_problems(state))
+            .chain(Code::SecondaryUnreachable.each(secondary_contact_problems(state, context.now())))
+            .collect();
+    };
+    // The other problems are consequences of the removal, and their advice would be wrong.
+    if let Some(removal) = context.reports().removal() {
+        return vec![Code::DatacenterRemoved.with(removal)];
+    }
+    let contact_at =
+        Table::ALL.iter().map(|table| state.replication_progress(*table).heard_at).min().unwrap_or_default();
+    let mut no_contact = primary_contact_problem(context.now(), contact_at, &entry.primary, entry.leader.as_deref());
+    if entry.streams.iter().any(|stream| stream.error_kind == StreamErrorKind::Tls) {
+        // A TLS error means that the primary has not moved, and the stream problem already names the cause.
+        no_contact = None;
+    }
+    let mut problems: Vec<Problem> =
+        Code::PrimaryUnreachable.each(streams_problem(&entry.streams, no_contact.is_none())).collect();
+    if entry.refused_roots.is_some() {
+        problems.extend(Code::RootsRefused.each(entry.refused_roots));
+    } else if let Some(reason) = entry.report_error.filter(|_| problems.is_empty()) {
+        let message = format!("cannot report this datacenter's root status to the primary datacenter: {reason}");
+        problems.push(Code::PrimaryUnreachable.with(message));
+    }
+    problems.extend(Code::PrimaryUnreachable.each(no_contact));
+    for unsigned in entry.unsigned_issuers {
+        problems.push(Code::IssuerUnsigned.with(format!(
+            "the primary datacenter has not signed an issuer (intermediate CA) certificate for server {}: {}",
+            unsigned.node_name, unsigned.reason
+        )));
+    }
+    if let Some(reason) = entry.unannounced {
+        let message = format!("cannot report this datacenter's current addresses to the primary: {reason}");
+        problems.push(Code::PrimaryUnreachable.with(message));
+    }
+    problems
+        .extend(Code::TokenShadowed.each(hidden_tokens_problem(&entry.hidden_tokens, state.shadowed_tokens().count())));
+    problems
+}
+
+/// Returns a problem if the last recorded contact with the primary is too old, with advice in case the primary has
+/// moved. `leader` names the leader if it is another server, because the leader knows the cause.
+fn primary_contact_problem(
+    now: Timestamp,
+    contact_at: Timestamp,
+    primary: &str,
+    leader: Option<&str>,
+) -> Option<String> {
+    let is_overdue = contact_at != Timestamp::EPOCH && now.since(contact_at) >= NO_CONTACT_MAX;
+    let leader =
+        leader.map_or_else(String::new, |leader| format!("; query the leader (server {leader}) for the cause"));
+    is_overdue.then(|| {
+        format!("the last contact with the primary `{primary}` was at {contact_at}{leader}. {PRIMARY_MOVED_ADVICE}")
+    })
+}
+
+/// Advice for reconnecting to a primary whose servers have all changed address.
+const PRIMARY_MOVED_ADVICE: &str = "If all of the primary's servers have moved or been replaced, restart this datacenter's servers with \
+     `--server-address HOST[:8503]` set to the address of one of them";
+
+/// Returns, in the primary, one problem for each secondary that has stopped sending its status, which is due every 20
+/// s.
+fn secondary_contact_problems(state: &State, now: Timestamp) -> Vec<String> {
+    let Some(here) = state.members().next().map(|member| &member.addresses.grpc) else { return Vec::new() };
+    let others = state.datacenters();
+    others.filter_map(|other| secondary_contact_problem(now, last_report_at(state, other), &other.name, here)).collect()
+}
+
+/// Returns when a secondary last reported its status to the primary, or when it joined if it never has.
+fn last_report_at(state: &State, other: &Datacenter) -> Timestamp {
+    state.standing_of(&other.name).map_or(other.joined_at, |report| report.heard_at)
+}
+
+/// Returns, in the primary, each secondary and the time since its last status report.
+pub fn time_since_last_reports(state: &State, now: Timestamp) -> impl Iterator<Item = (&Name, Duration)> {
+    let others = state.datacenters().filter(move |_| state.primary().is_none());
+    others.map(move |other| (&other.name, now.since(last_report_at(state, other))))
+}
+
+fn secondary_contact_problem(now: Timestamp, contact_at: Timestamp, name: &Name, here: &str) -> Option<String> {
+    (now.since(contact_at) >= NO_CONTACT_MAX).then(|| {
+        format!(
+            "the last contact with datacenter `{name}` was at {contact_at}. Its servers may be down, partitioned, or \
+             unable to find this datacenter; run `carrack status` there for the cause. If all servers in this \
+             datacenter have moved or been replaced, restart the servers of `{name}` with `--server-address {here}`"
+        )
+    })
+}
+
+/// Combines the errors of all replication streams into one problem, because most failures affect every stream.
+/// `may_have_moved` enables the advice for a primary whose servers have all changed address.
+fn streams_problem(streams: &[StreamEntry], may_have_moved: bool) -> Option<String> {
+    let mut tables: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for stream in streams {
+        if let Some(error) = &stream.error {
+            tables.entry(error.clone()).or_default().push(format!("`{}`", stream.table));
+        }
+    }
+    let messages: Vec<String> =
+        tables.iter().map(|(error, tables)| format!("{}: {error}", tables.join(", "))).collect();
+    let is_cut_off = |stream: &StreamEntry| stream.error_kind == StreamErrorKind::Unreachable;
+    let next = match may_have_moved && streams.iter().all(is_cut_off) {
+        true => format!(". {PRIMARY_MOVED_ADVICE}"),
+        false => String::new(),
+    };
+    (!messages.is_empty())
+        .then(|| format!("replication from the primary is failing for these tables: {}{next}", messages.join("; ")))
+}
+
+fn hidden_tokens_problem(hidden: &[HiddenTokenEntry], count: usize) -> Option<String> {
+    let first = hidden.first()?;
+    let HiddenTokenEntry { accessor, local } = first;
+    Some(format!(
+        "this datacenter ignores {count} of the primary's global tokens because they conflict with local tokens. \
+         For example, {accessor} has the same accessor ID or secret as the local token {local}, which stays valid \
+         (`carrack federation show` lists {shown} such tokens). Delete the local token, or recreate the primary's \
+         token with another accessor ID and another secret",
+        shown = hidden.len()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_federation::WanError;
+
+    use super::*;
+
+    #[test]
+    fn a_server_that_does_not_lead_tells_of_silence_and_who_knows_more() {
+        let contact_at = Timestamp::from_seconds(1_767_225_600);
+        let after = |seconds| {
+            primary_contact_problem(contact_at.plus(Duration::from_secs(seconds)), contact_at, "dc1", Some("b"))
+        };
+        assert_eq!(after(89), None);
+        let messages = "the last contact with the primary `dc1` was at 2026-01-01T00:00:00Z; query the leader (server b) \
+                    for the cause. If all of the primary's servers have moved or been replaced, restart this \
+                    datacenter's servers with `--server-address HOST[:8503]` set to the address of one of them";
+        assert_eq!(after(90).as_deref(), Some(messages));
+        assert_eq!(
+            primary_contact_problem(contact_at, Timestamp::EPOCH, "dc1", Some("b")),
+            None,
+            "it has not joined yet"
+        );
+    }
+
+    #[test]
+    fn the_primary_names_a_datacenter_that_may_look_for_it_elsewhere_and_what_brings_it_back() {
+        let contact_at = Timestamp::from_seconds(1_767_225_600);
+        let name = Name::parse("datacenter", "dc2").unwrap();
+        let after = |seconds| {
+            secondary_contact_problem(contact_at.plus(Duration::from_secs(seconds)), contact_at, &name, "10.0.0.1:8503")
+        };
+        assert_eq!(after(89), None);
+        let messages = after(90).unwrap();
+        assert!(messages.contains("contact with datacenter `dc2` was at 2026-01-01T00:00:00Z"), "{messages}");
+        assert!(messages.ends_with("restart the servers of `dc2` with `--server-address 10.0.0.1:8503`"), "{messages}");
+    }
+
+    fn stream(table: Table, error: Option<&StreamError>) -> StreamEntry {
+        StreamEntry {
+            table: table.as_str().into(),
+            revision: 1,
+            reading: false,
+            last_contact: None,
+            open: Some(error.is_none()),
+            lag: None,
+            last_contact_seconds_ago: None,
+            error: error.map(ToString::to_string),
+            error_kind: error_kind(error),
+        }
+    }
+
+    #[test]
+    fn what_ends_all_streams_is_one_problem() {
+        let problem = |errors: [Option<&StreamError>; 7]| {
+            let streams = Table::ALL.iter().zip(errors).map(|(table, error)| stream(*table, error));
+            streams_problem(&streams.collect::<Vec<_>>(), true)
+        };
+        assert_eq!(problem([None; 7]), None);
+        let [cut, refused] = ["cut", "refused"].map(|text| StreamError::Other(text.into()));
+        let all = problem([Some(&cut); 7]).unwrap();
+        assert!(all.ends_with("`tokens`, `intentions`, `revocations`, `revoked-issuers`: cut"), "{all}");
+        let datacenter = Name::parse("datacenter", "dc1").unwrap();
+        let unreachable = WanError::Unreachable { datacenter: datacenter.clone(), reason: "refused".into() };
+        let messages = problem([Some(&StreamError::Wan(unreachable)); 7]).unwrap();
+        assert!(messages.ends_with(PRIMARY_MOVED_ADVICE), "{messages}");
+        let tls = WanError::Tls { datacenter, reason: "expired".into() };
+        let messages = problem([Some(&StreamError::Wan(tls.clone())); 7]).unwrap();
+        assert!(messages.ends_with(&tls.to_string()), "{messages}");
+        let two = problem([Some(&cut), None, Some(&cut), Some(&refused), None, None, None]).unwrap();
+        assert!(two.ends_with("`ca`, `policies`: cut; `tokens`: refused"), "{two}");
+    }
+
+    #[test]
+    fn a_stream_error_is_serialized_as_its_message() {
+        let entry = stream(Table::Ca, Some(&StreamError::Other("cut".into())));
+        assert_eq!(serde_json::to_value(entry).unwrap()["Trouble"], "cut");
+    }
+}

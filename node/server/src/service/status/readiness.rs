@@ -1,0 +1,93 @@
+//! Decides whether this server can issue certificates.
+
+use carrack_authority::{State, root::Ca, spiffe::Name};
+use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
+
+use super::replica::ReplicaSummary;
+use crate::{
+    cluster::clock_problems,
+    context::ServerContext,
+    issuance::service::{halt_unknown_reason, missing_issuer_reason},
+};
+
+/// The conditions that stop every server of a datacenter from issuing. The operator needs the API to end them.
+const SHARED_CONDITIONS: [Code; 6] = [
+    Code::IssuingHalted,
+    Code::HaltUnknown,
+    Code::PrimarySuperseded,
+    Code::RecoveryHold,
+    Code::NotYetValid,
+    Code::DiskFull,
+];
+
+/// Returns whether no other server of the datacenter can be ready either.
+pub fn is_shared(code: Code, state: &State) -> bool {
+    let active = state.roots(Ca::Mesh).active();
+    let has_issuer = |node| active.is_some_and(|root| state.has_issuer(node, &root.made.id));
+    let can_any_server_sign = state.members().any(|member| has_issuer(member.node));
+    SHARED_CONDITIONS.contains(&code) || (code == Code::NoIssuer && !can_any_server_sign)
+}
+
+/// Returns the reasons why this server cannot issue certificates now. The list is empty if it can.
+pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem> {
+    let summary = ReplicaSummary::capture(&context.replica);
+    // Any other problem would be a consequence of this one, so report it alone.
+    if let Some(refusal) = context.replica.exclusion_reason() {
+        return vec![Code::ServerExcluded.with(refusal)];
+    }
+    if let Some(removal) = context.removal_reason() {
+        return vec![Code::ServerRemoved.with(removal)];
+    }
+    if let Some(promoted) = state.superseded_by() {
+        return vec![Code::PrimarySuperseded.with(superseded_problem(promoted))];
+    }
+    let mut reasons = Vec::new();
+    if state.cluster().is_none() {
+        reasons.push(Code::NotInitialized.with("the datacenter is not initialized yet: this server has no state"));
+    }
+    if summary.leader.is_none() {
+        reasons.push(Code::NoLeader.with("no leader is known: a majority of the servers must be reachable"));
+    }
+    if state.cluster().is_some() && state.member(context.identity.node).is_none() {
+        reasons.push(Code::NotInitialized.with("this server is not a member of the datacenter"));
+    }
+    reasons.extend(Code::RecoveryHold.each(state.handback_hold()));
+    let (now, most) = (context.replica.cluster_time(), context.halt_staleness_max);
+    if let Some(since) = context.halt_seen.observe(state.is_halted(), now) {
+        let primary = state.primary().filter(|_| state.is_primary_halted());
+        let there = primary.map_or_else(String::new, |primary| {
+            format!(" in the primary datacenter, {primary}, where issuance was halted")
+        });
+        reasons.push(Code::IssuingHalted.with(format!(
+            "issuing is halted (since {since} or earlier); an operator can resume it with `carrack ca unhalt`{there}"
+        )));
+    }
+    reasons.extend(
+        Code::HaltUnknown
+            .each(halt_unknown_reason(state, now, most).filter(|_| state.cluster().is_some() && !state.is_halted())),
+    );
+    reasons.extend(Code::NotYetValid.each(clock_problems::not_yet_valid_problem(
+        state,
+        now,
+        &context.replica.status(),
+    )));
+    reasons.extend(Code::DiskFull.each(context.replica.disk_shortage_error()));
+    if state.roots(Ca::Mesh).active().is_none() {
+        reasons.push(Code::NotInitialized.with("the CA has no active root yet"));
+    } else if context.issuance_service.issuer().is_none() {
+        reasons.push(
+            Code::NoIssuer.with(format!("this server has {}", missing_issuer_reason(state, context.identity.node))),
+        );
+    }
+    reasons
+}
+
+/// Describes a primary that the datacenter `promoted` has superseded.
+pub fn superseded_problem(promoted: &Name) -> String {
+    format!(
+        "this datacenter is fenced and accepts no changes or certificate requests, because `{promoted}` was \
+             promoted to primary. Reattach it to `{promoted}` or stop its servers (docs/operations/recovery.md). If no \
+             operator promoted `{promoted}`, treat it as compromised and run `carrack federation remove {promoted}` \
+             here"
+    )
+}
