@@ -10,7 +10,9 @@ pub mod crl;
 mod error;
 pub mod import;
 pub mod intention;
+pub mod leaf_revocation;
 pub mod login;
+pub mod restore;
 pub mod rotation;
 pub mod status;
 

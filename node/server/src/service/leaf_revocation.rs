@@ -1,0 +1,148 @@
+//! Revokes one leaf, or all leaves of an identity or a token. A secondary commits the revocations of its own leaves,
+//! and the primary commits all others. Each `state` must come from the session's committed view.
+
+use carrack_authority::{
+    Command, State,
+    id::Serial,
+    levels::LEAF_REVOCATIONS,
+    revocation::{REVOCATIONS_PER_BATCH_MAX, Revocation},
+    time::Timestamp,
+};
+use carrack_client::ca::{LeafRevocations, RevokedLeaf, UnreachedDatacenter};
+use futures::future::join_all;
+
+use super::{ServiceError, Session, compromise::exposure::trusted_removed_datacenters};
+use crate::federation::leaf_revocations::{FoundLeaf, LeafSelector, REVOKED_AT_ONCE_MAX};
+
+/// The datacenter that committed the revocation of one leaf.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommittedRevocation {
+    /// The primary committed the revocation, and replicates it to every secondary.
+    InPrimary,
+    /// This secondary revoked its own leaf. Other datacenters accept the leaf until the primary has the revocation.
+    InSecondary { not_after: Timestamp },
+}
+
+/// Revokes one leaf. Only the issuing datacenter knows when a leaf expires, so the leaf of another datacenter needs
+/// `requested_expiry`. A secondary rejects the revocation of such a leaf with `Rejection::InSecondary`.
+pub async fn revoke(
+    session: &dyn Session,
+    state: &State,
+    serial: Serial,
+    requested_expiry: Option<Timestamp>,
+    reason: &str,
+) -> Result<CommittedRevocation, ServiceError> {
+    let recorded_expiry = state.issuances().find(&serial).map(|record| record.issuance.not_after);
+    let is_primary = state.primary().is_none();
+    let commits_in_secondary = !is_primary && recorded_expiry.is_some() && state.supports(LEAF_REVOCATIONS);
+
+    let not_after = match (requested_expiry, recorded_expiry) {
+        (Some(requested), Some(recorded)) => requested.max(recorded),
+        (Some(requested), None) => requested,
+        (None, Some(recorded)) if is_primary || commits_in_secondary => recorded,
+        (None, Some(recorded)) => {
+            return Err(ServiceError::Invalid(format!(
+                "NotAfter is missing: revocations are written in the primary datacenter, which does not know this \
+                 leaf's expiry time; set NotAfter to {recorded}"
+            )));
+        }
+        (None, None) => {
+            return Err(ServiceError::Invalid(
+                "NotAfter is missing, and no unexpired leaf with this serial is in this datacenter's issuance log: \
+                 if another datacenter issued it, revoke it there, or give its expiry time (`carrack leaf revoke \
+                 --until`)"
+                    .into(),
+            ));
+        }
+    };
+
+    if commits_in_secondary {
+        session.propose(Command::RevokeLeaves(vec![Revocation::new(serial, not_after, reason)])).await?;
+        Ok(CommittedRevocation::InSecondary { not_after })
+    } else {
+        session.propose(Command::RevokeLeaf { serial, until: not_after, reason: reason.to_owned() }).await?;
+        Ok(CommittedRevocation::InPrimary)
+    }
+}
+
+/// Revokes the unexpired leaves that match `selector`. The primary searches every datacenter. A secondary revokes only
+/// its own leaves, so the caller must also send the request to the primary.
+pub async fn revoke_all(
+    session: &dyn Session,
+    state: &State,
+    selector: &LeafSelector,
+    reason: &str,
+) -> Result<LeafRevocations, ServiceError> {
+    if !state.supports(LEAF_REVOCATIONS) {
+        state.require_primary("a revocation")?;
+        state.require(LEAF_REVOCATIONS)?;
+    }
+
+    let mut report = LeafRevocations::default();
+    let own_leaves = selector.search(state, session.now());
+    commit_revocations(session, own_leaves, reason, &mut report).await?;
+    if state.primary().is_some() {
+        return Ok(report);
+    }
+
+    let channels = &session.server().wan;
+    let searches = join_all(state.datacenters().map(|secondary| selector.search_in(channels, secondary))).await;
+    for (secondary, search) in state.datacenters().zip(searches) {
+        match search {
+            Ok(leaves) => commit_revocations(session, leaves, reason, &mut report).await?,
+            Err(error) => {
+                let unreached = UnreachedDatacenter { name: secondary.name.to_string(), reason: error };
+                report.unreached_datacenters.push(unreached);
+            }
+        }
+    }
+
+    let still_accepted =
+        trusted_removed_datacenters(state).filter(|removed| !state.accepted_issuers_of(removed).is_empty());
+    report.unreached_datacenters.extend(still_accepted.map(|removed| UnreachedDatacenter {
+        name: removed.name.to_string(),
+        reason: "it has been removed; see `carrack ca revoke --datacenter`".into(),
+    }));
+
+    Ok(report)
+}
+
+/// Revokes the leaves of one datacenter, and adds them to `report`. Only newly revoked leaves count towards the limit.
+async fn commit_revocations(
+    session: &dyn Session,
+    leaves: Vec<FoundLeaf>,
+    reason: &str,
+    report: &mut LeafRevocations,
+) -> Result<(), ServiceError> {
+    let applied = session.server().replica.state();
+    let is_unrevoked = |leaf: &FoundLeaf| applied.state.revocations().find_by_serial(&leaf.serial).is_none();
+
+    // A search omits revoked leaves first, so a full result without any of them may have omitted unrevoked leaves.
+    report.is_truncated |= leaves.len() == REVOKED_AT_ONCE_MAX && leaves.iter().all(is_unrevoked);
+
+    let mut revocations = Vec::new();
+    for leaf in leaves {
+        if is_unrevoked(&leaf) {
+            if report.newly_revoked == REVOKED_AT_ONCE_MAX {
+                report.is_truncated = true;
+                continue;
+            }
+            report.newly_revoked += 1;
+            revocations.push(Revocation::new(leaf.serial, leaf.not_after, reason));
+        } else if report.revoked.len() >= REVOKED_AT_ONCE_MAX {
+            continue;
+        }
+
+        report.revoked.push(RevokedLeaf {
+            serial_number: leaf.serial.to_string(),
+            identity: leaf.identity,
+            not_after: leaf.not_after.to_string(),
+        });
+    }
+
+    for batch in revocations.chunks(REVOCATIONS_PER_BATCH_MAX) {
+        session.propose(Command::RevokeLeaves(batch.to_vec())).await?;
+    }
+
+    Ok(())
+}
