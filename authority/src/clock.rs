@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Command, State, levels::CLOCKS, parameters::Parameters, time::Timestamp};
+use crate::{parameters::Parameters, time::Timestamp};
 
 /// The largest skew that is ignored, because clocks are compared over a network.
 pub const AHEAD_MIN: Duration = Duration::from_secs(5);
@@ -149,21 +149,6 @@ impl ClusterClock {
 pub fn matches_recorded_skew(clock: &ClusterClock, now: Timestamp, clocks: Timestamp) -> bool {
     let recorded = clock.to_wall_time(now);
     clocks.since(recorded).max(recorded.since(clocks)) <= SET_BACK_TOLERANCE
-}
-
-impl State {
-    /// Returns the recorded clock skew and time jumps.
-    pub fn clock(&self) -> &ClusterClock {
-        &self.clock
-    }
-
-    /// Returns the command that records how far cluster time is ahead of the servers' clocks. Returns `None` if the
-    /// recorded skew is up to date, or if the feature level is too low.
-    pub fn clock_skew_update(&self, ahead: Duration) -> Option<Command> {
-        let (ahead, recorded) = (if ahead > AHEAD_MIN { ahead } else { Duration::ZERO }, self.clock.ahead);
-        let differs = ahead.is_zero() != recorded.is_zero() || ahead.abs_diff(recorded) > AHEAD_MIN;
-        (self.supports(CLOCKS) && differs).then_some(Command::RecordClocks { ahead })
-    }
 }
 
 #[cfg(test)]

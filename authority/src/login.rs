@@ -10,8 +10,7 @@ use uuid::Uuid;
 
 use crate::{
     acl::{PolicyId, RoleId, Token},
-    agent::ProvenNode,
-    id::{Digest, KeyId, Revision},
+    id::{KeyId, Revision},
     spiffe::{Name, service_name},
 };
 
@@ -145,8 +144,6 @@ pub struct Logins {
     pub(crate) rules: OrdMap<Uuid, Arc<BindingRule>>,
     /// For each auth method with a signer, the roots that its API server has stored in the ClusterTrustBundle.
     pub(crate) pod_bundles: OrdMap<Name, BTreeSet<KeyId>>,
-    /// The nodes of agents, by the digest of the agent token's secret until the agent joins, and then by its key digest.
-    pub(crate) proven_nodes: OrdMap<Digest, Arc<ProvenNode>>,
 }
 
 /// The leader's report on the ClusterTrustBundle of an auth method's signer.
@@ -167,15 +164,6 @@ impl Logins {
     /// Returns all auth methods, ordered by name.
     pub fn methods(&self) -> impl Iterator<Item = &Arc<AuthMethod>> {
         self.methods.values()
-    }
-
-    /// Returns the Kubernetes node that the agent with this key proved at its login.
-    pub fn proven_node(&self, agent_key: &Digest) -> Option<&Arc<ProvenNode>> {
-        self.proven_nodes.get(agent_key)
-    }
-
-    pub(crate) fn retain_proven_nodes(&mut self, keep: impl Fn(&Digest, &ProvenNode) -> bool) {
-        self.proven_nodes = self.proven_nodes.clone().into_iter().filter(|(key, node)| keep(key, node)).collect();
     }
 
     pub fn rule(&self, id: &Uuid) -> Option<&Arc<BindingRule>> {

@@ -13,6 +13,7 @@ mod clock;
 mod cluster;
 mod compromised;
 mod configuration;
+mod crl_exchange;
 mod crls;
 mod differences;
 mod dispatch;
@@ -26,6 +27,7 @@ mod intentions;
 mod issuances;
 mod issuers;
 mod join_secrets;
+mod levels;
 mod login_extensions;
 mod logins;
 mod members;
@@ -77,7 +79,7 @@ pub use self::{
 };
 use crate::{
     acl::{AccessorId, Acl, Token},
-    agent::{Acknowledgement, Agent, AgentToken},
+    agent::{Acknowledgement, Agent, AgentToken, ProvenNode},
     audit::Transition,
     ca_config::{StoredCaConfig, WrittenCaConfig},
     clock::ClusterClock,
@@ -168,7 +170,7 @@ impl Histories {
 pub struct State {
     index: u64,
     now: Timestamp,
-    pub(crate) clock: Arc<ClusterClock>,
+    clock: Arc<ClusterClock>,
     cluster: Option<Arc<Cluster>>,
     next_node: u64,
     members: OrdMap<NodeId, Arc<Member>>,
@@ -199,8 +201,8 @@ pub struct State {
     source_orders: OrdMap<Party, Arc<[Party]>>,
     named_services: NamedServices,
     /// The published JWT-SVID keys, by record key. `federated_bundles` is keyed the same way.
-    pub(crate) jwt_keys: OrdMap<Uuid, Arc<JwtKey>>,
-    pub(crate) federated_bundles: OrdMap<Uuid, Arc<FederatedBundle>>,
+    jwt_keys: OrdMap<Uuid, Arc<JwtKey>>,
+    federated_bundles: OrdMap<Uuid, Arc<FederatedBundle>>,
     bundle_version: Option<BundleVersion>,
     flows: Flows,
     revocations: Revocations,
@@ -231,8 +233,11 @@ pub struct State {
     agent_tokens: OrdMap<Digest, AgentToken>,
     /// The version of `agent_tokens` that was last scanned for expired tokens, and its earliest expiry.
     scanned_agent_tokens: Option<(OrdMap<Digest, AgentToken>, Timestamp)>,
+    /// The Kubernetes nodes of agents, by the digest of the agent token's secret until the agent joins, and then by
+    /// its key digest.
+    proven_nodes: OrdMap<Digest, Arc<ProvenNode>>,
     /// The feature level that each other datacenter or agent has reported.
-    pub(crate) readers: OrdMap<Reader, FeatureLevel>,
+    readers: OrdMap<Reader, FeatureLevel>,
     acknowledgements: OrdMap<NodeId, Acknowledgement>,
     /// The external CA providers that hold root keys. Set only in the primary.
     outside_providers: Arc<BTreeMap<String, Arc<ExternalProvider>>>,
@@ -273,12 +278,12 @@ pub struct State {
     former_takeovers: Arc<Vec<Arc<Takeover>>>,
     /// Whether this recovered datacenter serves nothing yet, because other datacenters may know of later revocations.
     has_handback_hold: bool,
-    pub(crate) tombstones: Tombstones,
+    tombstones: Tombstones,
     /// The roots that may have certificates that are not in the issuance log.
     unlogged_roots: OrdSet<KeyId>,
     migration: Option<Arc<Migration>>,
     imported: OrdMap<ImportKey, ImportStatus>,
-    pub(crate) histories: Histories,
+    histories: Histories,
     modified: OrdMap<WatchKey, Revision>,
     /// The last revision of each destination whose name contains uppercase letters, indexed by its case-insensitive
     /// watch key. It never affects how an entry is applied, and it is not included in snapshots.
@@ -452,6 +457,10 @@ impl State {
 
     pub const fn issuances(&self) -> &IssuanceLog {
         &self.issuances
+    }
+
+    pub(crate) const fn histories(&self) -> &Histories {
+        &self.histories
     }
 
     pub const fn acl(&self) -> &Acl {

@@ -278,7 +278,7 @@ enum PolicyRecord {
 
 impl Record for PolicyRecord {
     fn history(state: &State) -> &ChangeHistory {
-        &state.histories.policies
+        &state.histories().policies
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
@@ -286,8 +286,8 @@ impl Record for PolicyRecord {
         let role = || state.acl().role(RoleId(key)).map(|role| Self::Role(Role::clone(role)));
         let names =
             || state.named_services().find_by_key(ServiceNamesKey(key)).map(|it| Self::Names(AssignedNames::clone(it)));
-        let key_of_jwts = || state.jwt_keys.get(&key).map(|it| Self::Key(JwtKey::clone(it)));
-        let bundle = || state.federated_bundles.get(&key).map(|it| Self::Bundle(FederatedBundle::clone(it)));
+        let key_of_jwts = || state.jwt_keys_by_key().get(&key).map(|it| Self::Key(JwtKey::clone(it)));
+        let bundle = || state.federated_bundles_by_key().get(&key).map(|it| Self::Bundle(FederatedBundle::clone(it)));
         policy.or_else(role).or_else(names).or_else(key_of_jwts).or_else(bundle)
     }
 
@@ -298,9 +298,9 @@ impl Record for PolicyRecord {
         let names = state.named_services().after(key.map(ServiceNamesKey));
         let names = names.map(|it| (it.key().0, Self::Names(AssignedNames::clone(it))));
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
-        let keys = state.jwt_keys.range((start, Bound::Unbounded));
+        let keys = state.jwt_keys_by_key().range((start, Bound::Unbounded));
         let keys = keys.map(|(key, it)| (*key, Self::Key(JwtKey::clone(it))));
-        let bundles = state.federated_bundles.range((start, Bound::Unbounded));
+        let bundles = state.federated_bundles_by_key().range((start, Bound::Unbounded));
         let bundles = bundles.map(|(key, it)| (*key, Self::Bundle(FederatedBundle::clone(it))));
         merge_sorted(merge_sorted(merge_sorted(policies, roles), names), merge_sorted(keys, bundles))
     }
@@ -378,7 +378,7 @@ fn is_replicated(token: &Token) -> bool {
 
 impl Record for Token {
     fn history(state: &State) -> &ChangeHistory {
-        &state.histories.tokens
+        &state.histories().tokens
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
@@ -403,7 +403,7 @@ impl Record for Token {
 
 impl Record for Intention {
     fn history(state: &State) -> &ChangeHistory {
-        &state.histories.intentions
+        &state.histories().intentions
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
@@ -433,17 +433,17 @@ enum RevocationRecord {
 
 impl Record for RevocationRecord {
     fn history(state: &State) -> &ChangeHistory {
-        &state.histories.revocations
+        &state.histories().revocations
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
         let leaf = state.revocations().find_by_key(RevocationKey(key)).map(|it| Self::Leaf(Revocation::clone(it)));
-        leaf.or_else(|| state.tombstones.by_key.get(&key).map(|it| Self::Tombstone(Tombstone::clone(it))))
+        leaf.or_else(|| state.tombstones().by_key.get(&key).map(|it| Self::Tombstone(Tombstone::clone(it))))
     }
 
     fn after(state: &State, key: Option<Uuid>) -> impl Iterator<Item = (Uuid, Self)> {
         let leaves = state.revocations().after(key.map(RevocationKey));
-        let tombstones = state.tombstones.after(key).map(|(key, it)| (*key, Self::Tombstone(Tombstone::clone(it))));
+        let tombstones = state.tombstones().after(key).map(|(key, it)| (*key, Self::Tombstone(Tombstone::clone(it))));
         merge_sorted(leaves.map(|it| (it.key().0, Self::Leaf(Revocation::clone(it)))), tombstones)
     }
 

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::Serialize;
 
 use super::{nested::level_among, *};
+use crate::State;
 
 #[derive(Serialize)]
 enum Shape {

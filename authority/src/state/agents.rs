@@ -35,6 +35,11 @@ impl State {
         self.agents.get(self.agent_keys.get(public_key)?)
     }
 
+    /// Returns the Kubernetes node that the agent with this key proved at its login.
+    pub fn proven_node(&self, agent_key: &Digest) -> Option<&Arc<ProvenNode>> {
+        self.proven_nodes.get(agent_key)
+    }
+
     /// Returns the agent token whose secret has this digest.
     pub fn agent_token(&self, secret: &Digest) -> Option<&AgentToken> {
         self.agent_tokens.get(secret)
@@ -82,7 +87,7 @@ impl State {
         let is_new = !self.agent_tokens.contains_key(&token.secret);
         let outcome = self.create_agent_token(change, token)?;
         if is_new {
-            self.logins.proven_nodes.insert(token.secret, proven.clone());
+            self.proven_nodes.insert(token.secret, proven.clone());
         }
         Ok(outcome)
     }
@@ -134,12 +139,12 @@ impl State {
         self.agent_tokens.insert(*secret, token);
         if let Some(former) = &former {
             self.agent_keys.remove(&former.public_key);
-            self.logins.proven_nodes.remove(&former.public_key);
+            self.proven_nodes.remove(&former.public_key);
             self.readers.remove(&Reader::Agent(former.public_key));
             change.touch(WatchKey::Agent(former.public_key));
         }
-        if let Some(proven) = self.logins.proven_nodes.remove(secret) {
-            self.logins.proven_nodes.insert(public_key, proven);
+        if let Some(proven) = self.proven_nodes.remove(secret) {
+            self.proven_nodes.insert(public_key, proven);
         }
         let created = former.map_or(change.revision(), |former| former.created);
         let (joined_at, modified) = (change.now, change.revision());
@@ -162,7 +167,7 @@ impl State {
         self.remove_crl_subscribers_of(change, node);
         self.agents.remove(node);
         self.agent_keys.remove(&found.public_key);
-        self.logins.proven_nodes.remove(&found.public_key);
+        self.proven_nodes.remove(&found.public_key);
         self.readers.remove(&Reader::Agent(found.public_key));
         change.touch(WatchKey::Agent(found.public_key));
         change.touch(WatchKey::Agents);
@@ -179,7 +184,7 @@ impl State {
         let ended: Vec<Digest> = ended.map(|(secret, _)| *secret).collect();
         for secret in ended {
             self.agent_tokens.remove(&secret);
-            self.logins.proven_nodes.remove(&secret);
+            self.proven_nodes.remove(&secret);
             change.touch(WatchKey::AgentTokens);
         }
         let earliest = self.agent_tokens.values().map(|token| token.expires_at).min();

@@ -4,15 +4,30 @@ use std::{sync::Arc, time::Duration};
 
 use super::{ApplyContext, State, check};
 use crate::{
+    Command,
     agent::Acknowledgement,
-    clock::matches_recorded_skew,
+    clock::{AHEAD_MIN, ClusterClock, matches_recorded_skew},
     federation::ReplicationProgress,
+    levels::CLOCKS,
     outcome::{Outcome, Rejection, WatchKey},
     rotation::ReportedStanding,
     time::Timestamp,
 };
 
 impl State {
+    /// Returns the recorded clock skew and time jumps.
+    pub fn clock(&self) -> &ClusterClock {
+        &self.clock
+    }
+
+    /// Returns the command that records how far cluster time is ahead of the servers' clocks. Returns `None` if the
+    /// recorded skew is up to date, or if the feature level is too low.
+    pub fn clock_skew_update(&self, ahead: Duration) -> Option<Command> {
+        let (ahead, recorded) = (if ahead > AHEAD_MIN { ahead } else { Duration::ZERO }, self.clock.ahead);
+        let differs = ahead.is_zero() != recorded.is_zero() || ahead.abs_diff(recorded) > AHEAD_MIN;
+        (self.supports(CLOCKS) && differs).then_some(Command::RecordClocks { ahead })
+    }
+
     pub(super) fn record_clocks(&mut self, change: &mut ApplyContext, ahead: Duration) -> Outcome {
         if self.clock.ahead != ahead {
             Arc::make_mut(&mut self.clock).ahead = ahead;

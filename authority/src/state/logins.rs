@@ -81,7 +81,7 @@ impl State {
             change.touch(WatchKey::Acknowledgements);
         }
         // A new auth method with this name may belong to another cluster.
-        self.logins.retain_proven_nodes(|_, proven| proven.method != *name);
+        self.proven_nodes = self.proven_nodes.clone().into_iter().filter(|(_, node)| node.method != *name).collect();
         let rules: Vec<Uuid> = self.logins.rules_for_method(name).map(|rule| rule.id).collect();
         for rule in rules {
             self.delete_binding_rule(change, &rule);

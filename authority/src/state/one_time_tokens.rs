@@ -94,7 +94,7 @@ impl State {
             change.touch(WatchKey::FederationTokens);
         }
         if self.agent_tokens.remove(secret).is_some() {
-            self.logins.proven_nodes.remove(secret);
+            self.proven_nodes.remove(secret);
             change.touch(WatchKey::AgentTokens);
         }
         Ok(Outcome::Done)

@@ -3,12 +3,89 @@
 
 use super::{ApplyContext, State, check};
 use crate::{
-    id::FeatureLevel,
-    levels::readers::Reader,
+    Command,
+    agent::LAGGING_NAMED_MAX,
+    federation::Datacenter,
+    id::{FeatureLevel, KeyId, Serial},
+    levels::{
+        FIRST, KEY_IDENTIFIERS, READERS, TOKEN_DIGESTS,
+        readers::{Reader, WithheldRecords, is_readable, is_token_readable},
+    },
     outcome::{Outcome, Rejection, WatchKey},
+    spiffe::Name,
+    x509::CertificateFacts,
 };
 
 impl State {
+    /// Counts the records that are withheld from a datacenter at `level`.
+    pub fn withheld_at(&self, level: FeatureLevel) -> WithheldRecords {
+        if self.feature_level() <= level {
+            return WithheldRecords::default();
+        }
+        WithheldRecords {
+            policies: self.acl().policies().filter(|policy| !is_readable(&***policy, level)).count(),
+            tokens: self.acl().tokens().filter(|token| !token.is_local && !is_token_readable(token, level)).count(),
+            intentions: self.intentions().all().filter(|it| !is_readable(&***it, level)).count(),
+        }
+    }
+
+    /// Returns the highest feature level that another datacenter or an agent has reported.
+    pub fn level_of(&self, reader: &Reader) -> FeatureLevel {
+        self.readers.get(reader).copied().unwrap_or(FIRST)
+    }
+
+    /// Returns the command that records the feature level of another datacenter or an agent. Returns `None` if the
+    /// recorded level is up to date, or if this datacenter's own level is too low.
+    pub fn reader_level_update(&self, reader: Reader, reads: FeatureLevel) -> Option<Command> {
+        let recorded = self.level_of(&reader);
+        // A datacenter cannot lower its level. A compromised one could claim that, to receive token secrets again.
+        let is_downgrade = matches!(reader, Reader::Datacenter(..)) && recorded >= TOKEN_DIGESTS && reads < recorded;
+        let may_be_written = self.supports(READERS) && !is_downgrade;
+        (may_be_written && recorded != reads).then_some(Command::AnnounceReader { reader, reads })
+    }
+
+    /// Returns whether this is the primary, and must send `datacenter` a token's digest instead of its secret.
+    pub fn forwards_digests_to(&self, datacenter: &Datacenter) -> bool {
+        let reader = Reader::Datacenter(datacenter.name.clone(), datacenter.cluster);
+        self.primary().is_none() && self.level_of(&reader) >= TOKEN_DIGESTS
+    }
+
+    /// Rejects a root whose certificate some server, datacenter or agent cannot parse. The error names those peers.
+    pub fn require_readers_of_root(&self, root: &CertificateFacts) -> Result<(), Rejection> {
+        let has_usual_identifier = root.key_identifier.is_empty() || root.key_identifier.len() == size_of::<KeyId>();
+        if has_usual_identifier && root.serial != Serial([0; 20]) {
+            return Ok(());
+        }
+        self.require(KEY_IDENTIFIERS)?;
+        self.require_readers(KEY_IDENTIFIERS)
+    }
+
+    /// Checks that all other datacenters support the level `needs`. The error names those that do not.
+    pub fn require_datacenters(&self, needs: FeatureLevel) -> Result<(), Rejection> {
+        match self.require_readers(needs) {
+            Err(Rejection::ReadersTooOld { datacenters, .. }) if !datacenters.is_empty() => {
+                Err(Rejection::ReadersTooOld { needs, datacenters, agents: Vec::new(), more: 0 })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that all other datacenters and agents support the level `needs`. The error names those that do not.
+    pub fn require_readers(&self, needs: FeatureLevel) -> Result<(), Rejection> {
+        let datacenters = self.datacenters().filter(|other| {
+            let reader = Reader::Datacenter(other.name.clone(), other.cluster);
+            self.level_of(&reader) < needs
+        });
+        let agents = self.agents().filter(|agent| self.level_of(&Reader::Agent(agent.public_key)) < needs);
+        let datacenters: Vec<Name> = datacenters.map(|other| other.name.clone()).collect();
+        let mut agents = agents.map(|agent| agent.node.clone());
+        let named: Vec<Name> = agents.by_ref().take(LAGGING_NAMED_MAX).collect();
+        if datacenters.is_empty() && named.is_empty() {
+            return Ok(());
+        }
+        Err(Rejection::ReadersTooOld { needs, datacenters, agents: named, more: agents.count() as u64 })
+    }
+
     pub(super) fn announce_reader(
         &mut self,
         change: &mut ApplyContext,

@@ -406,7 +406,7 @@ impl State {
             Box::new(mesh_trust.cloned().map(StateRecord::MeshTrust).into_iter()),
             Box::new(self.proxy_reports.iter().map(|(name, it)| StateRecord::ProxyReport(name.clone(), it.clone()))),
             Box::new(self.crls.to_records().map(StateRecord::Crl)),
-            Box::new(self.logins.proven_nodes.iter().map(|(key, node)| StateRecord::ProvenNode(*key, node.clone()))),
+            Box::new(self.proven_nodes.iter().map(|(key, node)| StateRecord::ProvenNode(*key, node.clone()))),
             Box::new(self.acl.acme.to_records().map(StateRecord::Acme)),
         ];
         tables.into_iter().flatten()

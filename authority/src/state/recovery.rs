@@ -129,7 +129,8 @@ impl State {
         self.join_tokens.clear();
         self.join_token_makers.clear();
         self.agent_tokens.clear();
-        self.logins.retain_proven_nodes(|key, _| self.agent_keys.contains_key(key));
+        self.proven_nodes =
+            self.proven_nodes.clone().into_iter().filter(|(key, _)| self.agent_keys.contains_key(key)).collect();
         self.federation_tokens.clear();
         self.standings.clear();
         self.proxy_reports.clear();

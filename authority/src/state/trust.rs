@@ -33,6 +33,14 @@ const JWT_KEYS_MAX: usize = 4096;
 type Records<T> = OrdMap<Uuid, Arc<T>>;
 
 impl State {
+    pub(crate) const fn jwt_keys_by_key(&self) -> &OrdMap<Uuid, Arc<JwtKey>> {
+        &self.jwt_keys
+    }
+
+    pub(crate) const fn federated_bundles_by_key(&self) -> &OrdMap<Uuid, Arc<FederatedBundle>> {
+        &self.federated_bundles
+    }
+
     /// Returns the published JWT-SVID signing keys of all datacenters.
     pub fn jwt_keys(&self) -> impl Iterator<Item = &Arc<JwtKey>> {
         self.jwt_keys.values()

@@ -194,7 +194,7 @@ fn a_proven_node_belongs_only_to_the_key_that_used_the_logins_token() {
     log_in(&mut state, "first").unwrap();
     join(&mut state, "first", "n1", "key").unwrap();
     log_in(&mut state, "first").unwrap();
-    assert_eq!((state.logins().proven_node(&digest("key")), count(&state)), (Some(&proven), 1));
+    assert_eq!((state.proven_node(&digest("key")), count(&state)), (Some(&proven), 1));
     make(&mut state, "from an operator", "n1");
     join(&mut state, "from an operator", "n1", "key").unwrap();
     assert_eq!(count(&state), 0);

@@ -58,9 +58,7 @@ impl State {
             StateRecord::PodBundle(method, roots) => {
                 ensure_unique("a ClusterTrustBundle", self.logins.pod_bundles.insert(method, roots))
             }
-            StateRecord::ProvenNode(key, node) => {
-                ensure_unique("an agent's node", self.logins.proven_nodes.insert(key, node))
-            }
+            StateRecord::ProvenNode(key, node) => ensure_unique("an agent's node", self.proven_nodes.insert(key, node)),
             StateRecord::Imported(key, status) => {
                 ensure_unique("an imported object", self.imported.insert(key, status))
             }

@@ -69,7 +69,7 @@ fn authorize_agent<'a>(
             method.kind
         )));
     }
-    let Some(proven) = state.logins().proven_node(&agent.public_key).filter(|proven| proven.method == *name) else {
+    let Some(proven) = state.proven_node(&agent.public_key).filter(|proven| proven.method == *name) else {
         return Err(ServiceError::PermissionDenied(format!(
             "the agent `{agent_name}` has not proved its Kubernetes node to the auth method `{name}`; start it with an \
              empty data directory, `--login {name}` and its pod's own token. In a DaemonSet, delete the agent's pod"
