@@ -69,11 +69,11 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use self::apply_context::ApplyContext;
+use self::apply_context::{ApplyContext, ChangedDestination};
 pub use self::{
     differences::RecordChange,
     one_time_tokens::{JoinerKind, UnusedToken},
-    records::{InvalidSnapshot, StateBuilder, StateHead, StateRecord, survival},
+    records::{InvalidSnapshot, StateHead, StateRecord, builder::StateBuilder, survival},
     refused_roots::RefusedRoots,
     retired::RootDependency,
 };
@@ -307,71 +307,53 @@ impl State {
         mut transitions: Option<&mut Vec<Transition>>,
     ) -> Applied {
         self.index = index;
-        let now = self.clock.to_cluster_time(entry.stamp).max(self.now);
-        let has_jumped = self.cluster.is_some() && now.since(self.now) > CLOCK_JUMP;
-        if has_jumped && self.supports(CLOCKS) {
-            Arc::make_mut(&mut self.clock).record_jump(self.now, now);
-        }
-        self.now = now;
-        let ended_by = self.clock.expiry_cutoff(now);
-        let mut change = ApplyContext::new(index, now, ended_by);
-        if has_jumped {
-            change.touch(WatchKey::Cluster);
-        }
+        let mut change = self.advance_time(index, entry.stamp);
+
         self.expire(&mut change);
-        let outcomes = entry.proposals.iter().enumerate().map(|(position, proposal)| {
+        self.store_pending(&mut change);
+
+        let mut outcomes = Vec::with_capacity(entry.proposals.len());
+        for (position, proposal) in entry.proposals.iter().enumerate() {
             let before = (transitions.is_some() && proposal.command.audit_action().is_some()).then(|| self.clone());
+
             let decided = self.decide(&mut change, proposal.proposer, &proposal.command);
+            self.store_pending(&mut change);
+
             if let (Some(transitions), Some(before), Ok(_)) = (&mut transitions, before, &decided) {
                 transitions.push(Transition { position, before, after: self.clone() });
             }
-            decided.unwrap_or_else(Outcome::Rejected)
-        });
-        let outcomes = outcomes.collect();
-        self.restore_shadowed_tokens(&mut change);
-        self.publish_issuer_changes(&mut change);
-        self.maintain_crls(&mut change);
-        self.mark_exposed_acme_credentials();
-        self.release_hold_if_synced(&mut change);
-        self.update_bundle_sequence(&change);
-        for key in &change.touched {
-            // The revision of a destination was already set or removed when its intentions changed.
-            let has_own = matches!(key, WatchKey::Token(_) | WatchKey::Agent(_) | WatchKey::IntentionsOf(_));
-            if !has_own && self.supports(key.level()) {
-                self.modified.insert(*key, Revision(index));
-            }
+            outcomes.push(decided.unwrap_or_else(Outcome::Rejected));
         }
+
+        self.finish_entry(&mut change);
         Applied { outcomes, touched: change.touched }
     }
 
+    /// Deletes the records that have expired. This runs before the commands of every log entry.
     fn expire(&mut self, change: &mut ApplyContext) {
-        let now = change.ended_by;
-        if self.issuances.expire(now) {
+        if self.expire_leaves(change) {
             // The leaves that have just expired still get the allowance for clock skew.
             self.release_fences(change, change.now, |_| true);
-            change.touch(WatchKey::Issuances);
         }
-        for accessor in self.acl.expire(now) {
-            change.touch(WatchKey::Tokens);
-            change.touch(WatchKey::Token(accessor));
-        }
-        let ended: Vec<Digest> =
-            self.join_tokens.iter().filter(|(_, token)| token.expires_at < now).map(|(secret, _)| *secret).collect();
-        for secret in ended {
-            self.drop_join_token(&secret);
-            change.touch(WatchKey::JoinTokens);
-        }
+
+        self.expire_tokens(change);
+        self.expire_join_tokens(change);
         self.expire_issuers(change);
-        self.expire_federation(change);
+        self.expire_federation_tokens(change);
+        self.expire_remote_issuers(change);
         self.expire_agent_tokens(change);
-        self.expire_revocations(change);
+
+        for serial in self.expire_revocations(change) {
+            self.note_revocation_expired(&serial);
+        }
+
         self.expire_revoked_issuers(change);
         self.expire_jwt_keys(change);
         self.expire_flows(change);
         self.expire_staged_restore(change);
         self.expire_takeover(change);
-        self.tombstones.expire(now);
-        self.acl.acme.expire(now);
+        self.expire_tombstones(change);
+        self.expire_acme(change);
     }
 
     /// Returns the time before which expired records are deleted. It is behind cluster time while that is unreliable.
@@ -474,18 +456,130 @@ impl State {
     pub fn modified(&self, key: &WatchKey) -> Revision {
         match key {
             WatchKey::Token(accessor) => {
-                let token = self.acl.token(*accessor, Timestamp::EPOCH);
+                let token = self.acl().token(*accessor, Timestamp::EPOCH);
                 token.map_or_else(|| self.modified(&WatchKey::Tokens), |token| token.modified)
             }
             WatchKey::Agent(public_key) => {
                 let agent = self.agent_by_key(public_key);
                 agent.map_or_else(|| self.modified(&WatchKey::Agents), |agent| agent.modified)
             }
-            WatchKey::IntentionsOf(_) => {
-                let in_capitals = self.modified_in_capitals.get(key).copied().unwrap_or_default();
-                self.modified_under_name(key).max(in_capitals)
+            WatchKey::IntentionsOf(_) => self.modified_in_any_case(key),
+            key => self.last_change(key).unwrap_or_default(),
+        }
+    }
+
+    /// Updates the tables that are derived from the changes of a whole log entry.
+    fn finish_entry(&mut self, change: &mut ApplyContext) {
+        self.restore_shadowed_tokens(change);
+        self.publish_issuer_changes(change);
+        self.maintain_crls(change);
+        self.mark_exposed_acme_credentials();
+        self.release_hold_if_synced(change);
+        self.update_bundle_sequence(change);
+
+        self.store_pending(change);
+        self.record_touched(change);
+    }
+
+    /// Stores the tombstones and revisions that the rules have added to `change`. This runs after every command. A
+    /// command calls it earlier only if it reads or resets those tables afterwards.
+    fn store_pending(&mut self, change: &mut ApplyContext) {
+        for tombstone in change.take_tombstones() {
+            self.put_tombstone(change, tombstone);
+        }
+
+        self.store_changed_records(change);
+    }
+
+    /// Advances cluster time to the timestamp of the log entry `index`, and returns the context for that entry.
+    fn advance_time(&mut self, index: u64, stamp: Timestamp) -> ApplyContext {
+        let now = self.clock.to_cluster_time(stamp).max(self.now);
+        let has_jumped = self.cluster.is_some() && now.since(self.now) > CLOCK_JUMP;
+        if has_jumped && self.supports(CLOCKS) {
+            Arc::make_mut(&mut self.clock).record_jump(self.now, now);
+        }
+        self.now = now;
+
+        let mut change = ApplyContext::new(index, now, self.expiry_cutoff());
+        if has_jumped {
+            change.touch(WatchKey::Cluster);
+        }
+        change
+    }
+
+    /// Returns the roots of the mesh CA, which form the trust bundle of workloads.
+    pub const fn mesh(&self) -> &RootSet {
+        &self.mesh
+    }
+
+    /// Returns the roots of this datacenter's server CA.
+    pub const fn server(&self) -> &RootSet {
+        &self.server
+    }
+
+    /// Returns the revision of the last log entry that changed a table, or `None` if no entry has changed it.
+    fn last_change(&self, key: &WatchKey) -> Option<Revision> {
+        self.modified.get(key).copied()
+    }
+
+    /// Returns the revision of the last log entry that changed any of these tables.
+    fn last_change_of_any(&self, keys: &[WatchKey]) -> Revision {
+        keys.iter().filter_map(|key| self.last_change(key)).max().unwrap_or_default()
+    }
+
+    /// Returns the revision of a destination's intentions, including those of names that differ from it only in case.
+    fn modified_in_any_case(&self, key: &WatchKey) -> Revision {
+        let in_capitals = self.modified_in_capitals.get(key).copied().unwrap_or_default();
+        self.modified_under_name(key).max(in_capitals)
+    }
+
+    /// Records the revision of each table that a log entry has changed.
+    fn record_touched(&mut self, change: &ApplyContext) {
+        for key in &change.touched {
+            // The revision of a destination was already set or removed when its intentions changed.
+            let has_own = matches!(key, WatchKey::Token(_) | WatchKey::Agent(_) | WatchKey::IntentionsOf(_));
+            if !has_own && self.supports(key.level()) {
+                self.modified.insert(*key, change.revision());
             }
-            key => self.modified.get(key).copied().unwrap_or_default(),
+        }
+    }
+
+    /// Stores the revisions of the replicated records and the destinations that a command has changed.
+    fn store_changed_records(&mut self, change: &mut ApplyContext) {
+        for (table, key) in change.take_replicated_records() {
+            if let Some(history) = self.histories.for_table_mut(table) {
+                history.record(change.revision(), key);
+            }
+        }
+
+        for destination in change.take_destinations() {
+            self.record_destination(change.revision(), &destination);
+        }
+    }
+
+    /// A revision is kept only while the destination has intentions, so short-lived names do not leak memory.
+    fn record_destination(&mut self, revision: Revision, destination: &ChangedDestination) {
+        if destination.has_intentions {
+            self.modified.insert(destination.exact_key, revision);
+        } else if destination.exact_key != WatchKey::IntentionsOfAny {
+            self.modified.remove(&destination.exact_key);
+        }
+
+        if !destination.has_intentions_in_any_case {
+            self.modified_in_capitals.remove(&destination.any_case_key);
+        } else if destination.any_case_key != destination.exact_key {
+            self.modified_in_capitals.insert(destination.any_case_key, revision);
+        }
+    }
+
+    /// Discards the change histories, which makes every secondary resynchronize its tables.
+    fn reset_histories(&mut self, change: &ApplyContext) {
+        self.histories = Histories::default();
+
+        for table in Table::ALL {
+            if let Some(history) = self.histories.for_table_mut(table) {
+                history.set_forgotten(change.revision());
+            }
         }
     }
 }

@@ -17,7 +17,7 @@ impl State {
     /// Returns the revision of the trust bundle: the last change to a mesh CA root, a server CA root or a revoked
     /// issuer.
     pub fn bundle_revision(&self) -> Revision {
-        BUNDLE.iter().map(|key| self.modified(key)).max().unwrap_or_default()
+        self.last_change_of_any(&BUNDLE)
     }
 
     /// Returns a server's latest report of the trust bundle revision that its agents have received.
@@ -28,12 +28,10 @@ impl State {
     pub(super) fn acknowledge_bundle(
         &mut self,
         change: &mut ApplyContext,
-        proposer: NodeId,
         node: NodeId,
         bundle: Revision,
         lagging: &LaggingAgents,
     ) -> Result<Outcome, Rejection> {
-        check::proposed_by_self(node, proposer)?;
         self.require_member(node)?;
         // Include changes by earlier commands in the same log entry.
         let is_changed_here = BUNDLE.iter().any(|key| change.has_touched(key));
@@ -63,8 +61,8 @@ impl State {
                 return Err(Rejection::Conflict { what, expected: bundle, found: told.bundle });
             }
         }
-        self.note_root_arrival(change, &BundleHost::Server(node), |state, root| {
-            bundle >= root.created && !state.has_acknowledged(node, root)
+        self.note_root_arrival(change, &BundleHost::Server(node), |roots, root| {
+            bundle >= root.created && !roots.has_acknowledged(node, root)
         });
         let (lagging, told_at, modified) = (lagging.clone(), change.now, change.revision());
         self.acknowledgements.insert(node, Acknowledgement { node, bundle, lagging, told_at, modified });

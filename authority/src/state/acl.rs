@@ -61,7 +61,7 @@ impl State {
         if !self.is_token_writable(token) {
             return Err(Rejection::BuiltIn { what: what() });
         }
-        let former = self.acl.token(token.accessor, self.now).cloned();
+        let former = self.acl.token(token.accessor, self.now()).cloned();
         let mut token = token.clone();
         let first = (change.revision(), change.now);
         (token.created, token.created_at) = former.as_ref().map_or(first, |former| (former.created, former.created_at));
@@ -88,7 +88,7 @@ impl State {
         change.touch(WatchKey::Tokens);
         change.touch(WatchKey::Token(token.accessor));
         if !token.is_local {
-            self.record_for_replication(change, Table::Tokens, token.accessor.0);
+            change.record_for_replication(Table::Tokens, token.accessor.0);
         }
         self.acl.put_token(Arc::new(token));
         Ok(Outcome::Done)
@@ -124,7 +124,7 @@ impl State {
         }
         check_links(token, self.supports(ROLES))?;
         self.check_roles_of(token)?;
-        if token.expires_at.is_some_and(|end| end <= self.now) {
+        if token.expires_at.is_some_and(|end| end <= self.now()) {
             return Err(check::invalid("the token's expiration time", "the time is in the past"));
         }
         self.check_policies(&token.policies)
@@ -144,12 +144,12 @@ impl State {
             // An unknown token may be a global token that the primary has just created.
             self.require_primary("a global token (one that is not `Local`)")?;
             if is_known {
-                self.record_for_replication(change, Table::Tokens, accessor.0);
+                change.record_for_replication(Table::Tokens, accessor.0);
             }
         }
         if let Some(gone) = self.acl.delete_token(accessor) {
             if !is_local {
-                self.put_tombstone(change, (&*gone).into());
+                change.add_tombstone((&*gone).into());
             }
             self.revoke_import(AclObjectId::Token(accessor));
             change.note_deletion(accessor.0, gone.modified);
@@ -185,7 +185,7 @@ impl State {
         self.check_policy(&policy)?;
         self.check_namespace_of_policy(&policy, former.as_deref())?;
         policy.modified = change.revision();
-        self.record_for_replication(change, Table::Policies, policy.id.0);
+        change.record_for_replication(Table::Policies, policy.id.0);
         self.acl.put_policy(Arc::new(policy));
         change.touch(WatchKey::Policies);
         Ok(Outcome::Done)
@@ -211,14 +211,14 @@ impl State {
         self.require_primary("a policy")?;
         if let Some(gone) = self.acl.delete_policy(id) {
             change.note_deletion(id.0, gone.modified);
-            self.record_for_replication(change, Table::Policies, id.0);
+            change.record_for_replication(Table::Policies, id.0);
             change.touch(WatchKey::Policies);
         }
         Ok(Outcome::Done)
     }
 
     fn is_same_token(&self, token: &Token) -> bool {
-        self.acl.token(token.accessor, self.now).is_some_and(|found| found.secret == token.secret)
+        self.acl.token(token.accessor, self.now()).is_some_and(|found| found.secret == token.secret)
     }
 
     /// Returns a stored or built-in policy.
@@ -232,7 +232,7 @@ impl State {
 
     /// Resolves a token's permissions in this datacenter.
     pub fn authorizer(&self, token: &Token) -> Authorizer {
-        self.authorizer_in(token, self.cluster.as_ref().map(|cluster| cluster.datacenter.as_str()).unwrap_or_default())
+        self.authorizer_in(token, self.cluster().map(|cluster| cluster.datacenter.as_str()).unwrap_or_default())
     }
 
     /// Returns whether a token can change the whole datacenter, with `operator:write` or with `acl:write` in `default`.
@@ -291,6 +291,13 @@ impl State {
             nodes.map(|identity| identity.node.clone()),
         );
         if is_management { authorizer.with_management() } else { authorizer }
+    }
+
+    pub(super) fn expire_tokens(&mut self, change: &mut ApplyContext) {
+        for accessor in self.acl.expire(change.ended_by) {
+            change.touch(WatchKey::Tokens);
+            change.touch(WatchKey::Token(accessor));
+        }
     }
 }
 

@@ -36,10 +36,10 @@ impl State {
     /// Returns a service's ACME leaves that are neither expired nor revoked, including the superseded ones.
     pub fn valid_acme_leaves(&self, service: &Name) -> impl Iterator<Item = &Issuance> + use<'_> {
         let id = |own: &Cluster| SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
-        let identity = self.cluster.as_deref().map(|own| Arc::new(Identity::Spiffe(id(own))));
-        let records = identity.into_iter().flat_map(|identity| self.issuances.for_identity(&identity));
+        let identity = self.cluster().map(|own| Arc::new(Identity::Spiffe(id(own))));
+        let records = identity.into_iter().flat_map(|identity| self.issuances().for_identity(&identity));
         let leaves = records.map(|record| &record.issuance);
-        leaves.filter(|leaf| leaf.acme_owner().is_some() && self.revocations.find_by_serial(&leaf.serial).is_none())
+        leaves.filter(|leaf| leaf.acme_owner().is_some() && self.revocations().find_by_serial(&leaf.serial).is_none())
     }
 
     pub(super) fn apply_acme_command(
@@ -50,11 +50,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         match command {
             AcmeCommand::CreateCredential(new) => self.create_acme_credential(change, new),
-            AcmeCommand::ResealKey { expected, sealed } => {
-                let key = self.acme().key().ok_or_else(|| check::not_found("the key for ACME credentials"))?;
-                check::unchanged("the key for ACME credentials", *expected, key.modified)?;
-                self.check_acme_key(sealed).map(|()| self.put_acme_key(change, sealed))
-            }
+            AcmeCommand::ResealKey { expected, sealed } => self.reseal_acme_key(change, *expected, sealed),
             AcmeCommand::CreateAccount(account) => self.create_acme_account(change, account),
             AcmeCommand::UpdateAccount { account, signed_by } => self.update_acme_account(account, *signed_by),
             AcmeCommand::CreateOrder(order) => self.create_acme_order(change, order),
@@ -102,8 +98,7 @@ impl State {
 
     /// Marks every credential as exposed while the response to a compromised server of this datacenter is in progress.
     pub(super) fn mark_exposed_acme_credentials(&mut self) {
-        let Some(cluster) = &self.cluster else { return };
-        if self.compromised.keys().any(|(datacenter, _)| *datacenter == cluster.datacenter) {
+        if self.has_own_compromised_server() {
             for credential in Vec::from_iter(self.acme().credentials().filter(|it| !it.is_exposed).cloned()) {
                 self.acl.acme.put_credential(Arc::new(AcmeCredential { is_exposed: true, ..(*credential).clone() }));
             }
@@ -184,28 +179,16 @@ impl State {
         &mut self,
         change: &mut ApplyContext,
         proposer: NodeId,
-        Finalization { order, issuance, names, certificate }: &Finalization,
+        finalization: &Finalization,
     ) -> Result<Outcome, Rejection> {
-        if self.issuances.find(&issuance.serial).is_some() {
+        let Finalization { issuance, names, .. } = finalization;
+        if self.issuances().find(&issuance.serial).is_some() {
             return self.record_issuance(change, proposer, issuance, names);
         }
-        let order = self.acme().order(*order).filter(|order| order.expires_at > change.now).cloned();
-        let order = order.ok_or_else(|| check::not_found("the ACME order"))?;
-        if order.leaf.is_some() {
-            return Err(Rejection::AlreadyExists { what: "the order's certificate".into() });
-        }
-        let (account, owner) = self.active_acme_account(order.account)?;
-        let has_names = names.iter().filter_map(LeafName::to_dns).eq(order.names.iter().cloned());
-        if !has_names || *issuance.grant != Grant::Token(account.credential) {
-            return Err(refused("the certificate does not match its ACME order"));
-        }
-        if self.acme().is_compromised(issuance.public_key) {
-            return Err(refused("the certificate's key is compromised"));
-        }
-        check::der("the certificate", certificate, CERTIFICATE_BYTES_MAX)?;
-        self.check_acme_capacity(&owner, Resource::OrderBytes, certificate.as_bytes().len())?;
+
+        let (account, order) = self.check_finalization(change, finalization)?;
         let outcome = self.record_issuance(change, proposer, issuance, names)?;
-        let order = AcmeOrder { leaf: Some((issuance.serial, certificate.clone())), ..(*order).clone() };
+
         self.put_acme_order(&account, order, issuance.not_after);
         Ok(outcome)
     }
@@ -213,8 +196,8 @@ impl State {
     fn revoke_acme_leaf(&mut self, change: &mut ApplyContext, serial: &Serial, reason: &str) -> Result<(), Rejection> {
         let record = self.acme_revocation(serial, reason).ok_or_else(|| check::not_found("the ACME certificate"))?;
         let bans_key = record.compromised_key.is_some_and(|key| !self.acme().is_compromised(key));
-        let requested = self.issuances.find(serial).map(|leaf| &leaf.issuance);
-        let requested = requested.filter(|_| bans_key || self.revocations.find_by_serial(serial).is_none());
+        let requested = self.issuances().find(serial).map(|leaf| &leaf.issuance);
+        let requested = requested.filter(|_| bans_key || self.revocations().find_by_serial(serial).is_none());
         let with_same_key = record.compromised_key.iter().flat_map(|key| {
             self.valid_acme_leaves(&record.service)
                 .filter(move |leaf| leaf.public_key == *key && leaf.serial != *serial)
@@ -225,7 +208,7 @@ impl State {
         self.check_acme_capacity(&Owner::new(record.credential, &record.service), Resource::Revocations, batch.len())?;
         self.revoke_leaves(change, &batch)?;
         for record in Vec::from_iter(batch.iter().filter_map(|it| self.acme_revocation(&it.serial, reason))) {
-            self.acl.acme.put_revocation(Arc::new(record));
+            self.put_acme_revocation(record);
         }
         Ok(())
     }
@@ -234,7 +217,7 @@ impl State {
     pub(super) fn ban_compromised_acme_key(&mut self, serial: &Serial, reason: &str) {
         let record = self.acme_revocation(serial, reason).filter(|it| it.compromised_key.is_some());
         if let Some(record) = record.filter(|_| self.supports(ACME)) {
-            self.acl.acme.put_revocation(Arc::new(record));
+            self.put_acme_revocation(record);
         }
     }
 
@@ -246,6 +229,58 @@ impl State {
         let compromised_key = letters(reason).contains(&letters(KEY_COMPROMISE)).then_some(issuance.public_key);
         let until = compromised_key.map_or(issuance.not_after, |_| issuance.not_after.plus(COMPROMISED_KEY_TTL));
         Some(AcmeRevocation { serial: *serial, credential, service: service.clone(), compromised_key, until })
+    }
+
+    fn reseal_acme_key(
+        &mut self,
+        change: &mut ApplyContext,
+        expected: Revision,
+        sealed: &SealedKey,
+    ) -> Result<(), Rejection> {
+        let key = self.acme().key().ok_or_else(|| check::not_found("the key for ACME credentials"))?;
+        check::unchanged("the key for ACME credentials", expected, key.modified)?;
+        self.check_acme_key(sealed)?;
+
+        self.put_acme_key(change, sealed);
+        Ok(())
+    }
+
+    /// Checks that a certificate may complete its order. Returns the order's account and the completed order.
+    fn check_finalization(
+        &self,
+        change: &ApplyContext,
+        finalization: &Finalization,
+    ) -> Result<(Arc<AcmeAccount>, AcmeOrder), Rejection> {
+        let Finalization { order, issuance, names, certificate } = finalization;
+
+        let order = self.acme().order(*order).filter(|order| order.expires_at > change.now);
+        let order = order.ok_or_else(|| check::not_found("the ACME order"))?;
+        if order.leaf.is_some() {
+            return Err(Rejection::AlreadyExists { what: "the order's certificate".into() });
+        }
+
+        let (account, owner) = self.active_acme_account(order.account)?;
+        let has_names = names.iter().filter_map(LeafName::to_dns).eq(order.names.iter().cloned());
+        if !has_names || *issuance.grant != Grant::Token(account.credential) {
+            return Err(refused("the certificate does not match its ACME order"));
+        }
+        if self.acme().is_compromised(issuance.public_key) {
+            return Err(refused("the certificate's key is compromised"));
+        }
+
+        check::der("the certificate", certificate, CERTIFICATE_BYTES_MAX)?;
+        self.check_acme_capacity(&owner, Resource::OrderBytes, certificate.as_bytes().len())?;
+
+        let leaf = Some((issuance.serial, certificate.clone()));
+        Ok((account, AcmeOrder { leaf, ..AcmeOrder::clone(order) }))
+    }
+
+    fn put_acme_revocation(&mut self, record: AcmeRevocation) {
+        self.acl.acme.put_revocation(Arc::new(record));
+    }
+
+    pub(super) fn expire_acme(&mut self, change: &ApplyContext) {
+        self.acl.acme.expire(change.ended_by);
     }
 }
 

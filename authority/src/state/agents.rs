@@ -81,7 +81,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         check::text("the agent's Kubernetes node", &proven.node, KUBERNETES_NAME_BYTES_MAX)?;
         check::text("the agent's service account", &proven.account, KUBERNETES_NAME_BYTES_MAX)?;
-        if self.logins.method(&proven.method).is_none() {
+        if self.logins().method(&proven.method).is_none() {
             return Err(check::not_found(format!("auth method `{}`", proven.method)));
         }
         let is_new = !self.agent_tokens.contains_key(&token.secret);
@@ -162,15 +162,11 @@ impl State {
         node: &Name,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
-        let Some(found) = self.agents.get(node).cloned() else { return Ok(Outcome::Done) };
-        check::unchanged(format!("the agent `{node}`"), expected, found.modified)?;
+        let Some(agent) = self.agent(node).cloned() else { return Ok(Outcome::Done) };
+        check::unchanged(format!("the agent `{node}`"), expected, agent.modified)?;
+
         self.remove_crl_subscribers_of(change, node);
-        self.agents.remove(node);
-        self.agent_keys.remove(&found.public_key);
-        self.proven_nodes.remove(&found.public_key);
-        self.readers.remove(&Reader::Agent(found.public_key));
-        change.touch(WatchKey::Agent(found.public_key));
-        change.touch(WatchKey::Agents);
+        self.delete_agent(change, &agent);
         Ok(Outcome::Done)
     }
 
@@ -189,5 +185,22 @@ impl State {
         }
         let earliest = self.agent_tokens.values().map(|token| token.expires_at).min();
         self.scanned_agent_tokens = earliest.map(|earliest| (self.agent_tokens.clone(), earliest));
+    }
+
+    fn delete_agent(&mut self, change: &mut ApplyContext, agent: &Agent) {
+        self.agents.remove(&agent.node);
+        self.agent_keys.remove(&agent.public_key);
+        self.proven_nodes.remove(&agent.public_key);
+        self.readers.remove(&Reader::Agent(agent.public_key));
+
+        change.touch(WatchKey::Agent(agent.public_key));
+        change.touch(WatchKey::Agents);
+    }
+
+    /// Forgets the nodes that were proved to a deleted auth method. A new method with its name may belong to another
+    /// Kubernetes cluster.
+    pub(super) fn forget_nodes_proved_to(&mut self, method: &Name) {
+        self.proven_nodes =
+            self.proven_nodes.clone().into_iter().filter(|(_, proven)| proven.method != *method).collect();
     }
 }

@@ -29,29 +29,20 @@ impl State {
         &mut self,
         change: &mut ApplyContext,
         expected: Revision,
-        AnnotatedObject { object, annotations }: &AnnotatedObject,
+        annotated: &AnnotatedObject,
     ) -> Result<Outcome, Rejection> {
-        let names = annotations.form.templates.iter().map(|template| 1 + template.datacenters.len());
-        check::at_most("names in templated policies", names.sum(), TOKEN_LINKS_MAX * (TOKEN_LINKS_MAX + 3))?;
-        let id = object.id();
-        let stored = self.acl.annotations(&id).cloned().unwrap_or_default();
-        // An expired token that has not been removed yet can be replaced by one with another secret.
-        let is_update = matches!(id, AclObjectId::Token(accessor) if self.acl.token(accessor, self.now).is_some());
-        match object {
+        let annotations = self.updated_annotations(annotated)?;
+
+        match &annotated.object {
             AclObject::Token(token) => self.put_token(change, expected, token),
             AclObject::Policy(policy) => self.put_policy(change, expected, policy),
             AclObject::Role(role) => self.put_role(change, expected, role),
             AclObject::AuthMethod(method) => self.put_auth_method(change, expected, method),
             AclObject::BindingRule(rule) => self.put_binding_rule(change, expected, rule),
         }?;
-        // The key may have been deleted since the proposer encrypted the secret.
-        let key = self.acl.secret_key().map(|key| key.id);
-        let secret =
-            stored.secret.filter(|_| is_update).or(annotations.secret.filter(|secret| Some(secret.key) == key));
-        let annotations = Annotations { form: annotations.form.clone(), secret };
-        if annotations != stored {
-            change.touch(if matches!(id, AclObjectId::Token(_)) { WatchKey::Tokens } else { WatchKey::Policies });
-            self.store_annotations(id, annotations);
+
+        if let Some(annotations) = annotations {
+            self.annotate(change, annotated.object.id(), annotations);
         }
         Ok(Outcome::Done)
     }
@@ -89,5 +80,30 @@ impl State {
         // A new server's promotion to voter waits for this key to be resealed.
         change.touch(WatchKey::Members);
         Ok(Outcome::Done)
+    }
+
+    /// Returns the annotations that an object has once it is written, or `None` if they do not change.
+    fn updated_annotations(&self, annotated: &AnnotatedObject) -> Result<Option<Annotations>, Rejection> {
+        let AnnotatedObject { object, annotations } = annotated;
+        let names = annotations.form.templates.iter().map(|template| 1 + template.datacenters.len());
+        check::at_most("names in templated policies", names.sum(), TOKEN_LINKS_MAX * (TOKEN_LINKS_MAX + 3))?;
+
+        let id = object.id();
+        let stored = self.acl.annotations(&id).cloned().unwrap_or_default();
+
+        // An expired token that has not been removed yet can be replaced by one with another secret.
+        let is_update = matches!(id, AclObjectId::Token(accessor) if self.acl.token(accessor, self.now()).is_some());
+        // The key may have been deleted since the proposer encrypted the secret.
+        let key = self.acl.secret_key().map(|key| key.id);
+        let secret =
+            stored.secret.filter(|_| is_update).or(annotations.secret.filter(|secret| Some(secret.key) == key));
+
+        let updated = Annotations { form: annotations.form.clone(), secret };
+        Ok((updated != stored).then_some(updated))
+    }
+
+    fn annotate(&mut self, change: &mut ApplyContext, id: AclObjectId, annotations: Annotations) {
+        change.touch(if matches!(id, AclObjectId::Token(_)) { WatchKey::Tokens } else { WatchKey::Policies });
+        self.store_annotations(id, annotations);
     }
 }

@@ -5,13 +5,18 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 use crate::{
+    federation::Table,
     id::Revision,
     outcome::{Rejection, WatchKey},
     root::{NewRoot, Root, RootPhase},
     time::Timestamp,
+    tombstone::Tombstone,
 };
 
 /// The context of the log entry being applied, which tracks what the entry has changed so far.
+///
+/// Rules in several parts produce tombstones and revisions. They add them here, and `State::store_pending` passes them
+/// to their owners after each command.
 #[derive(Clone)]
 pub(super) struct ApplyContext {
     pub(super) index: u64,
@@ -21,11 +26,33 @@ pub(super) struct ApplyContext {
     pub(super) touched: BTreeSet<WatchKey>,
     /// The keys of records that this entry has both written and deleted.
     unmade: BTreeSet<Uuid>,
+    tombstones: Vec<Tombstone>,
+    replicated_records: Vec<(Table, Uuid)>,
+    destinations: Vec<ChangedDestination>,
+}
+
+/// A destination, just after a change to its intentions.
+#[derive(Clone)]
+pub(super) struct ChangedDestination {
+    pub(super) exact_key: WatchKey,
+    pub(super) has_intentions: bool,
+    /// The watch key that the destination shares with the names that differ from it only in case.
+    pub(super) any_case_key: WatchKey,
+    pub(super) has_intentions_in_any_case: bool,
 }
 
 impl ApplyContext {
     pub(super) const fn new(index: u64, now: Timestamp, ended_by: Timestamp) -> Self {
-        Self { index, now, ended_by, touched: BTreeSet::new(), unmade: BTreeSet::new() }
+        Self {
+            index,
+            now,
+            ended_by,
+            touched: BTreeSet::new(),
+            unmade: BTreeSet::new(),
+            tombstones: Vec::new(),
+            replicated_records: Vec::new(),
+            destinations: Vec::new(),
+        }
     }
 
     /// Returns the record of a root that this entry adds.
@@ -58,6 +85,41 @@ impl ApplyContext {
 
     pub(super) fn touch(&mut self, key: WatchKey) {
         self.touched.insert(key);
+    }
+
+    pub(super) fn touch_destination(&mut self, destination: ChangedDestination) {
+        self.touched.extend([WatchKey::Intentions, destination.exact_key, destination.any_case_key]);
+        if !destination.has_intentions && destination.exact_key != WatchKey::IntentionsOfAny {
+            self.touch(WatchKey::IntentionsGone);
+        }
+
+        self.destinations.push(destination);
+    }
+
+    pub(super) fn take_destinations(&mut self) -> Vec<ChangedDestination> {
+        std::mem::take(&mut self.destinations)
+    }
+
+    /// Adds a change to the table's history, from which secondaries replicate.
+    pub(super) fn record_for_replication(&mut self, table: Table, key: Uuid) {
+        self.replicated_records.push((table, key));
+    }
+
+    pub(super) fn take_replicated_records(&mut self) -> Vec<(Table, Uuid)> {
+        std::mem::take(&mut self.replicated_records)
+    }
+
+    /// Records that a credential or key has been withdrawn, so that a takeover cannot revive it.
+    pub(super) fn add_tombstone(&mut self, tombstone: Tombstone) {
+        self.tombstones.push(tombstone);
+    }
+
+    pub(super) fn add_tombstones(&mut self, tombstones: impl IntoIterator<Item = Tombstone>) {
+        self.tombstones.extend(tombstones);
+    }
+
+    pub(super) fn take_tombstones(&mut self) -> Vec<Tombstone> {
+        std::mem::take(&mut self.tombstones)
     }
 
     /// Returns whether this entry has changed a table.

@@ -11,12 +11,6 @@ use crate::{
     x509::public_key::certified_key_id,
 };
 
-/// Returns the ID computed from a root's public key, which is what the ban list stores. The root's own ID is only the
-/// key identifier that its certificate claims, so the same key could return under another ID.
-pub(super) fn root_key_id(root: &NewRoot) -> KeyId {
-    certified_key_id(root.certificate.as_bytes()).unwrap_or(root.id)
-}
-
 impl State {
     /// Returns whether a root with this public key was revoked, tainted or compromised. The ban list is empty below
     /// feature level 3.
@@ -30,8 +24,8 @@ impl State {
         let Some(root) = self.mesh.find(root).filter(|_| self.supports(BANNED_ROOT_KEYS)) else { return };
         let key = root_key_id(&root.made);
         self.banned_root_keys.insert(key);
-        if self.primary.is_none() {
-            self.put_tombstone(change, Tombstone { subject: Withdrawn::RootKey(key), until: NEVER });
+        if self.primary().is_none() {
+            change.add_tombstone(Tombstone { subject: Withdrawn::RootKey(key), until: NEVER });
         }
     }
 
@@ -40,10 +34,10 @@ impl State {
     }
 
     /// Records the tombstone of a root that is leaving the primary's trust bundle, if its key is banned.
-    pub(super) fn record_if_revoked(&mut self, change: &mut ApplyContext, id: &KeyId) {
-        let root = self.mesh.find(id).filter(|root| self.primary.is_none() && self.has_banned_key(&root.made));
+    pub(super) fn record_if_revoked(&self, change: &mut ApplyContext, id: &KeyId) {
+        let root = self.mesh.find(id).filter(|root| self.primary().is_none() && self.has_banned_key(&root.made));
         if let Some(until) = root.map(|root| root.made.not_after) {
-            self.put_tombstone(change, Tombstone { subject: Withdrawn::Root(*id), until });
+            change.add_tombstone(Tombstone { subject: Withdrawn::Root(*id), until });
         }
     }
 
@@ -69,4 +63,24 @@ impl State {
         }
         Ok(())
     }
+
+    /// Bans the key in a tombstone. A full ban list would prevent every rotation, so another datacenter can fill only
+    /// half of it.
+    pub(super) fn adopt_ban(&mut self, key: KeyId) {
+        if self.banned_root_keys.len() < BANNED_ROOT_KEYS_MAX / 2 {
+            self.banned_root_keys.insert(key);
+        }
+    }
+
+    /// Returns whether a banned key belongs to no root in the trust bundle.
+    pub(super) fn has_banned_key_outside_bundle(&self) -> bool {
+        let present = Vec::from_iter(self.mesh.roots.values().map(|root| root_key_id(&root.made)));
+        self.banned_root_keys.iter().any(|key| !present.contains(key))
+    }
+}
+
+/// Returns the ID computed from a root's public key, which is what the ban list stores. The root's own ID is only the
+/// key identifier that its certificate claims, so the same key could return under another ID.
+pub(super) fn root_key_id(root: &NewRoot) -> KeyId {
+    certified_key_id(root.certificate.as_bytes()).unwrap_or(root.id)
 }

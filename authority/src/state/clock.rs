@@ -10,7 +10,6 @@ use crate::{
     federation::ReplicationProgress,
     levels::CLOCKS,
     outcome::{Outcome, Rejection, WatchKey},
-    rotation::ReportedStanding,
     time::Timestamp,
 };
 
@@ -39,50 +38,69 @@ impl State {
     /// Sets cluster time back after an erroneous forward jump. `clocks` is the time on the clocks of a majority of all
     /// voters.
     pub(super) fn set_time_back(&mut self, change: &mut ApplyContext, clocks: Timestamp) -> Result<Outcome, Rejection> {
-        let refused = |reason: &str| Err(check::invalid(format!("setting cluster time back to {clocks}"), reason));
-        if clocks >= self.now {
-            return refused("cluster time is not ahead of the servers' clocks");
+        let target = self.set_back_target(clocks)?;
+
+        if let Some(jump) = self.clock().jump_past(clocks) {
+            let gap = self.now().since(target);
+            self.shift_token_expiries(change, jump.to, gap);
+            self.shift_federation_token_expiries(change, jump.to, gap);
         }
-        if !matches_recorded_skew(&self.clock, self.now, clocks) {
-            return refused(
-                "the requested time does not match the servers' clocks as recorded by the leader; try again in a \
-                 few seconds",
-            );
-        }
-        let Some(to) = self.clock.set_back_target(clocks).filter(|to| *to < self.now) else {
-            return refused(
-                "cluster time did not jump ahead of the servers' clocks; cluster time runs slower until the clocks \
-             catch up",
-            );
-        };
-        if let Some(jump) = self.clock.jump_past(clocks) {
-            self.shift_token_expiries(change, jump.to, self.now.since(to));
-        }
-        Arc::make_mut(&mut self.clock).set_back(self.now, to);
-        (self.now, change.now) = (to, to);
-        self.clamp_receive_times(to);
+
+        self.rewind_clock(change, target);
+
+        // A timestamp in the future would make a report look fresh until cluster time reached it.
+        self.clamp_sync_times(target);
+        self.clamp_report_times(target);
         self.restart_partner_wait(change);
-        change.touch(WatchKey::Cluster);
         Ok(Outcome::Done)
     }
 
-    /// Clamps the times at which reports were received to `now`. A timestamp in the future would make a report look
-    /// fresh until cluster time reached it.
-    fn clamp_receive_times(&mut self, now: Timestamp) {
-        let followed = self.followed.iter().map(|(table, progress)| {
-            let heard_at = progress.heard_at.min(now);
-            (*table, ReplicationProgress { heard_at, ..*progress })
-        });
-        self.followed = followed.collect();
-        let standings = self.standings.iter().map(|(name, heard)| {
-            let heard_at = heard.heard_at.min(now);
-            (name.clone(), Arc::new(ReportedStanding { heard_at, ..ReportedStanding::clone(heard) }))
-        });
-        self.standings = standings.collect();
-        let acknowledgements = self.acknowledgements.iter().map(|(node, told)| {
-            let told_at = told.told_at.min(now);
-            (*node, Acknowledgement { told_at, ..told.clone() })
-        });
-        self.acknowledgements = acknowledgements.collect();
+    /// Returns the time to which cluster time may be set back, if the servers' clocks show `clocks`.
+    fn set_back_target(&self, clocks: Timestamp) -> Result<Timestamp, Rejection> {
+        let refused = |reason: &str| check::invalid(format!("setting cluster time back to {clocks}"), reason);
+
+        if clocks >= self.now {
+            return Err(refused("cluster time is not ahead of the servers' clocks"));
+        }
+        if !matches_recorded_skew(&self.clock, self.now, clocks) {
+            return Err(refused(
+                "the requested time does not match the servers' clocks as recorded by the leader; try again in a \
+                 few seconds",
+            ));
+        }
+
+        self.clock.set_back_target(clocks).filter(|target| *target < self.now).ok_or_else(|| {
+            refused(
+                "cluster time did not jump ahead of the servers' clocks; cluster time runs slower until the clocks \
+                 catch up",
+            )
+        })
+    }
+
+    fn rewind_clock(&mut self, change: &mut ApplyContext, target: Timestamp) {
+        Arc::make_mut(&mut self.clock).set_back(self.now, target);
+        self.now = target;
+
+        change.now = target;
+        change.touch(WatchKey::Cluster);
+    }
+
+    /// Limits the time of each table's last synchronization to `now`.
+    fn clamp_sync_times(&mut self, now: Timestamp) {
+        for (table, progress) in self.followed.clone() {
+            self.followed.insert(table, ReplicationProgress { heard_at: progress.heard_at.min(now), ..progress });
+        }
+    }
+
+    /// Limits the times at which the reports of datacenters and servers were received to `now`.
+    fn clamp_report_times(&mut self, now: Timestamp) {
+        for (name, mut report) in self.standings.clone() {
+            Arc::make_mut(&mut report).heard_at = report.heard_at.min(now);
+            self.standings.insert(name, report);
+        }
+
+        for (node, report) in self.acknowledgements.clone() {
+            self.acknowledgements.insert(node, Acknowledgement { told_at: report.told_at.min(now), ..report });
+        }
     }
 }

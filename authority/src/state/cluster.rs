@@ -12,11 +12,11 @@ use super::{
 use crate::{
     ca_config::StoredCaConfig,
     command::Bootstrap,
-    federation::{Cursor, Datacenter, ReplicationProgress, Table},
+    federation::{Cursor, Datacenter, ReplicationProgress},
     id::{FeatureLevel, Revision},
     key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
     levels::{CLOCKS, EXPOSURE, RECOVERY_RECIPIENTS, UPGRADE_REVISIONS},
-    member::{FIRST_NODE_MAX, RECIPIENT_BYTES_MAX},
+    member::{FIRST_NODE_MAX, Member, RECIPIENT_BYTES_MAX},
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, RECIPIENT_SEPARATOR, RECOVERY_RECIPIENTS_MAX, Root, RootPhase, recovery_recipients},
     time::Timestamp,
@@ -29,40 +29,20 @@ impl State {
         bootstrap: &Bootstrap,
         primary: Option<&Datacenter>,
     ) -> Result<Outcome, Rejection> {
-        if let Some(cluster) = &self.cluster {
+        if let Some(cluster) = self.cluster() {
             let is_duplicate = cluster.id == bootstrap.cluster;
             return if is_duplicate { Ok(Outcome::Done) } else { Err(Rejection::AlreadyBootstrapped) };
         }
+
         check_bootstrap(change, bootstrap)?;
         if let Some(primary) = primary {
             check_primary(primary, &bootstrap.datacenter, &bootstrap.cluster)?;
         }
-        let revision = change.revision();
-        let mut member = bootstrap.member.clone();
-        (member.created, member.modified, member.admitted_at) = (revision, revision, change.now);
-        member.is_leaving = false;
-        let root = Root { activation: 1, ..change.new_root(&bootstrap.server_root, RootPhase::Active) };
-        self.cluster = Some(Arc::new(Cluster {
-            id: bootstrap.cluster,
-            datacenter: bootstrap.datacenter.clone(),
-            trust_domain: bootstrap.trust_domain.clone(),
-            recovery: bootstrap.recovery.clone(),
-            feature_level: bootstrap.feature_level,
-            is_halted: false,
-        }));
-        self.next_node = member.node.0 + 1;
-        self.members.insert(member.node, Arc::new(member));
-        self.server.activation = 1;
-        self.server.roots.insert(root.made.id, Arc::new(root));
-        self.config = StoredCaConfig { config: bootstrap.config, created: revision, modified: revision };
-        if self.supports(CLOCKS) {
-            Arc::make_mut(&mut self.clock).record_jump(Timestamp::EPOCH, change.now);
-        }
+
+        self.create_identity(change, bootstrap, primary);
+        self.create_server_ca(change, bootstrap);
         if let Some(primary) = primary {
-            self.init_as_secondary(change, primary);
-        }
-        for key in [WatchKey::Cluster, WatchKey::Members, WatchKey::Roots(Ca::Server), WatchKey::CaConfig] {
-            change.touch(key);
+            self.add_primary(change, primary);
         }
         Ok(Outcome::Done)
     }
@@ -73,48 +53,31 @@ impl State {
         expected: FeatureLevel,
         level: FeatureLevel,
     ) -> Result<Outcome, Rejection> {
-        let found = self.feature_level();
-        if found == level {
+        let former = self.feature_level();
+        if former == level {
             return Ok(Outcome::Done);
         }
-        if level < found {
-            return Err(check::invalid(
-                format!("feature level {level}"),
-                format!("the current feature level is {found}, and a feature level cannot be lowered"),
-            ));
-        }
-        if found != expected {
-            let (expected, found) = (Revision(expected.0.into()), Revision(found.0.into()));
-            return Err(Rejection::Conflict { what: "feature level".into(), expected, found });
-        }
-        if let Some(member) = self.members.values().find(|member| member.supports < level) {
-            let who = format!("server {}", member.name);
-            return Err(Rejection::TooOld { who, supports: member.supports, level });
-        }
-        self.change_cluster(change, |cluster| cluster.feature_level = level);
-        for reached in ((found.0 + 1).max(UPGRADE_REVISIONS.0)..=level.min(FeatureLevel::SUPPORTED).0).map(FeatureLevel)
-        {
-            change.touch(WatchKey::FeatureLevel(reached));
-        }
+
+        self.set_feature_level(change, expected, level)?;
+
         self.ban_tainted_roots(change);
         self.share_banned_keys(change);
-        if found < EXPOSURE && level >= EXPOSURE {
-            self.start_recording_exposure(change, found);
+        if former < EXPOSURE && level >= EXPOSURE {
+            self.start_recording_exposure(former);
+            let removals = self.unrecorded_removals();
+            self.start_recording_removals(change, removals);
         }
-        // Reset the replication cursors to force a full resync. The primary omitted the records that this datacenter
-        // could not read at its old feature level.
-        let anew = |(table, progress): (&Table, &ReplicationProgress)| {
-            (*table, ReplicationProgress { cursor: Cursor::default(), ..*progress })
-        };
-        self.followed = self.followed.iter().map(anew).collect();
+
+        // The primary omitted the records that this datacenter could not read at its old feature level.
+        self.restart_replication();
         Ok(Outcome::Done)
     }
 
-    pub(super) fn set_halt(&mut self, change: &mut ApplyContext, halted: bool) -> Result<Outcome, Rejection> {
+    pub(super) fn set_halt(&mut self, change: &mut ApplyContext, halted: bool) -> Outcome {
         if self.cluster.as_ref().is_some_and(|cluster| cluster.is_halted) != halted {
             self.change_cluster(change, |cluster| cluster.is_halted = halted);
         }
-        Ok(Outcome::Done)
+        Outcome::Done
     }
 
     pub(super) fn set_recovery_recipients(
@@ -122,14 +85,7 @@ impl State {
         change: &mut ApplyContext,
         recipients: &BTreeSet<String>,
     ) -> Result<Outcome, Rejection> {
-        let list = Vec::from_iter(recipients.iter().map(String::as_str));
-        check_recovery_recipients(&list)?;
-        if let Some(member) = self.members().find(|member| recipients.contains(&member.sealing_recipient)) {
-            let reason = format!("it is the key of server {}; generate a separate key with `age-keygen`", member.name);
-            return Err(check::invalid("a recovery recipient", reason));
-        }
-        if !self.recovery_recipients().eq(list.iter().copied()) {
-            self.change_cluster(change, |cluster| cluster.recovery = Some(list.join(RECIPIENT_SEPARATOR)));
+        if self.replace_recovery_recipients(change, recipients)? {
             self.discard_succession_key(change);
         }
         Ok(Outcome::Done)
@@ -165,6 +121,104 @@ impl State {
             edit(Arc::make_mut(cluster));
             change.touch(WatchKey::Cluster);
         }
+    }
+
+    /// Creates the datacenter with its first server. `primary` is set if the datacenter is a secondary.
+    fn create_identity(&mut self, change: &mut ApplyContext, bootstrap: &Bootstrap, primary: Option<&Datacenter>) {
+        self.cluster = Some(Arc::new(Cluster {
+            id: bootstrap.cluster,
+            datacenter: bootstrap.datacenter.clone(),
+            trust_domain: bootstrap.trust_domain.clone(),
+            recovery: bootstrap.recovery.clone(),
+            feature_level: bootstrap.feature_level,
+            is_halted: false,
+        }));
+        self.primary = primary.map(|primary| primary.name.clone());
+        change.touch(WatchKey::Cluster);
+
+        let revision = change.revision();
+        let member = Member {
+            created: revision,
+            modified: revision,
+            admitted_at: change.now,
+            is_leaving: false,
+            ..bootstrap.member.clone()
+        };
+        self.next_node = member.node.0 + 1;
+        self.members.insert(member.node, Arc::new(member));
+        change.touch(WatchKey::Members);
+
+        if self.supports(CLOCKS) {
+            Arc::make_mut(&mut self.clock).record_jump(Timestamp::EPOCH, change.now);
+        }
+    }
+
+    /// Stores the first server CA root and the CA configuration of a new datacenter.
+    fn create_server_ca(&mut self, change: &mut ApplyContext, bootstrap: &Bootstrap) {
+        let root = Root { activation: 1, ..change.new_root(&bootstrap.server_root, RootPhase::Active) };
+        self.server.activation = 1;
+        self.server.roots.insert(root.made.id, Arc::new(root));
+        change.touch(WatchKey::Roots(Ca::Server));
+
+        let revision = change.revision();
+        self.config = StoredCaConfig { config: bootstrap.config, created: revision, modified: revision };
+        change.touch(WatchKey::CaConfig);
+    }
+
+    /// Raises the feature level from `expected` to `level`, which every server must support.
+    fn set_feature_level(
+        &mut self,
+        change: &mut ApplyContext,
+        expected: FeatureLevel,
+        level: FeatureLevel,
+    ) -> Result<(), Rejection> {
+        let found = self.feature_level();
+        if level < found {
+            return Err(check::invalid(
+                format!("feature level {level}"),
+                format!("the current feature level is {found}, and a feature level cannot be lowered"),
+            ));
+        }
+        check::unchanged("feature level", Revision(expected.0.into()), Revision(found.0.into()))?;
+        if let Some(member) = self.members.values().find(|member| member.supports < level) {
+            let who = format!("server {}", member.name);
+            return Err(Rejection::TooOld { who, supports: member.supports, level });
+        }
+
+        self.change_cluster(change, |cluster| cluster.feature_level = level);
+
+        let first_recorded = (found.0 + 1).max(UPGRADE_REVISIONS.0);
+        for reached in first_recorded..=level.min(FeatureLevel::SUPPORTED).0 {
+            change.touch(WatchKey::FeatureLevel(FeatureLevel(reached)));
+        }
+        Ok(())
+    }
+
+    /// Resets the replication cursors, which forces a full resync.
+    fn restart_replication(&mut self) {
+        for (table, progress) in self.followed.clone() {
+            self.followed.insert(table, ReplicationProgress { cursor: Cursor::default(), ..progress });
+        }
+    }
+
+    /// Returns whether the recipients have changed.
+    fn replace_recovery_recipients(
+        &mut self,
+        change: &mut ApplyContext,
+        recipients: &BTreeSet<String>,
+    ) -> Result<bool, Rejection> {
+        let list = Vec::from_iter(recipients.iter().map(String::as_str));
+        check_recovery_recipients(&list)?;
+        if let Some(member) = self.members().find(|member| recipients.contains(&member.sealing_recipient)) {
+            let reason = format!("it is the key of server {}; generate a separate key with `age-keygen`", member.name);
+            return Err(check::invalid("a recovery recipient", reason));
+        }
+
+        let has_changed = !self.recovery_recipients().eq(list.iter().copied());
+        if has_changed {
+            self.change_cluster(change, |cluster| cluster.recovery = Some(list.join(RECIPIENT_SEPARATOR)));
+        }
+        Ok(has_changed)
     }
 }
 

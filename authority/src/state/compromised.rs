@@ -33,7 +33,7 @@ impl State {
         if !self.is_own_datacenter(datacenter) {
             return self.remote_issuers().any(|it| it.datacenter == *datacenter && it.node == node && it.root == id);
         }
-        let had_key = self.primary.is_none() && self.had_root_key(node, root);
+        let had_key = self.primary().is_none() && self.had_root_key(node, root);
         had_key || self.issuers().any(|it| it.node == node && it.root == id)
     }
 
@@ -77,22 +77,22 @@ impl State {
     /// Returns whether a compromised server or a revoked datacenter can sign under this root, or whether another
     /// primary has revoked it.
     pub fn is_root_compromised(&self, root: &Root) -> bool {
-        self.compromised.values().any(|server| self.is_exposed(root, &server.datacenter, server.node))
+        self.compromised_servers().any(|server| self.is_exposed(root, &server.datacenter, server.node))
             || self.revoked_datacenter_under(&root.made.id).is_some()
-            || (self.primary.is_none() && self.was_root_revoked(&root.made.id))
+            || (self.primary().is_none() && self.was_root_revoked(&root.made.id))
     }
 
     /// Returns the servers of this or another datacenter that an operator has revoked. Below feature level 4, a
     /// secondary knows only its own.
     pub fn revoked_servers_of(&self, datacenter: &Name) -> BTreeSet<NodeId> {
         let cluster = self.cluster_of(datacenter);
-        let revoked = self.revoked_servers.iter().filter(|it| Some(it.cluster) == cluster).map(|it| it.node);
-        revoked.chain(self.compromised.values().filter(|it| it.datacenter == *datacenter).map(|it| it.node)).collect()
+        let revoked = self.revoked_servers().iter().filter(|it| Some(it.cluster) == cluster).map(|it| it.node);
+        revoked.chain(self.compromised_servers().filter(|it| it.datacenter == *datacenter).map(|it| it.node)).collect()
     }
 
     fn cluster_of(&self, datacenter: &Name) -> Option<Uuid> {
-        let own = self.cluster.as_ref().filter(|own| own.datacenter == *datacenter).map(|own| own.id);
-        own.or_else(|| self.datacenters.get(datacenter).map(|other| other.cluster))
+        let own = self.cluster().filter(|own| own.datacenter == *datacenter).map(|own| own.id);
+        own.or_else(|| self.datacenter(datacenter).map(|other| other.cluster))
     }
 
     pub(super) fn is_own_datacenter(&self, datacenter: &Name) -> bool {
@@ -108,10 +108,10 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.require_primary("the list of compromised servers")?;
         check::text("the reason", reason, REASON_BYTES_MAX)?;
-        if self.compromised.contains_key(&(datacenter.clone(), node)) {
+        if self.compromised_server(datacenter, node).is_some() {
             return Ok(Outcome::Done);
         }
-        check::has_capacity("compromised servers", self.compromised.len(), COMPROMISED_MAX)?;
+        self.check_compromised_capacity()?;
         self.put_compromised(change, datacenter, node, reason);
         self.distrust_jwt_keys(change, datacenter, node);
         let former = self.former_issuers().filter(|issuer| issuer.datacenter == *datacenter && issuer.node == node);
@@ -121,11 +121,7 @@ impl State {
         self.report_incomplete_histories(change, Timestamp(u64::MAX));
         let cluster = self.cluster_of(datacenter).filter(|_| self.supports(EXPOSURE));
         if let Some(server) = cluster.map(|cluster| RevokedServer { cluster, node }) {
-            let all = Arc::make_mut(&mut self.revoked_servers);
-            all.retain(|other| *other != server);
-            all.insert(0, server);
-            all.truncate(REVOKED_SERVERS_MAX);
-            change.touch(WatchKey::RevokedIssuers);
+            self.record_revoked_server(change, server);
         }
         Ok(Outcome::Done)
     }
@@ -138,16 +134,16 @@ impl State {
     ) -> Result<(), Rejection> {
         check::at_most("revoked servers", all.len(), REVOKED_SERVERS_MAX)?;
         for server in all.iter().rev() {
-            let own = self.cluster.as_ref().filter(|own| own.id == server.cluster).map(|own| &own.datacenter);
+            let own = self.cluster().filter(|own| own.id == server.cluster).map(|own| &own.datacenter);
             let other = self.datacenters().find(|it| it.cluster == server.cluster).map(|it| &it.name);
             let Some(datacenter) = own.or(other).cloned() else { continue };
-            if self.revoked_servers.contains(server) || self.compromised.len() >= COMPROMISED_MAX {
+            if self.revoked_servers().contains(server) || self.check_compromised_capacity().is_err() {
                 continue;
             }
             // A lost server that joined after the backup could decrypt the keys of the inherited roots.
-            let is_unknown = self.is_own_datacenter(&datacenter) && !self.members.contains_key(&server.node);
-            if let Some(takeover) = self.takeover.as_ref().filter(|_| is_unknown) {
-                self.removed_by.entry(server.node).or_insert(takeover.revision);
+            let is_unknown = self.is_own_datacenter(&datacenter) && self.member(server.node).is_none();
+            if let Some(takeover) = self.takeover().filter(|_| is_unknown) {
+                self.record_lost_server(server.node, takeover.revision);
             }
             self.report_compromise(change, &datacenter, server.node, "revoked before this datacenter took over")?;
         }
@@ -156,27 +152,14 @@ impl State {
 
     /// Starts the response to a compromised server, unless it has already started.
     pub(super) fn put_compromised(&mut self, change: &mut ApplyContext, datacenter: &Name, node: NodeId, reason: &str) {
-        let key = (datacenter.clone(), node);
-        if self.compromised.contains_key(&key) {
+        if self.compromised_server(datacenter, node).is_some() {
             return;
         }
-        let own_name = || {
-            let member = self.members.get(&node).map(|member| member.name.clone());
-            member.or_else(|| self.removed.get(&node).map(|removed| removed.name.clone()))
-        };
-        let server = CompromisedServer {
-            datacenter: datacenter.clone(),
-            node,
-            name: if self.is_own_datacenter(datacenter) { own_name() } else { None },
-            reason: reason.to_owned(),
-            reported_at: change.now,
-            created: change.revision(),
-        };
-        self.compromised.insert(key, Arc::new(server));
+
+        self.add_compromised(change, datacenter, node, reason);
         if self.is_own_datacenter(datacenter) {
             self.retire_join_secret(change, Retirement::Compromised);
         }
-        change.touch(WatchKey::Rotation);
     }
 
     pub(super) fn close_compromise(
@@ -185,16 +168,74 @@ impl State {
         datacenter: &Name,
         node: NodeId,
     ) -> Result<Outcome, Rejection> {
-        let key = (datacenter.clone(), node);
-        let Some(server) = self.compromised.get(&key) else { return Ok(Outcome::Done) };
+        let Some(server) = self.compromised_server(datacenter, node) else { return Ok(Outcome::Done) };
         if respond(self, server) != CompromiseStep::Close {
             return Err(check::invalid(
                 format!("closing the compromise report for server {node} of {datacenter}"),
                 "the response to the compromise is not complete yet",
             ));
         }
-        self.compromised.remove(&key);
-        change.touch(WatchKey::Rotation);
+        self.remove_compromised(change, datacenter, node);
         Ok(Outcome::Done)
+    }
+
+    fn compromised_server(&self, datacenter: &Name, node: NodeId) -> Option<&Arc<CompromisedServer>> {
+        self.compromised.get(&(datacenter.clone(), node))
+    }
+
+    /// Returns whether the response to a compromised server of this datacenter is in progress.
+    pub(super) fn has_own_compromised_server(&self) -> bool {
+        self.compromised.values().any(|server| self.is_own_datacenter(&server.datacenter))
+    }
+
+    fn check_compromised_capacity(&self) -> Result<(), Rejection> {
+        check::has_capacity("compromised servers", self.compromised.len(), COMPROMISED_MAX)
+    }
+
+    fn add_compromised(&mut self, change: &mut ApplyContext, datacenter: &Name, node: NodeId, reason: &str) {
+        let member_name = self.member(node).map(|member| &member.name);
+        let name = member_name.or_else(|| self.removed_member(node).map(|removed| &removed.name));
+
+        let server = CompromisedServer {
+            datacenter: datacenter.clone(),
+            node,
+            name: name.filter(|_| self.is_own_datacenter(datacenter)).cloned(),
+            reason: reason.to_owned(),
+            reported_at: change.now,
+            created: change.revision(),
+        };
+        self.compromised.insert((datacenter.clone(), node), Arc::new(server));
+        change.touch(WatchKey::Rotation);
+    }
+
+    fn remove_compromised(&mut self, change: &mut ApplyContext, datacenter: &Name, node: NodeId) {
+        self.compromised.remove(&(datacenter.clone(), node));
+        change.touch(WatchKey::Rotation);
+    }
+
+    /// Returns the most recently revoked servers of all datacenters, newest first.
+    pub(super) fn revoked_servers(&self) -> &[RevokedServer] {
+        &self.revoked_servers
+    }
+
+    fn record_revoked_server(&mut self, change: &mut ApplyContext, server: RevokedServer) {
+        let servers = Arc::make_mut(&mut self.revoked_servers);
+        servers.retain(|other| *other != server);
+        servers.insert(0, server);
+        servers.truncate(REVOKED_SERVERS_MAX);
+
+        change.touch(WatchKey::RevokedIssuers);
+    }
+
+    pub(super) fn replicate_revoked_servers(&mut self, change: &mut ApplyContext, servers: &[RevokedServer]) {
+        if *self.revoked_servers != servers {
+            self.revoked_servers = Arc::new(servers.to_vec());
+            change.touch(WatchKey::RevokedIssuers);
+        }
+    }
+
+    /// Records that a server that is missing from the backup was a member until the takeover at revision `takeover`.
+    fn record_lost_server(&mut self, node: NodeId, takeover: Revision) {
+        self.removed_by.entry(node).or_insert(takeover);
     }
 }

@@ -66,8 +66,7 @@ impl State {
         &mut self,
         change: &mut ApplyContext,
         expected: Revision,
-        config: &CaConfig,
-        period: Option<Duration>,
+        (config, period): (&CaConfig, Option<Duration>),
         rotation: Option<&RotationRequest>,
     ) -> Result<Outcome, Rejection> {
         self.require_primary("the CA configuration")?;
@@ -93,7 +92,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    fn put_ca_config(&mut self, change: &mut ApplyContext, config: CaConfig) {
+    pub(super) fn put_ca_config(&mut self, change: &mut ApplyContext, config: CaConfig) {
         if self.config.config != config {
             self.config.config = config;
             self.touch_ca_config(change);
@@ -103,6 +102,11 @@ impl State {
     /// Sets `PrivateKeyType`, which tracks the key type of the active root or of the root being rotated to.
     pub(super) fn put_key_kind(&mut self, change: &mut ApplyContext, key_kind: KeyKind) {
         self.put_ca_config(change, CaConfig { key_kind, ..self.config.config });
+    }
+
+    /// Returns `LeafCertTTL`.
+    pub(super) const fn leaf_ttl(&self) -> Duration {
+        self.config.config.leaf_ttl
     }
 }
 

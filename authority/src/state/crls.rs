@@ -37,12 +37,12 @@ impl State {
 
     /// Returns the revision of the last change to the set of CRLs.
     pub fn crl_revision(&self) -> Revision {
-        self.modified(&WatchKey::Crls)
+        self.last_change(&WatchKey::Crls).unwrap_or_default()
     }
 
     pub fn trusted_signers(&self) -> TrustedSigners {
         TrustedSigners {
-            roots: self.mesh.roots.keys().copied().collect(),
+            roots: self.mesh().roots.keys().copied().collect(),
             revoked_issuers: self.revoked_issuers.all().map(|revoked| revoked.issuer).collect(),
             expiry_cutoff: self.expiry_cutoff(),
         }
@@ -91,15 +91,10 @@ impl State {
             CrlCommand::Report(report) => self.record_crl_report(change, report)?,
             CrlCommand::Subscribe(subscriber) => {
                 if let Some(subscriber) = self.updated_subscriber(subscriber)? {
-                    self.crls.subscribers.put(subscriber);
-                    change.touch(WatchKey::CrlSubscribers);
+                    self.put_crl_subscriber(change, subscriber);
                 }
             }
-            CrlCommand::Unsubscribe(id) => {
-                let removed = self.crls.subscribers.remove(id);
-                removed.ok_or_else(|| check::not_found(format!("the CRL subscriber `{}`", Redacted::new(&id.0))))?;
-                change.touch(WatchKey::CrlSubscribers);
-            }
+            CrlCommand::Unsubscribe(id) => self.remove_crl_subscriber(change, id)?,
             CrlCommand::ReleaseIssuers(issuers) => self.release_issuers(change, issuers),
         }
         Ok(Outcome::Done)
@@ -134,7 +129,7 @@ impl State {
         new: &Arc<DatacenterCrlReport>,
     ) -> Result<(), Rejection> {
         let (name, report) = (&new.datacenter, &new.report);
-        if !self.is_own_datacenter(name) && !self.datacenters.contains_key(name) {
+        if !self.is_own_datacenter(name) && self.datacenter(name).is_none() {
             return Err(check::not_found(format!("datacenter `{name}`")));
         }
         check::at_most("datacenters in a CRL report", report.confirmed.len(), DATACENTERS_MAX)?;
@@ -163,10 +158,10 @@ impl State {
             id: report.id.clone(),
             // A later revision comes from log entries that a restore has lost.
             acknowledged: Some(report.acknowledged).filter(|it| *it <= self.crl_revision()).unwrap_or_default(),
-            expires_at: report.expires_at.min(self.now.plus(self.config.config.leaf_ttl)),
-            subscribed_at: self.now,
+            expires_at: report.expires_at.min(self.now().plus(self.leaf_ttl())),
+            subscribed_at: self.now(),
         };
-        let all = &self.crls.subscribers;
+        let all = &self.crls().subscribers;
         if let Some(known) = all.find(&report.id) {
             updated.acknowledged = updated.acknowledged.max(known.acknowledged);
             updated.expires_at = updated.expires_at.max(known.expires_at);
@@ -174,7 +169,7 @@ impl State {
             return Ok(Some(updated).filter(|updated| updated != known));
         }
         let refused = |reason: String| Err(check::invalid("the CRL subscription", reason));
-        if updated.expires_at <= self.now {
+        if updated.expires_at <= self.now() {
             return refused("the verifier's own certificate has expired".into());
         }
         if let Some(gap) = first_subscription_gap(self) {
@@ -200,8 +195,8 @@ impl State {
     /// Lets pending issuers sign, and retires the issuers that they replace.
     fn release_issuers(&mut self, change: &mut ApplyContext, issuers: &BTreeSet<KeyId>) {
         for id in issuers {
-            let was_pending = Arc::make_mut(&mut self.crls.delivery).pending_issuers.remove(id).is_some();
-            if let Some(new) = self.issuers.get(id).filter(|it| was_pending && it.phase == IssuerPhase::Live).cloned() {
+            let was_pending = self.end_wait_for_crl(id);
+            if let Some(new) = self.issuer(id).filter(|it| was_pending && it.phase == IssuerPhase::Live).cloned() {
                 self.retire_issuers(change, |old| (old.node, old.root) == (new.node, new.root) && old.id != new.id);
                 change.touch(WatchKey::Issuers);
             }
@@ -212,7 +207,7 @@ impl State {
     pub(super) fn release_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
         let live = self.issuers().filter(|issuer| issuer.root == *root && issuer.phase == IssuerPhase::Live);
         let live = BTreeSet::from_iter(live.map(|issuer| issuer.id));
-        if live.iter().all(|issuer| self.crls.is_pending(issuer)) {
+        if live.iter().all(|issuer| self.crls().is_pending(issuer)) {
             self.release_issuers(change, &live);
         }
     }
@@ -223,23 +218,21 @@ impl State {
         let trust_keys = [WatchKey::Roots(Ca::Mesh), WatchKey::RevokedIssuers, WatchKey::Issuers, WatchKey::Crls];
         if trust_keys.iter().any(|key| change.has_touched(key)) {
             self.withdraw_crls(change);
-            let is_live = |id: &KeyId| self.issuers.get(id).is_some_and(|issuer| issuer.phase == IssuerPhase::Live);
-            Arc::make_mut(&mut self.crls.delivery).pending_issuers.retain(|id, _| is_live(id));
+            self.end_waits_of_retired_issuers();
         }
         if change.has_touched(&WatchKey::Datacenters) && knows_datacenters(self) {
-            let is_removed = |name: &&Name| !self.is_own_datacenter(name) && !self.datacenters.contains_key(*name);
-            for name in Vec::from_iter(self.crls.reports.keys().filter(is_removed).cloned()) {
-                self.crls.reports.remove(&name);
-                change.touch(WatchKey::CrlReports);
-            }
+            self.remove_orphaned_crl_reports(change);
         }
         if change.has_touched(&WatchKey::Crls) {
-            let changes = &mut Arc::make_mut(&mut self.crls.delivery).changes;
-            let oldest = changes.range(..=change.now.minus(LATE_AFTER)).next_back().map(|(at, _)| *at);
-            changes.retain(|at, _| (oldest.unwrap_or_default()..=change.now).contains(at));
-            changes.insert(change.now.floor_to_second(), change.revision());
+            self.record_crl_change(change);
         }
+
         self.update_crl_delivery(change);
+
+        let crls = self.crls();
+        if crls.subscribers.count() > 0 && !crls.is_started() && start_gap(self).is_none() {
+            self.start_crl_enforcement(change);
+        }
     }
 
     /// Sends a withdrawal to the subscribers, which may have the signer's CRL even if a recovered datacenter does not.
@@ -267,10 +260,61 @@ impl State {
             let delivery = Arc::make_mut(&mut self.crls.delivery);
             (delivery.subscribed_since, delivery.is_started) = (has_subscribers.then_some(change.revision()), false);
         }
-        if has_subscribers && !self.crls.is_started() && start_gap(self).is_none() {
-            Arc::make_mut(&mut self.crls.delivery).is_started = true;
-            change.touch(WatchKey::CrlSubscribers);
+    }
+
+    /// Removes the reports of the datacenters that have left the federation.
+    fn remove_orphaned_crl_reports(&mut self, change: &mut ApplyContext) {
+        let is_removed = |name: &&Name| !self.is_own_datacenter(name) && self.datacenter(name).is_none();
+
+        for name in Vec::from_iter(self.crls.reports.keys().filter(is_removed).cloned()) {
+            self.crls.reports.remove(&name);
+            change.touch(WatchKey::CrlReports);
         }
+    }
+
+    fn put_crl_subscriber(&mut self, change: &mut ApplyContext, subscriber: Subscriber) {
+        self.crls.subscribers.put(subscriber);
+        change.touch(WatchKey::CrlSubscribers);
+    }
+
+    fn remove_crl_subscriber(&mut self, change: &mut ApplyContext, id: &SubscriberId) -> Result<(), Rejection> {
+        let removed = self.crls.subscribers.remove(id);
+        removed.ok_or_else(|| check::not_found(format!("the CRL subscriber `{}`", Redacted::new(&id.0))))?;
+
+        change.touch(WatchKey::CrlSubscribers);
+        Ok(())
+    }
+
+    fn start_crl_enforcement(&mut self, change: &mut ApplyContext) {
+        Arc::make_mut(&mut self.crls.delivery).is_started = true;
+        change.touch(WatchKey::CrlSubscribers);
+    }
+
+    /// Records when the CRLs changed, which determines when a subscriber counts as late.
+    fn record_crl_change(&mut self, change: &ApplyContext) {
+        let changes = &mut Arc::make_mut(&mut self.crls.delivery).changes;
+        let oldest = changes.range(..=change.now.minus(LATE_AFTER)).next_back().map(|(at, _)| *at);
+
+        changes.retain(|at, _| (oldest.unwrap_or_default()..=change.now).contains(at));
+        changes.insert(change.now.floor_to_second(), change.revision());
+    }
+
+    /// Keeps a new issuer from signing until the subscribers have its CRL. Does nothing without subscribers.
+    pub(super) fn begin_wait_for_crl(&mut self, change: &ApplyContext, issuer: KeyId) {
+        if self.has_crl_subscribers() {
+            Arc::make_mut(&mut self.crls.delivery).pending_issuers.insert(issuer, change.now);
+        }
+    }
+
+    /// Returns whether the issuer was waiting.
+    fn end_wait_for_crl(&mut self, issuer: &KeyId) -> bool {
+        Arc::make_mut(&mut self.crls.delivery).pending_issuers.remove(issuer).is_some()
+    }
+
+    fn end_waits_of_retired_issuers(&mut self) {
+        let mut pending = self.crls.delivery.pending_issuers.clone();
+        pending.retain(|id, _| self.issuer(id).is_some_and(|issuer| issuer.phase == IssuerPhase::Live));
+        Arc::make_mut(&mut self.crls.delivery).pending_issuers = pending;
     }
 }
 

@@ -28,7 +28,7 @@ impl Differences {
     }
 
     fn acme(&mut self, both: [&State; 2]) {
-        let both = both.map(State::acme);
+        let both = both.map(|it| it.acme());
         self.value(both.map(|it| it.key.clone()), |it| StateRecord::Acme(AcmeRecord::Key(it)));
         self.table(both.map(|it| &it.credentials), |it| StateRecord::Acme(AcmeRecord::Credential(it)));
         // The record of a deleted credential stands for its accounts, of which there can be thousands.
@@ -39,8 +39,8 @@ impl Differences {
 
     /// Adds the new and changed records of removed datacenters, and returns the deleted ones.
     ///
-    /// The records have no unique key: two removals of one name have the same revision if a secondary replicates them in
-    /// one entry. Unchanged records are therefore set aside first, and each other record is paired at most once.
+    /// The records have no unique key: two removals of one name have the same revision if a secondary replicates them
+    /// in one entry. Unchanged records are therefore set aside first, and each other record is paired at most once.
     fn removed_datacenters<'a>(&mut self, both: [&'a State; 2]) -> Vec<&'a RemovedDatacenter> {
         let [old, new] = both.map(|state| &state.removed_datacenters);
         let mut unpaired: Vec<_> = old.iter().filter(|removal| !new.contains(removal)).collect();
@@ -126,7 +126,8 @@ impl State {
         found.table(both.map(|it| &it.acl.tokens), StateRecord::Token);
         found.acme(both);
 
-        // These deletions are side effects. They come last, because an audit record's default target is its first change.
+        // These deletions are side effects. They come last, because an audit record's default target is its first
+        // change.
         for provider in self.outside_providers.values() {
             if !after.outside_providers.contains_key(&provider.id) {
                 found.value([Some(provider.clone()), None], StateRecord::ExternalProvider);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{ApplyContext, State};
+use super::{ApplyContext, State, check};
 use crate::{
     command::Command,
     exposure::{Dismissal, RemovalDecision},
@@ -30,7 +30,7 @@ impl State {
             }
             _ => {}
         }
-        if self.cluster.is_none() {
+        if self.cluster().is_none() {
             return Err(Rejection::NotBootstrapped);
         }
         self.check_level(command)?;
@@ -41,9 +41,9 @@ impl State {
         match command {
             Command::Bootstrap(_) | Command::BootstrapSecondary { .. } => Err(Rejection::AlreadyBootstrapped),
             Command::RaiseFeatureLevel { expected, level } => self.raise_feature_level(change, *expected, *level),
-            Command::SetHalt { halted } => self.set_halt(change, *halted),
+            Command::SetHalt { halted } => Ok(self.set_halt(change, *halted)),
             Command::SetCaConfig { expected, config, rotation_period, rotation } => {
-                self.set_ca_config(change, *expected, config, *rotation_period, rotation.as_deref())
+                self.set_ca_config(change, *expected, (config, *rotation_period), rotation.as_deref())
             }
             Command::CreateJoinToken(token) => self.create_join_token(change, token),
             Command::AdmitServer(server) => self.admit_server(change, server),
@@ -111,7 +111,7 @@ impl State {
             Command::PutIntention { expected, intention } => self.put_intention(change, *expected, intention),
             Command::DeleteIntention { destination, source } => self.delete_intention(change, destination, source),
             Command::PutServiceIntentions { expected, destination, intentions } => {
-                self.put_service_intentions(change, *expected, destination, intentions)
+                self.put_service_intentions(change, *expected, (destination, intentions))
             }
             Command::DeleteServiceIntentions { expected, destination } => {
                 self.delete_service_intentions(change, *expected, destination)
@@ -139,7 +139,8 @@ impl State {
             }
             Command::AnnounceReader { reader, reads } => self.announce_reader(change, reader, *reads),
             Command::AcknowledgeBundle { node, bundle, lagging } => {
-                self.acknowledge_bundle(change, proposer, *node, *bundle, lagging)
+                check::proposed_by_self(*node, proposer)?;
+                self.acknowledge_bundle(change, *node, *bundle, lagging)
             }
             Command::RecordPodBundle(bundle) => self.record_pod_bundle(change, bundle),
             Command::RecordClocks { ahead } => Ok(self.record_clocks(change, *ahead)),

@@ -23,7 +23,7 @@ impl State {
         let current = self.mesh.roots.values().filter_map(|root| {
             root.bridge.as_ref().map(|cross_cert| (cross_cert.signed_by, root.made.id, cross_cert.not_after))
         });
-        let cutoff = self.clock.expiry_cutoff(self.now);
+        let cutoff = self.expiry_cutoff();
         let edges = Vec::from_iter(recorded.chain(current).filter(|(.., not_after)| *not_after >= cutoff));
         let (mut trusted, mut expanded, mut next) = (vec![*anchor], BTreeSet::new(), vec![*anchor]);
         let is_present = |id: &KeyId| id == anchor || self.mesh.find(id).is_some();
@@ -72,15 +72,15 @@ impl State {
     /// Returns the issuers of all datacenters whose certificates verify against the trust bundle, including those
     /// under roots that have left it.
     pub fn trusted_issuers(&self) -> Vec<IssuerSummary> {
-        let (roots, cutoff) = (self.trusted_roots(), self.clock.expiry_cutoff(self.now));
+        let (roots, cutoff) = (self.trusted_roots(), self.expiry_cutoff());
         let former = self.former_issuers().filter(|it| roots.contains(&it.root) && it.not_after >= cutoff);
         self.current_issuers().chain(former.cloned()).collect()
     }
 
     fn current_issuers(&self) -> impl Iterator<Item = IssuerSummary> {
         let own = self
-            .cluster
-            .iter()
+            .cluster()
+            .into_iter()
             .flat_map(|cluster| self.issuers().map(|it| (it.id, it.root, &cluster.datacenter, it.node, it.not_after)));
         let remote = self.remote_issuers().map(|it| (it.id, it.root, &it.datacenter, it.node, it.not_after));
         own.chain(remote).map(|(id, root, datacenter, node, not_after)| IssuerSummary {
@@ -125,7 +125,7 @@ impl State {
         if all.len() <= CROSS_SIGNATURES_MAX {
             return;
         }
-        let (trusted, cutoff) = (self.trusted_roots(), self.clock.expiry_cutoff(self.now));
+        let (trusted, cutoff) = (self.trusted_roots(), self.expiry_cutoff());
         let value = |it: &&CrossSignature| {
             (it.not_after >= cutoff && trusted.contains(&it.root), self.mesh.find(&it.root).is_some(), it.is_revoked)
         };
@@ -148,13 +148,10 @@ impl State {
     }
 
     /// Keeps the facts about a root that still matter after it has left the trust bundle. The root counts as revoked
-    /// if an attacker can sign under it.
-    pub(super) fn record_departure(&mut self, change: &mut ApplyContext, root: &Root) {
+    /// if an attacker can sign under it. `is_compromised` covers the servers, datacenters and issuers under the root.
+    pub(super) fn record_departure(&mut self, change: &mut ApplyContext, root: &Root, is_compromised: bool) {
         let id = root.made.id;
-        let is_revoked = self.is_root_revoked(&id)
-            || self.is_root_compromised(root)
-            || self.revoked_issuers.all().any(|revoked| revoked.root == id)
-            || self.revoked_root_behind(&id).is_some();
+        let is_revoked = self.is_root_revoked(&id) || is_compromised || self.revoked_root_behind(&id).is_some();
         if is_revoked {
             self.ban_root_key(change, &id);
             self.mark_root_revoked(change, &id);
@@ -163,7 +160,7 @@ impl State {
             self.warn_signers_of(&id, RootWarning::UnknownCrossSignatures);
         }
         Arc::make_mut(&mut self.root_warnings).retain(|(root, _)| *root != id);
-        if self.primary.is_none() && self.cross_signatures().any(|it| it.root == id) {
+        if self.primary().is_none() && self.cross_signatures().any(|it| it.root == id) {
             let issuers = Vec::from_iter(self.current_issuers().filter(|it| it.root == id));
             let cutoff = change.ended_by;
             for signature in Arc::make_mut(&mut self.cross_signatures).values_mut() {

@@ -38,15 +38,15 @@ impl State {
 
     /// Returns the record that describes this datacenter to the others, or `None` before bootstrap.
     pub fn own_datacenter(&self) -> Option<Datacenter> {
-        let cluster = self.cluster.as_ref()?;
-        let wan = self.members.values().filter_map(|member| member.addresses.wan.clone());
+        let cluster = self.cluster()?;
+        let wan = self.members().filter_map(|member| member.addresses.wan.clone());
         let mut own = Datacenter {
             name: cluster.datacenter.clone(),
             cluster: cluster.id,
             server_roots: self.server_trust_anchors(),
             wan_addresses: wan.collect(),
-            is_primary: self.primary.is_none(),
-            joined_at: self.members.values().map(|member| member.admitted_at).min().unwrap_or_default(),
+            is_primary: self.primary().is_none(),
+            joined_at: self.members().map(|member| member.admitted_at).min().unwrap_or_default(),
             created: Revision::default(),
             modified: Revision::default(),
         };
@@ -97,7 +97,7 @@ impl State {
     /// Returns whether a secondary must reject a global token because its token table was last in sync with the primary
     /// more than `staleness_max` ago. With `None`, tokens never become stale.
     pub fn is_stale(&self, token: &Token, now: Timestamp, staleness_max: Option<Duration>) -> bool {
-        let is_followed = self.primary.is_some() && !token.is_local;
+        let is_followed = self.primary().is_some() && !token.is_local;
         is_followed
             && staleness_max.is_some_and(|most| now.since(self.replication_progress(Table::Tokens).heard_at) > most)
     }
@@ -105,7 +105,7 @@ impl State {
     /// Returns whether a secondary cannot tell if the primary has halted issuance everywhere, because its CA table was
     /// last in sync more than `staleness_max` ago, or never. With `None`, the secondary keeps issuing indefinitely.
     pub fn is_halt_unknown(&self, now: Timestamp, staleness_max: Option<Duration>) -> bool {
-        let is_followed = self.primary.is_some();
+        let is_followed = self.primary().is_some();
         is_followed && staleness_max.is_some_and(|most| now.since(self.replication_progress(Table::Ca).heard_at) > most)
     }
 
@@ -116,9 +116,7 @@ impl State {
             Table::Tokens => self.histories.tokens.last(),
             Table::Intentions => self.histories.intentions.last(),
             Table::Revocations => self.histories.revocations.last(),
-            Table::Ca | Table::Datacenters | Table::RevokedIssuers => {
-                table_keys(table).iter().map(|key| self.modified(key)).max().unwrap_or_default()
-            }
+            Table::Ca | Table::Datacenters | Table::RevokedIssuers => self.last_change_of_any(table_keys(table)),
         }
     }
 
@@ -130,16 +128,8 @@ impl State {
         }
     }
 
-    /// Adds a change to the table's history, from which secondaries replicate.
-    pub(super) fn record_for_replication(&mut self, change: &ApplyContext, table: Table, key: Uuid) {
-        if let Some(history) = self.histories.for_table_mut(table) {
-            history.record(change.revision(), key);
-        }
-    }
-
-    pub(super) fn init_as_secondary(&mut self, change: &mut ApplyContext, primary: &Datacenter) {
+    pub(super) fn add_primary(&mut self, change: &mut ApplyContext, primary: &Datacenter) {
         let (created, modified, joined_at) = (change.revision(), change.revision(), change.now);
-        self.primary = Some(primary.name.clone());
         let primary = Datacenter { created, modified, joined_at, ..primary.clone() };
         self.datacenters.insert(primary.name.clone(), Arc::new(primary));
         change.touch(WatchKey::Datacenters);
@@ -190,14 +180,14 @@ impl State {
     }
 
     fn check_free_name(&self, name: &Name) -> Result<(), Rejection> {
-        let is_own = self.cluster.as_ref().is_some_and(|cluster| cluster.datacenter == *name);
+        let is_own = self.cluster().is_some_and(|cluster| cluster.datacenter == *name);
         if is_own || self.datacenters.contains_key(name) {
             return Err(Rejection::AlreadyExists { what: format!("a datacenter named `{name}`") });
         }
         Ok(())
     }
 
-    pub(super) fn admit_datacenter(
+    fn redeem_federation_token(
         &mut self,
         change: &mut ApplyContext,
         admit: &AdmitDatacenter,
@@ -238,7 +228,6 @@ impl State {
             modified: change.revision(),
         };
         self.datacenters.insert(facts.name.clone(), Arc::new(datacenter));
-        self.forget_removal(change, facts.cluster);
         change.touch(WatchKey::Datacenters);
         change.touch(WatchKey::FederationTokens);
         Ok(Outcome::Done)
@@ -257,7 +246,7 @@ impl State {
     }
 
     fn check_free_cluster(&self, cluster: &Uuid) -> Result<(), Rejection> {
-        let is_own = self.cluster.as_ref().is_some_and(|own| own.id == *cluster);
+        let is_own = self.cluster().is_some_and(|own| own.id == *cluster);
         if is_own || self.datacenters.values().any(|other| other.cluster == *cluster) {
             return Err(Rejection::AlreadyExists { what: format!("a datacenter with cluster ID {cluster}") });
         }
@@ -297,13 +286,14 @@ impl State {
         Err(check::invalid(what, "the datacenter name is registered with a different cluster ID"))
     }
 
-    pub(super) fn announce_servers_of(
+    /// Merges a datacenter's report into its server list. Returns the list if it has changed.
+    fn record_servers_of(
         &mut self,
         change: &mut ApplyContext,
         name: &Name,
         cluster: &Uuid,
         servers: &KnownServers,
-    ) -> Result<Outcome, Rejection> {
+    ) -> Result<Option<KnownServers>, Rejection> {
         self.announcing_datacenter(name, cluster)?;
         check_servers(name, servers)?;
         let found = self.servers_of.get(name);
@@ -320,12 +310,13 @@ impl State {
             return Err(check::invalid(format!("the server list reported by datacenter `{name}`"), reason));
         }
         let servers = found.map_or_else(|| servers.clone(), |found| found.merged_with(servers));
-        if found != Some(&servers) {
-            self.retire_jwt_keys(change, |key| key.datacenter == *name && servers.is_removed(key.node));
-            self.servers_of.insert(name.clone(), servers);
-            change.touch(WatchKey::Datacenters);
+        if found == Some(&servers) {
+            return Ok(None);
         }
-        Ok(Outcome::Done)
+
+        self.servers_of.insert(name.clone(), servers.clone());
+        change.touch(WatchKey::Datacenters);
+        Ok(Some(servers))
     }
 
     pub(super) fn remove_datacenter(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
@@ -377,7 +368,7 @@ impl State {
         if self.is_halted() {
             return Err(Rejection::Halted);
         }
-        if !self.datacenters.contains_key(&issuer.datacenter) {
+        if self.datacenter(&issuer.datacenter).is_none() {
             return Err(check::not_found(format!("the datacenter `{}`", issuer.datacenter)));
         }
         self.check_may_have_issuer(&issuer.datacenter, issuer.node)?;
@@ -408,20 +399,62 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn expire_federation(&mut self, change: &mut ApplyContext) {
-        let now = change.ended_by;
-        let ended = self.federation_tokens.iter().filter(|(_, token)| token.expires_at < now);
-        let ended: Vec<Digest> = ended.map(|(secret, _)| *secret).collect();
-        for secret in ended {
-            self.federation_tokens.remove(&secret);
-            change.touch(WatchKey::FederationTokens);
+    pub(super) fn admit_datacenter(
+        &mut self,
+        change: &mut ApplyContext,
+        admit: &AdmitDatacenter,
+    ) -> Result<Outcome, Rejection> {
+        let is_retry = self.federation_token(&admit.secret).is_some_and(|token| token.consumed.is_some());
+        let outcome = self.redeem_federation_token(change, admit)?;
+
+        if !is_retry {
+            self.forget_removal(change, admit.facts.cluster);
         }
-        let ended = self.remote_issuers.values().filter(|issuer| issuer.not_after < now).map(|issuer| issuer.id);
-        let ended: Vec<KeyId> = ended.collect();
-        for id in ended {
+        Ok(outcome)
+    }
+
+    pub(super) fn announce_servers_of(
+        &mut self,
+        change: &mut ApplyContext,
+        name: &Name,
+        cluster: &Uuid,
+        servers: &KnownServers,
+    ) -> Result<Outcome, Rejection> {
+        if let Some(servers) = self.record_servers_of(change, name, cluster, servers)? {
+            self.retire_jwt_keys(change, |key| key.datacenter == *name && servers.is_removed(key.node));
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn expire_federation_tokens(&mut self, change: &mut ApplyContext) {
+        let expired = self.federation_tokens.iter().filter(|(_, token)| token.expires_at < change.ended_by);
+
+        for secret in Vec::from_iter(expired.map(|(secret, _)| *secret)) {
+            self.delete_federation_token(change, &secret);
+        }
+    }
+
+    pub(super) fn expire_remote_issuers(&mut self, change: &mut ApplyContext) {
+        let expired = self.remote_issuers.values().filter(|issuer| issuer.not_after < change.ended_by);
+
+        for id in Vec::from_iter(expired.map(|issuer| issuer.id)) {
             self.remote_issuers.remove(&id);
             change.touch(WatchKey::RemoteIssuers);
         }
+    }
+
+    pub(super) fn datacenter_names(&self) -> impl Iterator<Item = &Name> {
+        self.datacenters.keys()
+    }
+
+    pub(super) const fn has_handback_hold(&self) -> bool {
+        self.has_handback_hold
+    }
+
+    /// Returns the latest expiry of a leaf that another datacenter has issued. Those leaves are unknown here, so this
+    /// assumes a full `LeafCertTTL`.
+    pub(super) fn remote_leaf_expiry(&self) -> Timestamp {
+        if self.datacenters.is_empty() { Timestamp::EPOCH } else { self.now().plus(self.leaf_ttl()) }
     }
 }
 

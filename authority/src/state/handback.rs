@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::{ApplyContext, State, check, federation::check_facts, roots::check_root_form};
 use crate::{
-    acl::AccessorId,
+    acl::{AccessorId, Token},
     exposure::{CROSS_SIGNATURES_MAX, REVOKED_SERVERS_MAX, RootWarning},
     federation::{CaTable, DatacenterInfo, EmergencyControls, Page, REMOTE_ISSUERS_MAX, RemoteIssuer, Table},
     id::{Digest, KeyId, Revision},
@@ -23,6 +23,7 @@ use crate::{
 
 // These counts keep each part below 200 KiB, within the size limit of a request between datacenters.
 const ISSUERS_PER_PART: usize = 8;
+
 const TOKENS_PER_PART: usize = 2048;
 
 impl State {
@@ -58,12 +59,12 @@ impl State {
         let (Some(own), Some(cluster)) = (self.own_datacenter(), self.cluster()) else { return Vec::new() };
         let position = self.replica_position();
         let controls =
-            EmergencyControls { is_halted: self.is_primary_halted, tainted: self.tainted_roots().cloned().collect() };
+            EmergencyControls { is_halted: self.is_primary_halted(), tainted: self.tainted_roots().cloned().collect() };
         let table = Box::new(self.received_ca_table(cluster.trust_domain.clone()));
         let signatures = Some(self.shared_cross_signatures()).filter(|all| !all.is_empty());
         let mut parts = Vec::from_iter(signatures.map(HandbackPart::CrossSignatures));
         // The primary needs the recoveries to interpret the roots, and the roots to replace a revoked one.
-        let tombstones = self.tombstones.by_key.values().map(|it| Tombstone::clone(it));
+        let tombstones = self.tombstones().by_key.values().map(|it| Tombstone::clone(it));
         let (recoveries, withdrawals): (Vec<_>, Vec<_>) =
             tombstones.partition(|it| matches!(it.subject, Withdrawn::Revisions { .. }));
         let batch = |batch: &[Tombstone]| HandbackPart::Tombstones(batch.into());
@@ -82,14 +83,15 @@ impl State {
             created: Revision::default(),
         });
         parts.extend(Vec::from_iter(issuers).chunks(ISSUERS_PER_PART).map(|it| HandbackPart::Issuers(it.into())));
-        parts.push(HandbackPart::RevokedIssuers(self.revoked_issuers.all().map(|it| (**it).clone()).collect()));
+        parts.push(HandbackPart::RevokedIssuers(self.revoked_issuers().all().map(|it| (**it).clone()).collect()));
         parts.extend(self.shared_removals().into_iter().map(|it| HandbackPart::RemovedDatacenter(it.into())));
-        parts
-            .extend(self.revoked_servers.chunks(REVOKED_SERVERS_MAX).map(|it| HandbackPart::RevokedServers(it.into())));
-        let revocations = Vec::from_iter(self.revocations.all().map(|it| Revocation::clone(it)));
+        parts.extend(
+            self.revoked_servers().chunks(REVOKED_SERVERS_MAX).map(|it| HandbackPart::RevokedServers(it.into())),
+        );
+        let revocations = Vec::from_iter(self.revocations().all().map(|it| Revocation::clone(it)));
         parts.extend(revocations.chunks(REVOCATIONS_PER_BATCH_MAX).map(|it| HandbackPart::Revocations(it.into())));
 
-        let global = self.acl.tokens().filter(|token| !token.is_local).chain(self.hidden_tokens.values());
+        let global = self.replicated_tokens();
         let mut tokens = Vec::from_iter(global.map(|token| (token.accessor, token.secret)));
         tokens.sort();
         let (mut after, mut rest) = (None, tokens.as_slice());
@@ -137,14 +139,18 @@ impl State {
                 self.replicate_revoked_issuers(change, all);
             }
             HandbackPart::Revocations(all) => self.merge_revocations(change, all)?,
-            HandbackPart::Tokens { position, page, tokens } => self.merge_tokens(change, *position, page, tokens)?,
+            HandbackPart::Tokens { position, page, tokens } => {
+                if let Some(taken_over) = self.takeover_behind_tokens(*position) {
+                    let lineage = self.lineage_of_copy(*position);
+                    self.merge_tokens(change, taken_over, &lineage, page, tokens)?;
+                }
+            }
             HandbackPart::Done(facts, servers) => {
                 let facts = DatacenterInfo { name: name.clone(), cluster: *cluster, ..DatacenterInfo::clone(facts) };
                 check_facts(&facts)?;
                 self.announce_servers_of(change, name, cluster, servers)?;
                 self.announce_datacenter(change, &facts)?;
-                self.awaited_handbacks.remove(name);
-                change.touch(WatchKey::Datacenters);
+                self.complete_handback(change, name);
             }
         }
         Ok(Outcome::Done)
@@ -155,7 +161,7 @@ impl State {
         let is_new = |id: &KeyId| !self.remote_issuers.contains_key(id) && !self.issuers.contains_key(id);
         let capacity =
             REMOTE_ISSUERS_MAX.saturating_sub(self.remote_issuers().filter(|it| it.datacenter == *name).count());
-        let new = all.iter().filter(|issuer| is_new(&issuer.id) && self.mesh.find(&issuer.root).is_some());
+        let new = all.iter().filter(|issuer| is_new(&issuer.id) && self.mesh().find(&issuer.root).is_some());
         for issuer in Vec::from_iter(new.take(capacity)) {
             let issuer = RemoteIssuer { datacenter: name.clone(), created: change.revision(), ..issuer.clone() };
             self.remote_issuers.insert(issuer.id, Arc::new(issuer));
@@ -165,11 +171,11 @@ impl State {
     }
 
     fn merge_revocations(&mut self, change: &mut ApplyContext, all: &[Revocation]) -> Result<(), Rejection> {
-        let is_new = |it: &&Revocation| self.revocations.find_by_key(it.key()).is_none_or(|own| own.until < it.until);
+        let is_new = |it: &&Revocation| self.revocations().find_by_key(it.key()).is_none_or(|own| own.until < it.until);
         let new = Vec::from_iter(all.iter().filter(is_new).cloned());
         self.check_replicated_revocations(&new)?;
         self.replicate_revocations(change, &new);
-        new.iter().for_each(|it| self.record_for_replication(change, Table::Revocations, it.key().0));
+        new.iter().for_each(|it| change.record_for_replication(Table::Revocations, it.key().0));
         Ok(())
     }
 
@@ -177,8 +183,8 @@ impl State {
     /// records have revisions of the same log. Without a known recovery, the copy descends from every earlier revision.
     fn lineage_of_copy(&self, position: Revision) -> Lineage {
         let is_recovered = self.takeover.as_ref().is_some_and(|it| matches!(it.lost, LostServers::Own(_)));
-        let cluster = self.cluster.as_ref().filter(|_| is_recovered).map(|own| own.id);
-        self.tombstones.lineage(cluster.unwrap_or_default(), position)
+        let cluster = self.cluster().filter(|_| is_recovered).map(|own| own.id);
+        self.tombstones().lineage(cluster.unwrap_or_default(), position)
     }
 
     /// Deletes the inherited global tokens that the secondary lacks, if its copy descends from a state that had them.
@@ -186,16 +192,14 @@ impl State {
     fn merge_tokens(
         &mut self,
         change: &mut ApplyContext,
-        position: Revision,
+        taken_over: Revision,
+        lineage: &Lineage,
         page: &Page,
         tokens: &[(AccessorId, Digest)],
     ) -> Result<(), Rejection> {
-        let takeover = self.takeover.as_ref().filter(|it| position > Revision(0) && position >= it.position.tokens);
-        let Some(taken_over) = takeover.map(|takeover| takeover.revision) else { return Ok(()) };
         let kept = BTreeSet::from_iter(tokens);
         let own = self.acl.tokens_after(page.after.map(AccessorId)).take_while(|it| page.contains(it.accessor.0));
         let inherited = own.filter(|it| !it.is_local && !it.accessor.is_reserved() && it.created < taken_over);
-        let lineage = self.lineage_of_copy(position);
         let inherited = inherited.filter(|it| !lineage.has_skipped(it.created));
         let deleted = inherited.filter(|it| !kept.contains(&(it.accessor, it.secret))).map(|it| it.accessor);
         Vec::from_iter(deleted).into_iter().try_for_each(|accessor| self.delete_token(change, accessor).map(drop))
@@ -209,24 +213,24 @@ impl State {
         table: &CaTable,
         controls: &EmergencyControls,
     ) -> Result<Outcome, Rejection> {
-        let Some(takeover) = self.takeover.clone().filter(|it| position > it.position.ca) else {
+        let Some(takeover) = self.takeover().cloned().filter(|it| position > it.position.ca) else {
             return Ok(Outcome::Done);
         };
         self.check_handed_back_ca(table, controls)?;
         // The changes are applied to copies, so that a rejected change discards the earlier ones.
         let (mut merged, mut merging) = (self.clone(), change.clone());
-        merged.takeover.iter_mut().for_each(|takeover| Arc::make_mut(takeover).position.ca = position);
-        if merged.rotation.as_ref().is_some_and(|rotation| rotation.id < takeover.revision) {
+        merged.advance_ca_position(position);
+        if merged.rotation().is_some_and(|rotation| rotation.id < takeover.revision) {
             merged.cancel_rotation(&mut merging);
         }
         merged.merge_roots(&mut merging, &takeover.roots, table, &self.lineage_of_copy(position))?;
         for tainted in &controls.tainted {
-            if merged.mesh.find(&tainted.root).is_some_and(|root| root.phase == RootPhase::Retired) {
+            if merged.mesh().find(&tainted.root).is_some_and(|root| root.phase == RootPhase::Retired) {
                 merged.put_tainted(&mut merging, tainted.clone());
             }
         }
         if controls.is_halted {
-            merged.set_halt(&mut merging, true)?;
+            merged.set_halt(&mut merging, true);
         }
         if let Some(active) = table.roots.iter().find(|root| merged.is_active(&root.made.id)) {
             merged.rotate_if_key_is_lost(&mut merging, &active.made)?;
@@ -260,7 +264,7 @@ impl State {
         table: &CaTable,
         lineage: &Lineage,
     ) -> Result<(), Rejection> {
-        let was_known = |id: &&KeyId| self.mesh.find(id).is_none_or(|root| !lineage.has_skipped(root.created));
+        let was_known = |id: &&KeyId| self.mesh().find(id).is_none_or(|root| !lineage.has_skipped(root.created));
         let missing = inherited.iter().filter(|id| table.roots.iter().all(|root| root.made.id != **id));
         let missing = Vec::from_iter(missing.filter(was_known));
         let drop_missing = |state: &mut Self, change: &mut ApplyContext| {
@@ -276,34 +280,68 @@ impl State {
         drop_missing(self, change);
         let was_activated = |root: &&Root| root.phase != RootPhase::Prepared;
         for root in table.roots.iter().filter(was_activated) {
-            let made = match self.outside_providers.contains_key(&root.made.provider) {
+            let made = match self.external_provider(&root.made.provider).is_some() {
                 true => NewRoot { sealed_key: None, ..root.made.clone() },
                 false => root.made.without_key(),
             };
             // A banned root or a full trust bundle must not block the revocations in the later parts.
-            if self.check_not_banned(&made).is_ok() && self.mesh.roots.len() < ROOTS_MAX {
+            if self.check_not_banned(&made).is_ok() && self.mesh().roots.len() < ROOTS_MAX {
                 self.add_retired_root(change, &made)?;
                 self.record_cross_signature(root);
             }
         }
-        let Some(active) = self.mesh.active().cloned() else { return Ok(()) };
+        let Some(active) = self.mesh().active().cloned() else { return Ok(()) };
         let theirs = table.roots.iter().find(|root| root.phase == RootPhase::Active);
         let theirs =
-            theirs.and_then(|root| self.mesh.find(&root.made.id)).filter(|it| self.tainted(&it.made.id).is_none());
+            theirs.and_then(|root| self.mesh().find(&root.made.id)).filter(|it| self.tainted(&it.made.id).is_none());
         // A root that this primary has activated since the takeover stays active, with a higher activation number.
         match theirs.filter(|_| inherited.contains(&active.made.id)).cloned() {
             Some(root) if root.made.id != active.made.id => {
                 self.cancel_rotation(change);
-                self.switch_active_root(change, Ca::Mesh, &root, table.activation.max(self.mesh.activation + 1));
+                let activation = table.activation.max(self.mesh().activation + 1);
+                self.switch_active_root(change, Ca::Mesh, &root, activation);
+                self.release_issuers_under(change, &root.made.id);
                 self.put_key_kind(change, root.made.key_kind);
                 drop_missing(self, change);
             }
-            same => {
-                let activation = self.mesh.activation.max(table.activation + u64::from(same.is_none()));
-                self.mesh.activation = activation;
-                self.put_root(change, Ca::Mesh, Root { activation, ..Root::clone(&active) });
-            }
+            same => self.raise_activation(change, &active, table.activation + u64::from(same.is_none())),
         }
         Ok(())
+    }
+
+    pub(super) fn await_handback(&mut self, datacenter: &Name) {
+        self.awaited_handbacks.insert(datacenter.clone());
+    }
+
+    fn complete_handback(&mut self, change: &mut ApplyContext, datacenter: &Name) {
+        self.awaited_handbacks.remove(datacenter);
+        change.touch(WatchKey::Datacenters);
+    }
+
+    /// Returns the revision of the takeover, if a secondary's tokens at `position` are no older than the inherited
+    /// ones.
+    fn takeover_behind_tokens(&self, position: Revision) -> Option<Revision> {
+        let takeover = self.takeover.as_ref()?;
+        (position > Revision(0) && position >= takeover.position.tokens).then_some(takeover.revision)
+    }
+
+    /// Records that the primary has adopted the lost primary's CA table at `position`, so that it ignores older copies.
+    fn advance_ca_position(&mut self, position: Revision) {
+        if let Some(takeover) = &mut self.takeover {
+            Arc::make_mut(takeover).position.ca = position;
+        }
+    }
+
+    /// Keeps `active` as the active root, with an activation number of at least `minimum`.
+    fn raise_activation(&mut self, change: &mut ApplyContext, active: &Root, minimum: u64) {
+        let activation = self.mesh.activation.max(minimum);
+
+        self.mesh.activation = activation;
+        self.put_root(change, Ca::Mesh, Root { activation, ..active.clone() });
+    }
+
+    /// Returns a secondary's copies of the primary's tokens, including the shadowed ones.
+    fn replicated_tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
+        self.acl.tokens().filter(|token| !token.is_local).chain(self.hidden_tokens.values())
     }
 }

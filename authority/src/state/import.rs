@@ -46,7 +46,10 @@ impl State {
     /// Returns the state that one change would produce, for planning.
     pub fn preview_import(&self, next: &ImportChange) -> Result<Self, Rejection> {
         let mut state = Self { index: self.index + 1, ..self.clone() };
-        state.apply_import_change(&mut ApplyContext::new(state.index, self.now, self.now), next)?;
+        let mut change = ApplyContext::new(state.index, self.now(), self.now());
+
+        state.apply_import_change(&mut change, next)?;
+        state.store_pending(&mut change);
         Ok(state)
     }
 
@@ -60,38 +63,25 @@ impl State {
 
     pub(super) fn import(&mut self, change: &mut ApplyContext, step: &ImportStep) -> Result<Outcome, Rejection> {
         match step {
-            ImportStep::Begin(next) => {
+            ImportStep::Begin(migration) => {
                 self.check_may_import()?;
-                check::at_most("imported roots", next.roots.len(), ROOTS_MAX)?;
-                let mut next = Migration { finished_at: None, ..Migration::clone(next) };
-                if let Some(former) = &self.migration {
-                    next.roots.extend(former.roots.iter().filter(|key| self.root_with_key(key).is_some()));
-                    next.leaf_ttl = next.leaf_ttl.max(former.leaf_ttl);
-                    next.consul_index = next.consul_index.max(former.consul_index);
-                }
-                self.migration = Some(Arc::new(next));
+                self.begin_migration(migration)?;
             }
             ImportStep::Apply { run, changes } => {
-                if self
-                    .migration
-                    .as_ref()
-                    .is_none_or(|migration| migration.run != *run || migration.finished_at.is_some())
-                {
-                    return Err(check::invalid(
-                        "the import",
-                        "another import or `carrack import finish` has superseded it",
-                    ));
+                if self.migration().is_none_or(|migration| migration.run != *run || migration.finished_at.is_some()) {
+                    let reason = "another import or `carrack import finish` has superseded it";
+                    return Err(check::invalid("the import", reason));
                 }
+
                 // The changes are applied to copies, so that a rejected change discards the earlier ones.
-                let (mut state, mut context) = (self.clone(), change.clone());
+                let mut state = self.clone();
+                let mut context = change.clone();
                 changes.iter().try_for_each(|next| state.apply_import_change(&mut context, next))?;
-                (*self, *change) = (state, context);
+
+                *self = state;
+                *change = context;
             }
-            ImportStep::Finish => {
-                let migration = self.migration.as_mut().ok_or_else(|| check::not_found("an import from Consul"))?;
-                Arc::make_mut(migration).finished_at.get_or_insert(change.now);
-                change.touch(WatchKey::Rotation);
-            }
+            ImportStep::Finish => self.finish_migration(change)?,
         }
         Ok(Outcome::Done)
     }
@@ -108,10 +98,10 @@ impl State {
             }
             ImportChange::PutIntention(intention) => {
                 // In Consul, an intention keeps its ID when its source or destination changes.
-                let owner = intention.legacy_id.and_then(|id| self.intentions.find_by_legacy_id(id)).cloned();
+                let owner = intention.legacy_id.and_then(|id| self.intentions().find_by_legacy_id(id)).cloned();
                 if let Some(owner) = owner
                     && owner.key() != intention.key()
-                    && self.imported.contains_key(&ImportKey::Intention(owner.key()))
+                    && self.import_status(&ImportKey::Intention(owner.key())).is_some()
                 {
                     self.restore_intention(change, &Intention { legacy_id: None, ..Intention::clone(&owner) })?;
                 }
@@ -123,7 +113,7 @@ impl State {
                     .apply_restore_change(change, &RestoreChange::SourceOrder(destination.clone(), sources.clone()));
             }
             ImportChange::Delete(key) => {
-                return match (self.imported.remove(key), key) {
+                return match (self.untrack_import(key), key) {
                     (None, _) => Ok(()),
                     (_, ImportKey::Acl(id)) => self.delete_acl_object(change, id),
                     (_, ImportKey::Intention(key)) => {
@@ -132,20 +122,21 @@ impl State {
                 };
             }
         };
-        self.imported.insert(key, ImportStatus::Tracked);
-        check::at_most("imported objects", self.imported.len(), IMPORTED_MAX)
+        self.track_import(key)
     }
 
     fn import_acl_object(&mut self, change: &mut ApplyContext, annotated: &AnnotatedObject) -> Result<(), Rejection> {
         let id = annotated.object.id();
         let changes_immutable_field = match &annotated.object {
             // The token has expired since the import was planned.
-            AclObject::Token(token) if token.expires_at.is_some_and(|expiry| expiry <= self.now) => return Ok(()),
-            AclObject::Token(token) => {
-                self.acl.tokens.get(&token.accessor).is_some_and(|stored| check_same_credential(stored, token).is_err())
-            }
+            AclObject::Token(token) if token.expires_at.is_some_and(|expiry| expiry <= self.now()) => return Ok(()),
+            AclObject::Token(token) => self
+                .acl()
+                .tokens
+                .get(&token.accessor)
+                .is_some_and(|stored| check_same_credential(stored, token).is_err()),
             AclObject::AuthMethod(method) => self
-                .logins
+                .logins()
                 .method(&method.name)
                 .is_some_and(|stored| (&stored.kind, stored.is_global) != (&method.kind, method.is_global)),
             AclObject::Policy(_) | AclObject::Role(_) | AclObject::BindingRule(_) => false,
@@ -161,11 +152,11 @@ impl State {
     /// or deletes it. Deleting it now would lift its deny rules from the tokens that still link it.
     fn release_imported_name(&mut self, change: &mut ApplyContext, object: &AclObject) -> Result<(), Rejection> {
         let is_other_import =
-            |state: &Self, id: AclObjectId| id != object.id() && state.imported.contains_key(&ImportKey::Acl(id));
+            |state: &Self, id: AclObjectId| id != object.id() && state.import_status(&ImportKey::Acl(id)).is_some();
         let renamed =
             |name: &str, id: Uuid| format!("{}replaced-{id}", name.strip_suffix(split(name).1).unwrap_or_default());
         if let AclObject::Policy(policy) = object
-            && let Some(other) = self.acl.policy_by_name(&policy.name).cloned()
+            && let Some(other) = self.acl().policy_by_name(&policy.name).cloned()
             && is_other_import(self, AclObjectId::Policy(other.id))
         {
             self.put_policy(
@@ -175,7 +166,7 @@ impl State {
             )?;
         }
         if let AclObject::Role(role) = object
-            && let Some(other) = self.acl.role_by_name(&role.name).cloned()
+            && let Some(other) = self.acl().role_by_name(&role.name).cloned()
             && is_other_import(self, AclObjectId::Role(other.id))
         {
             let policies = other.policies.iter().copied().filter(|id| self.policy(*id).is_some()).collect();
@@ -198,7 +189,7 @@ impl State {
             AclObjectId::Policy(id) => self.delete_policy(change, *id),
             AclObjectId::AuthMethod(name) => self.delete_auth_method(change, name),
             AclObjectId::BindingRule(id) => Ok(self.delete_binding_rule(change, id)),
-            AclObjectId::Role(id) => match self.acl.role(*id).filter(|role| role.of_namespace.is_some()) {
+            AclObjectId::Role(id) => match self.acl().role(*id).filter(|role| role.of_namespace.is_some()) {
                 Some(namespace) => {
                     let mut tombstone = Role::clone(namespace);
                     tombstone.of_namespace.get_or_insert_default().deletion.get_or_insert_with(Deletion::default);
@@ -215,5 +206,38 @@ impl State {
         if let Some(status) = self.imported.get_mut(&ImportKey::Acl(id)) {
             *status = ImportStatus::Revoked;
         }
+    }
+
+    /// Starts an import. It keeps the roots and limits of earlier imports, whose certificates may still be in use.
+    fn begin_migration(&mut self, migration: &Migration) -> Result<(), Rejection> {
+        check::at_most("imported roots", migration.roots.len(), ROOTS_MAX)?;
+
+        let mut next = Migration { finished_at: None, ..migration.clone() };
+        if let Some(former) = &self.migration {
+            next.roots.extend(former.roots.iter().filter(|key| self.root_with_key(key).is_some()));
+            next.leaf_ttl = next.leaf_ttl.max(former.leaf_ttl);
+            next.consul_index = next.consul_index.max(former.consul_index);
+        }
+
+        self.migration = Some(Arc::new(next));
+        Ok(())
+    }
+
+    fn finish_migration(&mut self, change: &mut ApplyContext) -> Result<(), Rejection> {
+        let migration = self.migration.as_mut().ok_or_else(|| check::not_found("an import from Consul"))?;
+
+        Arc::make_mut(migration).finished_at.get_or_insert(change.now);
+        change.touch(WatchKey::Rotation);
+        Ok(())
+    }
+
+    /// Records that an object came from Consul. The caller must discard the state if this fails.
+    fn track_import(&mut self, key: ImportKey) -> Result<(), Rejection> {
+        self.imported.insert(key, ImportStatus::Tracked);
+        check::at_most("imported objects", self.imported.len(), IMPORTED_MAX)
+    }
+
+    fn untrack_import(&mut self, key: &ImportKey) -> Option<ImportStatus> {
+        self.imported.remove(key)
     }
 }

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{ApplyContext, State, check};
+use super::{ApplyContext, State, apply_context::ChangedDestination, check};
 use crate::{
     federation::{Page, Table},
     id::Revision,
@@ -80,8 +80,7 @@ impl State {
         &mut self,
         change: &mut ApplyContext,
         expected: Option<Revision>,
-        destination: &Party,
-        intentions: &[Intention],
+        (destination, intentions): (&Party, &[Intention]),
     ) -> Result<Outcome, Rejection> {
         self.require_primary(INTENTION_LABEL)?;
         check_intention_set(destination, intentions)?;
@@ -232,14 +231,14 @@ impl State {
 
     fn write_intention(&mut self, change: &mut ApplyContext, mut intention: Intention) {
         (intention.modified, intention.updated_at) = (change.revision(), change.now);
-        self.record_for_replication(change, Table::Intentions, intention.key().0);
+        change.record_for_replication(Table::Intentions, intention.key().0);
         self.store_intention(change, intention);
     }
 
     pub(super) fn remove_intention_and_replicate(&mut self, change: &mut ApplyContext, key: IntentionKey) {
         if let Some(gone) = self.drop_intention(change, key) {
             change.note_deletion(key.0, gone.modified);
-            self.record_for_replication(change, Table::Intentions, key.0);
+            change.record_for_replication(Table::Intentions, key.0);
         }
     }
 
@@ -258,31 +257,19 @@ impl State {
         self.touch_intentions_of(change, &destination);
     }
 
-    /// Notifies a destination's watchers and updates its revision. The revision is kept only while the destination has
-    /// intentions, so short-lived names do not leak memory.
-    fn touch_intentions_of(&mut self, change: &mut ApplyContext, destination: &Party) {
-        let key = WatchKey::for_exact_destination(destination);
-        change.touch(WatchKey::Intentions);
-        change.touch(key);
-        if self.intentions.has_destination(destination) {
-            self.modified.insert(key, change.revision());
-        } else if key != WatchKey::IntentionsOfAny {
-            self.modified.remove(&key);
-            change.touch(WatchKey::IntentionsGone);
-        }
-        let entry = WatchKey::for_destination(destination);
-        if entry != key {
-            change.touch(entry);
-            self.modified_in_capitals.insert(entry, change.revision());
-        }
-        if !self.intentions.has_entry(destination) {
-            self.modified_in_capitals.remove(&entry);
-        }
+    /// Notifies a destination's watchers and updates its revision.
+    fn touch_intentions_of(&self, change: &mut ApplyContext, destination: &Party) {
+        change.touch_destination(ChangedDestination {
+            exact_key: WatchKey::for_exact_destination(destination),
+            has_intentions: self.intentions.has_destination(destination),
+            any_case_key: WatchKey::for_destination(destination),
+            has_intentions_in_any_case: self.intentions.has_entry(destination),
+        });
     }
 
     /// Rebuilds the revisions of destinations whose names contain uppercase letters. Snapshots do not store them.
     pub(super) fn rebuild_uppercase_revisions(&mut self) {
-        for destination in self.intentions.with_capitals() {
+        for destination in self.intentions().clone().with_capitals() {
             let modified = self.modified_under_name(&WatchKey::for_exact_destination(destination));
             let noted = self.modified_in_capitals.entry(WatchKey::for_destination(destination)).or_default();
             *noted = modified.max(*noted);
@@ -337,6 +324,15 @@ impl State {
         }
         self.store_intention(change, intention);
     }
+
+    /// Writes the order of a destination's sources from a backup or an import.
+    pub(super) fn restore_source_order(&mut self, destination: &Party, sources: &Arc<[Party]>) {
+        if sources.is_empty() || !self.intentions.has_destination(destination) {
+            self.source_orders.remove(destination);
+        } else {
+            self.source_orders.insert(destination.clone(), sources.clone());
+        }
+    }
 }
 
 fn describe_intention(intention: &Intention) -> String {
@@ -345,7 +341,7 @@ fn describe_intention(intention: &Intention) -> String {
 
 /// Checks an intention's structure and size limits, for both local writes and replicated intentions. The proposer has
 /// already compiled its regular expressions.
-pub(super) fn check_intention_form(intention: &Intention) -> Result<(), Rejection> {
+fn check_intention_form(intention: &Intention) -> Result<(), Rejection> {
     if let Effect::Permissions(permissions) = &intention.effect {
         if permissions.is_empty() {
             return Err(check::invalid(

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::{ApplyContext, State, check, pod_certificates::OBJECT_NAME_BYTES_MAX};
 use crate::{
     acl::AccessorId,
-    id::{NodeId, Serial},
+    id::{KeyId, NodeId, Serial},
     issuance::{
         BACKDATING, DEADLINE_MAX, Grant, Holder, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance, Keeper,
         SLOT_BYTES_MAX,
@@ -33,34 +33,19 @@ impl State {
         issuance: &Issuance,
         names: &BTreeSet<LeafName>,
     ) -> Result<Outcome, Rejection> {
-        if let Some(found) = self.issuances.find(&issuance.serial) {
+        if let Some(found) = self.issuances().find(&issuance.serial) {
             let is_duplicate = found.issuance.certificate == issuance.certificate;
             let taken = Rejection::SerialTaken { serial: issuance.serial };
             return if is_duplicate { Ok(Outcome::Recorded { sequence: found.sequence }) } else { Err(taken) };
         }
-        self.check_deadline(change, issuance)?;
-        if self.is_halted() {
-            return Err(Rejection::Halted);
-        }
-        if self.clock.is_too_far_ahead() {
-            return Err(dates_refused(issuance, "cluster time is more than a day ahead of the servers' clocks"));
-        }
-        self.check_issuance_capacity()?;
-        check_serial(&issuance.serial)?;
-        check_holder(proposer, &issuance.holder)?;
-        self.check_issuer(proposer, issuance)?;
-        self.check_dates(change, issuance)?;
+
+        self.check_leaf(change, proposer, issuance)?;
         self.check_grant(issuance)?;
         self.check_names_of_leaf(issuance, names)?;
         self.check_quota(&issuance.grant)?;
-        let sequence = self.issuances.append(change.index, change.now, issuance, names);
-        // The serial was revoked before it was recorded. Count it as revoked, as a server that restores a snapshot
-        // would.
-        if self.revocations.find_by_serial(&issuance.serial).is_some() {
-            self.issuances.note_revoked(&issuance.serial);
-        }
+
+        let sequence = self.append_leaf(change, issuance, names);
         self.extend_login_token(change, &issuance.grant);
-        change.touch(WatchKey::Issuances);
         Ok(Outcome::Recorded { sequence })
     }
 
@@ -102,11 +87,11 @@ impl State {
         if issuer.phase != IssuerPhase::Live {
             return Err(refused("the issuer is retired"));
         }
-        if self.crls.is_pending(&issuer.id) {
+        if self.crls().is_pending(&issuer.id) {
             return Err(refused("the verifiers that enforce CRLs do not have the issuer's CRL yet"));
         }
         let root =
-            self.mesh.find(&issuer.root).ok_or_else(|| refused("the issuer's root is not in the trust bundle"))?;
+            self.mesh().find(&issuer.root).ok_or_else(|| refused("the issuer's root is not in the trust bundle"))?;
         if root.phase != RootPhase::Active {
             return Err(refused("the issuer's root is not the active root"));
         }
@@ -125,7 +110,7 @@ impl State {
         if issuance.not_after <= change.now {
             return Err(dates_refused(issuance, "the certificate has expired"));
         }
-        let clocks = self.clock.to_wall_time(change.now);
+        let clocks = self.clock().to_wall_time(change.now);
         if issuance.not_before > clocks {
             return Err(dates_refused(issuance, "the certificate is not valid yet"));
         }
@@ -136,8 +121,8 @@ impl State {
         }
         // The signer's cluster time may be ahead of the entry's timestamp, by as much as `not_before` is behind that
         // timestamp.
-        let signed_at = if self.clock.ahead.is_zero() { issuance.not_before } else { change.now };
-        if issuance.not_after > signed_at.plus(self.config.config.leaf_ttl.saturating_add(BACKDATING)) {
+        let signed_at = if self.clock().ahead.is_zero() { issuance.not_before } else { change.now };
+        if issuance.not_after > signed_at.plus(self.leaf_ttl().saturating_add(BACKDATING)) {
             return Err(dates_refused(issuance, "the certificate's lifetime would exceed LeafCertTTL"));
         }
         Ok(())
@@ -180,7 +165,7 @@ impl State {
         if !self.supports(PROXIES) {
             return Err(refused("auth methods cannot grant a Linkerd identity at the current feature level".into()));
         }
-        let cluster = self.cluster.as_ref().ok_or(Rejection::NotBootstrapped)?;
+        let cluster = self.cluster().ok_or(Rejection::NotBootstrapped)?;
         let foreign = check_local(&issuance.identity, &cluster.trust_domain, &cluster.datacenter);
         foreign.map_err(|foreign| refused(foreign.to_string()))?;
         let linkerd = match &*issuance.identity {
@@ -210,7 +195,7 @@ impl State {
     }
 
     fn check_local_spiffe_id(&self, id: &SpiffeId) -> Result<(), Rejection> {
-        let cluster = self.cluster.as_ref().ok_or(Rejection::NotBootstrapped)?;
+        let cluster = self.cluster().ok_or(Rejection::NotBootstrapped)?;
         if id.trust_domain != cluster.trust_domain {
             let (theirs, ours) = (&id.trust_domain, &cluster.trust_domain);
             return Err(refused(format!("SPIFFE ID in CSR from a different trust domain: {theirs}, we are {ours}")));
@@ -236,10 +221,60 @@ impl State {
     }
 
     fn check_token_grant(&self, accessor: AccessorId, id: &SpiffeId) -> Result<(), Rejection> {
-        let Some(token) = self.acl.token(accessor, self.now) else {
+        let Some(token) = self.acl().token(accessor, self.now()) else {
             return Err(refused(format!("token {accessor} does not exist or has expired")));
         };
         self.authorizer(token).check_identity(&id.path).map_err(|lacks| refused(lacks.message_for(accessor)))
+    }
+
+    /// Checks everything about a new leaf except its grant and its names.
+    fn check_leaf(&self, change: &ApplyContext, proposer: NodeId, issuance: &Issuance) -> Result<(), Rejection> {
+        self.check_deadline(change, issuance)?;
+
+        if self.is_halted() {
+            return Err(Rejection::Halted);
+        }
+        if self.clock().is_too_far_ahead() {
+            return Err(dates_refused(issuance, "cluster time is more than a day ahead of the servers' clocks"));
+        }
+        self.check_issuance_capacity()?;
+
+        check_serial(&issuance.serial)?;
+        check_holder(proposer, &issuance.holder)?;
+        self.check_issuer(proposer, issuance)?;
+        self.check_dates(change, issuance)
+    }
+
+    /// Adds a leaf to the issuance log, and returns its sequence number.
+    fn append_leaf(&mut self, change: &mut ApplyContext, issuance: &Issuance, names: &BTreeSet<LeafName>) -> u64 {
+        let sequence = self.issuances.append(change.index, change.now, issuance, names);
+        change.touch(WatchKey::Issuances);
+
+        // The serial was revoked before it was recorded. Count it as revoked, as a server that restores a snapshot
+        // would.
+        if self.revocations().find_by_serial(&issuance.serial).is_some() {
+            self.issuances.note_revoked(&issuance.serial);
+        }
+        sequence
+    }
+
+    /// Counts a leaf as revoked. Returns its root if that changes the counts of a known issuer.
+    pub(super) fn note_revoked(&mut self, serial: &Serial) -> Option<KeyId> {
+        let issuer = self.issuances.note_revoked(serial)?;
+        self.issuers.get(&issuer).map(|issuer| issuer.root)
+    }
+
+    pub(super) fn note_revocation_expired(&mut self, serial: &Serial) {
+        self.issuances.note_revocation_ended(serial);
+    }
+
+    /// Returns whether any leaf has expired.
+    pub(super) fn expire_leaves(&mut self, change: &mut ApplyContext) -> bool {
+        let has_expired = self.issuances.expire(change.ended_by);
+        if has_expired {
+            change.touch(WatchKey::Issuances);
+        }
+        has_expired
     }
 }
 
@@ -292,6 +327,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
+    use crate::{acl::AccessorId, spiffe::Name};
 
     #[test]
     fn one_token_cannot_take_all_places_and_an_agent_is_bounded_by_itself() {

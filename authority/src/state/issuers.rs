@@ -30,7 +30,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         check::proposed_by_self(request.node, proposer)?;
         self.require_member(request.node)?;
-        self.cluster.iter().try_for_each(|own| self.check_may_have_issuer(&own.datacenter, request.node))?;
+        self.cluster().into_iter().try_for_each(|own| self.check_may_have_issuer(&own.datacenter, request.node))?;
         check::der("the CSR for an issuer", &request.csr, REQUEST_BYTES_MAX)?;
         self.signing_root(&request.root)?;
         if self.issuer_requests.get(&request.node).is_some_and(|found| found.csr == request.csr) {
@@ -48,15 +48,12 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn record_issuer(
-        &mut self,
-        change: &mut ApplyContext,
-        signed: &SignedIssuer,
-    ) -> Result<Outcome, Rejection> {
+    /// Stores the issuer that a server has requested. Returns its ID, or `None` if it is already stored.
+    fn add_issuer(&mut self, change: &mut ApplyContext, signed: &SignedIssuer) -> Result<Option<KeyId>, Rejection> {
         let is_duplicate =
             |issuer: &&Arc<Issuer>| issuer.node == signed.node && issuer.certificate == signed.certificate;
         if self.issuers.values().find(is_duplicate).is_some() {
-            return Ok(Outcome::Done);
+            return Ok(None);
         }
         if self.is_halted() {
             return Err(Rejection::Halted);
@@ -86,7 +83,7 @@ impl State {
         self.issuers.insert(issuer.id, Arc::new(issuer));
         self.issuer_requests.remove(&signed.node);
         change.touch(WatchKey::Issuers);
-        Ok(Outcome::Done)
+        Ok(Some(request.key))
     }
 
     pub(super) fn check_issuer_dates(
@@ -119,13 +116,12 @@ impl State {
     /// Retires the issuers that the requested one replaces. If verifiers enforce CRLs, the new issuer is pending, and
     /// the current one keeps signing until they have the new CRL.
     fn replace_issuers(&mut self, change: &mut ApplyContext, request: &IssuerRequest) {
-        let (must_wait, crls) = (self.has_crl_subscribers(), self.crls.clone());
+        let must_wait = self.has_crl_subscribers();
+        let crls = self.crls().clone();
+
         self.retire_issuers(change, |old| {
             (old.node, old.root) == (request.node, request.root) && (!must_wait || crls.is_pending(&old.id))
         });
-        if must_wait {
-            Arc::make_mut(&mut self.crls.delivery).pending_issuers.insert(request.key, change.now);
-        }
     }
 
     pub(super) fn retire_issuers_of(&mut self, change: &mut ApplyContext, node: NodeId) {
@@ -171,5 +167,16 @@ impl State {
             self.issuers.remove(&id);
             change.touch(WatchKey::Issuers);
         }
+    }
+
+    pub(super) fn record_issuer(
+        &mut self,
+        change: &mut ApplyContext,
+        signed: &SignedIssuer,
+    ) -> Result<Outcome, Rejection> {
+        if let Some(issuer) = self.add_issuer(change, signed)? {
+            self.begin_wait_for_crl(change, issuer);
+        }
+        Ok(Outcome::Done)
     }
 }

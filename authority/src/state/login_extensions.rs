@@ -28,7 +28,7 @@ impl State {
     /// no longer extends that token.
     pub fn due_logins(&self) -> impl Iterator<Item = (AccessorId, Option<&AuthMethod>, &Login)> {
         self.acl.due_logins.iter().filter_map(|accessor| {
-            let method = self.acl.token(*accessor, self.now).and_then(|token| self.extending_method(token));
+            let method = self.acl.token(*accessor, self.now()).and_then(|token| self.extending_method(token));
             Some((*accessor, method, &**self.acl.recorded_logins.get(accessor)?))
         })
     }
@@ -36,7 +36,7 @@ impl State {
     /// Returns the tokens of an auth method that are extended regardless of the binding rules, because the attributes
     /// of their logins are not recorded.
     pub fn unchecked_logins(&self, method: &Name) -> Vec<&Arc<Token>> {
-        let tokens = self.unrecorded_logins(method).filter_map(|accessor| self.acl.token(accessor, self.now));
+        let tokens = self.unrecorded_logins(method).filter_map(|accessor| self.acl.token(accessor, self.now()));
         tokens.filter(|token| self.extending_method(token).is_some_and(|it| !self.agents_log_in_again(it))).collect()
     }
 
@@ -58,7 +58,7 @@ impl State {
         for accessor in Vec::from_iter(self.unrecorded_logins(&method.name)) {
             if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(token)) {
                 if let Some(deleted) = self.acl.delete_token(accessor).filter(|_| method.is_global) {
-                    self.put_tombstone(change, (&*deleted).into());
+                    change.add_tombstone((&*deleted).into());
                 }
                 self.publish_token_change(change, accessor, !method.is_global);
             }
@@ -75,11 +75,11 @@ impl State {
     /// once, as Consul's do, can therefore keep renewing.
     pub(super) fn extend_login_token(&mut self, change: &mut ApplyContext, grant: &Grant) {
         let Grant::Token(accessor) = grant else { return };
-        let Some(token) = self.acl.token(*accessor, self.now).cloned() else { return };
+        let Some(token) = self.acl.token(*accessor, self.now()).cloned() else { return };
         let Some(method) = self.extending_method(&token) else { return };
         // Avoid rewriting the token for every certificate in a burst. Renewals happen at half of the TTL, so this
         // threshold still catches them.
-        if token.expires_at.is_some_and(|end| end.since(change.now) > self.config.config.leaf_ttl * 3 / 4) {
+        if token.expires_at.is_some_and(|end| end.since(change.now) > self.leaf_ttl() * 3 / 4) {
             return;
         }
         match self.acl.recorded_logins.get(accessor) {
@@ -94,7 +94,7 @@ impl State {
 
     /// Auth methods, binding rules, roles and policies share one watch key.
     fn have_rules_changed(&self, change: &ApplyContext, since: Revision) -> bool {
-        change.has_touched(&WatchKey::Policies) || self.modified(&WatchKey::Policies) > since
+        change.has_touched(&WatchKey::Policies) || self.last_change(&WatchKey::Policies).unwrap_or_default() > since
     }
 
     /// Extends the due tokens that keep at least one of their grants, and removes their other grants.
@@ -110,7 +110,8 @@ impl State {
         }
         for (accessor, admitted) in admitted {
             let was_due = self.acl.due_logins.remove(accessor).is_some();
-            let token = self.acl.token(*accessor, self.now).filter(|it| was_due && self.extending_method(it).is_some());
+            let token =
+                self.acl.token(*accessor, self.now()).filter(|it| was_due && self.extending_method(it).is_some());
             let Some((token, login)) = token.zip(self.acl.recorded_logins.get(accessor)) else { continue };
             let (grants, withdrawn): (BTreeSet<_>, _) =
                 login.grants.iter().cloned().partition(|it| admitted.contains(it));
@@ -130,16 +131,16 @@ impl State {
     }
 
     fn put_extended_token(&mut self, change: &mut ApplyContext, token: Token) {
-        let expires_at = token.expires_at.max(Some(change.now.plus(self.config.config.leaf_ttl)));
+        let expires_at = token.expires_at.max(Some(change.now.plus(self.leaf_ttl())));
         self.publish_token_change(change, token.accessor, token.is_local);
         self.acl.put_token(Arc::new(Token { expires_at, modified: change.revision(), ..token }));
     }
 
-    fn publish_token_change(&mut self, change: &mut ApplyContext, accessor: AccessorId, is_local: bool) {
+    fn publish_token_change(&self, change: &mut ApplyContext, accessor: AccessorId, is_local: bool) {
         change.touch(WatchKey::Tokens);
         change.touch(WatchKey::Token(accessor));
         if !is_local {
-            self.record_for_replication(change, Table::Tokens, accessor.0);
+            change.record_for_replication(Table::Tokens, accessor.0);
         }
     }
 }

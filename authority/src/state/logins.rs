@@ -73,15 +73,13 @@ impl State {
     }
 
     /// Deletes an auth method together with its binding rules and login tokens.
-    pub(super) fn delete_auth_method(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
+    fn remove_auth_method(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
         let Some(method) = self.logins.methods.remove(name) else { return Ok(Outcome::Done) };
         change.touch(WatchKey::Policies);
         self.acl.annotations.remove(&AclObjectId::AuthMethod(name.clone()));
         if self.logins.pod_bundles.remove(name).is_some() {
             change.touch(WatchKey::Acknowledgements);
         }
-        // A new auth method with this name may belong to another cluster.
-        self.proven_nodes = self.proven_nodes.clone().into_iter().filter(|(_, node)| node.method != *name).collect();
         let rules: Vec<Uuid> = self.logins.rules_for_method(name).map(|rule| rule.id).collect();
         for rule in rules {
             self.delete_binding_rule(change, &rule);
@@ -153,5 +151,12 @@ impl State {
             check::has_capacity(&what, self.acl.login_token_count(name), LOGINS_PER_METHOD_MAX)?;
         }
         Ok(())
+    }
+
+    pub(super) fn delete_auth_method(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
+        if self.logins().method(name).is_some() {
+            self.forget_nodes_proved_to(name);
+        }
+        self.remove_auth_method(change, name)
     }
 }

@@ -273,7 +273,7 @@ impl State {
         node: NodeId,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
-        if self.removed.contains_key(&node) {
+        if self.removed_member(node).is_some() {
             return Ok(Outcome::Done);
         }
         let member = self.require_member(node)?;
@@ -289,8 +289,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Replaces a server's record with a tombstone, and retires its keys.
-    pub(super) fn drop_member(&mut self, change: &mut ApplyContext, member: &Member) {
+    /// Replaces a server's record with a tombstone.
+    fn delete_member(&mut self, change: &mut ApplyContext, member: &Member) {
         let (node, name, store) = (member.node, member.name.clone(), member.store);
         self.members.remove(&node);
         self.admitted_by.remove(&node);
@@ -304,10 +304,6 @@ impl State {
         if self.supports(COMPROMISE) {
             self.removed_by.insert(node, change.revision());
         }
-        self.retire_issuers_of(change, node);
-        self.retire_own_jwt_keys(change, node);
-        self.remove_acknowledgement(change, node);
-        self.remove_refresh_hint(&BundleHost::Server(node));
         change.touch(WatchKey::Members);
     }
 
@@ -336,6 +332,26 @@ impl State {
     /// encrypted to exactly these recipients. A leaving server is included until it is removed.
     pub fn sealing_slots(&self) -> Vec<(NodeId, String)> {
         self.members.values().map(|member| (member.node, member.sealing_recipient.clone())).collect()
+    }
+
+    /// Removes a server, retires its keys, and stops waiting for it.
+    pub(super) fn drop_member(&mut self, change: &mut ApplyContext, member: &Member) {
+        self.delete_member(change, member);
+
+        self.retire_issuers_of(change, member.node);
+        self.retire_own_jwt_keys(change, member.node);
+
+        self.remove_acknowledgement(change, member.node);
+        self.remove_refresh_hint(&BundleHost::Server(member.node));
+    }
+
+    pub(super) fn expire_join_tokens(&mut self, change: &mut ApplyContext) {
+        let expired = self.join_tokens.iter().filter(|(_, token)| token.expires_at < change.ended_by);
+
+        for secret in Vec::from_iter(expired.map(|(secret, _)| *secret)) {
+            self.drop_join_token(&secret);
+            change.touch(WatchKey::JoinTokens);
+        }
     }
 }
 

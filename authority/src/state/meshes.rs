@@ -3,14 +3,14 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{ApplyContext, State, banned_roots::root_key_id, check};
+use super::{ApplyContext, State, check};
 use crate::{
     id::{KeyId, Revision},
     issuance::IssuanceRecord,
     levels::MESH_TRUST,
     mesh::{
-        ANCHORS_MAX, LinkerdAnchors, MeshConfirmation, MeshKind, OutdatedMesh, ProxyAnnouncement, ProxyCount,
-        ProxyReport, RootProxies,
+        ANCHORS_MAX, LinkerdAnchors, MeshConfirmation, MeshKind, MeshTrust, OutdatedMesh, ProxyAnnouncement,
+        ProxyCount, ProxyReport, RootProxies,
     },
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, ROOTS_MAX, Root},
@@ -20,16 +20,11 @@ use crate::{
     tombstone::Withdrawn,
 };
 
-fn count<'a>(records: impl Iterator<Item = &'a IssuanceRecord>, now: Timestamp) -> ProxyCount {
-    let expiries = records.map(|record| record.issuance.not_after).filter(|until| *until >= now);
-    expiries.map(|until| ProxyCount { count: 1, until }).collect()
-}
-
 impl State {
     /// Returns whether a mesh has an unexpired certificate in any datacenter.
     pub fn has_mesh(&self, mesh: MeshKind, now: Timestamp) -> bool {
         let reported = self.reported_proxies(now, |it| if mesh == MeshKind::Linkerd { it.linkerd } else { it.istio });
-        reported.count > 0 || self.issuances.of_mesh(mesh).rev().any(|record| record.issuance.not_after >= now)
+        reported.count > 0 || self.issuances().of_mesh(mesh).rev().any(|record| record.issuance.not_after >= now)
     }
 
     /// Returns the roots that Linkerd proxies trust, or `None` if they are unknown.
@@ -89,7 +84,7 @@ impl State {
         if rotation.activated_at.is_some() {
             return Vec::new();
         }
-        let root = rotation.root.and_then(|id| self.mesh.find(&id));
+        let root = rotation.root.and_then(|id| self.mesh().find(&id));
         let mut anchors = root.map(|root| self.chain_anchors(root, now)).unwrap_or_default();
         let awaits_cross_cert = rotation.is_cross_signed && root.is_none_or(|root| root.bridge.is_none());
         anchors.extend(awaits_cross_cert.then_some(rotation.former));
@@ -105,7 +100,7 @@ impl State {
 
     /// Returns whether the active root is compromised or has lost its key, so that it must be replaced immediately.
     pub fn is_active_root_unusable(&self) -> bool {
-        self.mesh.active().is_some_and(|active| active.made.is_key_lost() || self.is_root_compromised(active))
+        self.mesh().active().is_some_and(|active| active.made.is_key_lost() || self.is_root_compromised(active))
     }
 
     /// Returns whether the rotation has published its root, and waits for an operator to update Linkerd's anchors.
@@ -124,9 +119,9 @@ impl State {
     /// Returns the meshes that reject a certificate that is issued at time `at` under the active root. Unknown anchors
     /// count only after an emergency rotation, because a mesh is normally installed with the current trust bundle.
     pub fn cut_off_meshes(&self, now: Timestamp, at: Timestamp) -> Vec<OutdatedMesh> {
-        let Some(active) = self.mesh.active() else { return Vec::new() };
+        let Some(active) = self.mesh().active() else { return Vec::new() };
         let mut meshes = self.meshes_without(&self.chain_anchors(active, at), now);
-        let is_overridden = self.mesh_trust.linkerd == LinkerdAnchors::Overridden;
+        let is_overridden = self.mesh_trust().linkerd == LinkerdAnchors::Overridden;
         meshes.retain(|mesh| is_overridden || *mesh != OutdatedMesh::Linkerd { are_anchors_known: false });
         meshes
     }
@@ -138,12 +133,11 @@ impl State {
             return None;
         }
         let Some(anchors) = self.linkerd_anchors() else {
-            let present = Vec::from_iter(self.mesh.roots.values().map(|root| root_key_id(&root.made)));
-            return self.banned_root_keys.iter().any(|key| !present.contains(key)).then(BTreeSet::new);
+            return self.has_banned_key_outside_bundle().then(BTreeSet::new);
         };
         let is_revoked = |id: &KeyId| {
             let is_banned = self.was_root_revoked(id) || self.is_root_revoked(id) || self.is_root_key_banned(id);
-            is_banned && self.mesh.find(id).is_none()
+            is_banned && self.mesh().find(id).is_none()
         };
         let trusted = anchors.iter().flat_map(|anchor| self.trusted_through(anchor));
         Some(BTreeSet::from_iter(trusted.filter(is_revoked))).filter(|revoked| !revoked.is_empty())
@@ -151,8 +145,8 @@ impl State {
 
     /// Counts the Istio certificates in use whose trust bundle has a root that was revoked later.
     pub fn istio_proxies_with_revoked_root(&self, now: Timestamp) -> ProxyCount {
-        let revoked_at = self.mesh_trust.root_revoked_at;
-        if self.mesh_trust.istio.as_ref().is_some_and(|(_, confirmed_at)| *confirmed_at > revoked_at) {
+        let revoked_at = self.mesh_trust().root_revoked_at;
+        if self.mesh_trust().istio.as_ref().is_some_and(|(_, confirmed_at)| *confirmed_at > revoked_at) {
             return ProxyCount::default();
         }
         let reported = self.reported_proxies(now, |report| {
@@ -165,13 +159,13 @@ impl State {
     /// Returns whether this datacenter has proxies of a mesh, and none has received a certificate since a revoked root
     /// last left the trust bundle. Those proxies cannot have restarted with the current bundle.
     pub fn predates_root_revocation(&self, mesh: MeshKind, now: Timestamp) -> bool {
-        let newest = self.issuances.of_mesh(mesh).next_back();
-        newest.is_some_and(|it| it.index < self.mesh_trust.root_revoked_at.0 && it.issuance.not_after >= now)
+        let newest = self.issuances().of_mesh(mesh).next_back();
+        newest.is_some_and(|it| it.index < self.mesh_trust().root_revoked_at.0 && it.issuance.not_after >= now)
     }
 
     fn count_revoked_roots(&self) -> u64 {
         let is_removed_root =
-            |subject: &Withdrawn| matches!(subject, Withdrawn::Root(id) if self.mesh.find(id).is_none());
+            |subject: &Withdrawn| matches!(subject, Withdrawn::Root(id) if self.mesh().find(id).is_none());
         self.tombstones.except_tokens().filter(|tombstone| is_removed_root(&tombstone.subject)).count() as u64
     }
 
@@ -188,21 +182,21 @@ impl State {
 
     /// Returns this datacenter's report for the primary. It reads every proxy certificate.
     pub fn own_proxy_report(&self) -> ProxyReport {
-        let linkerd = count(self.issuances.of_mesh(MeshKind::Linkerd), self.now);
-        let istio = self.istio_issued_before(Revision(u64::MAX), self.now);
-        let roots = self.mesh.roots.values().filter(|_| linkerd.count + istio.count > 0).map(|root| RootProxies {
+        let linkerd = self.linkerd_proxies(self.now());
+        let istio = self.istio_issued_before(Revision(u64::MAX), self.now());
+        let roots = self.mesh().roots.values().filter(|_| linkerd.count + istio.count > 0).map(|root| RootProxies {
             root: root.made.id,
             in_use: self.proxies_in_use(&root.made.id),
-            istio_without_root: self.istio_issued_before(root.created, self.now),
+            istio_without_root: self.istio_issued_before(root.created, self.now()),
         });
-        let istio_with_revoked_root = self.istio_issued_before(self.mesh_trust.root_revoked_at, self.now);
+        let istio_with_revoked_root = self.istio_issued_before(self.mesh_trust().root_revoked_at, self.now());
         let revoked_roots = if istio.count > 0 { self.count_revoked_roots() } else { 0 };
         ProxyReport { linkerd, istio, istio_with_revoked_root, revoked_roots, roots: roots.collect() }
     }
 
     /// Returns whether the primary must record a secondary's report, because it differs from the previous one.
     pub fn is_new_proxy_report(&self, datacenter: &Name, report: &ProxyReport) -> bool {
-        let previous = self.proxy_reports.get(datacenter).cloned().unwrap_or_default();
+        let previous = self.proxy_report(datacenter).cloned().unwrap_or_default();
         self.supports(MESH_TRUST) && *previous != *report
     }
 
@@ -243,7 +237,7 @@ impl State {
         if !self.supports(MESH_TRUST) {
             return;
         }
-        Arc::make_mut(&mut self.mesh_trust).linkerd = if self.has_mesh(MeshKind::Linkerd, self.now) {
+        Arc::make_mut(&mut self.mesh_trust).linkerd = if self.has_mesh(MeshKind::Linkerd, self.now()) {
             self.linkerd_anchors().map_or(LinkerdAnchors::Overridden, LinkerdAnchors::Confirmed)
         } else {
             LinkerdAnchors::Unrecorded
@@ -256,4 +250,22 @@ impl State {
             Arc::make_mut(&mut self.mesh_trust).root_revoked_at = change.revision();
         }
     }
+
+    /// Counts this datacenter's unexpired Linkerd certificates.
+    fn linkerd_proxies(&self, now: Timestamp) -> ProxyCount {
+        count(self.issuances.of_mesh(MeshKind::Linkerd), now)
+    }
+
+    fn mesh_trust(&self) -> &MeshTrust {
+        &self.mesh_trust
+    }
+
+    pub(super) fn proxy_report(&self, datacenter: &Name) -> Option<&Arc<ProxyReport>> {
+        self.proxy_reports.get(datacenter)
+    }
+}
+
+fn count<'a>(records: impl Iterator<Item = &'a IssuanceRecord>, now: Timestamp) -> ProxyCount {
+    let expiries = records.map(|record| record.issuance.not_after).filter(|until| *until >= now);
+    expiries.map(|until| ProxyCount { count: 1, until }).collect()
 }

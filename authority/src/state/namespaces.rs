@@ -256,7 +256,7 @@ impl State {
             && deletion.unconfirmed.is_empty()
             && deletion.free_at.is_none()
         {
-            deletion.free_at = Some(change.now.plus(self.config.config.leaf_ttl));
+            deletion.free_at = Some(change.now.plus(self.leaf_ttl()));
         }
         Ok(())
     }
@@ -272,12 +272,8 @@ impl State {
         Err(check::invalid(what, "certificates issued in the namespace may still be in use"))
     }
 
-    /// Deletes a namespace's tokens, policies, roles and intentions, and releases the DNS names of its services.
-    pub(super) fn delete_namespace_contents(
-        &mut self,
-        change: &mut ApplyContext,
-        record: &Role,
-    ) -> Result<(), Rejection> {
+    /// Deletes a namespace's tokens, policies, roles and intentions.
+    fn delete_namespace_contents(&mut self, change: &mut ApplyContext, record: &Role) -> Result<(), Rejection> {
         let name = record.namespace().to_owned();
         for accessor in self.tokens_in(record.id) {
             self.delete_token(change, accessor)?;
@@ -295,7 +291,6 @@ impl State {
         for key in gone {
             self.remove_intention_and_replicate(change, key);
         }
-        self.release_names_in(change, &name);
         // Agents receive the deleted namespaces together with the revoked issuers.
         change.touch(WatchKey::RevokedIssuers);
         Ok(())
@@ -303,7 +298,7 @@ impl State {
 
     /// Deletes a secondary's local tokens in a namespace as soon as the deletion is replicated. All other objects are
     /// deleted through replication from the primary.
-    pub(super) fn remove_local_tokens_in(&mut self, change: &mut ApplyContext, record: &Role) {
+    fn remove_local_tokens_in(&mut self, change: &mut ApplyContext, record: &Role) {
         change.touch(WatchKey::RevokedIssuers);
         for accessor in self.tokens_in(record.id) {
             let is_local = self.acl().token(accessor, Timestamp::EPOCH).is_some_and(|token| token.is_local);
@@ -387,6 +382,19 @@ impl State {
     pub fn require_namespaces(&self) -> Result<(), Rejection> {
         self.require(NAMESPACES)?;
         self.require_readers(NAMESPACES)
+    }
+
+    /// Deletes the contents of a namespace whose record has just been marked as deleted.
+    pub(super) fn delete_namespace(&mut self, change: &mut ApplyContext, record: &Role) -> Result<(), Rejection> {
+        if self.primary().is_some() {
+            self.remove_local_tokens_in(change, record);
+            return Ok(());
+        }
+
+        self.delete_namespace_contents(change, record)?;
+        let remote_expiry = self.remote_leaf_expiry();
+        self.release_names_in(change, record.namespace(), remote_expiry);
+        Ok(())
     }
 }
 

@@ -7,7 +7,10 @@ use imbl::OrdMap;
 
 use super::{ApplyContext, State, check};
 use crate::{
+    agent::AgentToken,
+    federation::FederationToken,
     id::{Digest, Revision},
+    member::JoinToken,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
     time::Timestamp,
@@ -59,9 +62,9 @@ impl State {
             expires_at,
             created,
         };
-        let servers = self.join_tokens.values().filter(|token| token.consumed.is_none());
-        let datacenters = self.federation_tokens.values().filter(|token| token.consumed.is_none());
-        let agents = self.agent_tokens.values().filter(|token| token.consumed.is_none());
+        let servers = self.join_tokens().filter(|token| token.consumed.is_none());
+        let datacenters = self.federation_tokens().filter(|token| token.consumed.is_none());
+        let agents = self.agent_tokens().filter(|token| token.consumed.is_none());
         let servers =
             servers.map(move |it| unused(JoinerKind::Server, &it.secret, &it.node_name, it.expires_at, it.created));
         let datacenters = datacenters
@@ -77,9 +80,9 @@ impl State {
         secret: &Digest,
     ) -> Result<Outcome, Rejection> {
         let used = [
-            self.join_tokens.get(secret).is_some_and(|token| token.consumed.is_some()),
-            self.federation_tokens.get(secret).is_some_and(|token| token.consumed.is_some()),
-            self.agent_tokens.get(secret).is_some_and(|token| token.consumed.is_some()),
+            self.join_token(secret).is_some_and(|token| token.consumed.is_some()),
+            self.federation_token(secret).is_some_and(|token| token.consumed.is_some()),
+            self.agent_token(secret).is_some_and(|token| token.consumed.is_some()),
         ];
         if used.contains(&true) {
             return Err(check::invalid(
@@ -87,16 +90,9 @@ impl State {
                 "the token has already been used; remove the server, datacenter or agent that joined with it instead",
             ));
         }
-        if self.drop_join_token(secret) {
-            change.touch(WatchKey::JoinTokens);
-        }
-        if self.federation_tokens.remove(secret).is_some() {
-            change.touch(WatchKey::FederationTokens);
-        }
-        if self.agent_tokens.remove(secret).is_some() {
-            self.proven_nodes.remove(secret);
-            change.touch(WatchKey::AgentTokens);
-        }
+
+        self.delete_one_time_token(change, secret);
+        self.delete_federation_token(change, secret);
         Ok(Outcome::Done)
     }
 
@@ -108,11 +104,50 @@ impl State {
         if shift_expiries(&mut self.join_tokens, |token| &mut token.expires_at, jumped_to, gap) {
             change.touch(WatchKey::JoinTokens);
         }
-        if shift_expiries(&mut self.federation_tokens, |token| &mut token.expires_at, jumped_to, gap) {
-            change.touch(WatchKey::FederationTokens);
-        }
         if shift_expiries(&mut self.agent_tokens, |token| &mut token.expires_at, jumped_to, gap) {
             change.touch(WatchKey::AgentTokens);
+        }
+    }
+
+    fn join_tokens(&self) -> impl Iterator<Item = &JoinToken> {
+        self.join_tokens.values()
+    }
+
+    fn agent_tokens(&self) -> impl Iterator<Item = &AgentToken> {
+        self.agent_tokens.values()
+    }
+
+    /// Deletes the join token or agent token whose secret has this digest.
+    fn delete_one_time_token(&mut self, change: &mut ApplyContext, secret: &Digest) {
+        if self.drop_join_token(secret) {
+            change.touch(WatchKey::JoinTokens);
+        }
+
+        if self.agent_tokens.remove(secret).is_some() {
+            self.proven_nodes.remove(secret);
+            change.touch(WatchKey::AgentTokens);
+        }
+    }
+
+    fn federation_tokens(&self) -> impl Iterator<Item = &FederationToken> {
+        self.federation_tokens.values()
+    }
+
+    pub(super) fn delete_federation_token(&mut self, change: &mut ApplyContext, secret: &Digest) {
+        if self.federation_tokens.remove(secret).is_some() {
+            change.touch(WatchKey::FederationTokens);
+        }
+    }
+
+    /// Keeps the remaining lifetime of each token when cluster time is set back by `gap` to undo a jump to `jumped_to`.
+    pub(super) fn shift_federation_token_expiries(
+        &mut self,
+        change: &mut ApplyContext,
+        jumped_to: Timestamp,
+        gap: Duration,
+    ) {
+        if shift_expiries(&mut self.federation_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+            change.touch(WatchKey::FederationTokens);
         }
     }
 }

@@ -29,7 +29,7 @@ impl State {
     /// Returns the command that records the SPIFFE bundle refresh hint of a server or datacenter, or `None` if the hint
     /// is up to date or the feature level is too low.
     pub fn refresh_hint_update(&self, host: BundleHost, refresh_hint: Option<Duration>) -> Option<Command> {
-        let is_changed = self.partner_polling.refresh_hints.get(&host).copied() != refresh_hint;
+        let is_changed = self.partner_polling().refresh_hints.get(&host).copied() != refresh_hint;
         (is_changed && self.supports(PARTNER_WAIT)).then_some(Command::AnnounceRefreshHint { host, refresh_hint })
     }
 

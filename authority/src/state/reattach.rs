@@ -9,6 +9,7 @@ use crate::{
     mesh::MeshTrust,
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, Root},
+    spiffe::Name,
     takeover::{LostServers, ReplicaPosition, Takeover},
     time::Timestamp,
 };
@@ -22,7 +23,7 @@ impl State {
     /// Rejects a reattachment of a primary, unless it was promoted or superseded.
     pub fn check_may_reattach(&self) -> Result<(), Rejection> {
         let was_promoted = self.takeovers().any(|it| matches!(it.lost, LostServers::Primary(..)));
-        if self.primary.is_some() || was_promoted || self.superseded_by.is_some() {
+        if self.primary().is_some() || was_promoted || self.superseded_by().is_some() {
             return Ok(());
         }
         Err(check::invalid("the reattachment", "this datacenter is a primary that was neither promoted nor superseded"))
@@ -67,7 +68,8 @@ impl State {
         }
         self.datacenters.clear();
         self.servers_of.clear();
-        self.init_as_secondary(change, primary);
+        self.primary = Some(primary.name.clone());
+        self.add_primary(change, primary);
         let restarted = |(table, progress): (&Table, &ReplicationProgress)| {
             // The staleness limits keep counting from the last contact with the former primary.
             let heard_at = if *table == Table::Datacenters { Timestamp::EPOCH } else { progress.heard_at };
@@ -107,19 +109,24 @@ impl State {
         admit: &AdmitDatacenter,
     ) -> Result<Outcome, Rejection> {
         let name = &admit.facts.name;
-        let Some(token) = self.federation_tokens.get(&admit.secret).filter(|token| token.consumed.is_none()) else {
+        let Some(token) = self.federation_token(&admit.secret).filter(|token| token.consumed.is_none()) else {
             return self.admit_datacenter(change, admit);
         };
-        let known = self.datacenters.get(name).filter(|_| self.awaits_handback(name));
+        let known = self.datacenter(name).filter(|_| self.awaits_handback(name));
         let is_replaced = known.is_some_and(|it| it.cluster == admit.facts.cluster && it.created < token.created);
         let mut admitted = self.clone();
         if is_replaced {
-            admitted.datacenters.remove(name);
-            admitted.servers_of.remove(name);
+            admitted.forget_datacenter(name);
         }
         admitted.admit_datacenter(change, admit)?;
-        admitted.awaited_handbacks.insert(name.clone());
+        admitted.await_handback(name);
         *self = admitted;
         Ok(Outcome::Done)
+    }
+
+    /// Deletes a datacenter's record and server list, so that it can be admitted again.
+    fn forget_datacenter(&mut self, name: &Name) {
+        self.datacenters.remove(name);
+        self.servers_of.remove(name);
     }
 }

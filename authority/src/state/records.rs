@@ -1,7 +1,7 @@
 //! Converts the state to and from the stream of records that snapshots store. Lookup indexes are not stored; they are
 //! rebuilt on restore.
 
-mod builder;
+pub(super) mod builder;
 mod grants;
 mod restore;
 pub mod survival;
@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use self::builder::StateBuilder;
+use self::builder::StateBuilder;
 use super::{Cluster, State};
 use crate::{
     acl::{

@@ -48,7 +48,7 @@ impl State {
         check_root(change, key)?;
         let roots = self.server.roots.values().map(|root| &root.made.certificate);
         check_server_roots_bytes(roots.chain([&key.certificate]))?;
-        let recovery = self.cluster.as_ref().and_then(|cluster| cluster.recovery.as_ref());
+        let recovery = self.cluster().and_then(|cluster| cluster.recovery.as_ref());
         let sealed = key.sealed_key.as_ref().filter(|sealed| sealed.slots.is_empty());
         if recovery.is_none() || sealed.and_then(|sealed| sealed.recovery.as_ref()) != recovery {
             return Err(Rejection::WrongRecipients);
@@ -99,10 +99,11 @@ impl State {
         self.begin_takeover(change, LostServers::Own(certificate.clone()), addresses, position);
         if let Some(cluster) = self.cluster.as_ref().filter(|_| self.primary.is_none()).map(|own| own.id) {
             let subject = Withdrawn::Revisions { cluster, after, before };
-            self.put_tombstone(change, Tombstone { subject, until: NEVER });
+            change.add_tombstone(Tombstone { subject, until: NEVER });
         }
         self.has_handback_hold = self.supports(TAKEOVER_REPAIRS);
         self.release_hold_if_synced(change);
+        self.store_pending(change);
         self.advance_all_revisions(change);
         Ok(self)
     }
@@ -138,13 +139,10 @@ impl State {
     }
 
     /// Adds a root that the lost servers published to the trust bundle, unless it is already there.
-    pub(super) fn add_retired_root(&mut self, change: &mut ApplyContext, made: &NewRoot) -> Result<(), Rejection> {
-        if self.mesh.find(&made.id).is_none() {
-            check_root_form(made)?;
-            self.check_not_banned(made)?;
-            check::has_capacity("roots", self.mesh.roots.len(), ROOTS_MAX)?;
-            self.put_root(change, Ca::Mesh, change.new_root(made, RootPhase::Retired));
-            self.inherit_root(&made.id);
+    pub(super) fn add_retired_root(&mut self, change: &mut ApplyContext, root: &NewRoot) -> Result<(), Rejection> {
+        if self.mesh().find(&root.id).is_none() {
+            self.put_retired_root(change, root)?;
+            self.inherit_root(&root.id);
         }
         Ok(())
     }
@@ -157,5 +155,14 @@ impl State {
         self.bundle_version.iter_mut().for_each(|version| version.content = Digest([0; 32]));
         self.update_bundle_sequence(change);
         self.modified.extend(change.touched.iter().map(|key| (*key, Revision(change.index))));
+    }
+
+    fn put_retired_root(&mut self, change: &mut ApplyContext, root: &NewRoot) -> Result<(), Rejection> {
+        check_root_form(root)?;
+        self.check_not_banned(root)?;
+        check::has_capacity("roots", self.mesh.roots.len(), ROOTS_MAX)?;
+
+        self.put_root(change, Ca::Mesh, change.new_root(root, RootPhase::Retired));
+        Ok(())
     }
 }

@@ -25,21 +25,20 @@ impl State {
     /// Returns the removed datacenters that may still have unexpired issuers, oldest first. A secondary returns none,
     /// because it keeps its copies only for a takeover.
     pub fn removed_datacenters(&self) -> Vec<RemovedDatacenter> {
-        if self.primary.is_some() {
+        if self.primary().is_some() {
             return Vec::new();
         }
         if !self.supports(EXPOSURE) {
             return self.unrecorded_removals();
         }
-        let cutoff = self.clock.expiry_cutoff(self.now);
-        self.removed_datacenters.iter().filter(|removed| removed.until >= cutoff).cloned().collect()
+        self.unexpired_removals()
     }
 
     /// Returns the issuers of a removed datacenter that are still trusted and not revoked.
     pub fn accepted_issuers_of<'a>(&self, removed: &'a RemovedDatacenter) -> Vec<&'a IssuerSummary> {
-        let (roots, cutoff) = (self.trusted_roots(), self.clock.expiry_cutoff(self.now));
+        let (roots, cutoff) = (self.trusted_roots(), self.expiry_cutoff());
         let trusted = removed.issuers.iter().filter(|it| roots.contains(&it.root) && it.not_after >= cutoff);
-        trusted.filter(|it| self.revoked_issuers.find(&it.id).is_none()).collect()
+        trusted.filter(|it| self.revoked_issuers().find(&it.id).is_none()).collect()
     }
 
     /// Returns whether a removed datacenter can sign certificates that verify against the trust bundle. `authorize`
@@ -51,14 +50,14 @@ impl State {
     /// Returns a revoked datacenter that can sign under this root.
     pub fn revoked_datacenter_under(&self, root: &KeyId) -> Option<&RemovedDatacenter> {
         let is_revoked = |removed: &&RemovedDatacenter| matches!(removed.decision, RemovalDecision::Revoked(_));
-        let all = self.removed_datacenters.iter().filter(|_| self.primary.is_none());
+        let all = self.removed_datacenters.iter().filter(|_| self.primary().is_none());
         all.filter(is_revoked).find(|removed| removed.roots.contains(root))
     }
 
     /// Derives the datacenters that were removed below feature level 4 from the issuers that they left behind.
     pub(super) fn unrecorded_removals(&self) -> Vec<RemovedDatacenter> {
         let names = self.remote_issuers().map(|issuer| &issuer.datacenter);
-        let names = BTreeSet::from_iter(names.filter(|name| !self.datacenters.contains_key(*name)));
+        let names = BTreeSet::from_iter(names.filter(|name| self.datacenter(name).is_none()));
         names.into_iter().take(REMOVED_DATACENTERS_MAX).map(|name| self.describe_removal(name, None)).collect()
     }
 
@@ -69,7 +68,7 @@ impl State {
         let inherited = inherited.map(|root| (root.made.id, root.made.not_after));
         let (roots, expiries): (_, Vec<Timestamp>) =
             issuers.iter().map(|issuer| (issuer.root, issuer.not_after)).chain(inherited).unzip();
-        let until = expiries.into_iter().fold(self.now.plus(JWT_SVID_TTL_MAX), Timestamp::max);
+        let until = expiries.into_iter().fold(self.now().plus(JWT_SVID_TTL_MAX), Timestamp::max);
         let (name, created, decision) = (name.clone(), Revision(self.index), RemovalDecision::Pending);
         RemovedDatacenter { name, cluster, created, issuers, roots, until, decision }
     }
@@ -80,7 +79,7 @@ impl State {
         change: &mut ApplyContext,
         name: &Name,
     ) -> Result<Outcome, Rejection> {
-        let member = self.datacenters.get(name).filter(|_| self.supports(EXPOSURE));
+        let member = self.datacenter(name).filter(|_| self.supports(EXPOSURE));
         let removal = member.map(|member| self.describe_removal(name, Some(member.cluster)));
         self.remove_datacenter(change, name)?;
         removal.into_iter().for_each(|removal| self.push_removal(change, removal));
@@ -88,7 +87,7 @@ impl State {
     }
 
     fn push_removal(&mut self, change: &mut ApplyContext, removal: RemovedDatacenter) {
-        let mut all = self.removed_datacenters();
+        let mut all = self.unexpired_removals();
         if all.len() >= REMOVED_DATACENTERS_MAX {
             let is_open =
                 |it: &RemovedDatacenter| it.decision != RemovalDecision::Dismissed && self.is_still_trusted(it);
@@ -122,7 +121,7 @@ impl State {
 
     pub(super) fn replicate_removals(&mut self, change: &ApplyContext, all: &[RemovedDatacenter]) {
         let with_own_revision = |new: &RemovedDatacenter| {
-            let own = self.removed_datacenters.iter().find(|own| is_same_removal(own, new));
+            let own = self.find_removal(new);
             RemovedDatacenter { created: own.map_or(change.revision(), |own| own.created), ..new.clone() }
         };
         self.removed_datacenters = Arc::new(all.iter().map(with_own_revision).collect());
@@ -137,12 +136,12 @@ impl State {
         removed: &RemovedDatacenter,
     ) -> Result<(), Rejection> {
         check_shared_removal(removed)?;
-        let is_member = self.datacenters.get(&removed.name).is_some_and(|it| Some(it.cluster) == removed.cluster);
-        let is_own = self.cluster.as_ref().is_some_and(|own| Some(own.id) == removed.cluster);
+        let is_member = self.datacenter(&removed.name).is_some_and(|it| Some(it.cluster) == removed.cluster);
+        let is_own = self.cluster().is_some_and(|own| Some(own.id) == removed.cluster);
         if is_own || removed.cluster == Some(*sender) || removed.until < change.ended_by {
             return Ok(());
         }
-        let known = self.removed_datacenters.iter().find(|own| is_same_removal(own, removed));
+        let known = self.find_removal(removed);
         let is_new = known.is_none();
         let reason = match (&removed.decision, known.map(|own| &own.decision)) {
             (_, Some(RemovalDecision::Revoked(_))) => return Ok(()),
@@ -166,17 +165,17 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.require_primary("the list of datacenters")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
-        if includes_member && self.datacenters.contains_key(name) {
+        if includes_member && self.datacenter(name).is_some() {
             self.remove_and_record_datacenter(change, name)?;
         }
         for removed in self.decide_removal(change, name, &RemovalDecision::Revoked(reason.to_owned()))? {
             self.remove_jwt_keys(change, |key| key.datacenter == *name && key.created <= removed.created);
             // If the table is full, the other issuers are rejected once the leader has replaced their roots.
-            let capacity = REVOKED_ISSUERS_MAX.saturating_sub(self.revoked_issuers.count());
+            let capacity = REVOKED_ISSUERS_MAX.saturating_sub(self.revoked_issuers().count());
             for issuer in self.accepted_issuers_of(&removed).into_iter().take(capacity) {
                 self.put_revoked_issuer(change, issuer, reason);
             }
-            for root in removed.roots.iter().filter(|root| self.mesh.find(root).is_none()).collect::<Vec<_>>() {
+            for root in removed.roots.iter().filter(|root| self.mesh().find(root).is_none()).collect::<Vec<_>>() {
                 self.mark_root_revoked(change, root);
             }
         }
@@ -192,7 +191,7 @@ impl State {
         decision: &RemovalDecision,
     ) -> Result<Vec<RemovedDatacenter>, Rejection> {
         self.require_primary("the list of datacenters")?;
-        let found = Vec::from_iter(self.removed_datacenters().into_iter().filter(|removed| removed.name == *name));
+        let found = Vec::from_iter(self.unexpired_removals().into_iter().filter(|removed| removed.name == *name));
         if found.is_empty() {
             return Err(check::not_found(format!("the removed datacenter `{}`", Redacted::new(name.as_str()))));
         }
@@ -204,6 +203,23 @@ impl State {
         change.touch(WatchKey::Rotation);
         change.touch(WatchKey::RevokedIssuers);
         Ok(found)
+    }
+
+    /// Returns the recorded removals whose issuers may not have expired yet, oldest first.
+    fn unexpired_removals(&self) -> Vec<RemovedDatacenter> {
+        let cutoff = self.expiry_cutoff();
+        self.removed_datacenters.iter().filter(|removed| removed.until >= cutoff).cloned().collect()
+    }
+
+    /// Returns the own record of a removal that another datacenter has sent.
+    fn find_removal(&self, removal: &RemovedDatacenter) -> Option<&RemovedDatacenter> {
+        self.removed_datacenters.iter().find(|own| is_same_removal(own, removal))
+    }
+
+    /// Stores the earlier removals when the datacenter is raised to feature level 4.
+    pub(super) fn start_recording_removals(&mut self, change: &mut ApplyContext, removals: Vec<RemovedDatacenter>) {
+        self.removed_datacenters = Arc::new(removals);
+        change.touch(WatchKey::RevokedIssuers);
     }
 }
 

@@ -38,26 +38,17 @@ impl State {
         change: &mut ApplyContext,
         followed: &ReplicationUpdate,
     ) -> Result<Outcome, Rejection> {
-        let ReplicationUpdate { primary, table, from, to, change: heard, is_all } = followed;
-        self.check_primary_cluster(primary)?;
-        let progress = self.replication_progress(*table);
-        if progress.cursor != *from {
-            let (expected, found) = (from.revision, progress.cursor.revision);
-            // The cursor's revision does not advance during a full resync, so equal revisions mean that the cursors are
-            // at different pages of the resync.
-            let what = match expected == found {
-                true => format!("the resync position in the replicated table `{table}`"),
-                false => format!("the replicated table `{table}`"),
-            };
-            return Err(Rejection::Conflict { what, expected, found });
-        }
+        let ReplicationUpdate { table, change: heard, .. } = followed;
+        self.check_next_update(followed)?;
         self.check_replicated_change(*table, heard)?;
+
         match heard {
             federation::Change::Nothing => {}
             federation::Change::Ca(ca) => self.replicate_ca(change, ca),
             federation::Change::CaAndSwitches(ca, switches) => {
                 self.replicate_ca(change, ca);
-                self.replicate_switches(change, switches);
+                self.replicate_halt(change, switches.is_halted);
+                self.replicate_taints(change, switches);
             }
             federation::Change::Datacenters(datacenters) => {
                 self.replicate_datacenters(change, &datacenters.iter().collect::<Vec<_>>())
@@ -68,14 +59,14 @@ impl State {
             }
             federation::Change::Policies { page, put, deleted } => {
                 self.replicate_policies(change, page.as_ref(), put, deleted);
-                self.replicate_roles(change, page.as_ref(), &[], deleted);
+                self.replicate_roles(change, page.as_ref(), &[], deleted)?;
                 self.replicate_names(change, page.as_ref(), &[], deleted);
                 self.replicate_trust(change, page.as_ref(), (&[], &[]), deleted);
             }
             federation::Change::PoliciesAndRoles { page, put, roles, keys, bundles, deleted, .. }
             | federation::Change::PoliciesAndNames { page, put, roles, keys, bundles, deleted, .. } => {
                 self.replicate_policies(change, page.as_ref(), put, deleted);
-                self.replicate_roles(change, page.as_ref(), roles, deleted);
+                self.replicate_roles(change, page.as_ref(), roles, deleted)?;
                 self.replicate_names(change, page.as_ref(), &heard.assigned_names(), deleted);
                 self.replicate_trust(change, page.as_ref(), (keys, bundles), deleted);
             }
@@ -88,16 +79,16 @@ impl State {
             federation::Change::Revocations { put, .. } => self.replicate_revocations(change, put),
             federation::Change::RevocationsAndTombstones { put, tombstones, .. } => {
                 self.replicate_revocations(change, put);
-                self.replicate_tombstones(change, tombstones);
+                change.add_tombstones(tombstones.iter().cloned());
             }
             federation::Change::RevokedIssuers(all) => self.replicate_revoked_issuers(change, all),
             federation::Change::Withdrawals(all) => self.replicate_withdrawals(change, all),
         }
-        // Only a complete update counts as being in sync. After a partial one, the remainder may still delete a token.
-        let heard_at = if *is_all { change.now } else { progress.heard_at };
-        self.followed.insert(*table, ReplicationProgress { cursor: *to, heard_at });
-        self.former_position.take_if(|_| *table == Table::Tokens);
-        change.touch(WatchKey::Replication);
+
+        self.advance_cursor(change, followed);
+        if *table == Table::Tokens {
+            self.complete_reattachment();
+        }
         Ok(Outcome::Done)
     }
 
@@ -147,16 +138,7 @@ impl State {
                 self.check_replicated_names(&batch.assigned_names())?;
                 self.check_replicated_trust(keys, bundles)
             }
-            (federation::Change::Tokens { put, .. }, Table::Tokens) => {
-                // Allow twice the limit: tokens that the primary has deleted may still be present here, and local
-                // tokens count too.
-                let is_new = |token: &&Token| {
-                    !self.has_global_token(token.accessor) && !self.hidden_tokens.contains_key(&token.accessor)
-                };
-                let count = self.acl.token_count() + self.hidden_tokens.len() + put.iter().filter(is_new).count();
-                check::at_most("tokens", count, 2 * TOKENS_MAX)?;
-                put.iter().try_for_each(|token| self.check_replicated_token(token))
-            }
+            (federation::Change::Tokens { put, .. }, Table::Tokens) => self.check_replicated_tokens(put),
             (federation::Change::Intentions { put, .. }, Table::Intentions) => self.check_replicated_intentions(put),
             (
                 federation::Change::Revocations { put, .. } | federation::Change::RevocationsAndTombstones { put, .. },
@@ -174,7 +156,7 @@ impl State {
     }
 
     pub(super) fn check_ca(&self, ca: &CaTable) -> Result<(), Rejection> {
-        if let Some(cluster) = &self.cluster
+        if let Some(cluster) = self.cluster()
             && cluster.trust_domain != ca.trust_domain
         {
             let reason = format!("this datacenter's trust domain is `{}` and cannot be changed", cluster.trust_domain);
@@ -205,31 +187,19 @@ impl State {
     fn replicate_ca(&mut self, change: &mut ApplyContext, ca: &CaTable) {
         // A primary with an older state may still have a root that this datacenter knows to be revoked.
         let mut ca = ca.clone();
-        ca.roots.retain(|root| self.mesh.find(&root.made.id).is_some() || !self.was_root_revoked(&root.made.id));
-        let ca = &ca;
-        if self.config.config != ca.config {
-            self.config.config = ca.config;
-            self.config.modified = change.revision();
-            change.touch(WatchKey::CaConfig);
-        }
-        let kept = |id: &KeyId| ca.roots.iter().any(|root| root.made.id == *id);
-        let pruned: Vec<KeyId> = self.mesh.roots.keys().filter(|id| !kept(id)).copied().collect();
-        for id in pruned {
+        ca.roots.retain(|root| self.mesh().find(&root.made.id).is_some() || !self.was_root_revoked(&root.made.id));
+
+        self.put_ca_config(change, ca.config);
+
+        let is_pruned = |id: &KeyId| ca.roots.iter().all(|root| root.made.id != *id);
+        for id in Vec::from_iter(self.mesh().roots.keys().copied().filter(is_pruned)) {
             self.drop_root(change, &id);
         }
-        let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active);
-        self.pending_activation = active.filter(|_| self.must_defer_activation(ca)).map(|root| {
-            let (activation, root) = (ca.activation, root.made.id);
-            PendingActivation { activation, root }
-        });
-        if self.pending_activation.is_none() {
-            self.mesh.activation = ca.activation;
-        }
-        for heard in &ca.roots {
-            self.replicate_root(change, heard);
-        }
+        self.replicate_roots(change, &ca);
+
         // The lost servers of a recovered secondary may have had issuers under roots that its backup lacks.
-        if self.takeover.as_ref().is_some_and(|it| self.replication_progress(Table::Ca).heard_at < it.at) {
+        let last_sync = self.replication_progress(Table::Ca).heard_at;
+        if self.takeover().is_some_and(|takeover| last_sync < takeover.at) {
             self.inherit_all_roots();
         }
     }
@@ -277,11 +247,7 @@ impl State {
         }
     }
 
-    fn replicate_switches(&mut self, change: &mut ApplyContext, switches: &EmergencyControls) {
-        if self.is_primary_halted != switches.is_halted {
-            self.is_primary_halted = switches.is_halted;
-            change.touch(WatchKey::Cluster);
-        }
+    fn replicate_taints(&mut self, change: &mut ApplyContext, switches: &EmergencyControls) {
         let untainted: Vec<KeyId> = self.tainted.keys().copied().collect();
         let untainted = untainted.into_iter().filter(|id| switches.tainted.iter().all(|tainted| tainted.root != *id));
         untainted.for_each(|id| self.untaint(change, &id));
@@ -310,7 +276,7 @@ impl State {
     }
 
     fn replicate_datacenters(&mut self, change: &mut ApplyContext, datacenters: &[&Datacenter]) {
-        let own = self.cluster.as_ref().map(|cluster| cluster.id);
+        let own = self.cluster().map(|cluster| cluster.id);
         let others = datacenters.iter().copied().filter(|other| Some(other.cluster) != own);
         let others: Vec<&Datacenter> = others.collect();
         let gone: Vec<_> =
@@ -401,8 +367,7 @@ impl State {
     ) {
         // The primary's tombstones arrive on another stream, which may lag.
         let find = |id| self.hidden_tokens.get(id).or(self.acl.token(*id, Timestamp::EPOCH)).filter(|it| !it.is_local);
-        let tombstones = Vec::from_iter(deleted.iter().filter_map(find).map(|token| Tombstone::from(&**token)));
-        self.replicate_tombstones(change, &tombstones);
+        change.add_tombstones(deleted.iter().filter_map(find).map(|token| Tombstone::from(&**token)));
         let mut gone: Vec<AccessorId> = deleted.to_vec();
         if let Some(page) = page {
             let here = self.acl.tokens_after(page.after.map(AccessorId)).map(|token| token.accessor);
@@ -452,7 +417,7 @@ impl State {
 
     /// Returns the primary's tokens that are not honored here because a local token has the same accessor ID or secret.
     pub fn shadowed_tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
-        self.hidden_tokens.values().filter(|token| token.expires_at.is_none_or(|end| end > self.now))
+        self.hidden_tokens.values().filter(|token| token.expires_at.is_none_or(|end| end > self.now()))
     }
 
     /// Returns the local token that shadows one of the primary's tokens by having the same accessor ID or secret.
@@ -471,7 +436,7 @@ impl State {
         }
         let all: Vec<Arc<Token>> = self.hidden_tokens.values().cloned().collect();
         for token in all {
-            let has_ended = token.expires_at.is_some_and(|end| end <= self.now);
+            let has_ended = token.expires_at.is_some_and(|end| end <= self.now());
             // If another global token has the same secret, one of the two is outdated, and the primary will soon
             // replicate its deletion.
             let is_free = self.acl.token(token.accessor, Timestamp::EPOCH).is_none()
@@ -520,6 +485,74 @@ impl State {
             return Err(check::not_found(format!("auth method `{method}`")));
         }
         check_links(token, self.supports(ROLES))
+    }
+
+    /// Stores the primary's roots, and applies or defers its latest activation.
+    fn replicate_roots(&mut self, change: &mut ApplyContext, ca: &CaTable) {
+        let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active);
+        let deferred = active.filter(|_| self.must_defer_activation(ca));
+
+        self.pending_activation =
+            deferred.map(|root| PendingActivation { activation: ca.activation, root: root.made.id });
+        if self.pending_activation.is_none() {
+            self.mesh.activation = ca.activation;
+        }
+
+        for root in &ca.roots {
+            self.replicate_root(change, root);
+        }
+    }
+
+    fn replicate_halt(&mut self, change: &mut ApplyContext, is_halted: bool) {
+        if self.is_primary_halted != is_halted {
+            self.is_primary_halted = is_halted;
+            change.touch(WatchKey::Cluster);
+        }
+    }
+
+    /// Checks that an update comes from the primary, and continues at the cursor of its table.
+    fn check_next_update(&self, update: &ReplicationUpdate) -> Result<(), Rejection> {
+        let ReplicationUpdate { primary, table, from, .. } = update;
+        self.check_primary_cluster(primary)?;
+
+        let cursor = self.replication_progress(*table).cursor;
+        if cursor == *from {
+            return Ok(());
+        }
+
+        // The cursor's revision does not advance during a full resync, so equal revisions mean that the cursors are at
+        // different pages of the resync.
+        let what = if from.revision == cursor.revision {
+            format!("the resync position in the replicated table `{table}`")
+        } else {
+            format!("the replicated table `{table}`")
+        };
+        Err(Rejection::Conflict { what, expected: from.revision, found: cursor.revision })
+    }
+
+    fn advance_cursor(&mut self, change: &mut ApplyContext, update: &ReplicationUpdate) {
+        // Only a complete update counts as being in sync. After a partial one, the remainder may still delete a token.
+        let last_sync = if update.is_all { change.now } else { self.replication_progress(update.table).heard_at };
+
+        self.followed.insert(update.table, ReplicationProgress { cursor: update.to, heard_at: last_sync });
+        change.touch(WatchKey::Replication);
+    }
+
+    /// Forgets the position in the former primary's log, once the new primary's tokens arrive.
+    const fn complete_reattachment(&mut self) {
+        self.former_position = None;
+    }
+
+    fn check_replicated_tokens(&self, tokens: &[Token]) -> Result<(), Rejection> {
+        let is_new = |token: &&Token| {
+            !self.has_global_token(token.accessor) && !self.hidden_tokens.contains_key(&token.accessor)
+        };
+        let count = self.acl.token_count() + self.hidden_tokens.len() + tokens.iter().filter(is_new).count();
+
+        // Allow twice the limit: tokens that the primary has deleted may still be present here, and local tokens count
+        // too.
+        check::at_most("tokens", count, 2 * TOKENS_MAX)?;
+        tokens.iter().try_for_each(|token| self.check_replicated_token(token))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use uuid::Uuid;
 
 use super::{ApplyContext, State, check};
@@ -24,7 +25,7 @@ impl State {
 
     /// Returns the tables that a restore writes. Auth methods and binding rules share the watch key of policies.
     const fn restorable_tables(&self) -> &'static [WatchKey] {
-        if self.primary.is_some() {
+        if self.primary().is_some() {
             &[WatchKey::Policies]
         } else {
             &[WatchKey::Policies, WatchKey::Intentions, WatchKey::ServiceNames]
@@ -82,15 +83,13 @@ impl State {
         chunks: u64,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
-        if chunks == 0 || self.staged_chunks_of(restore) != chunks {
-            return Err(interrupted());
-        }
+        self.check_fully_staged(restore, chunks)?;
         let is_written = self.restorable_tables().iter().any(|table| change.has_touched(table));
         let found = if is_written { change.revision() } else { self.restorable_revision() };
         check::unchanged("the data to restore", expected, found)?;
         // The changes are applied to copies, so that a rejected change discards the earlier ones.
         let (mut restored, mut restoring) = (self.clone(), change.clone());
-        let staged = std::mem::take(&mut restored.staged_restore);
+        let staged = restored.take_staged_restore();
         let changes = || staged.values().flat_map(|staged| &staged.chunk.changes);
         changes().for_each(|next| restored.release_name(next));
         changes().try_for_each(|next| restored.apply_restore_change(&mut restoring, next))?;
@@ -125,13 +124,13 @@ impl State {
     ) -> Result<(), Rejection> {
         match next {
             RestoreChange::PutPolicy(policy) => {
-                let expected = self.acl.policy(policy.id).map(|stored| stored.modified).unwrap_or_default();
+                let expected = self.acl().policy(policy.id).map(|stored| stored.modified).unwrap_or_default();
                 self.put_policy(change, expected, policy).map(drop)
             }
             RestoreChange::DeletePolicy(id) => self.delete_policy(change, *id).map(drop),
             RestoreChange::PutRole(role) => {
                 self.check_keeps_namespaces(role.id, Some(role))?;
-                let expected = self.acl.role(role.id).map(|stored| stored.modified).unwrap_or_default();
+                let expected = self.acl().role(role.id).map(|stored| stored.modified).unwrap_or_default();
                 self.put_role(change, expected, role).map(drop)
             }
             RestoreChange::DeleteRole(id) => {
@@ -146,20 +145,16 @@ impl State {
             }
             RestoreChange::SourceOrder(destination, sources) => {
                 self.require_primary("an intention")?;
-                if sources.is_empty() || !self.intentions.has_destination(destination) {
-                    self.source_orders.remove(destination);
-                } else {
-                    self.source_orders.insert(destination.clone(), sources.clone());
-                }
+                self.restore_source_order(destination, sources);
                 Ok(())
             }
             RestoreChange::PutAuthMethod(method) => {
-                let expected = self.logins.method(&method.name).map(|stored| stored.modified).unwrap_or_default();
+                let expected = self.logins().method(&method.name).map(|stored| stored.modified).unwrap_or_default();
                 self.put_auth_method(change, expected, method).map(drop)
             }
             RestoreChange::DeleteAuthMethod(name) => self.delete_auth_method(change, name).map(drop),
             RestoreChange::PutBindingRule(rule) => {
-                let expected = self.logins.rule(&rule.id).map(|stored| stored.modified).unwrap_or_default();
+                let expected = self.logins().rule(&rule.id).map(|stored| stored.modified).unwrap_or_default();
                 self.put_binding_rule(change, expected, rule).map(drop)
             }
             RestoreChange::DeleteBindingRule(id) => {
@@ -181,6 +176,14 @@ impl State {
             return Err(check::invalid("the restore", "a restore cannot create or delete a namespace"));
         }
         Ok(())
+    }
+
+    fn check_fully_staged(&self, restore: Uuid, chunks: u64) -> Result<(), Rejection> {
+        if chunks > 0 && self.staged_chunks_of(restore) == chunks { Ok(()) } else { Err(interrupted()) }
+    }
+
+    fn take_staged_restore(&mut self) -> OrdMap<u64, StagedChunk> {
+        std::mem::take(&mut self.staged_restore)
     }
 }
 

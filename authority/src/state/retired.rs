@@ -51,6 +51,18 @@ pub enum RootDependency {
     },
 }
 
+/// Maximum number of example identities in an error message.
+pub(super) const EXAMPLE_IDENTITIES_MAX: usize = 3;
+
+/// This datacenter's leaves under one root.
+#[derive(Default)]
+pub(in crate::state) struct RootUsage {
+    pub(in crate::state) in_use: u64,
+    pub(in crate::state) unexpired: u64,
+    /// The expiry of the last leaf that delays the pruning of the root.
+    pub(in crate::state) last_not_after: Timestamp,
+}
+
 impl State {
     /// Returns the record written when this datacenter stopped issuing under a root. It holds the expiry of the last
     /// leaf under that root.
@@ -97,39 +109,31 @@ impl State {
     /// Returns this datacenter's rotation status, as it is reported to the primary. `is_absent` identifies the servers
     /// that have not responded to the leader for a while.
     pub fn own_standing(&self, is_absent: impl Fn(NodeId) -> bool) -> Standing {
-        let servers: Vec<NodeId> = self.members.keys().copied().collect();
+        let servers: Vec<NodeId> = self.members().map(|member| member.node).collect();
         let (absent, there): (Vec<NodeId>, Vec<NodeId>) = servers.into_iter().partition(|node| is_absent(*node));
-        let lagging = there.iter().filter_map(|node| self.acknowledgements.get(node)).map(|told| told.lagging.count);
+        let lagging = there.iter().filter_map(|node| self.acknowledgement(*node)).map(|told| told.lagging.count);
         Standing {
-            activation: self.mesh.activation,
+            activation: self.mesh().activation,
             is_halted: self.is_halted(),
-            roots: self.mesh.bundle().iter().map(|root| self.root_standing(root, &there)).collect(),
+            roots: self.mesh().bundle().iter().map(|root| self.root_standing(root, &there)).collect(),
             absent: absent.len() as u64,
             lagging: lagging.sum(),
         }
     }
 
-    fn root_standing(&self, root: &Root, there: &[NodeId]) -> RootStanding {
+    fn root_standing(&self, root: &Root, servers: &[NodeId]) -> RootStanding {
         let id = root.made.id;
-        let mut standing = RootStanding {
+        let leaves = self.leaves_under(&id);
+
+        RootStanding {
             root: id,
-            is_acknowledged: there.iter().all(|node| self.has_acknowledged(*node, root))
+            is_acknowledged: servers.iter().all(|node| self.has_acknowledged(*node, root))
                 && self.pod_bundles_without(root).is_empty(),
-            has_issuers: there.iter().all(|node| self.has_issuer(*node, &id)),
-            current: 0,
-            unexpired: 0,
-            last_not_after: self.fences.get(&id).map_or(Timestamp::EPOCH, |fence| fence.last_not_after),
-        };
-        for issuer in self.issuers.values().filter(|issuer| issuer.root == id) {
-            let counts = self.issuances.counts(&issuer.id);
-            let revoked = if self.supports(ROTATIONS) { counts.revoked } else { 0 };
-            standing.current += counts.current - revoked;
-            standing.unexpired += counts.unexpired;
-            if counts.unexpired_revoked < counts.unexpired || !self.supports(PRUNING_AFTER_REVOCATION) {
-                standing.last_not_after = standing.last_not_after.max(counts.last_not_after);
-            }
+            has_issuers: servers.iter().all(|node| self.has_issuer(*node, &id)),
+            current: leaves.in_use,
+            unexpired: leaves.unexpired,
+            last_not_after: leaves.last_not_after.max(self.fenced_until(&id)),
         }
-        standing
     }
 
     /// Returns the number of this datacenter's unexpired leaves under a root that do not delay its pruning.
@@ -145,7 +149,7 @@ impl State {
                 select(&fence.root) && fence.last_not_after > to && !self.unlogged_roots.contains(&fence.root);
             let root = self.mesh.find(&fence.root).filter(|_| is_candidate);
             let revoked = root.map_or(0, |root| self.revoked_leaves_under(&root.made.id));
-            root.is_some_and(|root| revoked > 0 && revoked == self.root_standing(root, &[]).unexpired)
+            root.is_some_and(|root| revoked > 0 && revoked == self.leaves_under(&root.made.id).unexpired)
         };
         for fence in Vec::from_iter(self.fences.values().filter(is_released).copied()) {
             self.fences.insert(fence.root, Fence { last_not_after: to, ..fence });
@@ -164,11 +168,12 @@ impl State {
             issuer.node == node
                 && issuer.root == *root
                 && issuer.phase == IssuerPhase::Live
-                && issuer.not_after > self.now
+                && issuer.not_after > self.now()
         })
     }
 
-    /// Switches issuance from the active root to `to`, and records the activation number.
+    /// Switches issuance from the active root to `to`, and records the activation number. For the mesh CA, the command
+    /// must then release the issuers under `to` that wait for CRL subscribers.
     pub(super) fn switch_active_root(&mut self, change: &mut ApplyContext, ca: Ca, to: &Root, activation: u64) {
         if let Some(active) = self.roots(ca).active().cloned() {
             if ca == Ca::Mesh {
@@ -180,7 +185,6 @@ impl State {
         self.roots_mut(ca).activation = activation;
         if ca == Ca::Mesh {
             self.fences.remove(&to.made.id);
-            self.release_issuers_under(change, &to.made.id);
         }
         let (phase, phase_since) = (RootPhase::Active, change.now);
         self.put_root(change, ca, Root { phase, phase_since, activation, ..to.clone() });
@@ -189,21 +193,23 @@ impl State {
     /// Records the expiry of the last leaf under a root when issuance switches away from that root. Leaves that are not
     /// in the issuance log are assumed to be valid for one more `LeafCertTTL`.
     pub(super) fn record_fence(&mut self, root: &Root, activation: u64) {
-        let (root, last_not_after) = (root.made.id, self.root_standing(root, &[]).last_not_after);
-        let unlogged = self.unlogged_roots.contains(&root).then(|| self.now.plus(self.config.config.leaf_ttl));
+        let root = root.made.id;
+        let last_not_after = self.leaves_under(&root).last_not_after.max(self.fenced_until(&root));
+
+        let unlogged = self.unlogged_roots.contains(&root).then(|| self.now().plus(self.config.config.leaf_ttl));
         let last_not_after = last_not_after.max(unlogged.unwrap_or_default());
         self.fences.insert(root, Fence { root, activation, last_not_after });
     }
 
     /// Switches a secondary to the root that the primary has activated. The leader proposes this once the local agents
-    /// and servers are ready.
-    pub(super) fn apply_pending_activation(
+    /// and servers are ready. Returns the root, or `None` if the activation was already applied.
+    fn activate_pending_root(
         &mut self,
         change: &mut ApplyContext,
         activation: u64,
-    ) -> Result<Outcome, Rejection> {
+    ) -> Result<Option<KeyId>, Rejection> {
         if self.mesh.activation == activation && self.pending_activation.is_none() {
-            return Ok(Outcome::Done);
+            return Ok(None);
         }
         let heard = self.pending_activation.filter(|heard| heard.activation == activation);
         let Some(heard) = heard else {
@@ -217,7 +223,7 @@ impl State {
         let root = self.require_root(Ca::Mesh, &heard.root)?;
         self.switch_active_root(change, Ca::Mesh, &root, activation);
         self.pending_activation = None;
-        Ok(Outcome::Done)
+        Ok(Some(root.made.id))
     }
 
     pub(super) fn announce_standing(
@@ -244,9 +250,9 @@ impl State {
             let (expected, found) = (Revision(standing.activation), Revision(former.standing.activation));
             return Err(Rejection::Conflict { what, expected, found });
         }
-        self.note_root_arrival(change, &BundleHost::Datacenter(name.clone(), *cluster), |state, root| {
+        self.note_root_arrival(change, &BundleHost::Datacenter(name.clone(), *cluster), |roots, root| {
             let has_root = |standing: &Standing| standing.for_root(&root.made.id).is_some();
-            has_root(standing) && !state.standing_of(name).is_some_and(|former| has_root(&former.standing))
+            has_root(standing) && !roots.standing_of(name).is_some_and(|former| has_root(&former.standing))
         });
         let heard = ReportedStanding { standing: standing.clone(), heard_at: change.now };
         self.standings.insert(name.clone(), Arc::new(heard));
@@ -257,7 +263,7 @@ impl State {
     /// Returns the reasons why a root must stay in the trust bundle, with this datacenter's first. An empty list means
     /// that the root can be pruned.
     pub fn root_dependencies(&self, root: &Root, now: Timestamp) -> Vec<RootDependency> {
-        let (id, now) = (root.made.id, self.clock.expiry_cutoff(now));
+        let (id, now) = (root.made.id, self.clock().expiry_cutoff(now));
         if root.phase != RootPhase::Retired {
             return vec![RootDependency::NotRetired];
         }
@@ -268,7 +274,7 @@ impl State {
         if unexpired > 0 || (own.last_not_after > Timestamp::EPOCH && until >= now) {
             depends.push(RootDependency::Leaves { datacenter: None, unexpired, until });
         }
-        depends.extend(self.datacenters.keys().filter_map(|name| self.remote_root_dependency(name, &id, now)));
+        depends.extend(self.datacenter_names().filter_map(|name| self.remote_root_dependency(name, &id, now)));
         depends
     }
 
@@ -277,14 +283,14 @@ impl State {
         if let Some(heard) = heard {
             let left = heard.standing.for_root(root)?;
             // A leaf cannot outlive its issuer, so cap the reported expiry at that of the issuers.
-            let issuers = self.remote_issuers.values().filter(|it| it.datacenter == *name && it.root == *root);
+            let issuers = self.remote_issuers().filter(|it| it.datacenter == *name && it.root == *root);
             let last = issuers.map(|issuer| issuer.not_after).max().unwrap_or(left.last_not_after);
             let until = left.last_not_after.min(last).plus(CLOCK_SKEW);
             let is_left = left.unexpired > 0 || left.last_not_after > Timestamp::EPOCH;
             let (datacenter, unexpired) = (Some(name.clone()), left.unexpired);
             return (is_left && until >= now).then_some(RootDependency::Leaves { datacenter, unexpired, until });
         }
-        let issuers = self.remote_issuers.values().filter(|it| it.datacenter == *name && it.root == *root);
+        let issuers = self.remote_issuers().filter(|it| it.datacenter == *name && it.root == *root);
         // Under an imported or restored root, the datacenter may have issuers that this primary has no record of.
         let unrecorded = self.mesh.find(root).filter(|_| self.unlogged_roots.contains(root));
         let expiries = issuers.map(|issuer| issuer.not_after).chain(unrecorded.map(|root| root.made.not_after));
@@ -312,30 +318,33 @@ impl State {
     /// Removes a root from the trust bundle, together with all records that belong only to that root.
     pub(super) fn drop_root(&mut self, change: &mut ApplyContext, id: &KeyId) {
         let was_trusted = self.trusted_roots();
-        if let Some(root) = self.mesh.find(id).filter(|_| self.supports(EXPOSURE)).cloned() {
-            self.record_departure(change, &root);
+
+        if let Some(root) = self.mesh().find(id).cloned() {
+            let is_compromised = self.is_root_compromised(&root);
+            if self.supports(EXPOSURE) {
+                let has_revoked_issuer = self.revoked_issuers().all().any(|revoked| revoked.root == *id);
+                self.record_departure(change, &root, is_compromised || has_revoked_issuer);
+            }
+
+            // A root whose rotation is rolled back before activation leaves the trust bundle without being tainted, so
+            // ban its key here.
+            if is_compromised {
+                self.ban_root_key(change, id);
+            }
         }
-        // A root whose rotation is rolled back before activation leaves the trust bundle without being tainted, so ban
-        // its key here.
-        if self.mesh.find(id).is_some_and(|root| self.is_root_compromised(root)) {
-            self.ban_root_key(change, id);
-        }
+
         self.record_if_revoked(change, id);
+        self.store_pending(change);
         // A secondary can receive the root's tombstone before the roots.
         if self.was_root_revoked(id) {
             self.note_revoked_root(change);
         }
-        self.mesh.roots.remove(id);
-        self.unlogged_roots.remove(id);
-        self.fences.remove(id);
-        self.pending_activation = self.pending_activation.filter(|heard| heard.root != *id);
-        change.touch(WatchKey::Roots(Ca::Mesh));
-        self.untaint(change, id);
+
+        self.remove_mesh_root(change, id);
         self.remove_issuers_under(change, id);
         self.remove_remote_issuers_under(change, id);
         self.announce_crl_withdrawal(change);
         self.remove_needless_revoked_issuers(change, id, &was_trusted);
-        self.remove_unused_providers(change);
     }
 
     pub(super) fn taint_root(
@@ -348,7 +357,7 @@ impl State {
         check::text("the reason for tainting a root", reason, REASON_BYTES_MAX)?;
         let root = self.require_root(Ca::Mesh, id)?;
         let is_compromised = self.is_root_compromised(&root);
-        if self.tainted.get(id).is_some_and(|tainted| tainted.is_compromised || !is_compromised) {
+        if self.tainted(id).is_some_and(|tainted| tainted.is_compromised || !is_compromised) {
             return Ok(Outcome::Done);
         }
         if root.phase != RootPhase::Retired {
@@ -390,7 +399,7 @@ impl State {
         self.require_primary("the mesh CA's roots")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
         // A root that has been pruned may still be trusted through its signer.
-        let is_pruned = self.supports(EXPOSURE) && self.mesh.find(id).is_none() && self.trusted_roots().contains(id);
+        let is_pruned = self.supports(EXPOSURE) && self.mesh().find(id).is_none() && self.trusted_roots().contains(id);
         if !is_pruned {
             self.check_may_revoke(&*self.require_root(Ca::Mesh, id)?, is_forced)?;
         }
@@ -398,11 +407,11 @@ impl State {
             let is_removable = self.supports(EXPOSURE) && self.check_may_revoke(root, true).is_ok();
             is_forced && is_removable && root.made.id != *id && self.trusted_through(&root.made.id).contains(id)
         };
-        let signers = Vec::from_iter(self.mesh.roots.values().filter(is_signer).map(|root| root.made.id));
+        let signers = Vec::from_iter(self.mesh().roots.values().filter(is_signer).map(|root| root.made.id));
         for id in std::iter::once(id).chain(&signers) {
             self.ban_root_key(change, id);
             self.mark_root_revoked(change, id);
-            self.report_incomplete_histories(change, self.mesh.find(id).map_or(change.now, |it| it.made.not_before));
+            self.report_incomplete_histories(change, self.mesh().find(id).map_or(change.now, |it| it.made.not_before));
             self.drop_root(change, id);
         }
         Ok(Outcome::Done)
@@ -437,8 +446,8 @@ impl State {
             );
             Err(check::invalid(format!("the revocation of root {id}"), reason))
         };
-        let is_compromised = self.tainted.get(&id).is_some_and(|tainted| tainted.is_compromised);
-        if !is_compromised && self.consul_dependency(root, self.now).is_some() {
+        let is_compromised = self.tainted(&id).is_some_and(|tainted| tainted.is_compromised);
+        if !is_compromised && self.consul_dependency(root, self.now()).is_some() {
             return refused("certificates that Consul issued under this root may be in use".into());
         }
         let own = self.root_standing(root, &[]);
@@ -451,9 +460,9 @@ impl State {
                 self.example_identities_under(&id)
             ));
         }
-        for name in self.datacenters.keys() {
-            let heard = self.standings.get(name).filter(|heard| heard.standing.activation == self.mesh.activation);
-            let proxies = self.proxy_reports.get(name).filter(|_| skips_proxies).and_then(|it| it.for_root(&id));
+        for name in self.datacenter_names() {
+            let heard = self.standing_of(name).filter(|heard| heard.standing.activation == self.mesh().activation);
+            let proxies = self.proxy_report(name).filter(|_| skips_proxies).and_then(|it| it.for_root(&id));
             match heard.map(|heard| heard.standing.for_root(&id)) {
                 Some(Some(left)) if left.current > proxies.map_or(0, |it| it.in_use) => {
                     return refused(format!(
@@ -485,7 +494,48 @@ impl State {
             self.in_use_under(*root).take(EXAMPLE_IDENTITIES_MAX).map(|it| it.issuance.identity.to_string()).collect();
         if named.is_empty() { String::new() } else { format!(" (for example {})", named.join(", ")) }
     }
-}
 
-/// Maximum number of example identities in an error message.
-const EXAMPLE_IDENTITIES_MAX: usize = 3;
+    pub(super) fn apply_pending_activation(
+        &mut self,
+        change: &mut ApplyContext,
+        activation: u64,
+    ) -> Result<Outcome, Rejection> {
+        if let Some(root) = self.activate_pending_root(change, activation)? {
+            self.release_issuers_under(change, &root);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Returns the expiry in a root's fence, or the epoch if it has none.
+    fn fenced_until(&self, root: &KeyId) -> Timestamp {
+        self.fences.get(root).map_or(Timestamp::EPOCH, |fence| fence.last_not_after)
+    }
+
+    fn leaves_under(&self, root: &KeyId) -> RootUsage {
+        let mut usage = RootUsage::default();
+
+        for issuer in self.issuers.values().filter(|issuer| issuer.root == *root) {
+            let counts = self.issuances.counts(&issuer.id);
+            let revoked = if self.supports(ROTATIONS) { counts.revoked } else { 0 };
+            usage.in_use += counts.current - revoked;
+            usage.unexpired += counts.unexpired;
+
+            if counts.unexpired_revoked < counts.unexpired || !self.supports(PRUNING_AFTER_REVOCATION) {
+                usage.last_not_after = usage.last_not_after.max(counts.last_not_after);
+            }
+        }
+        usage
+    }
+
+    /// Deletes a mesh CA root, with its fence, its taint and a provider that no other root uses.
+    fn remove_mesh_root(&mut self, change: &mut ApplyContext, id: &KeyId) {
+        self.mesh.roots.remove(id);
+        change.touch(WatchKey::Roots(Ca::Mesh));
+
+        self.unlogged_roots.remove(id);
+        self.fences.remove(id);
+        self.pending_activation.take_if(|pending| pending.root == *id);
+        self.untaint(change, id);
+        self.remove_unused_providers(change);
+    }
+}

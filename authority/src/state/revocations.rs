@@ -21,18 +21,19 @@ impl State {
         &self.revocations
     }
 
-    pub(super) fn revoke_leaf(
+    /// Revokes one leaf in the primary. Returns the record if it is new or has changed.
+    fn add_revocation(
         &mut self,
         change: &mut ApplyContext,
         serial: &Serial,
         until: Timestamp,
         reason: &str,
-    ) -> Result<Outcome, Rejection> {
+    ) -> Result<Option<Arc<Revocation>>, Rejection> {
         self.require_primary("a revocation")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
         let found = self.revocations.find_by_serial(serial).cloned();
         if found.as_ref().is_some_and(|found| found.until >= until && found.reason == reason) {
-            return Ok(Outcome::Done);
+            return Ok(None);
         }
         let latest = change.now.plus(LEAF_TTL_MAX + BACKDATING);
         if until <= change.now || until > latest {
@@ -46,33 +47,35 @@ impl State {
         if found.is_none() {
             check::has_capacity("revoked certificates", self.revocations.count(), REVOCATIONS_MAX)?;
         }
-        self.put_revocation(change, serial, until, reason);
-        Ok(Outcome::Done)
+        Ok(Some(self.put_revocation(change, serial, until, reason)))
     }
 
     /// Revokes leaves. It skips those that have expired or are already revoked, so a batch can be sent again.
-    pub(super) fn revoke_leaves(
+    /// Returns the records that it has written.
+    fn add_revocations(
         &mut self,
         change: &mut ApplyContext,
         all: &[Revocation],
-    ) -> Result<Outcome, Rejection> {
+    ) -> Result<Vec<Arc<Revocation>>, Rejection> {
         check::at_most("revocations in one command", all.len(), REVOCATIONS_PER_BATCH_MAX)?;
         all.iter().try_for_each(|it| check::text("the revocation reason", &it.reason, REASON_BYTES_MAX))?;
         let new = all.iter().filter(|it| self.revocations.find_by_serial(&it.serial).is_none()).count();
         if new > 0 {
             check::has_capacity("revoked certificates", self.revocations.count() + new - 1, REVOCATIONS_MAX)?;
         }
+
+        let mut written = Vec::new();
         for Revocation { serial, until, reason, .. } in all {
             let until = change.now.plus(LEAF_TTL_MAX + BACKDATING).min(*until);
             if until < change.ended_by || self.revocations.find_by_serial(serial).is_some_and(|it| it.until >= until) {
                 continue;
             }
-            self.put_revocation(change, serial, until, reason);
-            if self.primary.is_some() {
+            written.push(self.put_revocation(change, serial, until, reason));
+            if self.primary().is_some() {
                 Arc::make_mut(&mut self.unforwarded_revocations).insert(*serial);
             }
         }
-        Ok(Outcome::Done)
+        Ok(written)
     }
 
     /// Returns the revocations that this secondary has committed and that the primary has not replicated back yet.
@@ -89,7 +92,13 @@ impl State {
         self.is_unforwarded(serial) && Arc::make_mut(&mut self.unforwarded_revocations).remove(serial)
     }
 
-    fn put_revocation(&mut self, change: &mut ApplyContext, serial: &Serial, until: Timestamp, reason: &str) {
+    fn put_revocation(
+        &mut self,
+        change: &mut ApplyContext,
+        serial: &Serial,
+        until: Timestamp,
+        reason: &str,
+    ) -> Arc<Revocation> {
         let found = self.revocations.find_by_serial(serial).cloned();
         let (revision, now) = (change.revision(), change.now);
         let revocation = Revocation {
@@ -101,30 +110,22 @@ impl State {
             created: found.as_ref().map_or(revision, |found| found.created),
             modified: revision,
         };
-        if self.primary.is_none() {
-            self.record_for_replication(change, Table::Revocations, revocation.key().0);
+        if self.primary().is_none() {
+            change.record_for_replication(Table::Revocations, revocation.key().0);
         }
-        self.note_revoked_leaf(change, serial);
-        self.ban_compromised_acme_key(serial, reason);
-        self.revocations.put(Arc::new(revocation));
-        change.touch(WatchKey::Revocations);
+        self.store_revocation(change, revocation)
     }
 
-    fn note_revoked_leaf(&mut self, change: &mut ApplyContext, serial: &Serial) {
-        let issuer = self.issuances.note_revoked(serial).and_then(|issuer| self.issuers.get(&issuer));
-        if let Some(root) = issuer.map(|issuer| issuer.root) {
-            self.release_fences(change, Timestamp::EPOCH, |fenced| *fenced == root);
-        }
-    }
+    /// Drops expired revocations, and returns their serial numbers. This is not replicated, because each datacenter
+    /// expires them according to its own cluster time.
+    pub(super) fn expire_revocations(&mut self, change: &mut ApplyContext) -> Vec<Serial> {
+        let expired = self.revocations.expire(change.ended_by);
 
-    /// Drops expired revocations. This is not replicated, because each datacenter expires them according to its own
-    /// cluster time.
-    pub(super) fn expire_revocations(&mut self, change: &mut ApplyContext) {
-        for serial in self.revocations.expire(change.ended_by) {
-            self.issuances.note_revocation_ended(&serial);
-            self.stop_forwarding(&serial);
+        for serial in &expired {
+            self.stop_forwarding(serial);
             change.touch(WatchKey::Revocations);
         }
+        expired
     }
 
     pub(super) fn check_replicated_revocations(&self, put: &[Revocation]) -> Result<(), Rejection> {
@@ -136,8 +137,9 @@ impl State {
     }
 
     /// Adds replicated revocations and never deletes any. A revocation that is missing from a resync page has expired
-    /// in the primary and will expire here too.
-    pub(super) fn replicate_revocations(&mut self, change: &mut ApplyContext, put: &[Revocation]) {
+    /// in the primary and will expire here too. Returns the records that it has written.
+    fn add_replicated_revocations(&mut self, change: &mut ApplyContext, put: &[Revocation]) -> Vec<Arc<Revocation>> {
+        let mut written = Vec::new();
         for heard in put {
             if heard.until < change.ended_by {
                 continue;
@@ -157,10 +159,53 @@ impl State {
                 continue;
             }
             revocation.modified = change.revision();
-            self.note_revoked_leaf(change, &revocation.serial);
+            written.push(self.store_revocation(change, revocation));
+        }
+        written
+    }
+
+    fn store_revocation(&mut self, change: &mut ApplyContext, revocation: Revocation) -> Arc<Revocation> {
+        let revocation = Arc::new(revocation);
+
+        self.revocations.put(revocation.clone());
+        change.touch(WatchKey::Revocations);
+        revocation
+    }
+
+    pub(super) fn revoke_leaf(
+        &mut self,
+        change: &mut ApplyContext,
+        serial: &Serial,
+        until: Timestamp,
+        reason: &str,
+    ) -> Result<Outcome, Rejection> {
+        let written = self.add_revocation(change, serial, until, reason)?;
+        self.note_revoked_leaves(change, written.as_slice());
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn revoke_leaves(
+        &mut self,
+        change: &mut ApplyContext,
+        revocations: &[Revocation],
+    ) -> Result<Outcome, Rejection> {
+        let written = self.add_revocations(change, revocations)?;
+        self.note_revoked_leaves(change, &written);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn replicate_revocations(&mut self, change: &mut ApplyContext, revocations: &[Revocation]) {
+        let written = self.add_replicated_revocations(change, revocations);
+        self.note_revoked_leaves(change, &written);
+    }
+
+    /// A revoked leaf is no longer in use, does not delay the pruning of its root, and may have a compromised key.
+    fn note_revoked_leaves(&mut self, change: &mut ApplyContext, revocations: &[Arc<Revocation>]) {
+        for revocation in revocations {
+            if let Some(root) = self.note_revoked(&revocation.serial) {
+                self.release_fences(change, Timestamp::EPOCH, |fenced| *fenced == root);
+            }
             self.ban_compromised_acme_key(&revocation.serial, &revocation.reason);
-            self.revocations.put(Arc::new(revocation));
-            change.touch(WatchKey::Revocations);
         }
     }
 }

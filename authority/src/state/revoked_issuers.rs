@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{ApplyContext, State, check};
+use super::{ApplyContext, State, check, retired::EXAMPLE_IDENTITIES_MAX};
 use crate::{
     error_text::counted,
     exposure::IssuerSummary,
@@ -15,9 +15,6 @@ use crate::{
     revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer, RevokedIssuers},
     spiffe::Name,
 };
-
-/// Maximum number of example identities in an error message.
-const EXAMPLE_IDENTITIES_MAX: usize = 3;
 
 impl State {
     pub const fn revoked_issuers(&self) -> &RevokedIssuers {
@@ -33,22 +30,22 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.require_primary("the revocation of an issuer")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
-        if self.revoked_issuers.find(issuer).is_some() {
+        if self.revoked_issuers().find(issuer).is_some() {
             return Ok(Outcome::Done);
         }
         let found = self.trusted_issuers().into_iter().find(|found| found.id == *issuer);
         let found = found.ok_or_else(|| check::not_found(format!("issuer {issuer}")))?;
         if !is_forced {
-            self.check_issuer_unused(issuer, self.remote_issuers.get(issuer).map(|remote| &remote.datacenter))?;
+            self.check_issuer_unused(issuer, self.remote_issuer(issuer).map(|remote| &remote.datacenter))?;
         }
-        check::has_capacity("revoked issuers", self.revoked_issuers.count(), REVOKED_ISSUERS_MAX)?;
+        check::has_capacity("revoked issuers", self.revoked_issuers().count(), REVOKED_ISSUERS_MAX)?;
         self.put_revoked_issuer(change, &found, reason);
         Ok(Outcome::Done)
     }
 
     /// Returns whether an issuer of this datacenter's server `node` is revoked.
     pub fn has_revoked_issuer(&self, node: NodeId) -> bool {
-        self.issuers().any(|issuer| issuer.node == node && self.revoked_issuers.find(&issuer.id).is_some())
+        self.issuers().any(|issuer| issuer.node == node && self.revoked_issuers().find(&issuer.id).is_some())
     }
 
     pub(super) fn put_revoked_issuer(&mut self, change: &mut ApplyContext, issuer: &IssuerSummary, reason: &str) {
@@ -83,16 +80,14 @@ impl State {
 
     fn put_revoked(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {
         // Below feature level 4, this is the only report of a compromised server that a secondary receives.
-        if self.primary.is_some() && self.issuers.contains_key(&revoked.issuer) {
+        if self.primary().is_some() && self.issuer(&revoked.issuer).is_some() {
             self.retire_join_secret(change, Retirement::Compromised);
         }
         self.retire_issuer(change, &revoked.issuer);
-        if self.primary.is_none() && self.mesh.find(&revoked.root).is_none() {
+        if self.primary().is_none() && self.mesh().find(&revoked.root).is_none() {
             self.mark_root_revoked(change, &revoked.root);
         }
-        self.revoked_issuers.put(Arc::new(revoked));
-        self.announce_crl_withdrawal(change);
-        change.touch(WatchKey::RevokedIssuers);
+        self.add_revoked_issuer(change, revoked);
     }
 
     /// Drops expired issuer revocations. This is not replicated, because each datacenter expires them according to its
@@ -112,7 +107,7 @@ impl State {
         dropped: &KeyId,
         was_trusted: &BTreeSet<KeyId>,
     ) {
-        let (trusted, is_primary) = (self.trusted_roots(), self.primary.is_none());
+        let (trusted, is_primary) = (self.trusted_roots(), self.primary().is_none());
         let knows_signatures = self.supports(EXPOSURE);
         // A secondary can receive a revocation before its root, and must keep that one.
         let is_needless = |revoked: &RevokedIssuer| match knows_signatures {
@@ -136,18 +131,30 @@ impl State {
     pub(super) fn replicate_revoked_issuers(&mut self, change: &mut ApplyContext, all: &[RevokedIssuer]) {
         for heard in all {
             let is_over = heard.until < change.ended_by;
-            if !is_over && self.revoked_issuers.find(&heard.issuer).map(|known| &**known) != Some(heard) {
+            if !is_over && self.revoked_issuers().find(&heard.issuer).map(|known| &**known) != Some(heard) {
                 self.put_revoked(change, heard.clone());
             }
         }
-        // Roots are replicated in a separate table, so a revocation can arrive after its root was removed. Nothing else
-        // would clean it up.
-        let trusted = match self.supports(EXPOSURE) {
-            true => self.trusted_roots(),
-            false => self.mesh.roots.keys().copied().collect(),
+
+        self.remove_orphaned_revoked_issuers(change, all);
+    }
+
+    fn add_revoked_issuer(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {
+        self.revoked_issuers.put(Arc::new(revoked));
+
+        self.announce_crl_withdrawal(change);
+        change.touch(WatchKey::RevokedIssuers);
+    }
+
+    /// Removes the revocations under untrusted roots that the sender no longer lists. Roots are replicated in a
+    /// separate table, so a revocation can arrive after its root was removed. Nothing else would clean it up.
+    fn remove_orphaned_revoked_issuers(&mut self, change: &mut ApplyContext, listed: &[RevokedIssuer]) {
+        let trusted =
+            if self.supports(EXPOSURE) { self.trusted_roots() } else { self.mesh().roots.keys().copied().collect() };
+        let is_orphan = |revoked: &RevokedIssuer| {
+            !trusted.contains(&revoked.root) && listed.iter().all(|other| other.issuer != revoked.issuer)
         };
-        let is_orphan =
-            |it: &RevokedIssuer| !trusted.contains(&it.root) && all.iter().all(|heard| heard.issuer != it.issuer);
+
         if self.supports(COMPROMISE) && self.revoked_issuers.remove_where(is_orphan) {
             change.touch(WatchKey::RevokedIssuers);
         }

@@ -12,17 +12,17 @@ use crate::{
     },
     federation::{Page, Table},
     id::Revision,
-    levels::ROLES,
     outcome::{Outcome, Rejection, WatchKey},
 };
 
 impl State {
-    pub(super) fn put_role(
+    /// Writes a role or the record of a namespace. Returns the record if the write deletes that namespace.
+    fn write_role(
         &mut self,
         change: &mut ApplyContext,
         expected: Revision,
         role: &Role,
-    ) -> Result<Outcome, Rejection> {
+    ) -> Result<Option<Arc<Role>>, Rejection> {
         let what = || format!("role {}", role.id);
         self.require_primary("a role")?;
         let former = self.acl.role(role.id).cloned();
@@ -31,7 +31,7 @@ impl State {
         role.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
         self.normalize_deletion(change, &mut role, former.as_deref())?;
         if former.as_deref() == Some(&role) {
-            return Ok(Outcome::Done);
+            return Ok(None);
         }
         check::unchanged(what(), expected, role.modified)?;
         if former.is_none() {
@@ -41,15 +41,14 @@ impl State {
         self.check_role(&role)?;
         self.check_namespace_of_role(&role, former.as_deref())?;
         role.modified = change.revision();
-        self.record_for_replication(change, Table::Policies, role.id.0);
+        change.record_for_replication(Table::Policies, role.id.0);
         let role = Arc::new(role);
         self.acl.put_role(role.clone());
         change.touch(WatchKey::Policies);
         self.remove_namespace_references(change, &role, former.as_deref());
-        if former.is_some_and(|former| former.is_live_namespace()) && !role.is_live_namespace() {
-            self.delete_namespace_contents(change, &role)?;
-        }
-        Ok(Outcome::Done)
+
+        let is_deletion = former.is_some_and(|former| former.is_live_namespace()) && !role.is_live_namespace();
+        Ok(is_deletion.then_some(role))
     }
 
     fn check_role(&self, role: &Role) -> Result<(), Rejection> {
@@ -84,7 +83,7 @@ impl State {
         self.acl.role(id).map_or(Ok(()), |role| self.check_namespace_releasable(role, change.now))?;
         if let Some(gone) = self.acl.delete_role(id) {
             change.note_deletion(id.0, gone.modified);
-            self.record_for_replication(change, Table::Policies, id.0);
+            change.record_for_replication(Table::Policies, id.0);
             change.touch(WatchKey::Policies);
         }
         Ok(Outcome::Done)
@@ -92,8 +91,7 @@ impl State {
 
     /// Returns the token's roles, skipping any that no longer exist.
     pub(super) fn roles_of(&self, token: &Token) -> Vec<&Arc<Role>> {
-        let roles = token.roles.iter().filter(|_| self.supports(ROLES));
-        roles.filter_map(|id| self.acl.role(*id)).collect()
+        token.roles.iter().filter_map(|id| self.acl.role(*id)).collect()
     }
 
     pub(super) fn check_replicated_roles(&self, roles: &[Role]) -> Result<(), Rejection> {
@@ -110,40 +108,74 @@ impl State {
         page: Option<&Page>,
         put: &[Role],
         deleted: &[PolicyId],
-    ) {
-        let mut gone: Vec<RoleId> = deleted.iter().map(|id| RoleId(id.0)).collect();
-        if let Some(page) = page {
-            let here = self.acl.roles_after(page.after.map(RoleId)).map(|role| role.id);
-            let here = here.take_while(|id| page.contains(id.0));
-            gone.extend(here.filter(|id| put.iter().all(|role| role.id != *id)));
+    ) -> Result<(), Rejection> {
+        self.replicate_role_deletions(change, page, put, deleted);
+
+        for role in put {
+            if let Some(namespace) = self.replicate_role(change, role) {
+                self.delete_namespace(change, &namespace)?;
+            }
         }
-        for id in gone {
+        Ok(())
+    }
+
+    pub(super) fn put_role(
+        &mut self,
+        change: &mut ApplyContext,
+        expected: Revision,
+        role: &Role,
+    ) -> Result<Outcome, Rejection> {
+        if let Some(namespace) = self.write_role(change, expected, role)? {
+            self.delete_namespace(change, &namespace)?;
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Deletes the roles that the primary has deleted, or that are missing from a page of a full resync.
+    fn replicate_role_deletions(
+        &mut self,
+        change: &mut ApplyContext,
+        page: Option<&Page>,
+        put: &[Role],
+        deleted: &[PolicyId],
+    ) {
+        let mut obsolete: Vec<RoleId> = deleted.iter().map(|id| RoleId(id.0)).collect();
+        if let Some(page) = page {
+            let stored = self.acl.roles_after(page.after.map(RoleId)).map(|role| role.id);
+            let in_page = stored.take_while(|id| page.contains(id.0));
+            obsolete.extend(in_page.filter(|id| put.iter().all(|role| role.id != *id)));
+        }
+
+        for id in obsolete {
             if self.acl.delete_role(id).is_some() {
                 change.touch(WatchKey::Policies);
             }
         }
-        for heard in put {
-            let found = self.acl.role(heard.id).cloned();
-            let first = (change.revision(), change.revision());
-            let (created, modified) = found.as_ref().map_or(first, |found| (found.created, found.modified));
-            let mut role = Role { created, modified, ..heard.clone() };
-            if found.as_deref() == Some(&role) {
-                continue;
-            }
-            role.modified = change.revision();
-            // Names are unique in the primary. A local role with this name has therefore been renamed or deleted there,
-            // and a later update will reflect that.
-            if let Some(other) = self.acl.role_by_name(&role.name).map(|other| other.id) {
-                self.acl.delete_role(other);
-            }
-            let role = Arc::new(role);
-            self.acl.put_role(role.clone());
-            change.touch(WatchKey::Policies);
-            self.remove_namespace_references(change, &role, found.as_deref());
-            if role.of_namespace.is_some() && !role.is_live_namespace() {
-                self.remove_local_tokens_in(change, &role);
-            }
+    }
+
+    /// Stores one of the primary's roles. Returns it if it is a new version of a deleted namespace's record.
+    fn replicate_role(&mut self, change: &mut ApplyContext, received: &Role) -> Option<Arc<Role>> {
+        let found = self.acl.role(received.id).cloned();
+        let created = found.as_ref().map_or(change.revision(), |found| found.created);
+        let modified = found.as_ref().map_or(change.revision(), |found| found.modified);
+
+        let role = Role { created, modified, ..received.clone() };
+        if found.as_deref() == Some(&role) {
+            return None;
         }
+
+        // Names are unique in the primary. A local role with this name has therefore been renamed or deleted there, and
+        // a later update will reflect that.
+        if let Some(other) = self.acl.role_by_name(&role.name).map(|other| other.id) {
+            self.acl.delete_role(other);
+        }
+
+        let role = Arc::new(Role { modified: change.revision(), ..role });
+        self.acl.put_role(role.clone());
+        change.touch(WatchKey::Policies);
+        self.remove_namespace_references(change, &role, found.as_deref());
+
+        (role.of_namespace.is_some() && !role.is_live_namespace()).then_some(role)
     }
 }
 

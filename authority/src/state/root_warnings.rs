@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{ApplyContext, State, banned_roots::root_key_id, check};
+use super::{ApplyContext, State, check};
 use crate::{
     exposure::RootWarning,
     id::{FeatureLevel, KeyId},
@@ -17,10 +17,10 @@ impl State {
     /// Returns whether a root in the primary's trust bundle has this warning.
     pub fn has_root_warning(&self, root: &Root, warning: RootWarning) -> bool {
         let is_found = match self.supports(EXPOSURE) {
-            true => self.root_warnings.contains(&(root.made.id, warning)),
+            true => self.has_recorded_warning(root, warning),
             false => self.history_warning(root, self.feature_level()) == Some(warning),
         };
-        is_found && self.primary.is_none()
+        is_found && self.primary().is_none()
     }
 
     pub(super) fn warn(&mut self, root: KeyId, warning: RootWarning) {
@@ -48,7 +48,7 @@ impl State {
     }
 
     /// Starts the record of cross-signatures when the datacenter is raised from `former` to feature level 4.
-    pub(super) fn start_recording_exposure(&mut self, change: &mut ApplyContext, former: FeatureLevel) {
+    pub(super) fn start_recording_exposure(&mut self, former: FeatureLevel) {
         for root in self.mesh.bundle() {
             self.record_cross_signature(&root);
             if let Some(warning) = self.history_warning(&root, former) {
@@ -56,8 +56,6 @@ impl State {
                 self.warn(root.made.id, warning);
             }
         }
-        self.removed_datacenters = Arc::new(self.unrecorded_removals());
-        change.touch(WatchKey::RevokedIssuers);
     }
 
     /// Infers from the records of feature levels 1 to 3 whether a root may have cross-signed a root that has left the
@@ -78,12 +76,11 @@ impl State {
             return None;
         }
         // Below feature level 3, the revocation of a root left no trace.
-        let predates_bans =
-            level < BANNED_ROOT_KEYS || root.created < self.modified(&WatchKey::FeatureLevel(BANNED_ROOT_KEYS));
-        let present = Vec::from_iter(self.mesh.roots.values().map(|root| root_key_id(&root.made)));
+        let predates_bans = level < BANNED_ROOT_KEYS
+            || root.created < self.last_change(&WatchKey::FeatureLevel(BANNED_ROOT_KEYS)).unwrap_or_default();
         let may_have_revoked = predates_bans
-            || self.banned_root_keys.iter().any(|key| !present.contains(key))
-            || self.modified.contains_key(&WatchKey::RevokedIssuers);
+            || self.has_banned_key_outside_bundle()
+            || self.last_change(&WatchKey::RevokedIssuers).is_some();
         Some(if may_have_revoked { RootWarning::UnknownCrossSignatures } else { RootWarning::IncompleteHistory })
     }
 
@@ -102,5 +99,9 @@ impl State {
         Arc::make_mut(&mut self.root_warnings).retain(|(root, warning)| root != id || !is_reported(warning));
         change.touch(WatchKey::Rotation);
         Ok(Outcome::Done)
+    }
+
+    fn has_recorded_warning(&self, root: &Root, warning: RootWarning) -> bool {
+        self.root_warnings.contains(&(root.made.id, warning))
     }
 }

@@ -65,17 +65,17 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn activate_root(
+    /// Returns `false` if the root is already active.
+    fn activate_prepared_root(
         &mut self,
         change: &mut ApplyContext,
-        ca: Ca,
-        id: &KeyId,
+        (ca, id): (Ca, &KeyId),
         expected: Revision,
         expected_active: Option<&KeyId>,
-    ) -> Result<Outcome, Rejection> {
+    ) -> Result<bool, Rejection> {
         let root = self.require_root(ca, id)?;
         if root.phase == RootPhase::Active {
-            return Ok(Outcome::Done);
+            return Ok(false);
         }
         self.require_root_ownership(ca)?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
@@ -97,7 +97,7 @@ impl State {
         if ca == Ca::Mesh {
             self.note_activation(change, id);
         }
-        Ok(Outcome::Done)
+        Ok(true)
     }
 
     /// Replaces the server CA's root with a new one and activates it immediately.
@@ -118,8 +118,8 @@ impl State {
         // A server CA expires only if the servers are down for years. A time jump is therefore expected just before an
         // operator replaces an expired one.
         let is_expired =
-            self.supports(EXPIRED_SERVER_CA) && active.made.not_after <= change.now && !self.clock.is_too_far_ahead();
-        if self.clock.is_unreliable(change.now) && !is_expired {
+            self.supports(EXPIRED_SERVER_CA) && active.made.not_after <= change.now && !self.clock().is_too_far_ahead();
+        if self.clock().is_unreliable(change.now) && !is_expired {
             let reason = "cluster time has jumped forward by more than a day, so other datacenters might not trust a root \
                  created now; run `carrack clock status` to see whether the time is wrong and how to set it back, or \
                  wait an hour if it is correct";
@@ -129,7 +129,7 @@ impl State {
         let root = self.require_root(Ca::Server, &made.id)?;
         self.switch_active_root(change, Ca::Server, &root, self.server.activation + 1);
         // A compromised server could have installed a succession key of its own.
-        if self.compromised.values().any(|server| self.is_own_datacenter(&server.datacenter)) {
+        if self.has_own_compromised_server() {
             self.discard_succession_key(change);
         }
         Ok(Outcome::Done)
@@ -200,6 +200,22 @@ impl State {
         }
         self.roots_mut(ca).roots.insert(root.made.id, Arc::new(root));
         change.touch(WatchKey::Roots(ca));
+    }
+
+    pub(super) fn activate_root(
+        &mut self,
+        change: &mut ApplyContext,
+        ca: Ca,
+        id: &KeyId,
+        expected: Revision,
+        expected_active: Option<&KeyId>,
+    ) -> Result<Outcome, Rejection> {
+        let has_switched = self.activate_prepared_root(change, (ca, id), expected, expected_active)?;
+
+        if has_switched && ca == Ca::Mesh {
+            self.release_issuers_under(change, id);
+        }
+        Ok(Outcome::Done)
     }
 }
 

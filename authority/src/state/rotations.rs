@@ -231,11 +231,12 @@ impl State {
         }
     }
 
-    pub(super) fn control_rotation(
+    fn apply_rotation_control(
         &mut self,
         change: &mut ApplyContext,
         id: Revision,
         control: RotationControl,
+        confirms_anchors: bool,
     ) -> Result<Outcome, Rejection> {
         let rotation = self.require_rotation(id)?;
         if rotation.activated_at.is_some() && control == RotationControl::Pause {
@@ -244,7 +245,7 @@ impl State {
                 .to_owned();
             return Err(check::invalid(format!("pausing rotation {id}"), reason));
         }
-        if control == RotationControl::Resume && self.resume_confirms_anchors(&rotation, change.now) {
+        if confirms_anchors {
             self.confirm_mesh(change, &MeshConfirmation::Linkerd(None))?;
         }
         let mut changed = Rotation::clone(&rotation);
@@ -286,27 +287,31 @@ impl State {
     }
 
     /// Rolls back a rotation. `seen` is the ID of the rotation that the operator selected, either the current or the
-    /// previous one.
-    pub(super) fn roll_back(&mut self, change: &mut ApplyContext, seen: Revision) -> Result<Outcome, Rejection> {
+    /// previous one. Returns the rotation if it has not activated its root, and the command must abandon it.
+    fn request_roll_back(
+        &mut self,
+        change: &mut ApplyContext,
+        seen: Revision,
+    ) -> Result<Option<Arc<Rotation>>, Rejection> {
         self.require_primary("the root")?;
         let Some(rotation) = self.rotation.clone() else {
             let last = self.last_rotation.clone().filter(|last| last.rotation.id == seen);
             if last.is_none() && self.was_rolled_back(seen) {
-                return Ok(Outcome::Done);
+                return Ok(None);
             }
             let last = last.ok_or_else(|| check::not_found(format!("rotation {seen}")))?;
             self.check_can_reactivate(&last.rotation)?;
             return match last.end {
-                RotationEnd::Abandoned => Ok(Outcome::Done),
+                RotationEnd::Abandoned => Ok(None),
                 RotationEnd::Finished | RotationEnd::RolledBack => {
-                    let begun = self.begin_roll_back(change, &last.rotation)?;
+                    self.begin_roll_back(change, &last.rotation)?;
                     self.disable_triggering_schedule(change, &last.rotation);
-                    Ok(begun)
+                    Ok(None)
                 }
             };
         };
         if rotation.id != seen && self.was_rolled_back(seen) {
-            return Ok(Outcome::Done);
+            return Ok(None);
         }
         if rotation.id != seen {
             let what = format!("the rotation in progress (now rotation {})", rotation.id);
@@ -315,22 +320,19 @@ impl State {
         // A rotation to a root that is not yet valid cannot succeed, so abandon it regardless of its cause. The
         // schedule or compromise that triggered it remains and starts the next rotation.
         if self.is_rotation_to_future_root(change.now) {
-            self.abandon_rotation(change, &rotation);
-            return Ok(Outcome::Done);
+            return Ok(Some(rotation));
         }
         self.check_can_reactivate(&rotation)?;
         if rotation.activated_at.is_some() {
-            let begun = self.begin_roll_back(change, &rotation)?;
+            self.begin_roll_back(change, &rotation)?;
             self.disable_triggering_schedule(change, &rotation);
-            return Ok(begun);
+            return Ok(None);
         }
         self.disable_triggering_schedule(change, &rotation);
         // Below the `ROTATIONS` feature level, a repeated rollback request carried the ID of the rollback that the
         // first request had started, so it must not cancel that rollback.
-        if rotation.cause != RotationCause::RollBack || self.supports(ROTATIONS) {
-            self.abandon_rotation(change, &rotation);
-        }
-        Ok(Outcome::Done)
+        let must_abandon = rotation.cause != RotationCause::RollBack || self.supports(ROTATIONS);
+        Ok(must_abandon.then_some(rotation))
     }
 
     /// Returns whether this rotation was already rolled back. This makes the request idempotent when two operators send
@@ -366,16 +368,13 @@ impl State {
 
     /// Cancels a rotation that has not activated its root. The previous rotation remains the one that can be rolled
     /// back.
-    pub(super) fn abandon_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>) {
+    fn end_abandoned_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>) {
         let is_roll_back = rotation.cause == RotationCause::RollBack;
-        match rotation.root.and_then(|root| self.mesh.find(&root).cloned()) {
-            // This root was active before and may have leaves in use, so it continues to drain.
-            Some(root) if is_roll_back => {
-                let (phase, phase_since) = (RootPhase::Retired, change.now);
-                self.put_root(change, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&root) });
-            }
-            Some(root) => self.drop_root(change, &root.made.id),
-            None => {}
+
+        // The root of a rollback was active before and may have leaves in use, so it continues to drain.
+        if let Some(root) = rotation.root.and_then(|root| self.mesh.find(&root)).filter(|_| is_roll_back) {
+            let retired = Root { phase: RootPhase::Retired, phase_since: change.now, ..Root::clone(root) };
+            self.put_root(change, Ca::Mesh, retired);
         }
         if let Some(former) = self.mesh.find(&rotation.former) {
             self.put_key_kind(change, former.made.key_kind);
@@ -408,7 +407,7 @@ impl State {
 
     /// Starts a rotation back to the root that was active before the latest activation. It uses the same steps as any
     /// other rotation.
-    fn begin_roll_back(&mut self, change: &mut ApplyContext, rotation: &Rotation) -> Result<Outcome, Rejection> {
+    fn begin_roll_back(&mut self, change: &mut ApplyContext, rotation: &Rotation) -> Result<(), Rejection> {
         let refused = |reason: String| Err(check::invalid(format!("the rollback of rotation {}", rotation.id), reason));
         let active = self.mesh.active().map(|root| root.made.id);
         if active != rotation.root {
@@ -466,7 +465,7 @@ impl State {
             modified: change.revision(),
         };
         self.put_rotation(change, back);
-        Ok(Outcome::Done)
+        Ok(())
     }
 
     /// Abandons the rotation in progress, if there is one. Its prepared root is retired, because lost servers may have
@@ -500,5 +499,36 @@ impl State {
         self.require_primary("the root")?;
         let found = self.rotation.clone().filter(|rotation| rotation.id == id);
         found.ok_or_else(|| check::not_found(format!("in-progress rotation {id}")))
+    }
+
+    pub(super) fn control_rotation(
+        &mut self,
+        change: &mut ApplyContext,
+        id: Revision,
+        control: RotationControl,
+    ) -> Result<Outcome, Rejection> {
+        let confirms_anchors = control == RotationControl::Resume
+            && self.rotation().is_some_and(|rotation| self.resume_confirms_anchors(rotation, change.now));
+
+        self.apply_rotation_control(change, id, control, confirms_anchors)
+    }
+
+    pub(super) fn roll_back(&mut self, change: &mut ApplyContext, id: Revision) -> Result<Outcome, Rejection> {
+        if let Some(rotation) = self.request_roll_back(change, id)? {
+            self.abandon_rotation(change, &rotation);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Cancels a rotation that has not activated its root, and removes that root unless it was active before.
+    pub(super) fn abandon_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>) {
+        if let Some(root) = &rotation.root
+            && rotation.cause != RotationCause::RollBack
+            && self.mesh().find(root).is_some()
+        {
+            self.drop_root(change, root);
+        }
+
+        self.end_abandoned_rotation(change, rotation);
     }
 }

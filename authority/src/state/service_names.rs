@@ -37,7 +37,7 @@ impl State {
         let what = || format!("the DNS name list of service `{service}`");
         self.require_primary("a service's DNS names")?;
         self.require_readers(SERVICE_NAMES)?;
-        let former = self.named_services.for_service(service).cloned();
+        let former = self.named_services().for_service(service).cloned();
         let has = former.as_ref().map(|former| &former.names);
         if has == Some(names) || (has.is_none() && names.is_empty()) {
             return Ok(Outcome::Done);
@@ -62,9 +62,11 @@ impl State {
         // the limit check passes.
         if former.is_none() {
             self.prune_released_names(change);
-            check::has_capacity("services with DNS names", self.named_services.count(), NAMED_SERVICES_MAX)?;
+            check::has_capacity("services with DNS names", self.named_services().count(), NAMED_SERVICES_MAX)?;
         }
-        self.assign_names(change, service, names);
+
+        let remote_expiry = self.remote_leaf_expiry();
+        self.assign_names(change, service, names, remote_expiry);
         Ok(Outcome::Done)
     }
 
@@ -79,8 +81,10 @@ impl State {
         self.require_readers(SERVICE_NAMES)?;
         self.check_namespace(service.namespace())?;
         self.check_name_list(service, names)?;
-        self.assign_names(change, service, names);
-        check::at_most("services with DNS names", self.named_services.count(), NAMED_SERVICES_MAX)
+
+        let remote_expiry = self.remote_leaf_expiry();
+        self.assign_names(change, service, names, remote_expiry);
+        check::at_most("services with DNS names", self.named_services().count(), NAMED_SERVICES_MAX)
     }
 
     fn check_name_list(&self, service: &Name, names: &BTreeSet<LeafName>) -> Result<(), Rejection> {
@@ -96,14 +100,20 @@ impl State {
     }
 
     /// Replaces a service's DNS names, and removes them from the other services that have them.
-    fn assign_names(&mut self, change: &mut ApplyContext, service: &Name, names: &BTreeSet<LeafName>) {
+    fn assign_names(
+        &mut self,
+        change: &mut ApplyContext,
+        service: &Name,
+        names: &BTreeSet<LeafName>,
+        remote_expiry: Timestamp,
+    ) {
         for name in names {
             if let Some(owner) = self.named_services.owner(name).filter(|owner| owner.service != *service).cloned() {
                 let left = owner.names.iter().filter(|other| other.host() != name.host()).cloned().collect();
-                self.write_names(change, &owner.service, left);
+                self.write_names(change, &owner.service, left, remote_expiry);
             }
         }
-        self.write_names(change, service, names.clone());
+        self.write_names(change, service, names.clone(), remote_expiry);
     }
 
     /// Checks that a DNS name can be assigned to `service`. A name belongs to one service. Reassigning it requires
@@ -145,13 +155,19 @@ impl State {
     }
 
     /// Writes a service's DNS names. Removed names are remembered for as long as the service's certificates may contain
-    /// them.
-    fn write_names(&mut self, change: &mut ApplyContext, service: &Name, names: BTreeSet<LeafName>) {
+    /// them. `remote_expiry` is the latest expiry of a certificate from another datacenter.
+    fn write_names(
+        &mut self,
+        change: &mut ApplyContext,
+        service: &Name,
+        names: BTreeSet<LeafName>,
+        remote_expiry: Timestamp,
+    ) {
         let former = self.named_services.for_service(service).cloned();
         let created = former.as_ref().map_or(change.revision(), |former| former.created);
         let mut released = former.as_ref().map(|former| former.released.clone()).unwrap_or_default();
         for name in former.iter().flat_map(|former| &former.names).filter(|name| !names.contains(*name)) {
-            released.insert(name.clone(), self.last_expiry_with_name(service, name));
+            released.insert(name.clone(), self.last_expiry_with_name(service, name).max(remote_expiry));
         }
         released.retain(|name, until| *until > change.ended_by && !names.contains(name));
         while released.len() > RELEASED_MAX
@@ -165,7 +181,7 @@ impl State {
             self.remove_service_names(change, key);
             return;
         }
-        self.record_for_replication(change, Table::Policies, key.0);
+        change.record_for_replication(Table::Policies, key.0);
         self.named_services.put(Arc::new(record));
         change.touch(WatchKey::ServiceNames);
     }
@@ -173,27 +189,24 @@ impl State {
     fn remove_service_names(&mut self, change: &mut ApplyContext, key: ServiceNamesKey) {
         if let Some(gone) = self.named_services.delete(key) {
             change.note_deletion(key.0, gone.modified);
-            self.record_for_replication(change, Table::Policies, key.0);
+            change.record_for_replication(Table::Policies, key.0);
             change.touch(WatchKey::ServiceNames);
         }
     }
 
-    /// Returns the latest time at which a certificate of the service may contain the name. Certificates from other
-    /// datacenters are unknown here, so a full `LeafCertTTL` is assumed for them.
+    /// Returns the latest time at which one of this datacenter's certificates of the service may contain the name.
     fn last_expiry_with_name(&self, service: &Name, name: &LeafName) -> Timestamp {
-        let own = self.cluster.as_ref().map(|cluster| {
+        let own = self.cluster().map(|cluster| {
             SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), service.clone())
         });
         let own = own.map(|id| Arc::new(Identity::Spiffe(id)));
         let records = own.iter().flat_map(|identity| self.issuances.for_identity(identity));
         let named = records.filter(|record| {
             let has_name = self.issuances.names_of(record.sequence).is_some_and(|names| names.contains(name));
-            let revoked = self.revocations.find_by_serial(&record.issuance.serial);
+            let revoked = self.revocations().find_by_serial(&record.issuance.serial);
             has_name && revoked.is_none_or(|revoked| revoked.until < record.issuance.not_after)
         });
-        let here = named.map(|record| record.issuance.not_after).max().unwrap_or_default();
-        let elsewhere = self.now.plus(self.config.config.leaf_ttl);
-        if self.datacenters.is_empty() { here } else { here.max(elsewhere) }
+        named.map(|record| record.issuance.not_after).max().unwrap_or_default()
     }
 
     /// Deletes the records of services that have no DNS names and no unexpired certificates with released names.
@@ -204,10 +217,10 @@ impl State {
     }
 
     /// Releases the DNS names of all services in a deleted namespace.
-    pub(super) fn release_names_in(&mut self, change: &mut ApplyContext, namespace: &str) {
+    pub(super) fn release_names_in(&mut self, change: &mut ApplyContext, namespace: &str, remote_expiry: Timestamp) {
         let inside = self.named_services.all().filter(|record| record.service.namespace() == namespace);
         let inside: Vec<Name> = inside.map(|record| record.service.clone()).collect();
-        inside.iter().for_each(|service| self.write_names(change, service, BTreeSet::new()));
+        inside.iter().for_each(|service| self.write_names(change, service, BTreeSet::new(), remote_expiry));
     }
 
     /// Rejects a leaf with a DNS name that is not assigned to its service.

@@ -1,11 +1,11 @@
 //! Tracks a takeover until the lost servers can no longer sign, promotes a secondary, and fences a primary that a
 //! promoted secondary has superseded.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use uuid::Uuid;
 
-use super::{ApplyContext, Histories, State, check, roots::check_sealed_key};
+use super::{ApplyContext, State, check, roots::check_sealed_key};
 use crate::{
     acl::{PolicyId, Token},
     exposure::RootWarning,
@@ -32,8 +32,8 @@ impl State {
 
     /// Returns why this recovered datacenter serves no trust bundle and issues nothing yet, or `None` if it does.
     pub fn handback_hold(&self) -> Option<String> {
-        self.has_handback_hold.then(|| {
-            let names = Vec::from_iter(self.primary.iter().chain(&self.awaited_handbacks).map(Name::as_str));
+        self.has_handback_hold().then(|| {
+            let names = Vec::from_iter(self.primary().into_iter().chain(self.awaited_handbacks()).map(Name::as_str));
             format!(
                 "this datacenter was recovered from a backup, and waits for the revocations that {} may have. It \
                  serves no trust bundle and issues no certificates until then, for at most {} s",
@@ -45,7 +45,7 @@ impl State {
 
     /// Ends the hold once every secondary has handed back its records, or this secondary has the primary's roots.
     pub(super) fn release_hold_if_synced(&mut self, change: &mut ApplyContext) {
-        let is_waiting = |takeover: &Arc<Takeover>| match self.primary {
+        let is_waiting = |takeover: &Arc<Takeover>| match self.primary() {
             Some(_) => self.replication_progress(Table::Ca).heard_at < takeover.at,
             None => !self.awaited_handbacks.is_empty() && matches!(takeover.lost, LostServers::Own(_)),
         };
@@ -66,16 +66,16 @@ impl State {
     pub fn has_lost_management(&self) -> bool {
         let is_management = |policies: &[PolicyId]| policies.contains(&PolicyId::GLOBAL_MANAGEMENT);
         let manages = |token: &Arc<Token>| {
-            let mut roles = token.roles.iter().filter_map(|id| self.acl.role(*id));
+            let mut roles = token.roles.iter().filter_map(|id| self.acl().role(*id));
             is_management(&token.policies) || roles.any(|role| is_management(&role.policies))
         };
-        let is_bootstrapped = self.primary.is_none() && self.acl.bootstrapped() != Revision::default();
-        self.takeover.is_some() && is_bootstrapped && !self.acl.tokens().any(manages)
+        let is_bootstrapped = self.primary().is_none() && self.acl().bootstrapped() != Revision::default();
+        self.takeover().is_some() && is_bootstrapped && !self.acl().tokens().any(manages)
     }
 
     /// Returns the roots in the trust bundle under which the lost servers of a takeover can sign.
     pub fn roots_of_lost_servers(&self) -> impl Iterator<Item = &Arc<Root>> {
-        self.takeover.iter().flat_map(|takeover| &takeover.roots).filter_map(|id| self.mesh.find(id))
+        self.takeover.iter().flat_map(|takeover| &takeover.roots).filter_map(|id| self.mesh().find(id))
     }
 
     /// Returns the promoted datacenter that has replaced this one as the primary.
@@ -87,11 +87,11 @@ impl State {
     /// activated.
     pub fn root_after_promotion(&self) -> Result<Arc<Root>, Rejection> {
         let refused = |reason: &str| check::invalid("the promotion", reason);
-        if self.primary.is_none() {
+        if self.primary().is_none() {
             return Err(refused("this datacenter is already the primary"));
         }
-        let pending = self.pending_activation.and_then(|pending| self.mesh.find(&pending.root));
-        pending.or(self.mesh.active()).cloned().ok_or_else(|| refused("this datacenter has never received a root"))
+        let pending = self.pending_activation().and_then(|pending| self.mesh().find(&pending.root));
+        pending.or(self.mesh().active()).cloned().ok_or_else(|| refused("this datacenter has never received a root"))
     }
 
     pub(super) fn promote(
@@ -128,7 +128,7 @@ impl State {
         }
         self.remove_datacenter(change, &former.name)?;
         if std::mem::take(&mut self.is_primary_halted) {
-            self.set_halt(change, true)?;
+            self.set_halt(change, true);
         }
         for found in self.mesh.bundle() {
             let made = match root_key.filter(|(id, _)| *id == found.made.id) {
@@ -155,18 +155,14 @@ impl State {
         addresses: Vec<String>,
         position: ReplicaPosition,
     ) {
-        self.retire_takeover();
-        let (at, revision, roots) = (change.now, change.revision(), Default::default());
-        self.takeover =
-            Some(Arc::new(Takeover { lost, addresses, at, revision, roots, position, is_dismissed: false }));
+        self.record_takeover(change, lost, addresses, position);
         self.inherit_all_roots();
-        if self.primary.is_none() {
-            self.histories = Histories::default();
-            for table in Table::ALL {
-                self.histories.for_table_mut(table).into_iter().for_each(|history| history.set_forgotten(revision));
-            }
+
+        if self.primary().is_none() {
+            // The reset also discards the history entries of this command so far.
+            self.store_pending(change);
+            self.reset_histories(change);
         }
-        change.touch(WatchKey::Cluster);
     }
 
     /// Ends the current takeover, and remembers its lost servers.
@@ -190,17 +186,17 @@ impl State {
         matches!(lost, LostServers::Primary(name, cluster) if self.datacenter(name).is_some_and(|it| it.cluster == *cluster))
     }
 
-    /// Marks the key of a root as available again, and abandons the automatic rotation that has not replaced it yet.
-    pub(super) fn restore_root_key(
+    /// Marks the key of a root as available again. Returns the automatic rotation that is no longer needed.
+    fn put_restored_key(
         &mut self,
         change: &mut ApplyContext,
         id: &KeyId,
         key: &RootKeyLocation,
-    ) -> Result<Outcome, Rejection> {
+    ) -> Result<Option<Arc<Rotation>>, Rejection> {
         self.require_primary("the mesh CA's roots")?;
         let root = self.require_root(Ca::Mesh, id)?;
         if !root.made.is_key_lost() {
-            return Ok(Outcome::Done);
+            return Ok(None);
         }
         let (provider, sealed_key) = match key {
             RootKeyLocation::Sealed(sealed) => {
@@ -219,23 +215,16 @@ impl State {
         self.put_root(change, Ca::Mesh, Root { made, ..Root::clone(&root) });
         change.touch(WatchKey::CaConfig);
         let is_needless = |it: &Arc<Rotation>| it.cause == RotationCause::LostKey && root.phase == RootPhase::Active;
-        if let Some(rotation) = self.rotation.clone().filter(|it| it.former == *id && is_needless(it)) {
-            self.abandon_rotation(change, &rotation);
-        }
-        Ok(Outcome::Done)
+        Ok(self.rotation.clone().filter(|rotation| rotation.former == *id && is_needless(rotation)))
     }
 
     pub(super) fn inherit_all_roots(&mut self) {
-        self.mesh.bundle().iter().for_each(|root| self.inherit_root(&root.made.id));
+        self.mesh().bundle().iter().for_each(|root| self.inherit_root(&root.made.id));
     }
 
     /// Records that the lost servers can sign under a root, and may have issued certificates under it.
     pub(super) fn inherit_root(&mut self, id: &KeyId) {
-        if let Some(takeover) = &mut self.takeover {
-            let roots = &mut Arc::make_mut(takeover).roots;
-            roots.retain(|id| self.mesh.roots.contains_key(id));
-            roots.insert(*id);
-        }
+        self.add_root_of_lost_servers(id);
         self.mark_unlogged(id);
     }
 
@@ -304,5 +293,48 @@ impl State {
             change.touch(WatchKey::Cluster);
         }
         Ok(Outcome::Done)
+    }
+
+    pub(super) fn restore_root_key(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &KeyId,
+        key: &RootKeyLocation,
+    ) -> Result<Outcome, Rejection> {
+        if let Some(rotation) = self.put_restored_key(change, id, key)? {
+            self.abandon_rotation(change, &rotation);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Replaces the current takeover with a new one, which has no roots yet.
+    fn record_takeover(
+        &mut self,
+        change: &mut ApplyContext,
+        lost: LostServers,
+        addresses: Vec<String>,
+        position: ReplicaPosition,
+    ) {
+        self.retire_takeover();
+
+        self.takeover = Some(Arc::new(Takeover {
+            lost,
+            addresses,
+            at: change.now,
+            revision: change.revision(),
+            roots: BTreeSet::new(),
+            position,
+            is_dismissed: false,
+        }));
+        change.touch(WatchKey::Cluster);
+    }
+
+    /// Adds a root to the current takeover, and removes the roots that have left the trust bundle.
+    fn add_root_of_lost_servers(&mut self, id: &KeyId) {
+        let inherited = self.roots_of_lost_servers().map(|root| root.made.id).chain([*id]).collect();
+
+        if let Some(takeover) = &mut self.takeover {
+            Arc::make_mut(takeover).roots = inherited;
+        }
     }
 }

@@ -1,5 +1,7 @@
 //! Records tombstones, replicates them, and applies those that a secondary hands back.
 
+use std::sync::Arc;
+
 use super::{ApplyContext, State, check};
 use crate::{
     acl::Token,
@@ -7,7 +9,7 @@ use crate::{
     id::KeyId,
     levels::TOMBSTONES,
     outcome::{Rejection, WatchKey},
-    root::{BANNED_ROOT_KEYS_MAX, RootPhase},
+    root::RootPhase,
     rotation::TaintedRoot,
     time::Timestamp,
     tombstone::{NEVER, TOMBSTONES_PER_BATCH_MAX, Tombstone, Tombstones, Withdrawn},
@@ -49,8 +51,8 @@ impl State {
 
     /// Returns the ID and expiry of each revoked root and JWT-SVID key that this datacenter no longer publishes.
     pub fn revoked_keys(&self) -> impl Iterator<Item = (KeyId, Timestamp)> {
-        let keys = self.tombstones.except_tokens().filter_map(|tombstone| match tombstone.subject {
-            Withdrawn::Root(id) if self.mesh.find(&id).is_none() => Some((id, tombstone.until)),
+        let keys = self.tombstones().except_tokens().filter_map(|tombstone| match tombstone.subject {
+            Withdrawn::Root(id) if self.mesh().find(&id).is_none() => Some((id, tombstone.until)),
             Withdrawn::JwtKey(id) if self.jwt_key(&id).is_none() => Some((id, tombstone.until)),
             _ => None,
         });
@@ -59,35 +61,24 @@ impl State {
 
     /// Records a tombstone, and returns whether it is new.
     pub(super) fn put_tombstone(&mut self, change: &mut ApplyContext, tombstone: Tombstone) -> bool {
-        let (key, subject) = (tombstone.subject.key(), tombstone.subject.clone());
-        if !self.supports(TOMBSTONES) || tombstone.until < change.ended_by || !self.tombstones.insert(tombstone.into())
-        {
+        let subject = tombstone.subject.clone();
+        if !self.insert_tombstone(change, tombstone) {
             return false;
         }
-        change.touch(WatchKey::Tombstones);
-        if self.primary.is_none() {
-            self.record_for_replication(change, Table::Revocations, key);
-        }
-        if matches!(subject, Withdrawn::Root(_)) {
-            self.note_revoked_root(change);
-        }
+
         match subject {
-            // Agents receive these with the trust bundle.
-            Withdrawn::Root(_) | Withdrawn::JwtKey(_) => change.touch(WatchKey::RevokedIssuers),
-            // A full ban list would prevent every rotation, so another datacenter can fill only half of it.
-            Withdrawn::RootKey(id) if self.banned_root_keys.len() < BANNED_ROOT_KEYS_MAX / 2 => {
-                self.banned_root_keys.insert(id);
-            }
+            Withdrawn::Root(_) => self.note_revoked_root(change),
+            Withdrawn::RootKey(key) => self.adopt_ban(key),
             _ => {}
         }
         true
     }
 
     /// Records the tombstones of the keys that were banned below feature level 4, or while this was a secondary.
-    pub(super) fn share_banned_keys(&mut self, change: &mut ApplyContext) {
-        if self.primary.is_none() {
+    pub(super) fn share_banned_keys(&self, change: &mut ApplyContext) {
+        if self.primary().is_none() {
             for key in self.banned_root_keys.clone() {
-                self.put_tombstone(change, Tombstone { subject: Withdrawn::RootKey(key), until: NEVER });
+                change.add_tombstone(Tombstone { subject: Withdrawn::RootKey(key), until: NEVER });
             }
         }
     }
@@ -98,6 +89,8 @@ impl State {
         for tombstone in all {
             if self.put_tombstone(change, tombstone.clone()) {
                 self.withdraw(change, tombstone)?;
+                // The withdrawal can produce a tombstone that also follows in this batch.
+                self.store_pending(change);
             }
         }
         Ok(())
@@ -106,7 +99,7 @@ impl State {
     fn withdraw(&mut self, change: &mut ApplyContext, tombstone: &Tombstone) -> Result<(), Rejection> {
         match &tombstone.subject {
             Withdrawn::Token { accessor, .. } => {
-                let token = self.acl.token(*accessor, Timestamp::EPOCH).filter(|it| !it.is_local);
+                let token = self.acl().token(*accessor, Timestamp::EPOCH).filter(|it| !it.is_local);
                 let is_same = token.is_some_and(|it| Tombstone::from(&**it).subject == tombstone.subject);
                 if is_same && !accessor.is_reserved() {
                     self.delete_token(change, *accessor)?;
@@ -122,10 +115,10 @@ impl State {
             // The leader replaces an active root, as it does after a compromise.
             Withdrawn::Root(id) => {
                 self.ban_root_key(change, id);
-                if self.mesh.find(id).is_some_and(|root| root.phase == RootPhase::Prepared) {
+                if self.mesh().find(id).is_some_and(|root| root.phase == RootPhase::Prepared) {
                     self.cancel_rotation(change);
                 }
-                if self.mesh.find(id).is_some_and(|root| root.phase != RootPhase::Active) {
+                if self.mesh().find(id).is_some_and(|root| root.phase != RootPhase::Active) {
                     self.drop_root(change, id);
                 }
                 change.touch(WatchKey::Rotation);
@@ -152,9 +145,27 @@ impl State {
         }
     }
 
-    pub(super) fn replicate_tombstones(&mut self, change: &mut ApplyContext, all: &[Tombstone]) {
-        for tombstone in all {
-            self.put_tombstone(change, tombstone.clone());
+    /// Returns `false` if the tombstone is already stored, has expired, or needs a higher feature level.
+    fn insert_tombstone(&mut self, change: &mut ApplyContext, tombstone: Tombstone) -> bool {
+        let tombstone = Arc::new(tombstone);
+        if !self.supports(TOMBSTONES) || tombstone.until < change.ended_by || !self.tombstones.insert(tombstone.clone())
+        {
+            return false;
         }
+
+        change.touch(WatchKey::Tombstones);
+        if self.primary().is_none() {
+            change.record_for_replication(Table::Revocations, tombstone.subject.key());
+        }
+
+        // Agents receive these with the trust bundle.
+        if matches!(tombstone.subject, Withdrawn::Root(_) | Withdrawn::JwtKey(_)) {
+            change.touch(WatchKey::RevokedIssuers);
+        }
+        true
+    }
+
+    pub(super) fn expire_tombstones(&mut self, change: &ApplyContext) {
+        self.tombstones.expire(change.ended_by);
     }
 }

@@ -83,10 +83,10 @@ impl State {
             return if is_same { Ok(Outcome::Done) } else { Err(taken()) };
         }
         // A server repeats its request if the response is lost, and the key may have been revoked in between.
-        if self.tombstones.contains(&Withdrawn::JwtKey(id)) {
+        if self.tombstones().contains(&Withdrawn::JwtKey(id)) {
             return Err(check::invalid("the key", format!("the JWT-SVID signing key {id} has been revoked")));
         }
-        if self.cluster.as_ref().is_some_and(|cluster| cluster.datacenter == *datacenter) {
+        if self.cluster().is_some_and(|cluster| cluster.datacenter == *datacenter) {
             check::proposed_by_self(node, proposer)?;
             self.require_member(node)?;
         } else if !self.has_reported_server(datacenter, node) {
@@ -138,7 +138,7 @@ impl State {
 
     fn write_jwt_key(&mut self, change: &mut ApplyContext, mut key: JwtKey) {
         key.modified = change.revision();
-        self.record_for_replication(change, Table::Policies, key.key());
+        change.record_for_replication(Table::Policies, key.key());
         self.jwt_keys.insert(key.key(), Arc::new(key));
         change.touch(WatchKey::JwtKeys);
     }
@@ -147,9 +147,9 @@ impl State {
         let gone: Vec<Uuid> = self.jwt_keys().filter(|key| is_gone(key)).map(|key| key.key()).collect();
         for key in gone {
             if let Some(removed) = self.jwt_keys.remove(&key) {
-                self.put_tombstone(change, (&*removed).into());
+                change.add_tombstone((&*removed).into());
             }
-            self.record_for_replication(change, Table::Policies, key);
+            change.record_for_replication(Table::Policies, key);
             change.touch(WatchKey::JwtKeys);
         }
     }
@@ -169,7 +169,7 @@ impl State {
     /// Retires the JWT-SVID signing keys of a removed local server if this datacenter is the primary. Removals in other
     /// datacenters are handled when those datacenters report their server lists.
     pub(super) fn retire_own_jwt_keys(&mut self, change: &mut ApplyContext, node: NodeId) {
-        let own = self.cluster.as_ref().filter(|_| self.primary.is_none()).map(|cluster| cluster.datacenter.clone());
+        let own = self.cluster().filter(|_| self.primary().is_none()).map(|cluster| cluster.datacenter.clone());
         if let Some(own) = own {
             self.retire_jwt_keys(change, |key| key.datacenter == own && key.node == node);
         }
@@ -194,7 +194,7 @@ impl State {
 
     /// Deletes expired JWT-SVID signing keys. Only the primary does this, and secondaries replicate each deletion.
     pub(super) fn expire_jwt_keys(&mut self, change: &mut ApplyContext) {
-        if self.primary.is_none() && !self.jwt_keys.is_empty() {
+        if self.primary().is_none() && !self.jwt_keys.is_empty() {
             let now = change.ended_by;
             self.remove_jwt_keys(change, |key| key.not_after < now);
         }
@@ -203,7 +203,7 @@ impl State {
     /// Returns the JWT-SVID signing keys that this secondary already publishes but has not yet confirmed to the
     /// primary.
     pub fn jwt_keys_to_confirm(&self) -> Vec<KeyId> {
-        let Some(own) = self.cluster.as_ref().map(|cluster| &cluster.datacenter) else { return Vec::new() };
+        let Some(own) = self.cluster().map(|cluster| &cluster.datacenter) else { return Vec::new() };
         let waiting = self.jwt_keys().filter(|key| key.unconfirmed.contains(own));
         waiting.map(|key| key.public_key.id).collect()
     }
@@ -235,7 +235,7 @@ impl State {
         if former.as_ref().is_some_and(|former| former.modified == change.revision()) {
             return Err(change.same_entry_conflict(what()));
         }
-        if self.cluster.as_ref().is_some_and(|cluster| cluster.trust_domain == bundle.trust_domain) {
+        if self.cluster().is_some_and(|cluster| cluster.trust_domain == bundle.trust_domain) {
             return Err(check::invalid(
                 what(),
                 "the trust domain is the local one, whose bundle is built from this CA's roots",
@@ -258,7 +258,7 @@ impl State {
             bundle.came_at = change.now;
         }
         bundle.modified = change.revision();
-        self.record_for_replication(change, Table::Policies, bundle.key());
+        change.record_for_replication(Table::Policies, bundle.key());
         self.federated_bundles.insert(bundle.key(), Arc::new(bundle));
         change.touch(WatchKey::FederatedBundles);
         Ok(Outcome::Done)
@@ -282,8 +282,8 @@ impl State {
         let key = FederatedBundle::key_of(trust_domain);
         if let Some(gone) = self.federated_bundles.remove(&key) {
             change.note_deletion(key, gone.modified);
-            self.put_tombstone(change, (&*gone).into());
-            self.record_for_replication(change, Table::Policies, key);
+            change.add_tombstone((&*gone).into());
+            change.record_for_replication(Table::Policies, key);
             change.touch(WatchKey::FederatedBundles);
         }
         Ok(Outcome::Done)
@@ -292,10 +292,10 @@ impl State {
     /// Checks the size limits of keys and bundles that are replicated from the primary.
     pub(super) fn check_replicated_trust(&self, keys: &[JwtKey], bundles: &[FederatedBundle]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, records that the primary has deleted may still be present here.
-        check::at_most("JWT-SVID signing keys", self.jwt_keys.len() + keys.len(), 2 * JWT_KEYS_MAX)?;
+        check::at_most("JWT-SVID signing keys", self.jwt_keys_by_key().len() + keys.len(), 2 * JWT_KEYS_MAX)?;
         check::at_most(
             "bundles of other trust domains",
-            self.federated_bundles.len() + bundles.len(),
+            self.federated_bundles_by_key().len() + bundles.len(),
             2 * BUNDLES_MAX,
         )?;
         keys.iter().try_for_each(|key| check::der("a public key", &key.public_key.spki, PUBLIC_KEY_BYTES_MAX))?;
@@ -313,17 +313,13 @@ impl State {
     ) {
         // The primary's tombstones arrive on another stream, which may lag.
         let tombstone_of = |PolicyId(key): &PolicyId| {
-            let of_key = self.jwt_keys.get(key).map(|it| Tombstone::from(&**it));
-            of_key.or_else(|| self.federated_bundles.get(key).map(|it| Tombstone::from(&**it)))
+            let of_key = self.jwt_keys_by_key().get(key).map(|it| Tombstone::from(&**it));
+            of_key.or_else(|| self.federated_bundles_by_key().get(key).map(|it| Tombstone::from(&**it)))
         };
-        self.replicate_tombstones(change, &Vec::from_iter(deleted.iter().filter_map(tombstone_of)));
-        let revision = change.revision();
-        if replicate_records(&mut self.jwt_keys, revision, page, keys, deleted) {
-            change.touch(WatchKey::JwtKeys);
-        }
-        if replicate_records(&mut self.federated_bundles, revision, page, bundles, deleted) {
-            change.touch(WatchKey::FederatedBundles);
-        }
+        change.add_tombstones(deleted.iter().filter_map(tombstone_of));
+
+        self.replicate_jwt_keys(change, page, keys, deleted);
+        self.replicate_federated_bundles(change, page, bundles, deleted);
     }
 
     /// Returns the sequence number of this trust domain's bundle. It increases exactly when the set of roots or JWT
@@ -343,7 +339,31 @@ impl State {
         let (content, former) = (Digest(hash.finalize().into()), self.bundle_version);
         if former.is_none_or(|former| former.content != content) {
             let next = former.map_or(1, |former| former.sequence.saturating_add(1));
-            self.bundle_version = Some(BundleVersion { content, sequence: next.max(self.now.0 / 1000) });
+            self.bundle_version = Some(BundleVersion { content, sequence: next.max(self.now().0 / 1000) });
+        }
+    }
+
+    fn replicate_jwt_keys(
+        &mut self,
+        change: &mut ApplyContext,
+        page: Option<&Page>,
+        put: &[JwtKey],
+        deleted: &[PolicyId],
+    ) {
+        if replicate_records(&mut self.jwt_keys, change.revision(), page, put, deleted) {
+            change.touch(WatchKey::JwtKeys);
+        }
+    }
+
+    fn replicate_federated_bundles(
+        &mut self,
+        change: &mut ApplyContext,
+        page: Option<&Page>,
+        put: &[FederatedBundle],
+        deleted: &[PolicyId],
+    ) {
+        if replicate_records(&mut self.federated_bundles, change.revision(), page, put, deleted) {
+            change.touch(WatchKey::FederatedBundles);
         }
     }
 }

@@ -20,9 +20,9 @@ use crate::{
 impl State {
     pub(crate) fn withdrawals(&self) -> Withdrawals {
         Withdrawals {
-            issuers: self.revoked_issuers.all().map(|it| RevokedIssuer::clone(it)).collect(),
+            issuers: self.revoked_issuers().all().map(|it| RevokedIssuer::clone(it)).collect(),
             cross_signatures: self.shared_cross_signatures(),
-            servers: self.revoked_servers.to_vec(),
+            servers: self.revoked_servers().to_vec(),
             datacenters: self.shared_removals(),
             issuer_certificates: self.shared_issuer_certificates(),
         }
@@ -32,7 +32,7 @@ impl State {
     pub fn issuer_certificates(&self) -> impl Iterator<Item = (KeyId, &Der)> {
         let own = self.issuers().map(|issuer| (issuer.id, &issuer.certificate));
         let remote = self.remote_issuers().map(|issuer| (issuer.id, &issuer.certificate));
-        own.chain(remote).chain(self.replicated_issuers.iter().map(|(id, certificate)| (*id, certificate)))
+        own.chain(remote).chain(self.replicated_issuers().iter().map(|(id, certificate)| (*id, certificate)))
     }
 
     /// Returns the issuer certificates for agents and secondaries, which need them only while an issuer is revoked. If
@@ -45,7 +45,7 @@ impl State {
         let mut recorded =
             Vec::from_iter(own.chain(self.remote_issuers().map(|it| (it.created, it.id, &it.certificate))));
         recorded.sort_by_key(|(created, id, _)| (Reverse(*created), *id));
-        let replicated = self.replicated_issuers.iter().filter(|(id, _)| !self.issuers.contains_key(id)).cloned();
+        let replicated = self.replicated_issuers().iter().filter(|(id, _)| self.issuer(id).is_none()).cloned();
         let all = recorded.into_iter().map(|(_, id, certificate)| (id, certificate.clone())).chain(replicated);
         let mut bytes = 0;
         let fits = |(_, certificate): &(KeyId, Der)| {
@@ -81,21 +81,29 @@ impl State {
         all.cross_signatures.iter().for_each(|signature| self.merge_cross_signature(signature));
         self.replicate_revoked_issuers(change, &all.issuers);
         self.replicate_removals(change, &all.datacenters);
-        // The primary sends none after deleting its last revocation, which this datacenter may still need.
-        let is_outdated = all.issuer_certificates.is_empty() && self.revoked_issuers.count() > 0;
-        if *self.replicated_issuers != all.issuer_certificates && !is_outdated {
-            self.replicated_issuers = Arc::new(all.issuer_certificates.clone());
-            change.touch(WatchKey::RevokedIssuers);
-        }
-        if *self.revoked_servers != all.servers {
-            self.revoked_servers = Arc::new(all.servers.clone());
-            change.touch(WatchKey::RevokedIssuers);
-        }
-        let Some(own) = self.cluster.clone() else { return };
+        self.replicate_issuer_certificates(change, &all.issuer_certificates);
+        self.replicate_revoked_servers(change, &all.servers);
+
+        let Some(own) = self.cluster().cloned() else { return };
         for server in all.servers.iter().filter(|server| server.cluster == own.id) {
-            if self.members.contains_key(&server.node) || had_server_root(self, server.node) {
+            if self.member(server.node).is_some() || had_server_root(self, server.node) {
                 self.put_compromised(change, &own.datacenter, server.node, "revoked in the primary datacenter");
             }
+        }
+    }
+
+    /// Returns the issuer certificates that this secondary has received from the primary.
+    fn replicated_issuers(&self) -> &[(KeyId, Der)] {
+        &self.replicated_issuers
+    }
+
+    fn replicate_issuer_certificates(&mut self, change: &mut ApplyContext, certificates: &[(KeyId, Der)]) {
+        // The primary sends none after deleting its last revocation, which this datacenter may still need.
+        let is_outdated = certificates.is_empty() && self.revoked_issuers.count() > 0;
+
+        if *self.replicated_issuers != certificates && !is_outdated {
+            self.replicated_issuers = Arc::new(certificates.to_vec());
+            change.touch(WatchKey::RevokedIssuers);
         }
     }
 }

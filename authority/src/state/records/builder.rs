@@ -2,8 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{InvalidSnapshot, State, StateHead, StateRecord, contradiction};
-use crate::issuance::{Holder, IssuanceLog};
+use super::{InvalidSnapshot, StateHead, StateRecord, contradiction};
+use crate::{
+    issuance::{Holder, IssuanceLog},
+    state::State,
+};
 
 /// The highest counter value accepted from a snapshot. No real counter reaches it, and incrementing it cannot overflow.
 const COUNTER_MAX: u64 = u64::MAX / 2;
@@ -53,14 +56,11 @@ impl StateBuilder {
 
 impl State {
     fn from_head(head: &StateHead) -> Self {
-        let mut state = Self {
-            index: head.index,
-            now: head.now,
-            next_node: head.next_node.0,
-            config: head.config,
-            issuances: IssuanceLog::with_head(head.issuance_head, head.issuance_length),
-            ..Self::default()
-        };
+        let mut state = Self { index: head.index, ..Self::default() };
+        state.now = head.now;
+        state.next_node = head.next_node.0;
+        state.config = head.config;
+        state.issuances = IssuanceLog::with_head(head.issuance_head, head.issuance_length);
         state.mesh.activation = head.mesh_activation;
         state.server.activation = head.server_activation;
         state.acl.bootstrapped = head.acl_bootstrapped;

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use uuid::Uuid;
 
-use super::{super::State, InvalidSnapshot, StateRecord, contradiction, ensure_unique, no_history};
+use super::{InvalidSnapshot, StateRecord, contradiction, ensure_unique, no_history};
 use crate::{
     acme::AcmeRecord,
     agent::{Acknowledgement, Agent},
@@ -19,6 +19,7 @@ use crate::{
     root::{Ca, Root, RootPhase},
     rotation::{PendingActivation, ReportedStanding},
     spiffe::Name,
+    state::State,
     trust::{FederatedBundle, JwtKey},
     x509::leaf_name::leaf_names,
 };
