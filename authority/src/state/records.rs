@@ -294,6 +294,13 @@ impl State {
         self.to_records_with_issuances_after(0)
     }
 
+    /// Rebuilds a state from snapshot records.
+    pub fn from_records(records: impl IntoIterator<Item = StateRecord>) -> Result<Self, InvalidSnapshot> {
+        let mut builder = StateBuilder::default();
+        records.into_iter().try_for_each(|record| builder.push(record))?;
+        builder.finish()
+    }
+
     /// Like [`Self::to_records`], but omits the issuance records up to `sequence` without reading them.
     pub fn to_records_with_issuances_after(&self, sequence: u64) -> impl Iterator<Item = StateRecord> + '_ {
         let roots = |ca: Ca| self.roots(ca).roots.values().map(move |root| StateRecord::Root(ca, root.clone()));
@@ -410,13 +417,6 @@ impl State {
             Box::new(self.acl.acme.to_records().map(StateRecord::Acme)),
         ];
         tables.into_iter().flatten()
-    }
-
-    /// Rebuilds a state from snapshot records.
-    pub fn from_records(records: impl IntoIterator<Item = StateRecord>) -> Result<Self, InvalidSnapshot> {
-        let mut builder = StateBuilder::default();
-        records.into_iter().try_for_each(|record| builder.push(record))?;
-        builder.finish()
     }
 
     pub(super) fn head_record(&self) -> StateRecord {

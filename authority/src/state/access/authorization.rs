@@ -1,0 +1,67 @@
+//! Resolves a token's permissions from its policies, roles and identities, and the defaults of its namespace.
+
+use std::sync::Arc;
+
+use crate::{
+    acl::{NodeIdentity, PolicyId, Role, ServiceIdentity, Token, resolve::Authorizer},
+    levels::{NAMESPACE_LIMITS, PERMISSIONS},
+    state::State,
+};
+
+impl State {
+    /// Resolves a token's permissions in this datacenter.
+    pub fn authorizer(&self, token: &Token) -> Authorizer {
+        self.authorizer_in(token, self.cluster().map(|cluster| cluster.datacenter.as_str()).unwrap_or_default())
+    }
+
+    /// Resolves the permissions that a global token has in `datacenter`.
+    pub fn authorizer_in(&self, token: &Token, datacenter: &str) -> Authorizer {
+        let (namespaces, roles): (Vec<_>, Vec<_>) =
+            self.roles_of(token).into_iter().partition(|role| role.of_namespace.is_some());
+        let own = token.policies.iter().chain(roles.iter().flat_map(|role| &role.policies));
+        let own = self.build_authorizer(datacenter, own, &roles, &token.service_identities, &token.node_identities);
+        let Some((record, of_namespace)) =
+            namespaces.first().and_then(|role| Some((role, role.of_namespace.as_ref()?)))
+        else {
+            return own;
+        };
+        if of_namespace.deletion.is_some() {
+            return Authorizer::default();
+        }
+        let roles: Vec<_> = of_namespace.roles.iter().filter_map(|id| self.acl.role(*id)).collect();
+        let defaults = record.policies.iter().chain(roles.iter().flat_map(|role| &role.policies));
+        let defaults = defaults.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT || !self.supports(NAMESPACE_LIMITS));
+        own.with_defaults(self.build_authorizer(datacenter, defaults, &roles, &[], &[]))
+    }
+
+    /// `policies` includes those of `roles`.
+    fn build_authorizer<'a>(
+        &self,
+        datacenter: &str,
+        policies: impl Iterator<Item = &'a PolicyId> + Clone,
+        roles: &[&Arc<Role>],
+        services: &[ServiceIdentity],
+        nodes: &[NodeIdentity],
+    ) -> Authorizer {
+        let is_management = policies.clone().any(|id| *id == PolicyId::GLOBAL_MANAGEMENT);
+        if is_management && !self.supports(PERMISSIONS) {
+            return Authorizer::management();
+        }
+        let policies = policies.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT).filter_map(|id| self.policy(*id));
+        let policies = policies.filter(|policy| {
+            policy.datacenters.is_empty() || policy.datacenters.iter().any(|other| other.as_str() == datacenter)
+        });
+        let of_roles = roles.iter().flat_map(|role| &role.service_identities);
+        let services = services.iter().chain(of_roles).filter(|identity| {
+            identity.datacenters.is_empty() || identity.datacenters.iter().any(|other| other.as_str() == datacenter)
+        });
+        let of_roles = roles.iter().flat_map(|role| &role.node_identities);
+        let nodes = nodes.iter().chain(of_roles).filter(|identity| identity.datacenter.as_str() == datacenter);
+        let authorizer = Authorizer::new(
+            policies.map(|policy| policy.rules.clone()),
+            services.map(|identity| identity.service.clone()),
+            nodes.map(|identity| identity.node.clone()),
+        );
+        if is_management { authorizer.with_management() } else { authorizer }
+    }
+}

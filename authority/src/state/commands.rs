@@ -1,0 +1,237 @@
+//! Dispatches each command. A command that writes one part goes directly to that part. The modules below hold the
+//! commands that write several parts, or whose checks need most of them. They validate first, and then call each part.
+
+mod access;
+mod acme;
+mod cluster;
+mod compromise;
+mod crls;
+mod datacenter_removal;
+mod expiry;
+mod federation;
+mod handback;
+mod import;
+mod issuance;
+mod members;
+mod namespace_deletion;
+mod promotion;
+mod reattachment;
+mod recovery;
+mod replication;
+mod restore;
+mod revocation;
+mod root_removal;
+mod rotation;
+mod takeover;
+mod tombstones;
+
+use std::collections::BTreeSet;
+
+use super::{ApplyContext, State, check};
+use crate::{
+    command::Command,
+    exposure::{Dismissal, RemovalDecision},
+    id::NodeId,
+    join_secret::Retirement,
+    levels::NAMESPACE_LIMITS,
+    outcome::{Outcome, Rejection},
+    x509::leaf_name::{LeafName, leaf_names},
+};
+
+/// The DNS names of a leaf that has only a SPIFFE ID.
+const NO_NAMES: BTreeSet<LeafName> = BTreeSet::new();
+
+impl State {
+    pub(super) fn decide(
+        &mut self,
+        change: &mut ApplyContext,
+        proposer: NodeId,
+        command: &Command,
+    ) -> Result<Outcome, Rejection> {
+        match command {
+            Command::Bootstrap(bootstrap) => return self.bootstrap(change, bootstrap, None),
+            Command::BootstrapSecondary { bootstrap, primary } => {
+                return self.bootstrap(change, bootstrap, Some(primary));
+            }
+            _ => {}
+        }
+        if self.cluster().is_none() {
+            return Err(Rejection::NotBootstrapped);
+        }
+        self.check_level(command)?;
+        if self.supports(NAMESPACE_LIMITS) {
+            self.check_share(command)?;
+            self.check_default_roles(command)?;
+        }
+        match command {
+            Command::Bootstrap(_) | Command::BootstrapSecondary { .. } => Err(Rejection::AlreadyBootstrapped),
+            Command::RaiseFeatureLevel { expected, level } => self.raise_feature_level(change, *expected, *level),
+            Command::SetHalt { halted } => Ok(self.set_halt(change, *halted)),
+            Command::SetCaConfig { expected, config, rotation_period, rotation } => {
+                self.set_ca_config(change, *expected, (config, *rotation_period), rotation.as_deref())
+            }
+            Command::CreateJoinToken(token) => self.create_join_token(change, token),
+            Command::AdmitServer(server) => self.admit_server(change, server),
+            Command::AnnounceServer { node, addresses, supports } => {
+                self.announce_server(change, proposer, *node, addresses, *supports)
+            }
+            Command::RequestServerCertificate { node, request } => {
+                self.request_server_certificate(change, proposer, *node, request)
+            }
+            Command::RecordServerCertificate { node, expected, certificate } => {
+                self.record_server_certificate(change, *node, *expected, certificate)
+            }
+            Command::RequestRemoval { node } => self.request_removal(change, *node),
+            Command::RemoveServer { node, expected } => self.remove_server(change, *node, *expected),
+            Command::PublishRoot { ca, root } => self.publish_root(change, *ca, root),
+            Command::ActivateRoot { ca, root, expected, expected_active } => {
+                self.activate_root(change, *ca, root, *expected, expected_active.as_ref())
+            }
+            Command::ResealRoot { ca, root, expected, sealed } => {
+                self.reseal_root(change, *ca, root, *expected, sealed)
+            }
+            Command::RequestIssuer(request) => self.request_issuer(change, proposer, request),
+            Command::RecordIssuer(signed) => self.record_issuer(change, signed),
+            Command::RecordIssuance(issuance) => self.record_issuance(change, proposer, issuance, &NO_NAMES),
+            Command::RecordNamedIssuance { issuance, names } => {
+                self.record_issuance(change, proposer, issuance, &leaf_names(names))
+            }
+            Command::RecordLeaf(issuance, names) => self.record_issuance(change, proposer, issuance, names),
+            Command::AssignNames(it) => {
+                self.put_service_names(change, it.expected, &it.service, &it.names, it.takes_over)
+            }
+            Command::PutServiceNames { expected, service, names, takes_over } => {
+                self.put_service_names(change, *expected, service, &leaf_names(names), *takes_over)
+            }
+            Command::PutExternalProvider { expected, provider } => {
+                self.put_external_provider(change, *expected, provider)
+            }
+            Command::PutRequestedRoot { expected, requested } => self.put_requested_root(change, *expected, requested),
+            Command::DeleteRequestedRoot { key } => Ok(self.delete_requested_root(change, key)),
+            Command::BootstrapAcl { token, reset } => self.bootstrap_acl(change, token, *reset),
+            Command::PutToken { expected, token } => self.put_token(change, *expected, token),
+            Command::PutLoginToken { token, subject } => self.put_login_token(change, token, subject),
+            Command::PutAnnotated { expected, object } => self.put_annotated(change, *expected, object),
+            Command::SetTokenSecretKey { expected, key } => {
+                self.set_token_secret_key(change, *expected, key.as_deref())
+            }
+            Command::Import(step) => self.import(change, step),
+            Command::DeleteToken { accessor } => self.delete_token(change, *accessor),
+            Command::PutPolicy { expected, policy } => self.put_policy(change, *expected, policy),
+            Command::DeletePolicy { policy } => self.delete_policy(change, *policy),
+            Command::CreateFederationToken(token) => self.create_federation_token(change, token),
+            Command::AdmitDatacenter(admit) => self.admit_datacenter(change, admit),
+            Command::AnnounceDatacenter(facts) => self.announce_datacenter(change, facts),
+            Command::RemoveDatacenter { name } => self.remove_and_record_datacenter(change, name),
+            Command::RecordRemoteIssuer(issuer) => self.record_remote_issuer(change, issuer),
+            Command::ReplicateFromPrimary(followed) => self.replicate_from_primary(change, followed),
+            Command::AnnounceServersOf { datacenter, cluster, servers } => {
+                self.announce_servers_of(change, datacenter, cluster, servers)
+            }
+            Command::RevokeLeaf { serial, until, reason } => self.revoke_leaf(change, serial, *until, reason),
+            Command::CreateAgentToken(token) => self.create_agent_token(change, token),
+            Command::CreateAgentTokenForNode(token, node) => self.create_agent_token_for_node(change, token, node),
+            Command::AdmitAgent { secret, node, public_key } => self.admit_agent(change, secret, node, *public_key),
+            Command::RemoveAgent { node, expected } => self.remove_agent(change, node, *expected),
+            Command::PutIntention { expected, intention } => self.put_intention(change, *expected, intention),
+            Command::DeleteIntention { destination, source } => self.delete_intention(change, destination, source),
+            Command::PutServiceIntentions { expected, destination, intentions } => {
+                self.put_service_intentions(change, *expected, (destination, intentions))
+            }
+            Command::DeleteServiceIntentions { expected, destination } => {
+                self.delete_service_intentions(change, *expected, destination)
+            }
+            Command::RevokeIssuer { issuer, reason, is_forced } => {
+                self.revoke_issuer(change, issuer, reason, *is_forced)
+            }
+            Command::StartRotation(request) => self.start_rotation(change, request),
+            Command::PublishRotationRoot { rotation, expected, root } => {
+                self.publish_rotation_root(change, *rotation, *expected, root)
+            }
+            Command::CrossSignRoot { root, expected, bridge } => {
+                self.record_cross_cert(change, root, *expected, bridge)
+            }
+            Command::ControlRotation { rotation, control } => self.control_rotation(change, *rotation, *control),
+            Command::RollBack { rotation } => self.roll_back(change, *rotation),
+            Command::FinishRotation { rotation, expected } => self.finish_rotation(change, *rotation, *expected),
+            Command::PruneRoot { root, expected } => self.prune_root(change, root, *expected),
+            Command::TaintRoot { root, reason } => self.taint_root(change, root, reason),
+            Command::RevokeRoot { root, reason, is_forced } => self.revoke_root(change, root, reason, *is_forced),
+            Command::SetRotationPeriod { period } => self.set_rotation_period(change, *period),
+            Command::FollowActivation { activation } => self.apply_pending_activation(change, *activation),
+            Command::AnnounceStanding { datacenter, cluster, standing } => {
+                self.announce_standing(change, datacenter, cluster, standing)
+            }
+            Command::AnnounceReader { reader, reads } => self.announce_reader(change, reader, *reads),
+            Command::AcknowledgeBundle { node, bundle, lagging } => {
+                check::proposed_by_self(*node, proposer)?;
+                self.acknowledge_bundle(change, *node, *bundle, lagging)
+            }
+            Command::RecordPodBundle(bundle) => self.record_pod_bundle(change, bundle),
+            Command::RecordClocks { ahead } => Ok(self.record_clocks(change, *ahead)),
+            Command::SetTimeBack { clocks } => self.set_time_back(change, *clocks),
+            Command::DeleteUnusedToken { secret } => self.delete_unused_token(change, secret),
+            Command::ReplaceServerRoot { expected_active, root } => {
+                self.replace_server_root(change, expected_active, root)
+            }
+            Command::PruneServerRoot { root, expected } => self.prune_server_root(change, root, *expected),
+            Command::ReportCompromise { datacenter, node, reason } => {
+                self.report_compromise(change, datacenter, *node, reason)
+            }
+            Command::CloseCompromise { datacenter, node } => self.close_compromise(change, datacenter, *node),
+            Command::CreateJoinTokenBy { token, maker } => self.create_join_token_by(change, token, *maker),
+            Command::PutRole { expected, role } => self.put_role(change, *expected, role),
+            Command::DeleteRole { role } => self.delete_role(change, *role),
+            Command::PutAuthMethod { expected, method } => self.put_auth_method(change, *expected, method),
+            Command::DeleteAuthMethod { name } => self.delete_auth_method(change, name),
+            Command::PutBindingRule { expected, rule } => self.put_binding_rule(change, *expected, rule),
+            Command::DeleteBindingRule { id } => Ok(self.delete_binding_rule(change, id)),
+            Command::DescribeCaConfig { expected, keys } => self.describe_ca_config(*expected, keys),
+            Command::PublishJwtKey(key) => self.publish_jwt_key(change, proposer, key),
+            Command::ConfirmJwtKey { key, datacenter } => {
+                self.require_primary("a JWT-SVID signing key")?;
+                Ok(self.confirm_jwt_key(change, key, datacenter))
+            }
+            Command::DeleteJwtKey { key } => self.delete_jwt_key(change, key),
+            Command::PutFederatedBundle { expected, bundle } => self.put_federated_bundle(change, *expected, bundle),
+            Command::DeleteFederatedBundle { trust_domain } => self.delete_federated_bundle(change, trust_domain),
+            Command::NoteFlows(seen) => self.record_flows(change, seen),
+            Command::AnnounceRefreshHint { host, refresh_hint } => {
+                self.announce_refresh_hint(change, proposer, host, *refresh_hint)
+            }
+            Command::StageRestore(chunk) => self.stage_restore(change, chunk),
+            Command::CommitRestore { restore, chunks, expected } => {
+                self.commit_restore(change, *restore, *chunks, *expected)
+            }
+            Command::SetRecoveryRecipients { recipients } => self.set_recovery_recipients(change, recipients),
+            Command::SetSuccessionKey(key) => self.set_succession_key(change, key.as_deref()),
+            Command::Promote { root_key } => self.promote(change, root_key.as_ref()),
+            Command::Reattach { primary, is_successor } => self.reattach(change, primary, *is_successor),
+            Command::ReattachDatacenter(admit) => self.reattach_datacenter(change, admit),
+            Command::MergeHandback { datacenter, cluster, part } => {
+                self.merge_handback(change, (datacenter, cluster), part)
+            }
+            Command::Supersede { datacenter, cluster } => self.supersede(change, datacenter, cluster),
+            Command::DismissLostServers => Ok(self.dismiss_lost_servers(change)),
+            Command::AnnounceProxies(announcement) => self.announce_proxies(change, announcement),
+            Command::ConfirmMesh(confirmation) => self.confirm_mesh(change, confirmation),
+            Command::Acme(command) => self.apply_acme_command(change, proposer, command),
+            Command::Crl(command) => self.apply_crl_command(change, command),
+            Command::EndHandbackHold => Ok(self.end_handback_hold(change)),
+            Command::RestoreRootKey { root, key } => self.restore_root_key(change, root, key),
+            Command::ActivateJoinSecret { fingerprint } => self.activate_join_secret(change, fingerprint),
+            Command::DisableJoinSecret => Ok(self.retire_join_secret(change, Retirement::Disabled)),
+            Command::AdmitServerWithSecret(server) => self.admit_server_with_secret(change, server),
+            Command::RevokeLeaves(revocations) => self.revoke_leaves(change, revocations),
+            Command::RevokeDatacenter { name, includes_member, reason } => {
+                self.revoke_datacenter(change, name, *includes_member, reason)
+            }
+            Command::Dismiss(Dismissal::Root(root)) => self.dismiss_root_warnings(change, root),
+            Command::Dismiss(Dismissal::Datacenter(name)) => {
+                self.decide_removal(change, name, &RemovalDecision::Dismissed).map(|_| Outcome::Done)
+            }
+            Command::RecordLogin(login) => self.record_login(change, login),
+            Command::ExtendLogins { evaluated, admitted } => Ok(self.extend_logins(change, *evaluated, admitted)),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Dispatches the commands of the ACME server, and issues and revokes its certificates.
+
+use crate::{
+    acme::{AcmeCommand, Finalization, Owner, Resource},
+    id::{NodeId, Serial},
+    outcome::{Outcome, Rejection},
+    revocation::{REVOCATIONS_PER_BATCH_MAX, Revocation},
+    state::{ApplyContext, State, check},
+};
+
+impl State {
+    pub(super) fn apply_acme_command(
+        &mut self,
+        change: &mut ApplyContext,
+        proposer: NodeId,
+        command: &AcmeCommand,
+    ) -> Result<Outcome, Rejection> {
+        match command {
+            AcmeCommand::CreateCredential(new) => self.create_acme_credential(change, new),
+            AcmeCommand::ResealKey { expected, sealed } => self.reseal_acme_key(change, *expected, sealed),
+            AcmeCommand::CreateAccount(account) => self.create_acme_account(change, account),
+            AcmeCommand::UpdateAccount { account, signed_by } => self.update_acme_account(account, *signed_by),
+            AcmeCommand::CreateOrder(order) => self.create_acme_order(change, order),
+            AcmeCommand::Finalize(finalization) => return self.finalize_acme_order(change, proposer, finalization),
+            AcmeCommand::Revoke { serial, reason } => self.revoke_acme_leaf(change, serial, reason),
+        }?;
+        Ok(Outcome::Done)
+    }
+
+    fn finalize_acme_order(
+        &mut self,
+        change: &mut ApplyContext,
+        proposer: NodeId,
+        finalization: &Finalization,
+    ) -> Result<Outcome, Rejection> {
+        let Finalization { issuance, names, .. } = finalization;
+        if self.issuances().find(&issuance.serial).is_some() {
+            return self.record_issuance(change, proposer, issuance, names);
+        }
+
+        let (account, order) = self.check_finalization(change, finalization)?;
+        let outcome = self.record_issuance(change, proposer, issuance, names)?;
+
+        self.put_acme_order(&account, order, issuance.not_after);
+        Ok(outcome)
+    }
+
+    fn revoke_acme_leaf(&mut self, change: &mut ApplyContext, serial: &Serial, reason: &str) -> Result<(), Rejection> {
+        let record = self.acme_revocation(serial, reason).ok_or_else(|| check::not_found("the ACME certificate"))?;
+        let bans_key = record.compromised_key.is_some_and(|key| !self.acme().is_compromised(key));
+        let requested = self.issuances().find(serial).map(|leaf| &leaf.issuance);
+        let requested = requested.filter(|_| bans_key || self.revocations().find_by_serial(serial).is_none());
+        let with_same_key = record.compromised_key.iter().flat_map(|key| {
+            self.valid_acme_leaves(&record.service)
+                .filter(move |leaf| leaf.public_key == *key && leaf.serial != *serial)
+        });
+        // The status reports any leaves that do not fit into the batch.
+        let leaves = requested.into_iter().chain(with_same_key).take(REVOCATIONS_PER_BATCH_MAX);
+        let batch = Vec::from_iter(leaves.map(|leaf| Revocation::new(leaf.serial, leaf.not_after, reason)));
+        self.check_acme_capacity(&Owner::new(record.credential, &record.service), Resource::Revocations, batch.len())?;
+        self.revoke_leaves(change, &batch)?;
+        for record in Vec::from_iter(batch.iter().filter_map(|it| self.acme_revocation(&it.serial, reason))) {
+            self.put_acme_revocation(record);
+        }
+        Ok(())
+    }
+}

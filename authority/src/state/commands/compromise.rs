@@ -1,0 +1,96 @@
+//! Starts and closes the response to a compromised server.
+
+use crate::{
+    exposure::{REVOKED_SERVERS_MAX, RevokedServer},
+    id::NodeId,
+    join_secret::Retirement,
+    levels::EXPOSURE,
+    outcome::{Outcome, Rejection},
+    plan::compromise::{CompromiseStep, respond},
+    revocation::REASON_BYTES_MAX,
+    spiffe::Name,
+    state::{ApplyContext, State, check},
+    time::Timestamp,
+};
+
+impl State {
+    pub(super) fn report_compromise(
+        &mut self,
+        change: &mut ApplyContext,
+        datacenter: &Name,
+        node: NodeId,
+        reason: &str,
+    ) -> Result<Outcome, Rejection> {
+        self.require_primary("the list of compromised servers")?;
+        check::text("the reason", reason, REASON_BYTES_MAX)?;
+        if self.compromised_server(datacenter, node).is_some() {
+            return Ok(Outcome::Done);
+        }
+        self.check_compromised_capacity()?;
+        self.put_compromised(change, datacenter, node, reason);
+        self.distrust_jwt_keys(change, datacenter, node);
+        let former = self.former_issuers().filter(|issuer| issuer.datacenter == *datacenter && issuer.node == node);
+        for root in Vec::from_iter(former.filter(|issuer| issuer.not_after >= change.ended_by).map(|it| it.root)) {
+            self.mark_root_revoked(change, &root);
+        }
+        self.report_incomplete_histories(change, Timestamp(u64::MAX));
+        let cluster = self.cluster_of(datacenter).filter(|_| self.supports(EXPOSURE));
+        if let Some(server) = cluster.map(|cluster| RevokedServer { cluster, node }) {
+            self.record_revoked_server(change, server);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Responds to the revoked servers that a secondary hands back and that this primary does not know about.
+    pub(super) fn merge_revoked_servers(
+        &mut self,
+        change: &mut ApplyContext,
+        all: &[RevokedServer],
+    ) -> Result<(), Rejection> {
+        check::at_most("revoked servers", all.len(), REVOKED_SERVERS_MAX)?;
+        for server in all.iter().rev() {
+            let own = self.cluster().filter(|own| own.id == server.cluster).map(|own| &own.datacenter);
+            let other = self.datacenters().find(|it| it.cluster == server.cluster).map(|it| &it.name);
+            let Some(datacenter) = own.or(other).cloned() else { continue };
+            if self.revoked_servers().contains(server) || self.check_compromised_capacity().is_err() {
+                continue;
+            }
+            // A lost server that joined after the backup could decrypt the keys of the inherited roots.
+            let is_unknown = self.is_own_datacenter(&datacenter) && self.member(server.node).is_none();
+            if let Some(takeover) = self.takeover().filter(|_| is_unknown) {
+                self.record_lost_server(server.node, takeover.revision);
+            }
+            self.report_compromise(change, &datacenter, server.node, "revoked before this datacenter took over")?;
+        }
+        Ok(())
+    }
+
+    /// Starts the response to a compromised server, unless it has already started.
+    pub(super) fn put_compromised(&mut self, change: &mut ApplyContext, datacenter: &Name, node: NodeId, reason: &str) {
+        if self.compromised_server(datacenter, node).is_some() {
+            return;
+        }
+
+        self.add_compromised(change, datacenter, node, reason);
+        if self.is_own_datacenter(datacenter) {
+            self.retire_join_secret(change, Retirement::Compromised);
+        }
+    }
+
+    pub(super) fn close_compromise(
+        &mut self,
+        change: &mut ApplyContext,
+        datacenter: &Name,
+        node: NodeId,
+    ) -> Result<Outcome, Rejection> {
+        let Some(server) = self.compromised_server(datacenter, node) else { return Ok(Outcome::Done) };
+        if respond(self, server) != CompromiseStep::Close {
+            return Err(check::invalid(
+                format!("closing the compromise report for server {node} of {datacenter}"),
+                "the response to the compromise is not complete yet",
+            ));
+        }
+        self.remove_compromised(change, datacenter, node);
+        Ok(Outcome::Done)
+    }
+}

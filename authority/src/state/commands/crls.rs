@@ -1,0 +1,77 @@
+//! Dispatches the commands for CRLs, and releases the issuers that have waited for subscribers.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    crl::CrlCommand,
+    id::KeyId,
+    issuer::IssuerPhase,
+    outcome::{Outcome, Rejection, WatchKey},
+    plan::crl::{knows_datacenters, start_gap},
+    root::Ca,
+    state::{ApplyContext, State},
+};
+
+impl State {
+    pub(super) fn apply_crl_command(
+        &mut self,
+        change: &mut ApplyContext,
+        command: &CrlCommand,
+    ) -> Result<Outcome, Rejection> {
+        match command {
+            CrlCommand::Publish(record) => self.publish_crl(change, record)?,
+            CrlCommand::Report(report) => self.record_crl_report(change, report)?,
+            CrlCommand::Subscribe(subscriber) => {
+                if let Some(subscriber) = self.updated_subscriber(subscriber)? {
+                    self.put_crl_subscriber(change, subscriber);
+                }
+            }
+            CrlCommand::Unsubscribe(id) => self.remove_crl_subscriber(change, id)?,
+            CrlCommand::ReleaseIssuers(issuers) => self.release_issuers(change, issuers),
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Lets pending issuers sign, and retires the issuers that they replace.
+    fn release_issuers(&mut self, change: &mut ApplyContext, issuers: &BTreeSet<KeyId>) {
+        for id in issuers {
+            let was_pending = self.end_wait_for_crl(id);
+            if let Some(new) = self.issuer(id).filter(|it| was_pending && it.phase == IssuerPhase::Live).cloned() {
+                self.retire_issuers(change, |old| (old.node, old.root) == (new.node, new.root) && old.id != new.id);
+                change.touch(WatchKey::Issuers);
+            }
+        }
+    }
+
+    /// Releases the issuers under a root that was just activated, if none of them could sign otherwise.
+    pub(super) fn release_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
+        let live = self.issuers().filter(|issuer| issuer.root == *root && issuer.phase == IssuerPhase::Live);
+        let live = BTreeSet::from_iter(live.map(|issuer| issuer.id));
+        if live.iter().all(|issuer| self.crls().is_pending(issuer)) {
+            self.release_issuers(change, &live);
+        }
+    }
+
+    /// Applies the consequences of a log entry's other changes. This runs for every entry, so it scans the CRLs only if
+    /// the issuers or roots have changed. An expired CRL of another datacenter stays until then, which is harmless.
+    pub(in crate::state) fn maintain_crls(&mut self, change: &mut ApplyContext) {
+        let trust_keys = [WatchKey::Roots(Ca::Mesh), WatchKey::RevokedIssuers, WatchKey::Issuers, WatchKey::Crls];
+        if trust_keys.iter().any(|key| change.has_touched(key)) {
+            self.withdraw_crls(change);
+            self.end_waits_of_retired_issuers();
+        }
+        if change.has_touched(&WatchKey::Datacenters) && knows_datacenters(self) {
+            self.remove_orphaned_crl_reports(change);
+        }
+        if change.has_touched(&WatchKey::Crls) {
+            self.record_crl_change(change);
+        }
+
+        self.update_crl_delivery(change);
+
+        let crls = self.crls();
+        if crls.subscribers.count() > 0 && !crls.is_started() && start_gap(self).is_none() {
+            self.start_crl_enforcement(change);
+        }
+    }
+}

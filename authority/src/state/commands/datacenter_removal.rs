@@ -1,0 +1,109 @@
+//! Removes a datacenter from the federation, and revokes its keys at an operator's request.
+
+use uuid::Uuid;
+
+use crate::{
+    exposure::{RemovalDecision, RemovedDatacenter},
+    levels::{EXPOSURE, readers::Reader},
+    outcome::{Outcome, Rejection, WatchKey},
+    partners::BundleHost,
+    redacted::Redacted,
+    revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX},
+    spiffe::Name,
+    state::{ApplyContext, State, check, revocation::removed_datacenters::check_shared_removal},
+    time::Timestamp,
+};
+
+impl State {
+    pub(super) fn remove_datacenter(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
+        self.require_primary("the list of datacenters")?;
+        self.servers_of.remove(name);
+        self.awaited_handbacks.remove(name);
+        if self.superseded_by.take_if(|promoted| promoted == name).is_some() {
+            change.touch(WatchKey::Cluster);
+        }
+        self.proxy_reports.remove(name);
+        if self.standings.remove(name).is_some() {
+            change.touch(WatchKey::Rotation);
+        }
+        match self.datacenters.remove(name) {
+            Some(gone) => {
+                self.readers.remove(&Reader::Datacenter(name.clone(), gone.cluster));
+                self.remove_refresh_hint(&BundleHost::Datacenter(name.clone(), gone.cluster));
+                self.remove_jwt_publisher(change, name);
+                change.touch(WatchKey::Datacenters);
+            }
+            None => return Err(check::not_found(format!("the datacenter `{}`", Redacted::new(name.as_str())))),
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Removes a datacenter at an operator's request, and records its issuers.
+    pub(super) fn remove_and_record_datacenter(
+        &mut self,
+        change: &mut ApplyContext,
+        name: &Name,
+    ) -> Result<Outcome, Rejection> {
+        let member = self.datacenter(name).filter(|_| self.supports(EXPOSURE));
+        let removal = member.map(|member| self.describe_removal(name, Some(member.cluster)));
+        self.remove_datacenter(change, name)?;
+        removal.into_iter().for_each(|removal| self.push_removal(change, removal));
+        Ok(Outcome::Done)
+    }
+
+    /// Adds a removal that the secondary `sender` hands back. If a recovery has made that datacenter a member again,
+    /// only a revocation removes it.
+    pub(super) fn merge_removal(
+        &mut self,
+        change: &mut ApplyContext,
+        sender: &Uuid,
+        removed: &RemovedDatacenter,
+    ) -> Result<(), Rejection> {
+        check_shared_removal(removed)?;
+        let is_member = self.datacenter(&removed.name).is_some_and(|it| Some(it.cluster) == removed.cluster);
+        let is_own = self.cluster().is_some_and(|own| Some(own.id) == removed.cluster);
+        if is_own || removed.cluster == Some(*sender) || removed.until < change.ended_by {
+            return Ok(());
+        }
+        let known = self.find_removal(removed);
+        let is_new = known.is_none();
+        let reason = match (&removed.decision, known.map(|own| &own.decision)) {
+            (_, Some(RemovalDecision::Revoked(_))) => return Ok(()),
+            (RemovalDecision::Revoked(reason), _) => Some(reason),
+            _ if is_member => return Ok(()),
+            _ => None,
+        };
+        if is_new {
+            self.push_removal(change, RemovedDatacenter { created: change.revision(), ..removed.clone() });
+        }
+        let reason = reason.filter(|_| is_member || !is_new || self.is_still_trusted(removed));
+        reason.map_or(Ok(()), |reason| self.revoke_datacenter(change, &removed.name, is_member, reason).map(drop))
+    }
+
+    pub(super) fn revoke_datacenter(
+        &mut self,
+        change: &mut ApplyContext,
+        name: &Name,
+        includes_member: bool,
+        reason: &str,
+    ) -> Result<Outcome, Rejection> {
+        self.require_primary("the list of datacenters")?;
+        check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
+        if includes_member && self.datacenter(name).is_some() {
+            self.remove_and_record_datacenter(change, name)?;
+        }
+        for removed in self.decide_removal(change, name, &RemovalDecision::Revoked(reason.to_owned()))? {
+            self.remove_jwt_keys(change, |key| key.datacenter == *name && key.created <= removed.created);
+            // If the table is full, the other issuers are rejected once the leader has replaced their roots.
+            let capacity = REVOKED_ISSUERS_MAX.saturating_sub(self.revoked_issuers().count());
+            for issuer in self.accepted_issuers_of(&removed).into_iter().take(capacity) {
+                self.put_revoked_issuer(change, issuer, reason);
+            }
+            for root in removed.roots.iter().filter(|root| self.mesh().find(root).is_none()).collect::<Vec<_>>() {
+                self.mark_root_revoked(change, root);
+            }
+        }
+        self.report_incomplete_histories(change, Timestamp(u64::MAX));
+        Ok(Outcome::Done)
+    }
+}

@@ -1,0 +1,62 @@
+//! Admits datacenters, and applies their reports about their servers.
+
+use uuid::Uuid;
+
+use crate::{
+    federation::{AdmitDatacenter, KnownServers},
+    outcome::{Outcome, Rejection},
+    spiffe::Name,
+    state::{ApplyContext, State},
+};
+
+impl State {
+    /// Admits an existing datacenter, and waits for its handback. A token that was created for an awaited datacenter
+    /// replaces that datacenter's record.
+    pub(super) fn reattach_datacenter(
+        &mut self,
+        change: &mut ApplyContext,
+        admit: &AdmitDatacenter,
+    ) -> Result<Outcome, Rejection> {
+        let name = &admit.facts.name;
+        let Some(token) = self.federation_token(&admit.secret).filter(|token| token.consumed.is_none()) else {
+            return self.admit_datacenter(change, admit);
+        };
+        let known = self.datacenter(name).filter(|_| self.awaits_handback(name));
+        let is_replaced = known.is_some_and(|it| it.cluster == admit.facts.cluster && it.created < token.created);
+        let mut admitted = self.clone();
+        if is_replaced {
+            admitted.forget_datacenter(name);
+        }
+        admitted.admit_datacenter(change, admit)?;
+        admitted.await_handback(name);
+        *self = admitted;
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn admit_datacenter(
+        &mut self,
+        change: &mut ApplyContext,
+        admit: &AdmitDatacenter,
+    ) -> Result<Outcome, Rejection> {
+        let is_retry = self.federation_token(&admit.secret).is_some_and(|token| token.consumed.is_some());
+        let outcome = self.redeem_federation_token(change, admit)?;
+
+        if !is_retry {
+            self.forget_removal(change, admit.facts.cluster);
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn announce_servers_of(
+        &mut self,
+        change: &mut ApplyContext,
+        name: &Name,
+        cluster: &Uuid,
+        servers: &KnownServers,
+    ) -> Result<Outcome, Rejection> {
+        if let Some(servers) = self.record_servers_of(change, name, cluster, servers)? {
+            self.retire_jwt_keys(change, |key| key.datacenter == *name && servers.is_removed(key.node));
+        }
+        Ok(Outcome::Done)
+    }
+}

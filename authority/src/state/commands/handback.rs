@@ -1,0 +1,162 @@
+//! Merges the records that a secondary hands back after a takeover. The merge only revokes tokens and certificates, and
+//! adopts the secondary's roots if they are newer.
+
+use std::collections::BTreeSet;
+
+use uuid::Uuid;
+
+use crate::{
+    exposure::{CROSS_SIGNATURES_MAX, RootWarning},
+    federation::{CaTable, DatacenterInfo, EmergencyControls, Table},
+    id::{KeyId, Revision},
+    outcome::{Outcome, Rejection, WatchKey},
+    revocation::Revocation,
+    root::{Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
+    spiffe::Name,
+    state::{ApplyContext, State, check, federation::datacenters::check_facts},
+    takeover::HandbackPart,
+    tombstone::Lineage,
+};
+
+impl State {
+    pub(super) fn merge_handback(
+        &mut self,
+        change: &mut ApplyContext,
+        (name, cluster): (&Name, &Uuid),
+        part: &HandbackPart,
+    ) -> Result<Outcome, Rejection> {
+        self.announcing_datacenter(name, cluster)?;
+        if !self.awaits_handback(name) {
+            return Err(check::invalid(format!("the handback of `{name}`"), "the primary has not requested it"));
+        }
+        match part {
+            HandbackPart::Ca { position, table, controls } => return self.merge_ca(change, *position, table, controls),
+            HandbackPart::CrossSignatures(all) => {
+                check::at_most("cross-signatures", all.len(), CROSS_SIGNATURES_MAX)?;
+                all.iter().for_each(|signature| self.merge_cross_signature(signature));
+                change.touch(WatchKey::Roots(Ca::Mesh));
+                change.touch(WatchKey::RevokedIssuers);
+            }
+            HandbackPart::RemovedDatacenter(removed) => self.merge_removal(change, cluster, removed)?,
+            HandbackPart::RevokedServers(all) => self.merge_revoked_servers(change, all)?,
+            HandbackPart::Tombstones(all) => self.merge_tombstones(change, all)?,
+            HandbackPart::Issuers(issuers) => self.merge_issuers(change, name, issuers)?,
+            HandbackPart::RevokedIssuers(all) => {
+                self.check_replicated_revoked_issuers(all)?;
+                self.replicate_revoked_issuers(change, all);
+            }
+            HandbackPart::Revocations(all) => self.merge_revocations(change, all)?,
+            HandbackPart::Tokens { position, page, tokens } => {
+                if let Some(taken_over) = self.takeover_behind_tokens(*position) {
+                    let lineage = self.lineage_of_copy(*position);
+                    self.merge_tokens(change, taken_over, &lineage, page, tokens)?;
+                }
+            }
+            HandbackPart::Done(facts, servers) => {
+                let facts = DatacenterInfo { name: name.clone(), cluster: *cluster, ..DatacenterInfo::clone(facts) };
+                check_facts(&facts)?;
+                self.announce_servers_of(change, name, cluster, servers)?;
+                self.announce_datacenter(change, &facts)?;
+                self.complete_handback(change, name);
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn merge_revocations(&mut self, change: &mut ApplyContext, all: &[Revocation]) -> Result<(), Rejection> {
+        let is_new = |it: &&Revocation| self.revocations().find_by_key(it.key()).is_none_or(|own| own.until < it.until);
+        let new = Vec::from_iter(all.iter().filter(is_new).cloned());
+        self.check_replicated_revocations(&new)?;
+        self.replicate_revocations(change, &new);
+        new.iter().for_each(|it| change.record_for_replication(Table::Revocations, it.key().0));
+        Ok(())
+    }
+
+    /// Adopts the secondary's copy of the lost primary's CA table if it is newer than this state.
+    fn merge_ca(
+        &mut self,
+        change: &mut ApplyContext,
+        position: Revision,
+        table: &CaTable,
+        controls: &EmergencyControls,
+    ) -> Result<Outcome, Rejection> {
+        let Some(takeover) = self.takeover().cloned().filter(|it| position > it.position.ca) else {
+            return Ok(Outcome::Done);
+        };
+        self.check_handed_back_ca(table, controls)?;
+        // The changes are applied to copies, so that a rejected change discards the earlier ones.
+        let (mut merged, mut merging) = (self.clone(), change.clone());
+        merged.advance_ca_position(position);
+        if merged.rotation().is_some_and(|rotation| rotation.id < takeover.revision) {
+            merged.cancel_rotation(&mut merging);
+        }
+        merged.merge_roots(&mut merging, &takeover.roots, table, &self.lineage_of_copy(position))?;
+        for tainted in &controls.tainted {
+            if merged.mesh().find(&tainted.root).is_some_and(|root| root.phase == RootPhase::Retired) {
+                merged.put_tainted(&mut merging, tainted.clone());
+            }
+        }
+        if controls.is_halted {
+            merged.set_halt(&mut merging, true);
+        }
+        if let Some(active) = table.roots.iter().find(|root| merged.is_active(&root.made.id)) {
+            merged.rotate_if_key_is_lost(&mut merging, &active.made)?;
+        }
+        (*self, *change) = (merged, merging);
+        Ok(Outcome::Done)
+    }
+
+    /// Replaces the `inherited` roots with those in `table`. A root that has disappeared from the secondary's copy may
+    /// have been revoked, so it is banned.
+    fn merge_roots(
+        &mut self,
+        change: &mut ApplyContext,
+        inherited: &BTreeSet<KeyId>,
+        table: &CaTable,
+        lineage: &Lineage,
+    ) -> Result<(), Rejection> {
+        let was_known = |id: &&KeyId| self.mesh().find(id).is_none_or(|root| !lineage.has_skipped(root.created));
+        let missing = inherited.iter().filter(|id| table.roots.iter().all(|root| root.made.id != **id));
+        let missing = Vec::from_iter(missing.filter(was_known));
+        let drop_missing = |state: &mut Self, change: &mut ApplyContext| {
+            for id in &missing {
+                if !state.is_active(id) {
+                    state.ban_root_key(change, id);
+                    // A secondary below feature level 4 cannot report whether the root was revoked or only pruned.
+                    state.warn_signers_of(id, RootWarning::UnknownCrossSignatures);
+                    state.drop_root(change, id);
+                }
+            }
+        };
+        drop_missing(self, change);
+        let was_activated = |root: &&Root| root.phase != RootPhase::Prepared;
+        for root in table.roots.iter().filter(was_activated) {
+            let made = match self.external_provider(&root.made.provider).is_some() {
+                true => NewRoot { sealed_key: None, ..root.made.clone() },
+                false => root.made.without_key(),
+            };
+            // A banned root or a full trust bundle must not block the revocations in the later parts.
+            if self.check_not_banned(&made).is_ok() && self.mesh().roots.len() < ROOTS_MAX {
+                self.add_retired_root(change, &made)?;
+                self.record_cross_signature(root);
+            }
+        }
+        let Some(active) = self.mesh().active().cloned() else { return Ok(()) };
+        let theirs = table.roots.iter().find(|root| root.phase == RootPhase::Active);
+        let theirs =
+            theirs.and_then(|root| self.mesh().find(&root.made.id)).filter(|it| self.tainted(&it.made.id).is_none());
+        // A root that this primary has activated since the takeover stays active, with a higher activation number.
+        match theirs.filter(|_| inherited.contains(&active.made.id)).cloned() {
+            Some(root) if root.made.id != active.made.id => {
+                self.cancel_rotation(change);
+                let activation = table.activation.max(self.mesh().activation + 1);
+                self.switch_active_root(change, Ca::Mesh, &root, activation);
+                self.release_issuers_under(change, &root.made.id);
+                self.put_key_kind(change, root.made.key_kind);
+                drop_missing(self, change);
+            }
+            same => self.raise_activation(change, &active, table.activation + u64::from(same.is_none())),
+        }
+        Ok(())
+    }
+}

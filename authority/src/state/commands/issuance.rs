@@ -1,0 +1,112 @@
+//! Records signed leaves and issuers, and assigns DNS names to services.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    id::{NodeId, Revision},
+    issuance::Issuance,
+    issuer::SignedIssuer,
+    levels::SERVICE_NAMES,
+    outcome::{Outcome, Rejection},
+    service_names::{NAMED_SERVICES_MAX, ServiceNamesKey},
+    spiffe::Name,
+    state::{ApplyContext, State, check},
+    x509::leaf_name::LeafName,
+};
+
+impl State {
+    pub(super) fn record_issuance(
+        &mut self,
+        change: &mut ApplyContext,
+        proposer: NodeId,
+        issuance: &Issuance,
+        names: &BTreeSet<LeafName>,
+    ) -> Result<Outcome, Rejection> {
+        if let Some(found) = self.issuances().find(&issuance.serial) {
+            let is_duplicate = found.issuance.certificate == issuance.certificate;
+            let taken = Rejection::SerialTaken { serial: issuance.serial };
+            return if is_duplicate { Ok(Outcome::Recorded { sequence: found.sequence }) } else { Err(taken) };
+        }
+
+        self.check_leaf(change, proposer, issuance)?;
+        self.check_grant(issuance)?;
+        self.check_names_of_leaf(issuance, names)?;
+        self.check_quota(&issuance.grant)?;
+
+        let sequence = self.append_leaf(change, issuance, names);
+        self.extend_login_token(change, &issuance.grant);
+        Ok(Outcome::Recorded { sequence })
+    }
+
+    pub(super) fn put_service_names(
+        &mut self,
+        change: &mut ApplyContext,
+        expected: Revision,
+        service: &Name,
+        names: &BTreeSet<LeafName>,
+        takes_over: bool,
+    ) -> Result<Outcome, Rejection> {
+        let what = || format!("the DNS name list of service `{service}`");
+        self.require_primary("a service's DNS names")?;
+        self.require_readers(SERVICE_NAMES)?;
+        let former = self.named_services().for_service(service).cloned();
+        let has = former.as_ref().map(|former| &former.names);
+        if has == Some(names) || (has.is_none() && names.is_empty()) {
+            return Ok(Outcome::Done);
+        }
+        let found = former.as_ref().filter(|former| !former.names.is_empty());
+        check::unchanged(what(), expected, found.map_or_else(Revision::default, |found| found.modified))?;
+        if former.as_ref().is_some_and(|former| former.modified == change.revision()) {
+            return Err(change.same_entry_conflict(what()));
+        }
+        if former.is_none() {
+            change.check_not_recreated(&what(), ServiceNamesKey::new(service).0)?;
+        }
+        self.check_name_list(service, names)?;
+        if !names.is_empty() {
+            self.check_namespace(service.namespace())?;
+        }
+        let new: Vec<&LeafName> = names.iter().filter(|name| !has.is_some_and(|has| has.contains(*name))).collect();
+        for name in &new {
+            self.check_new_name(change, service, name, takes_over)?;
+        }
+        // This must be the last check, so that a rejected command changes nothing. If the cleanup removes any record,
+        // the limit check passes.
+        if former.is_none() {
+            self.prune_released_names(change);
+            check::has_capacity("services with DNS names", self.named_services().count(), NAMED_SERVICES_MAX)?;
+        }
+
+        let remote_expiry = self.remote_leaf_expiry();
+        self.assign_names(change, service, names, remote_expiry);
+        Ok(Outcome::Done)
+    }
+
+    /// Writes a service's DNS names from a backup. The caller must discard the state if this fails.
+    pub(super) fn restore_service_names(
+        &mut self,
+        change: &mut ApplyContext,
+        service: &Name,
+        names: &BTreeSet<LeafName>,
+    ) -> Result<(), Rejection> {
+        self.require_primary("a service's DNS names")?;
+        self.require_readers(SERVICE_NAMES)?;
+        self.check_namespace(service.namespace())?;
+        self.check_name_list(service, names)?;
+
+        let remote_expiry = self.remote_leaf_expiry();
+        self.assign_names(change, service, names, remote_expiry);
+        check::at_most("services with DNS names", self.named_services().count(), NAMED_SERVICES_MAX)
+    }
+
+    pub(super) fn record_issuer(
+        &mut self,
+        change: &mut ApplyContext,
+        signed: &SignedIssuer,
+    ) -> Result<Outcome, Rejection> {
+        if let Some(issuer) = self.add_issuer(change, signed)? {
+            self.begin_wait_for_crl(change, issuer);
+        }
+        Ok(Outcome::Done)
+    }
+}

@@ -1,0 +1,82 @@
+//! Removes servers, agents and unused one-time tokens.
+
+use crate::{
+    id::{Digest, NodeId, Revision},
+    member::Member,
+    outcome::{Outcome, Rejection},
+    partners::BundleHost,
+    spiffe::Name,
+    state::{ApplyContext, State, check},
+};
+
+impl State {
+    pub(super) fn remove_agent(
+        &mut self,
+        change: &mut ApplyContext,
+        node: &Name,
+        expected: Revision,
+    ) -> Result<Outcome, Rejection> {
+        let Some(agent) = self.agent(node).cloned() else { return Ok(Outcome::Done) };
+        check::unchanged(format!("the agent `{node}`"), expected, agent.modified)?;
+
+        self.remove_crl_subscribers_of(change, node);
+        self.delete_agent(change, &agent);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn remove_server(
+        &mut self,
+        change: &mut ApplyContext,
+        node: NodeId,
+        expected: Revision,
+    ) -> Result<Outcome, Rejection> {
+        if self.removed_member(node).is_some() {
+            return Ok(Outcome::Done);
+        }
+        let member = self.require_member(node)?;
+        check::unchanged(format!("server {}", member.name), expected, member.modified)?;
+        if !member.is_leaving {
+            return Err(check::invalid(
+                format!("the removal of server {}", member.name),
+                "the server is not marked as leaving, because its removal has not been requested",
+            ));
+        }
+        let member = member.clone();
+        self.drop_member(change, &member);
+        Ok(Outcome::Done)
+    }
+
+    /// Deletes an unused one-time token. Succeeds if the token does not exist.
+    pub(super) fn delete_unused_token(
+        &mut self,
+        change: &mut ApplyContext,
+        secret: &Digest,
+    ) -> Result<Outcome, Rejection> {
+        let used = [
+            self.join_token(secret).is_some_and(|token| token.consumed.is_some()),
+            self.federation_token(secret).is_some_and(|token| token.consumed.is_some()),
+            self.agent_token(secret).is_some_and(|token| token.consumed.is_some()),
+        ];
+        if used.contains(&true) {
+            return Err(check::invalid(
+                "the deletion of a one-time token",
+                "the token has already been used; remove the server, datacenter or agent that joined with it instead",
+            ));
+        }
+
+        self.delete_one_time_token(change, secret);
+        self.delete_federation_token(change, secret);
+        Ok(Outcome::Done)
+    }
+
+    /// Removes a server, retires its keys, and stops waiting for it.
+    pub(super) fn drop_member(&mut self, change: &mut ApplyContext, member: &Member) {
+        self.delete_member(change, member);
+
+        self.retire_issuers_of(change, member.node);
+        self.retire_own_jwt_keys(change, member.node);
+
+        self.remove_acknowledgement(change, member.node);
+        self.remove_refresh_hint(&BundleHost::Server(member.node));
+    }
+}

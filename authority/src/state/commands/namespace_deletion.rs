@@ -1,0 +1,22 @@
+//! Deletes everything in a namespace.
+
+use crate::{
+    acl::Role,
+    outcome::Rejection,
+    state::{ApplyContext, State},
+};
+
+impl State {
+    /// Deletes the contents of a namespace whose record has just been marked as deleted.
+    pub(super) fn delete_namespace(&mut self, change: &mut ApplyContext, record: &Role) -> Result<(), Rejection> {
+        if self.primary().is_some() {
+            self.remove_local_tokens_in(change, record);
+            return Ok(());
+        }
+
+        self.delete_namespace_contents(change, record)?;
+        let remote_expiry = self.remote_leaf_expiry();
+        self.release_names_in(change, record.namespace(), remote_expiry);
+        Ok(())
+    }
+}

@@ -1,0 +1,221 @@
+//! Applies the changes that a secondary's leader has received from the primary. Each command updates one table and
+//! advances its replication cursor.
+
+use crate::{
+    acl::{PolicyId, Role},
+    exposure::Withdrawals,
+    federation::{self, CaTable, Datacenter, KnownDatacenter, Page, ReplicationUpdate, Table},
+    id::KeyId,
+    outcome::{Outcome, Rejection},
+    plan::compromise::had_server_root,
+    revocation::REASON_BYTES_MAX,
+    root::ROOTS_MAX,
+    state::{
+        ApplyContext, State, check,
+        federation::{bundles::check_bundle, datacenters::check_servers},
+        issuance::jwt_keys::JWT_KEYS_MAX,
+    },
+    tombstone::Tombstone,
+    trust::{BUNDLES_MAX, FederatedBundle, JwtKey, PUBLIC_KEY_BYTES_MAX},
+};
+
+impl State {
+    pub(super) fn replicate_from_primary(
+        &mut self,
+        change: &mut ApplyContext,
+        followed: &ReplicationUpdate,
+    ) -> Result<Outcome, Rejection> {
+        let ReplicationUpdate { table, change: heard, .. } = followed;
+        self.check_next_update(followed)?;
+        self.check_replicated_change(*table, heard)?;
+
+        match heard {
+            federation::Change::Nothing => {}
+            federation::Change::Ca(ca) => self.replicate_ca(change, ca),
+            federation::Change::CaAndSwitches(ca, switches) => {
+                self.replicate_ca(change, ca);
+                self.replicate_halt(change, switches.is_halted);
+                self.replicate_taints(change, switches);
+            }
+            federation::Change::Datacenters(datacenters) => {
+                self.replicate_datacenters(change, &datacenters.iter().collect::<Vec<_>>())
+            }
+            federation::Change::DatacentersAndServers(known) => {
+                self.replicate_datacenters(change, &datacenters_of(known));
+                self.replicate_servers(change, known);
+            }
+            federation::Change::Policies { page, put, deleted } => {
+                self.replicate_policies(change, page.as_ref(), put, deleted);
+                self.replicate_roles(change, page.as_ref(), &[], deleted)?;
+                self.replicate_names(change, page.as_ref(), &[], deleted);
+                self.replicate_trust(change, page.as_ref(), (&[], &[]), deleted);
+            }
+            federation::Change::PoliciesAndRoles { page, put, roles, keys, bundles, deleted, .. }
+            | federation::Change::PoliciesAndNames { page, put, roles, keys, bundles, deleted, .. } => {
+                self.replicate_policies(change, page.as_ref(), put, deleted);
+                self.replicate_roles(change, page.as_ref(), roles, deleted)?;
+                self.replicate_names(change, page.as_ref(), &heard.assigned_names(), deleted);
+                self.replicate_trust(change, page.as_ref(), (keys, bundles), deleted);
+            }
+            federation::Change::Tokens { page, put, deleted } => {
+                self.replicate_tokens(change, page.as_ref(), put, deleted)
+            }
+            federation::Change::Intentions { page, put, deleted } => {
+                self.replicate_intentions(change, page.as_ref(), put, deleted)
+            }
+            federation::Change::Revocations { put, .. } => self.replicate_revocations(change, put),
+            federation::Change::RevocationsAndTombstones { put, tombstones, .. } => {
+                self.replicate_revocations(change, put);
+                change.add_tombstones(tombstones.iter().cloned());
+            }
+            federation::Change::RevokedIssuers(all) => self.replicate_revoked_issuers(change, all),
+            federation::Change::Withdrawals(all) => self.replicate_withdrawals(change, all),
+        }
+
+        self.advance_cursor(change, followed);
+        if *table == Table::Tokens {
+            self.complete_reattachment();
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Validates a replicated change completely before any state is modified.
+    fn check_replicated_change(&self, table: Table, heard: &federation::Change) -> Result<(), Rejection> {
+        match (heard, table) {
+            (federation::Change::Nothing, _) => Ok(()),
+            (federation::Change::Ca(ca), Table::Ca) => self.check_ca(ca),
+            (federation::Change::CaAndSwitches(ca, switches), Table::Ca) => {
+                check::at_most("tainted roots", switches.tainted.len(), ROOTS_MAX)?;
+                let mut reasons = switches.tainted.iter().map(|tainted| &tainted.reason);
+                reasons
+                    .try_for_each(|reason| check::text("the reason for tainting a root", reason, REASON_BYTES_MAX))?;
+                self.check_ca(ca)
+            }
+            (federation::Change::Datacenters(datacenters), Table::Datacenters) => {
+                self.check_datacenters(&datacenters.iter().collect::<Vec<_>>())
+            }
+            (federation::Change::DatacentersAndServers(known), Table::Datacenters) => {
+                self.check_datacenters(&datacenters_of(known))?;
+                known.iter().try_for_each(|known| match &known.servers {
+                    Some(servers) => check_servers(&known.datacenter.name, servers),
+                    None => Ok(()),
+                })
+            }
+            (federation::Change::Policies { put, .. }, Table::Policies) => self.check_replicated_policies(put),
+            (
+                batch @ (federation::Change::PoliciesAndRoles { put, roles, keys, bundles, .. }
+                | federation::Change::PoliciesAndNames { put, roles, keys, bundles, .. }),
+                Table::Policies,
+            ) => {
+                self.check_replicated_policies(put)?;
+                self.check_replicated_roles(roles)?;
+                self.check_replicated_names(&batch.assigned_names())?;
+                self.check_replicated_trust(keys, bundles)
+            }
+            (federation::Change::Tokens { put, .. }, Table::Tokens) => self.check_replicated_tokens(put),
+            (federation::Change::Intentions { put, .. }, Table::Intentions) => self.check_replicated_intentions(put),
+            (
+                federation::Change::Revocations { put, .. } | federation::Change::RevocationsAndTombstones { put, .. },
+                Table::Revocations,
+            ) => self.check_replicated_revocations(put),
+            (federation::Change::RevokedIssuers(all), Table::RevokedIssuers) => {
+                self.check_replicated_revoked_issuers(all)
+            }
+            (federation::Change::Withdrawals(all), Table::RevokedIssuers) => self.check_withdrawals(all),
+            _ => Err(check::invalid(
+                format!("the replicated change for table `{table}`"),
+                "the change belongs to another table",
+            )),
+        }
+    }
+
+    fn replicate_ca(&mut self, change: &mut ApplyContext, ca: &CaTable) {
+        // A primary with an older state may still have a root that this datacenter knows to be revoked.
+        let mut ca = ca.clone();
+        ca.roots.retain(|root| self.mesh().find(&root.made.id).is_some() || !self.was_root_revoked(&root.made.id));
+
+        self.put_ca_config(change, ca.config);
+
+        let is_pruned = |id: &KeyId| ca.roots.iter().all(|root| root.made.id != *id);
+        for id in Vec::from_iter(self.mesh().roots.keys().copied().filter(is_pruned)) {
+            self.drop_root(change, &id);
+        }
+        self.replicate_roots(change, &ca);
+
+        // The lost servers of a recovered secondary may have had issuers under roots that its backup lacks.
+        let last_sync = self.replication_progress(Table::Ca).heard_at;
+        if self.takeover().is_some_and(|takeover| last_sync < takeover.at) {
+            self.inherit_all_roots();
+        }
+    }
+
+    /// Applies replicated role changes. `deleted` contains the IDs of both policies and roles.
+    fn replicate_roles(
+        &mut self,
+        change: &mut ApplyContext,
+        page: Option<&Page>,
+        put: &[Role],
+        deleted: &[PolicyId],
+    ) -> Result<(), Rejection> {
+        self.replicate_role_deletions(change, page, put, deleted);
+
+        for role in put {
+            if let Some(namespace) = self.replicate_role(change, role) {
+                self.delete_namespace(change, &namespace)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the size limits of keys and bundles that are replicated from the primary.
+    fn check_replicated_trust(&self, keys: &[JwtKey], bundles: &[FederatedBundle]) -> Result<(), Rejection> {
+        // Allow twice the limit: during a full resync, records that the primary has deleted may still be present here.
+        check::at_most("JWT-SVID signing keys", self.jwt_keys_by_key().len() + keys.len(), 2 * JWT_KEYS_MAX)?;
+        check::at_most(
+            "bundles of other trust domains",
+            self.federated_bundles_by_key().len() + bundles.len(),
+            2 * BUNDLES_MAX,
+        )?;
+        keys.iter().try_for_each(|key| check::der("a public key", &key.public_key.spki, PUBLIC_KEY_BYTES_MAX))?;
+        bundles.iter().try_for_each(|bundle| check_bundle(bundle, self.bundle_limits().0))
+    }
+
+    /// Applies replicated changes to JWT signing keys and federated bundles. `deleted` also contains the IDs of
+    /// policies, roles and DNS name records.
+    fn replicate_trust(
+        &mut self,
+        change: &mut ApplyContext,
+        page: Option<&Page>,
+        (keys, bundles): (&[JwtKey], &[FederatedBundle]),
+        deleted: &[PolicyId],
+    ) {
+        // The primary's tombstones arrive on another stream, which may lag.
+        let tombstone_of = |PolicyId(key): &PolicyId| {
+            let of_key = self.jwt_keys_by_key().get(key).map(|it| Tombstone::from(&**it));
+            of_key.or_else(|| self.federated_bundles_by_key().get(key).map(|it| Tombstone::from(&**it)))
+        };
+        change.add_tombstones(deleted.iter().filter_map(tombstone_of));
+
+        self.replicate_jwt_keys(change, page, keys, deleted);
+        self.replicate_federated_bundles(change, page, bundles, deleted);
+    }
+
+    fn replicate_withdrawals(&mut self, change: &mut ApplyContext, all: &Withdrawals) {
+        all.cross_signatures.iter().for_each(|signature| self.merge_cross_signature(signature));
+        self.replicate_revoked_issuers(change, &all.issuers);
+        self.replicate_removals(change, &all.datacenters);
+        self.replicate_issuer_certificates(change, &all.issuer_certificates);
+        self.replicate_revoked_servers(change, &all.servers);
+
+        let Some(own) = self.cluster().cloned() else { return };
+        for server in all.servers.iter().filter(|server| server.cluster == own.id) {
+            if self.member(server.node).is_some() || had_server_root(self, server.node) {
+                self.put_compromised(change, &own.datacenter, server.node, "revoked in the primary datacenter");
+            }
+        }
+    }
+}
+
+fn datacenters_of(known: &[KnownDatacenter]) -> Vec<&Datacenter> {
+    known.iter().map(|known| &known.datacenter).collect()
+}

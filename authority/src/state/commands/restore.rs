@@ -1,0 +1,99 @@
+//! Commits a restore from a backup. A restore takes effect completely or not at all.
+
+use uuid::Uuid;
+
+use crate::{
+    id::Revision,
+    outcome::{Outcome, Rejection, WatchKey},
+    restore::RestoreChange,
+    state::{ApplyContext, State, check},
+    x509::leaf_name::leaf_names,
+};
+
+impl State {
+    /// Returns the revision of the last change to any table that a restore writes in this datacenter.
+    pub fn restorable_revision(&self) -> Revision {
+        self.restorable_tables().iter().map(|table| self.modified(table)).max().unwrap_or_default()
+    }
+
+    /// Returns the tables that a restore writes. Auth methods and binding rules share the watch key of policies.
+    const fn restorable_tables(&self) -> &'static [WatchKey] {
+        if self.primary().is_some() {
+            &[WatchKey::Policies]
+        } else {
+            &[WatchKey::Policies, WatchKey::Intentions, WatchKey::ServiceNames]
+        }
+    }
+
+    pub(super) fn commit_restore(
+        &mut self,
+        change: &mut ApplyContext,
+        restore: Uuid,
+        chunks: u64,
+        expected: Revision,
+    ) -> Result<Outcome, Rejection> {
+        self.check_fully_staged(restore, chunks)?;
+        let is_written = self.restorable_tables().iter().any(|table| change.has_touched(table));
+        let found = if is_written { change.revision() } else { self.restorable_revision() };
+        check::unchanged("the data to restore", expected, found)?;
+        // The changes are applied to copies, so that a rejected change discards the earlier ones.
+        let (mut restored, mut restoring) = (self.clone(), change.clone());
+        let staged = restored.take_staged_restore();
+        let changes = || staged.values().flat_map(|staged| &staged.chunk.changes);
+        changes().for_each(|next| restored.release_name(next));
+        changes().try_for_each(|next| restored.apply_restore_change(&mut restoring, next))?;
+        (*self, *change) = (restored, restoring);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn apply_restore_change(
+        &mut self,
+        change: &mut ApplyContext,
+        next: &RestoreChange,
+    ) -> Result<(), Rejection> {
+        match next {
+            RestoreChange::PutPolicy(policy) => {
+                let expected = self.acl().policy(policy.id).map(|stored| stored.modified).unwrap_or_default();
+                self.put_policy(change, expected, policy).map(drop)
+            }
+            RestoreChange::DeletePolicy(id) => self.delete_policy(change, *id).map(drop),
+            RestoreChange::PutRole(role) => {
+                self.check_keeps_namespaces(role.id, Some(role))?;
+                let expected = self.acl().role(role.id).map(|stored| stored.modified).unwrap_or_default();
+                self.put_role(change, expected, role).map(drop)
+            }
+            RestoreChange::DeleteRole(id) => {
+                self.check_keeps_namespaces(*id, None)?;
+                self.delete_role(change, *id).map(drop)
+            }
+            RestoreChange::PutIntention(intention) => self.restore_intention(change, intention),
+            RestoreChange::DeleteIntention(key) => {
+                self.require_primary("an intention")?;
+                self.remove_intention_and_replicate(change, *key);
+                Ok(())
+            }
+            RestoreChange::SourceOrder(destination, sources) => {
+                self.require_primary("an intention")?;
+                self.restore_source_order(destination, sources);
+                Ok(())
+            }
+            RestoreChange::PutAuthMethod(method) => {
+                let expected = self.logins().method(&method.name).map(|stored| stored.modified).unwrap_or_default();
+                self.put_auth_method(change, expected, method).map(drop)
+            }
+            RestoreChange::DeleteAuthMethod(name) => self.delete_auth_method(change, name).map(drop),
+            RestoreChange::PutBindingRule(rule) => {
+                let expected = self.logins().rule(&rule.id).map(|stored| stored.modified).unwrap_or_default();
+                self.put_binding_rule(change, expected, rule).map(drop)
+            }
+            RestoreChange::DeleteBindingRule(id) => {
+                self.delete_binding_rule(change, id);
+                Ok(())
+            }
+            RestoreChange::PutServiceNames(service, names) => {
+                self.restore_service_names(change, service, &leaf_names(names))
+            }
+            RestoreChange::AssignNames(service, names) => self.restore_service_names(change, service, names),
+        }
+    }
+}

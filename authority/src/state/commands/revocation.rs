@@ -1,0 +1,104 @@
+//! Revokes leaves and issuers, and applies the consequences to the other parts.
+
+use std::sync::Arc;
+
+use crate::{
+    exposure::IssuerSummary,
+    id::{KeyId, Serial},
+    join_secret::Retirement,
+    outcome::{Outcome, Rejection},
+    revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, Revocation, RevokedIssuer},
+    state::{ApplyContext, State, check},
+    time::Timestamp,
+};
+
+impl State {
+    pub(super) fn revoke_issuer(
+        &mut self,
+        change: &mut ApplyContext,
+        issuer: &KeyId,
+        reason: &str,
+        is_forced: bool,
+    ) -> Result<Outcome, Rejection> {
+        self.require_primary("the revocation of an issuer")?;
+        check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
+        if self.revoked_issuers().find(issuer).is_some() {
+            return Ok(Outcome::Done);
+        }
+        let found = self.trusted_issuers().into_iter().find(|found| found.id == *issuer);
+        let found = found.ok_or_else(|| check::not_found(format!("issuer {issuer}")))?;
+        if !is_forced {
+            self.check_issuer_unused(issuer, self.remote_issuer(issuer).map(|remote| &remote.datacenter))?;
+        }
+        check::has_capacity("revoked issuers", self.revoked_issuers().count(), REVOKED_ISSUERS_MAX)?;
+        self.put_revoked_issuer(change, &found, reason);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn put_revoked_issuer(&mut self, change: &mut ApplyContext, issuer: &IssuerSummary, reason: &str) {
+        let (root, until, reason) = (issuer.root, issuer.not_after, reason.to_owned());
+        self.put_revoked(change, RevokedIssuer { issuer: issuer.id, root, until, reason, revoked_at: change.now });
+    }
+
+    fn put_revoked(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {
+        // Below feature level 4, this is the only report of a compromised server that a secondary receives.
+        if self.primary().is_some() && self.issuer(&revoked.issuer).is_some() {
+            self.retire_join_secret(change, Retirement::Compromised);
+        }
+        self.retire_issuer(change, &revoked.issuer);
+        if self.primary().is_none() && self.mesh().find(&revoked.root).is_none() {
+            self.mark_root_revoked(change, &revoked.root);
+        }
+        self.add_revoked_issuer(change, revoked);
+    }
+
+    /// Adds replicated issuer revocations. A revocation is never undone: one that the primary no longer lists has
+    /// expired there and will expire here too.
+    pub(super) fn replicate_revoked_issuers(&mut self, change: &mut ApplyContext, all: &[RevokedIssuer]) {
+        for heard in all {
+            let is_over = heard.until < change.ended_by;
+            if !is_over && self.revoked_issuers().find(&heard.issuer).map(|known| &**known) != Some(heard) {
+                self.put_revoked(change, heard.clone());
+            }
+        }
+
+        self.remove_orphaned_revoked_issuers(change, all);
+    }
+
+    pub(super) fn revoke_leaf(
+        &mut self,
+        change: &mut ApplyContext,
+        serial: &Serial,
+        until: Timestamp,
+        reason: &str,
+    ) -> Result<Outcome, Rejection> {
+        let written = self.add_revocation(change, serial, until, reason)?;
+        self.note_revoked_leaves(change, written.as_slice());
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn revoke_leaves(
+        &mut self,
+        change: &mut ApplyContext,
+        revocations: &[Revocation],
+    ) -> Result<Outcome, Rejection> {
+        let written = self.add_revocations(change, revocations)?;
+        self.note_revoked_leaves(change, &written);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn replicate_revocations(&mut self, change: &mut ApplyContext, revocations: &[Revocation]) {
+        let written = self.add_replicated_revocations(change, revocations);
+        self.note_revoked_leaves(change, &written);
+    }
+
+    /// A revoked leaf is no longer in use, does not delay the pruning of its root, and may have a compromised key.
+    fn note_revoked_leaves(&mut self, change: &mut ApplyContext, revocations: &[Arc<Revocation>]) {
+        for revocation in revocations {
+            if let Some(root) = self.note_revoked(&revocation.serial) {
+                self.release_fences(change, Timestamp::EPOCH, |fenced| *fenced == root);
+            }
+            self.ban_compromised_acme_key(&revocation.serial, &revocation.reason);
+        }
+    }
+}

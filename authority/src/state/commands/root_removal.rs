@@ -1,0 +1,134 @@
+//! Prunes, taints and revokes retired roots.
+
+use std::sync::Arc;
+
+use crate::{
+    id::{KeyId, Revision},
+    levels::EXPOSURE,
+    outcome::{Outcome, Rejection},
+    revocation::REASON_BYTES_MAX,
+    root::{Ca, Root, RootPhase},
+    rotation::TaintedRoot,
+    state::{ApplyContext, State, check},
+};
+
+impl State {
+    pub(super) fn prune_root(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &KeyId,
+        expected: Revision,
+    ) -> Result<Outcome, Rejection> {
+        self.require_primary("the mesh CA's roots")?;
+        let root = self.require_root(Ca::Mesh, id)?;
+        check::unchanged(format!("root {id}"), expected, root.modified)?;
+        if !self.root_dependencies(&root, change.now).is_empty() {
+            let reason = "certificates or datacenters still depend on it; see `carrack ca status`".into();
+            return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
+        }
+        self.drop_root(change, id);
+        Ok(Outcome::Done)
+    }
+
+    /// Removes a root from the trust bundle, together with all records that belong only to that root.
+    pub(super) fn drop_root(&mut self, change: &mut ApplyContext, id: &KeyId) {
+        let was_trusted = self.trusted_roots();
+
+        if let Some(root) = self.mesh().find(id).cloned() {
+            let is_compromised = self.is_root_compromised(&root);
+            if self.supports(EXPOSURE) {
+                let has_revoked_issuer = self.revoked_issuers().all().any(|revoked| revoked.root == *id);
+                self.record_departure(change, &root, is_compromised || has_revoked_issuer);
+            }
+
+            // A root whose rotation is rolled back before activation leaves the trust bundle without being tainted, so
+            // ban its key here.
+            if is_compromised {
+                self.ban_root_key(change, id);
+            }
+        }
+
+        self.record_if_revoked(change, id);
+        self.store_pending(change);
+        // A secondary can receive the root's tombstone before the roots.
+        if self.was_root_revoked(id) {
+            self.note_revoked_root(change);
+        }
+
+        self.remove_mesh_root(change, id);
+        self.remove_issuers_under(change, id);
+        self.remove_remote_issuers_under(change, id);
+        self.announce_crl_withdrawal(change);
+        self.remove_needless_revoked_issuers(change, id, &was_trusted);
+    }
+
+    pub(super) fn taint_root(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &KeyId,
+        reason: &str,
+    ) -> Result<Outcome, Rejection> {
+        self.require_primary("the mesh CA's roots")?;
+        check::text("the reason for tainting a root", reason, REASON_BYTES_MAX)?;
+        let root = self.require_root(Ca::Mesh, id)?;
+        let is_compromised = self.is_root_compromised(&root);
+        if self.tainted(id).is_some_and(|tainted| tainted.is_compromised || !is_compromised) {
+            return Ok(Outcome::Done);
+        }
+        if root.phase != RootPhase::Retired {
+            let reason =
+                "only a retired root can be tainted, because its certificates must be renewed under another root; \
+                 run `carrack ca rotate` first"
+                    .into();
+            return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
+        }
+        self.check_not_needed_by_handback(&root)?;
+        let tainted_at = change.now;
+        self.put_tainted(change, TaintedRoot { root: *id, reason: reason.into(), tainted_at, is_compromised });
+        Ok(Outcome::Done)
+    }
+
+    /// Removes a retired root from the trust bundle before its leaves expire, which makes them invalid. Leaves that are
+    /// still in use block this unless `is_forced` is set, which also removes the retired roots that lead to this one.
+    /// The leader drains the others.
+    pub(super) fn revoke_root(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &KeyId,
+        reason: &str,
+        is_forced: bool,
+    ) -> Result<Outcome, Rejection> {
+        self.require_primary("the mesh CA's roots")?;
+        check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
+        // A root that has been pruned may still be trusted through its signer.
+        let is_pruned = self.supports(EXPOSURE) && self.mesh().find(id).is_none() && self.trusted_roots().contains(id);
+        if !is_pruned {
+            self.check_may_revoke(&*self.require_root(Ca::Mesh, id)?, is_forced)?;
+        }
+        let is_signer = |root: &&Arc<Root>| {
+            let is_removable = self.supports(EXPOSURE) && self.check_may_revoke(root, true).is_ok();
+            is_forced && is_removable && root.made.id != *id && self.trusted_through(&root.made.id).contains(id)
+        };
+        let signers = Vec::from_iter(self.mesh().roots.values().filter(is_signer).map(|root| root.made.id));
+        for id in std::iter::once(id).chain(&signers) {
+            self.ban_root_key(change, id);
+            self.mark_root_revoked(change, id);
+            self.report_incomplete_histories(change, self.mesh().find(id).map_or(change.now, |it| it.made.not_before));
+            self.drop_root(change, id);
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn check_may_revoke(&self, root: &Root, is_forced: bool) -> Result<(), Rejection> {
+        if root.phase != RootPhase::Retired {
+            let reason = match root.phase {
+                RootPhase::Active => "the root still issues certificates; run `carrack ca rotate` first",
+                _ => "a rotation to this root is in progress; `carrack ca status` shows how to roll the rotation back",
+            };
+            let (root, phase) = (root.made.id, root.phase.as_str().into());
+            return Err(Rejection::WrongPhase { root, phase, reason: reason.into() });
+        }
+        self.check_not_needed_by_handback(root)?;
+        if is_forced { Ok(()) } else { self.check_drained(root) }
+    }
+}

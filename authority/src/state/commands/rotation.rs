@@ -1,0 +1,71 @@
+//! The steps of a root rotation that involve issuers, meshes or the removal of a root.
+
+use std::sync::Arc;
+
+use crate::{
+    id::{KeyId, Revision},
+    outcome::{Outcome, Rejection},
+    root::Ca,
+    rotation::{Rotation, RotationCause, RotationControl},
+    state::{ApplyContext, State},
+};
+
+impl State {
+    pub(super) fn apply_pending_activation(
+        &mut self,
+        change: &mut ApplyContext,
+        activation: u64,
+    ) -> Result<Outcome, Rejection> {
+        if let Some(root) = self.activate_pending_root(change, activation)? {
+            self.release_issuers_under(change, &root);
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn activate_root(
+        &mut self,
+        change: &mut ApplyContext,
+        ca: Ca,
+        id: &KeyId,
+        expected: Revision,
+        expected_active: Option<&KeyId>,
+    ) -> Result<Outcome, Rejection> {
+        let has_switched = self.activate_prepared_root(change, (ca, id), expected, expected_active)?;
+
+        if has_switched && ca == Ca::Mesh {
+            self.release_issuers_under(change, id);
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn control_rotation(
+        &mut self,
+        change: &mut ApplyContext,
+        id: Revision,
+        control: RotationControl,
+    ) -> Result<Outcome, Rejection> {
+        let confirms_anchors = control == RotationControl::Resume
+            && self.rotation().is_some_and(|rotation| self.resume_confirms_anchors(rotation, change.now));
+
+        self.apply_rotation_control(change, id, control, confirms_anchors)
+    }
+
+    pub(super) fn roll_back(&mut self, change: &mut ApplyContext, id: Revision) -> Result<Outcome, Rejection> {
+        if let Some(rotation) = self.request_roll_back(change, id)? {
+            self.abandon_rotation(change, &rotation);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Cancels a rotation that has not activated its root, and removes that root unless it was active before.
+    pub(super) fn abandon_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>) {
+        if let Some(root) = &rotation.root
+            && rotation.cause != RotationCause::RollBack
+            && self.mesh().find(root).is_some()
+        {
+            self.drop_root(change, root);
+        }
+
+        self.end_abandoned_rotation(change, rotation);
+    }
+}

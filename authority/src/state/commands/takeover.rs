@@ -1,0 +1,60 @@
+//! The steps that a recovery, a promotion and a handback share, and the return of a lost root key.
+
+use crate::{
+    id::KeyId,
+    outcome::{Outcome, Rejection},
+    root::NewRoot,
+    state::{ApplyContext, State},
+    takeover::{LostServers, ReplicaPosition, RootKeyLocation},
+};
+
+impl State {
+    /// Adds a root that the lost servers published to the trust bundle, unless it is already there.
+    pub(super) fn add_retired_root(&mut self, change: &mut ApplyContext, root: &NewRoot) -> Result<(), Rejection> {
+        if self.mesh().find(&root.id).is_none() {
+            self.put_retired_root(change, root)?;
+            self.inherit_root(&root.id);
+        }
+        Ok(())
+    }
+
+    /// Records a takeover of the current roots, and makes every secondary resynchronize its tables.
+    pub(super) fn begin_takeover(
+        &mut self,
+        change: &mut ApplyContext,
+        lost: LostServers,
+        addresses: Vec<String>,
+        position: ReplicaPosition,
+    ) {
+        self.record_takeover(change, lost, addresses, position);
+        self.inherit_all_roots();
+
+        if self.primary().is_none() {
+            // The reset also discards the history entries of this command so far.
+            self.store_pending(change);
+            self.reset_histories(change);
+        }
+    }
+
+    pub(super) fn inherit_all_roots(&mut self) {
+        self.mesh().bundle().iter().for_each(|root| self.inherit_root(&root.made.id));
+    }
+
+    /// Records that the lost servers can sign under a root, and may have issued certificates under it.
+    fn inherit_root(&mut self, id: &KeyId) {
+        self.add_root_of_lost_servers(id);
+        self.mark_unlogged(id);
+    }
+
+    pub(super) fn restore_root_key(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &KeyId,
+        key: &RootKeyLocation,
+    ) -> Result<Outcome, Rejection> {
+        if let Some(rotation) = self.put_restored_key(change, id, key)? {
+            self.abandon_rotation(change, &rotation);
+        }
+        Ok(Outcome::Done)
+    }
+}

@@ -1,0 +1,71 @@
+//! Records tombstones, and applies those that a secondary hands back.
+
+use crate::{
+    outcome::{Rejection, WatchKey},
+    root::RootPhase,
+    state::{ApplyContext, State, check},
+    time::Timestamp,
+    tombstone::{TOMBSTONES_PER_BATCH_MAX, Tombstone, Withdrawn},
+};
+
+impl State {
+    /// Records a tombstone, and returns whether it is new.
+    pub(in crate::state) fn put_tombstone(&mut self, change: &mut ApplyContext, tombstone: Tombstone) -> bool {
+        let subject = tombstone.subject.clone();
+        if !self.insert_tombstone(change, tombstone) {
+            return false;
+        }
+
+        match subject {
+            Withdrawn::Root(_) => self.note_revoked_root(change),
+            Withdrawn::RootKey(key) => self.adopt_ban(key),
+            _ => {}
+        }
+        true
+    }
+
+    /// Records the tombstones that a secondary hands back, and withdraws the subject of each new one.
+    pub(super) fn merge_tombstones(&mut self, change: &mut ApplyContext, all: &[Tombstone]) -> Result<(), Rejection> {
+        check::at_most("tombstones in one message", all.len(), TOMBSTONES_PER_BATCH_MAX)?;
+        for tombstone in all {
+            if self.put_tombstone(change, tombstone.clone()) {
+                self.withdraw(change, tombstone)?;
+                // The withdrawal can produce a tombstone that also follows in this batch.
+                self.store_pending(change);
+            }
+        }
+        Ok(())
+    }
+
+    fn withdraw(&mut self, change: &mut ApplyContext, tombstone: &Tombstone) -> Result<(), Rejection> {
+        match &tombstone.subject {
+            Withdrawn::Token { accessor, .. } => {
+                let token = self.acl().token(*accessor, Timestamp::EPOCH).filter(|it| !it.is_local);
+                let is_same = token.is_some_and(|it| Tombstone::from(&**it).subject == tombstone.subject);
+                if is_same && !accessor.is_reserved() {
+                    self.delete_token(change, *accessor)?;
+                }
+            }
+            Withdrawn::JwtKey(id) => self.remove_jwt_keys(change, |key| key.public_key.id == *id),
+            Withdrawn::Partner { trust_domain, came_at } => {
+                if self.federated_bundle(trust_domain).is_some_and(|it| !self.was_added_again(it, *came_at)) {
+                    self.delete_federated_bundle(change, trust_domain)?;
+                }
+            }
+            Withdrawn::RootKey(_) => self.taint_banned_roots(change),
+            // The leader replaces an active root, as it does after a compromise.
+            Withdrawn::Root(id) => {
+                self.ban_root_key(change, id);
+                if self.mesh().find(id).is_some_and(|root| root.phase == RootPhase::Prepared) {
+                    self.cancel_rotation(change);
+                }
+                if self.mesh().find(id).is_some_and(|root| root.phase != RootPhase::Active) {
+                    self.drop_root(change, id);
+                }
+                change.touch(WatchKey::Rotation);
+            }
+            Withdrawn::Revisions { .. } => {}
+        }
+        Ok(())
+    }
+}

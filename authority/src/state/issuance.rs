@@ -1,0 +1,19 @@
+//! The keys that sign for workloads, and what they may sign and have signed: issuers, JWT-SVID signing keys, the DNS
+//! names of services and the issuance log.
+//!
+//! # Invariants
+//!
+//! - Each serial number has one record, and the records form a hash chain.
+//! - A leaf is recorded only under a live issuer of the active root, within the validity periods of both, and never
+//!   while issuance is halted.
+//! - An issuer is recorded only under a prepared or active root. A retired issuer never becomes live again.
+//! - A DNS name belongs to one service. It stays reserved while a certificate may contain it, unless an operator moves
+//!   it.
+//! - The deletion of an unexpired JWT-SVID signing key leaves a tombstone.
+
+mod issuers;
+pub(super) mod jwt_keys;
+pub(super) mod leaves;
+mod remote_issuers;
+mod service_names;
+mod usage;

@@ -1,0 +1,108 @@
+//! Records the issuers that the primary has signed for other datacenters.
+
+use std::sync::Arc;
+
+use crate::{
+    federation::{REMOTE_ISSUERS_MAX, REMOTE_ISSUERS_PER_SERVER_MAX, RemoteIssuer},
+    id::KeyId,
+    key::CERTIFICATE_BYTES_MAX,
+    outcome::{Outcome, Rejection, WatchKey},
+    spiffe::Name,
+    state::{ApplyContext, State, check},
+};
+
+impl State {
+    /// Returns the unexpired issuers that were signed for other datacenters, ordered by ID.
+    pub fn remote_issuers(&self) -> impl Iterator<Item = &Arc<RemoteIssuer>> {
+        self.remote_issuers.values()
+    }
+
+    pub fn remote_issuer(&self, id: &KeyId) -> Option<&Arc<RemoteIssuer>> {
+        self.remote_issuers.get(id)
+    }
+
+    /// Removes the records of other datacenters' issuers under a root that is leaving the trust bundle.
+    pub(in crate::state) fn remove_remote_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
+        let gone: Vec<KeyId> = self.remote_issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
+        if !gone.is_empty() {
+            change.touch(WatchKey::RemoteIssuers);
+        }
+        gone.iter().for_each(|id| drop(self.remote_issuers.remove(id)));
+    }
+
+    pub(in crate::state) fn record_remote_issuer(
+        &mut self,
+        change: &mut ApplyContext,
+        issuer: &RemoteIssuer,
+    ) -> Result<Outcome, Rejection> {
+        self.require_primary("an issuer for another datacenter")?;
+        if let Some(found) = self.remote_issuers.get(&issuer.id) {
+            let is_duplicate = found.certificate == issuer.certificate && found.datacenter == issuer.datacenter;
+            return if is_duplicate {
+                Ok(Outcome::Done)
+            } else {
+                Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", issuer.id) })
+            };
+        }
+        if self.is_halted() {
+            return Err(Rejection::Halted);
+        }
+        if self.datacenter(&issuer.datacenter).is_none() {
+            return Err(check::not_found(format!("the datacenter `{}`", issuer.datacenter)));
+        }
+        self.check_may_have_issuer(&issuer.datacenter, issuer.node)?;
+        if !self.has_reported_server(&issuer.datacenter, issuer.node) {
+            let (node, datacenter) = (issuer.node, &issuer.datacenter);
+            return Err(check::not_found(format!(
+                "server {node} in the server list reported by datacenter `{datacenter}`"
+            )));
+        }
+        if self.issuers.contains_key(&issuer.id) || self.issuer_requests.values().any(|other| other.key == issuer.id) {
+            return Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", issuer.id) });
+        }
+        let of_datacenter = self.remote_issuers.values().filter(|other| other.datacenter == issuer.datacenter);
+        let (all, own) =
+            of_datacenter.fold((0, 0), |(all, own), other| (all + 1, own + usize::from(other.node == issuer.node)));
+        check::has_capacity("unexpired issuers of one datacenter", all, REMOTE_ISSUERS_MAX)?;
+        check::has_capacity(
+            "unexpired issuers of one server in another datacenter",
+            own,
+            REMOTE_ISSUERS_PER_SERVER_MAX,
+        )?;
+        check::der("the issuer's certificate", &issuer.certificate, CERTIFICATE_BYTES_MAX)?;
+        let root = self.signing_root(&issuer.root)?;
+        self.check_issuer_dates(change, &root, issuer.not_before, issuer.not_after)?;
+        let issuer = RemoteIssuer { created: change.revision(), ..issuer.clone() };
+        self.remote_issuers.insert(issuer.id, Arc::new(issuer));
+        change.touch(WatchKey::RemoteIssuers);
+        Ok(Outcome::Done)
+    }
+
+    pub(in crate::state) fn merge_issuers(
+        &mut self,
+        change: &mut ApplyContext,
+        name: &Name,
+        all: &[RemoteIssuer],
+    ) -> Result<(), Rejection> {
+        all.iter().try_for_each(|it| check::der("an issuer's certificate", &it.certificate, CERTIFICATE_BYTES_MAX))?;
+        let is_new = |id: &KeyId| !self.remote_issuers.contains_key(id) && !self.issuers.contains_key(id);
+        let capacity =
+            REMOTE_ISSUERS_MAX.saturating_sub(self.remote_issuers().filter(|it| it.datacenter == *name).count());
+        let new = all.iter().filter(|issuer| is_new(&issuer.id) && self.mesh().find(&issuer.root).is_some());
+        for issuer in Vec::from_iter(new.take(capacity)) {
+            let issuer = RemoteIssuer { datacenter: name.clone(), created: change.revision(), ..issuer.clone() };
+            self.remote_issuers.insert(issuer.id, Arc::new(issuer));
+            change.touch(WatchKey::RemoteIssuers);
+        }
+        Ok(())
+    }
+
+    pub(in crate::state) fn expire_remote_issuers(&mut self, change: &mut ApplyContext) {
+        let expired = self.remote_issuers.values().filter(|issuer| issuer.not_after < change.ended_by);
+
+        for id in Vec::from_iter(expired.map(|issuer| issuer.id)) {
+            self.remote_issuers.remove(&id);
+            change.touch(WatchKey::RemoteIssuers);
+        }
+    }
+}

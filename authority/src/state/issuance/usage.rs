@@ -1,0 +1,123 @@
+//! Counts the leaves that depend on a root or an issuer.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    acme::AcmeCredential,
+    error_text::counted,
+    id::{KeyId, Revision},
+    issuance::{Grant, IssuanceRecord},
+    levels::{PRUNING_AFTER_REVOCATION, ROTATIONS},
+    mesh::{MeshKind, ProxyCount},
+    outcome::Rejection,
+    spiffe::Name,
+    state::{State, check},
+    time::Timestamp,
+};
+
+/// Maximum number of example identities in an error message.
+const EXAMPLE_IDENTITIES_MAX: usize = 3;
+
+/// This datacenter's leaves under one root.
+#[derive(Default)]
+pub(in crate::state) struct RootUsage {
+    pub(in crate::state) in_use: u64,
+    pub(in crate::state) unexpired: u64,
+    /// The expiry of the last leaf that delays the pruning of the root.
+    pub(in crate::state) last_not_after: Timestamp,
+}
+
+impl State {
+    /// Returns the leaves of an ACME credential that are neither superseded nor revoked.
+    pub fn acme_leaves_in_use(&self, credential: &AcmeCredential) -> impl Iterator<Item = &IssuanceRecord> + use<'_> {
+        self.issuances.for_grant(&Grant::Token(credential.id)).filter(|record| self.issuances.is_in_use(record))
+    }
+
+    /// Returns the leaves under a root that are in use in this datacenter.
+    pub fn in_use_under(&self, root: KeyId) -> impl Iterator<Item = &IssuanceRecord> {
+        let issuers = self.issuers.values().filter(move |issuer| issuer.root == root);
+        let records = issuers.flat_map(|issuer| self.issuances.for_issuer(issuer.id));
+        records.filter(|record| self.issuances.is_in_use(record))
+    }
+
+    /// Counts this datacenter's Istio certificates in use whose trust bundle is older than `revision`.
+    pub(in crate::state) fn istio_issued_before(&self, revision: Revision, now: Timestamp) -> ProxyCount {
+        let earlier = self.issuances.of_mesh(MeshKind::Istio).take_while(|record| record.index < revision.0);
+        count(earlier.filter(|record| self.issuances.is_in_use(record)), now)
+    }
+
+    /// Counts this datacenter's proxy certificates that are in use under a root.
+    pub fn proxies_under(&self, root: &KeyId, mesh: MeshKind) -> ProxyCount {
+        let issuers = BTreeSet::from_iter(self.issuers.values().filter(|it| it.root == *root).map(|it| it.id));
+        let under_root = self.issuances.of_mesh(mesh).filter(|record| issuers.contains(&record.issuance.issuer));
+        count(under_root.filter(|record| self.issuances.is_in_use(record)), Timestamp::EPOCH)
+    }
+
+    pub(in crate::state) fn proxies_in_use(&self, root: &KeyId) -> u64 {
+        self.proxies_under(root, MeshKind::Linkerd).count + self.proxies_under(root, MeshKind::Istio).count
+    }
+
+    /// Returns the number of this datacenter's unexpired leaves under a root that do not delay its pruning.
+    pub(in crate::state) fn revoked_leaves_under(&self, root: &KeyId) -> u64 {
+        let issuers = self.issuers.values().filter(|it| it.root == *root && self.supports(PRUNING_AFTER_REVOCATION));
+        issuers.map(|issuer| self.issuances.counts(&issuer.id).unexpired_revoked).sum()
+    }
+
+    /// Formats a few identities with leaves in use under a root, as a suffix for an error message.
+    pub(in crate::state) fn example_identities_under(&self, root: &KeyId) -> String {
+        let named: Vec<String> =
+            self.in_use_under(*root).take(EXAMPLE_IDENTITIES_MAX).map(|it| it.issuance.identity.to_string()).collect();
+        if named.is_empty() { String::new() } else { format!(" (for example {})", named.join(", ")) }
+    }
+
+    /// Fails if the local issuance log shows certificates in use under the issuer, or if the issuer belongs to another
+    /// datacenter.
+    pub(in crate::state) fn check_issuer_unused(&self, issuer: &KeyId, of: Option<&Name>) -> Result<(), Rejection> {
+        let refused = |reason: String| Err(check::invalid(format!("the revocation of issuer {issuer}"), reason));
+        if let Some(datacenter) = of {
+            return refused(format!(
+                "the issuer's certificates are recorded in datacenter {datacenter} and cannot be counted here; \
+                 revoking the issuer makes them invalid until they are renewed; use `--force` to revoke it anyway"
+            ));
+        }
+        let count = self.issuances.counts(issuer).current;
+        if count == 0 {
+            return Ok(());
+        }
+        let current = self.issuances.for_issuer(*issuer).filter(|record| record.superseded_by.is_none());
+        let named: Vec<String> =
+            current.take(EXAMPLE_IDENTITIES_MAX).map(|it| it.issuance.identity.to_string()).collect();
+        refused(format!(
+            "the issuer has {} in use (for example {}); once the issuer is revoked, its certificates are rejected \
+             until they are renewed; use `--force` to revoke it anyway",
+            counted(count, "certificate"),
+            named.join(", ")
+        ))
+    }
+
+    /// Counts this datacenter's unexpired Linkerd certificates.
+    pub(in crate::state) fn linkerd_proxies(&self, now: Timestamp) -> ProxyCount {
+        count(self.issuances.of_mesh(MeshKind::Linkerd), now)
+    }
+
+    pub(in crate::state) fn leaves_under(&self, root: &KeyId) -> RootUsage {
+        let mut usage = RootUsage::default();
+
+        for issuer in self.issuers.values().filter(|issuer| issuer.root == *root) {
+            let counts = self.issuances.counts(&issuer.id);
+            let revoked = if self.supports(ROTATIONS) { counts.revoked } else { 0 };
+            usage.in_use += counts.current - revoked;
+            usage.unexpired += counts.unexpired;
+
+            if counts.unexpired_revoked < counts.unexpired || !self.supports(PRUNING_AFTER_REVOCATION) {
+                usage.last_not_after = usage.last_not_after.max(counts.last_not_after);
+            }
+        }
+        usage
+    }
+}
+
+fn count<'a>(records: impl Iterator<Item = &'a IssuanceRecord>, now: Timestamp) -> ProxyCount {
+    let expiries = records.map(|record| record.issuance.not_after).filter(|until| *until >= now);
+    expiries.map(|until| ProxyCount { count: 1, until }).collect()
+}

@@ -1,0 +1,19 @@
+//! Queries that combine several parts. A query about one part is a method of that part.
+
+mod access;
+mod acme;
+mod compromise;
+mod crl_exchange;
+mod crls;
+pub(super) mod draining;
+mod federation;
+mod grants;
+mod growth;
+mod handback;
+mod issuers;
+mod levels;
+mod meshes;
+mod one_time_tokens;
+mod removed_datacenters;
+mod revisions;
+mod shares;

@@ -1,0 +1,30 @@
+//! Answers which tokens can administer the datacenter.
+
+use std::sync::Arc;
+
+use crate::{
+    acl::{PolicyId, Token},
+    id::Revision,
+    spiffe::Name,
+    state::State,
+};
+
+impl State {
+    /// Returns whether a token can change the whole datacenter, with `operator:write` or with `acl:write` in `default`.
+    /// The writes of all other tokens are called delegated.
+    pub fn is_operator(&self, token: &Token) -> bool {
+        let authorizer = self.authorizer(token);
+        authorizer.operator_write() || authorizer.acl_write(&Name::default_namespace())
+    }
+
+    /// Returns whether a takeover has left this primary without a management token.
+    pub fn has_lost_management(&self) -> bool {
+        let is_management = |policies: &[PolicyId]| policies.contains(&PolicyId::GLOBAL_MANAGEMENT);
+        let manages = |token: &Arc<Token>| {
+            let mut roles = token.roles.iter().filter_map(|id| self.acl().role(*id));
+            is_management(&token.policies) || roles.any(|role| is_management(&role.policies))
+        };
+        let is_bootstrapped = self.primary().is_none() && self.acl().bootstrapped() != Revision::default();
+        self.takeover().is_some() && is_bootstrapped && !self.acl().tokens().any(manages)
+    }
+}

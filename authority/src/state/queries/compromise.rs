@@ -1,0 +1,80 @@
+//! Determines which roots and keys an attacker can sign with.
+
+use std::collections::BTreeSet;
+
+use uuid::Uuid;
+
+use crate::{
+    exposure::RootWarning,
+    id::{KeyId, NodeId},
+    levels::EXPOSURE,
+    root::Root,
+    spiffe::Name,
+    state::State,
+    time::Timestamp,
+    tombstone::Withdrawn,
+};
+
+/// Maximum number of revoked roots and JWT-SVID keys that agents receive with the trust bundle.
+const SHARED_KEYS_MAX: usize = 1024;
+
+impl State {
+    /// Returns the key of the pending root that awaits an external CA's signature, if that key was sealed to this
+    /// server.
+    pub fn requested_root_known_to(&self, node: NodeId) -> Option<KeyId> {
+        let requested = self.requested_root().filter(|it| it.sealed_key.is_some());
+        requested.filter(|it| self.was_member_since(node, it.created, it.requested_at)).map(|it| it.key)
+    }
+
+    /// Returns whether a root in the primary's trust bundle has this warning.
+    pub fn has_root_warning(&self, root: &Root, warning: RootWarning) -> bool {
+        let is_found = match self.supports(EXPOSURE) {
+            true => self.has_recorded_warning(root, warning),
+            false => self.history_warning(root, self.feature_level()) == Some(warning),
+        };
+        is_found && self.primary().is_none()
+    }
+
+    /// Returns whether an attacker who controls this server can sign directly under this mesh CA root, with either one
+    /// of the server's issuers or the root key. The root is then tainted as compromised, and
+    /// [`Self::revoked_root_behind`] finds the roots that lead to it.
+    pub fn is_exposed(&self, root: &Root, datacenter: &Name, node: NodeId) -> bool {
+        let id = root.made.id;
+        if !self.is_own_datacenter(datacenter) {
+            return self.remote_issuers().any(|it| it.datacenter == *datacenter && it.node == node && it.root == id);
+        }
+        let had_key = self.primary().is_none() && self.had_root_key(node, root);
+        had_key || self.issuers().any(|it| it.node == node && it.root == id)
+    }
+
+    /// Returns whether a compromised server or a revoked datacenter can sign under this root, or whether another
+    /// primary has revoked it.
+    pub fn is_root_compromised(&self, root: &Root) -> bool {
+        self.compromised_servers().any(|server| self.is_exposed(root, &server.datacenter, server.node))
+            || self.revoked_datacenter_under(&root.made.id).is_some()
+            || (self.primary().is_none() && self.was_root_revoked(&root.made.id))
+    }
+
+    /// Returns the servers of this or another datacenter that an operator has revoked. Below feature level 4, a
+    /// secondary knows only its own.
+    pub fn revoked_servers_of(&self, datacenter: &Name) -> BTreeSet<NodeId> {
+        let cluster = self.cluster_of(datacenter);
+        let revoked = self.revoked_servers().iter().filter(|it| Some(it.cluster) == cluster).map(|it| it.node);
+        revoked.chain(self.compromised_servers().filter(|it| it.datacenter == *datacenter).map(|it| it.node)).collect()
+    }
+
+    pub(in crate::state) fn cluster_of(&self, datacenter: &Name) -> Option<Uuid> {
+        let own = self.cluster().filter(|own| own.datacenter == *datacenter).map(|own| own.id);
+        own.or_else(|| self.datacenter(datacenter).map(|other| other.cluster))
+    }
+
+    /// Returns the ID and expiry of each revoked root and JWT-SVID key that this datacenter no longer publishes.
+    pub fn revoked_keys(&self) -> impl Iterator<Item = (KeyId, Timestamp)> {
+        let keys = self.tombstones().except_tokens().filter_map(|tombstone| match tombstone.subject {
+            Withdrawn::Root(id) if self.mesh().find(&id).is_none() => Some((id, tombstone.until)),
+            Withdrawn::JwtKey(id) if self.jwt_key(&id).is_none() => Some((id, tombstone.until)),
+            _ => None,
+        });
+        keys.take(SHARED_KEYS_MAX)
+    }
+}

@@ -1,0 +1,41 @@
+//! Selects the CRLs and reports that another datacenter lacks.
+
+use crate::{
+    crl::sync::{CrlInventory, CrlItem, INVENTORY_KEYS},
+    id::Revision,
+    state::State,
+};
+
+/// Maximum number of CRLs, and of reports, in one exchange. Together they have at most 10 MiB.
+const ITEMS_MAX: usize = 32;
+
+impl State {
+    /// Returns the revision of the last change to the inventory.
+    pub fn crl_inventory_revision(&self) -> Revision {
+        INVENTORY_KEYS.iter().map(|key| self.modified(key)).max().unwrap_or_default()
+    }
+
+    pub fn crl_inventory(&self) -> CrlInventory {
+        let revision = |name| self.crls().reports.get(name).map(|(report, _)| report.revision).unwrap_or_default();
+        CrlInventory {
+            signers: self.trusted_signers(),
+            crls: self.crls().by_signer.iter().map(|(signer, record)| (*signer, record.crl.version())).collect(),
+            reports: self.datacenters().map(|other| (other.name.clone(), revision(&other.name))).collect(),
+        }
+    }
+
+    /// Returns the next items that the other datacenter lacks. Only the primary relays the reports of others.
+    pub fn crl_items_for(&self, other: &CrlInventory) -> Vec<CrlItem> {
+        let crls = self.crls().by_signer.values().filter(|record| {
+            let crl = &record.crl;
+            other.signers.includes(crl) && other.crls.get(&crl.signer).is_none_or(|theirs| *theirs < crl.version())
+        });
+        let crls =
+            crls.map(|it| CrlItem::Crl { root: it.crl.root, issuer: it.issuer.clone(), der: it.crl.der.clone() });
+        let reports = self.crls().reports.values().map(|(report, _)| report).filter(|report| {
+            let may_send = self.primary().is_none() || self.datacenter(&report.datacenter).is_none();
+            may_send && other.reports.get(&report.datacenter).is_some_and(|theirs| *theirs != report.revision)
+        });
+        reports.take(ITEMS_MAX).cloned().map(CrlItem::Report).chain(crls.take(ITEMS_MAX)).collect()
+    }
+}

@@ -1,0 +1,141 @@
+//! Determines what still depends on a retired root, from the issuance log and the status that each datacenter reports.
+
+use crate::{
+    error_text::counted,
+    id::NodeId,
+    levels::MESH_TRUST,
+    outcome::Rejection,
+    root::{Root, RootPhase},
+    rotation::{CLOCK_SKEW, RootStanding, Standing},
+    spiffe::Name,
+    state::{State, check},
+    time::Timestamp,
+};
+
+/// A reason why a root cannot be removed from the trust bundle yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RootDependency {
+    /// Leaves under the root are unexpired, or expired within the clock skew allowance.
+    Leaves {
+        /// The datacenter that issued the leaves, or `None` for this datacenter.
+        datacenter: Option<Name>,
+        /// The number of unexpired leaves.
+        unexpired: u64,
+        /// The expiry of the last leaf, plus the clock skew allowance.
+        until: Timestamp,
+    },
+    /// A datacenter still has valid issuers under the root and has not reported that it stopped using them.
+    NoFence {
+        datacenter: Name,
+        /// The expiry of the last of these issuers, plus the clock skew allowance.
+        until: Timestamp,
+    },
+    /// The root is active or prepared, so leaves are or will be issued under it.
+    NotRetired,
+    /// The root was imported from Consul, whose certificates may be in use.
+    Consul {
+        /// The expiry of Consul's last certificate, or `None` until an operator confirms that Consul has stopped.
+        until: Option<Timestamp>,
+    },
+}
+
+impl State {
+    /// Returns whether every datacenter reports that no leaf under a retired root is in use.
+    pub fn is_drained(&self, root: &Root) -> bool {
+        self.check_drained(root).is_ok()
+    }
+
+    /// Returns this datacenter's rotation status, as it is reported to the primary. `is_absent` identifies the servers
+    /// that have not responded to the leader for a while.
+    pub fn own_standing(&self, is_absent: impl Fn(NodeId) -> bool) -> Standing {
+        let servers: Vec<NodeId> = self.members().map(|member| member.node).collect();
+        let (absent, there): (Vec<NodeId>, Vec<NodeId>) = servers.into_iter().partition(|node| is_absent(*node));
+        let lagging = there.iter().filter_map(|node| self.acknowledgement(*node)).map(|told| told.lagging.count);
+        Standing {
+            activation: self.mesh().activation,
+            is_halted: self.is_halted(),
+            roots: self.mesh().bundle().iter().map(|root| self.root_standing(root, &there)).collect(),
+            absent: absent.len() as u64,
+            lagging: lagging.sum(),
+        }
+    }
+
+    fn root_standing(&self, root: &Root, servers: &[NodeId]) -> RootStanding {
+        let id = root.made.id;
+        let leaves = self.leaves_under(&id);
+
+        RootStanding {
+            root: id,
+            is_acknowledged: servers.iter().all(|node| self.has_acknowledged(*node, root))
+                && self.pod_bundles_without(root).is_empty(),
+            has_issuers: servers.iter().all(|node| self.has_issuer(*node, &id)),
+            current: leaves.in_use,
+            unexpired: leaves.unexpired,
+            last_not_after: leaves.last_not_after.max(self.fenced_until(&id)),
+        }
+    }
+
+    /// Returns the reasons why a root must stay in the trust bundle, with this datacenter's first. An empty list means
+    /// that the root can be pruned.
+    pub fn root_dependencies(&self, root: &Root, now: Timestamp) -> Vec<RootDependency> {
+        let (id, now) = (root.made.id, self.clock().expiry_cutoff(now));
+        if root.phase != RootPhase::Retired {
+            return vec![RootDependency::NotRetired];
+        }
+        let mut depends = Vec::from_iter(self.consul_dependency(root, now));
+        let own = self.root_standing(root, &[]);
+        let until = own.last_not_after.plus(CLOCK_SKEW);
+        let unexpired = own.unexpired - self.revoked_leaves_under(&id);
+        if unexpired > 0 || (own.last_not_after > Timestamp::EPOCH && until >= now) {
+            depends.push(RootDependency::Leaves { datacenter: None, unexpired, until });
+        }
+        depends.extend(self.datacenter_names().filter_map(|name| self.remote_root_dependency(name, &id, now)));
+        depends
+    }
+
+    /// Fails if leaves under the root are in use in this datacenter, or if another datacenter has not reported that it
+    /// has none in use.
+    pub(in crate::state) fn check_drained(&self, root: &Root) -> Result<(), Rejection> {
+        let id = root.made.id;
+        let refused = |reason: String| {
+            let reason = format!(
+                "{reason}; once the root is revoked, its certificates are rejected until they are renewed; use \
+                 `--force` to revoke it anyway"
+            );
+            Err(check::invalid(format!("the revocation of root {id}"), reason))
+        };
+        let is_compromised = self.tainted(&id).is_some_and(|tainted| tainted.is_compromised);
+        if !is_compromised && self.consul_dependency(root, self.now()).is_some() {
+            return refused("certificates that Consul issued under this root may be in use".into());
+        }
+        let own = self.root_standing(root, &[]);
+        // The response to a compromise has already cut off the mesh proxies, and carrack cannot make them renew.
+        let skips_proxies = is_compromised && self.supports(MESH_TRUST);
+        if own.current > if skips_proxies { self.proxies_in_use(&id) } else { 0 } {
+            return refused(format!(
+                "the root has {} in use{}",
+                counted(own.current, "certificate"),
+                self.example_identities_under(&id)
+            ));
+        }
+        for name in self.datacenter_names() {
+            let heard = self.standing_of(name).filter(|heard| heard.standing.activation == self.mesh().activation);
+            let proxies = self.proxy_report(name).filter(|_| skips_proxies).and_then(|it| it.for_root(&id));
+            match heard.map(|heard| heard.standing.for_root(&id)) {
+                Some(Some(left)) if left.current > proxies.map_or(0, |it| it.in_use) => {
+                    return refused(format!(
+                        "the root has {} in use in datacenter `{name}`",
+                        counted(left.current, "certificate")
+                    ));
+                }
+                Some(_) => {}
+                None => {
+                    return refused(format!(
+                        "datacenter `{name}` has not confirmed that it no longer uses certificates under this root"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,68 @@
+//! Describes this datacenter to the others, and determines whether a secondary's replicated data is stale.
+
+use std::time::Duration;
+
+use crate::{
+    acl::Token,
+    command::Command,
+    exposure::Withdrawals,
+    federation::{Datacenter, Table},
+    id::Revision,
+    levels::PARTNER_WAIT,
+    partners::BundleHost,
+    revocation::RevokedIssuer,
+    state::State,
+    time::Timestamp,
+};
+
+impl State {
+    /// Returns the record that describes this datacenter to the others, or `None` before bootstrap.
+    pub fn own_datacenter(&self) -> Option<Datacenter> {
+        let cluster = self.cluster()?;
+        let wan = self.members().filter_map(|member| member.addresses.wan.clone());
+        let mut own = Datacenter {
+            name: cluster.datacenter.clone(),
+            cluster: cluster.id,
+            server_roots: self.server_trust_anchors(),
+            wan_addresses: wan.collect(),
+            is_primary: self.primary().is_none(),
+            joined_at: self.members().map(|member| member.admitted_at).min().unwrap_or_default(),
+            created: Revision::default(),
+            modified: Revision::default(),
+        };
+        own.wan_addresses.sort();
+        Some(own)
+    }
+
+    /// Returns whether a secondary must reject a global token because its token table was last in sync with the primary
+    /// more than `staleness_max` ago. With `None`, tokens never become stale.
+    pub fn is_stale(&self, token: &Token, now: Timestamp, staleness_max: Option<Duration>) -> bool {
+        let is_followed = self.primary().is_some() && !token.is_local;
+        is_followed
+            && staleness_max.is_some_and(|most| now.since(self.replication_progress(Table::Tokens).heard_at) > most)
+    }
+
+    /// Returns whether a secondary cannot tell if the primary has halted issuance everywhere, because its CA table was
+    /// last in sync more than `staleness_max` ago, or never. With `None`, the secondary keeps issuing indefinitely.
+    pub fn is_halt_unknown(&self, now: Timestamp, staleness_max: Option<Duration>) -> bool {
+        let is_followed = self.primary().is_some();
+        is_followed && staleness_max.is_some_and(|most| now.since(self.replication_progress(Table::Ca).heard_at) > most)
+    }
+
+    /// Returns the command that records the SPIFFE bundle refresh hint of a server or datacenter, or `None` if the hint
+    /// is up to date or the feature level is too low.
+    pub fn refresh_hint_update(&self, host: BundleHost, refresh_hint: Option<Duration>) -> Option<Command> {
+        let is_changed = self.partner_polling().refresh_hints.get(&host).copied() != refresh_hint;
+        (is_changed && self.supports(PARTNER_WAIT)).then_some(Command::AnnounceRefreshHint { host, refresh_hint })
+    }
+
+    pub(crate) fn withdrawals(&self) -> Withdrawals {
+        Withdrawals {
+            issuers: self.revoked_issuers().all().map(|it| RevokedIssuer::clone(it)).collect(),
+            cross_signatures: self.shared_cross_signatures(),
+            servers: self.revoked_servers().to_vec(),
+            datacenters: self.shared_removals(),
+            issuer_certificates: self.shared_issuer_certificates(),
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Builds the records that a secondary hands back after a takeover.
+
+use crate::{
+    exposure::REVOKED_SERVERS_MAX,
+    federation::{EmergencyControls, Page, RemoteIssuer},
+    id::Revision,
+    revocation::{REVOCATIONS_PER_BATCH_MAX, Revocation},
+    spiffe::Name,
+    state::State,
+    takeover::{HANDBACK_HOLD_MAX, HandbackPart},
+    tombstone::{TOMBSTONES_PER_BATCH_MAX, Tombstone, Withdrawn},
+};
+
+// These counts keep each part below 200 KiB, within the size limit of a request between datacenters.
+const ISSUERS_PER_PART: usize = 8;
+
+const TOKENS_PER_PART: usize = 2048;
+
+impl State {
+    /// Returns the parts that this secondary hands back, in the order in which the primary must merge them.
+    pub fn handback(&self) -> Vec<HandbackPart> {
+        let (Some(own), Some(cluster)) = (self.own_datacenter(), self.cluster()) else { return Vec::new() };
+        let position = self.replica_position();
+        let controls =
+            EmergencyControls { is_halted: self.is_primary_halted(), tainted: self.tainted_roots().cloned().collect() };
+        let table = Box::new(self.received_ca_table(cluster.trust_domain.clone()));
+        let signatures = Some(self.shared_cross_signatures()).filter(|all| !all.is_empty());
+        let mut parts = Vec::from_iter(signatures.map(HandbackPart::CrossSignatures));
+        // The primary needs the recoveries to interpret the roots, and the roots to replace a revoked one.
+        let tombstones = self.tombstones().by_key.values().map(|it| Tombstone::clone(it));
+        let (recoveries, withdrawals): (Vec<_>, Vec<_>) =
+            tombstones.partition(|it| matches!(it.subject, Withdrawn::Revisions { .. }));
+        let batch = |batch: &[Tombstone]| HandbackPart::Tombstones(batch.into());
+        parts.extend(recoveries.chunks(TOMBSTONES_PER_BATCH_MAX).map(batch));
+        parts.push(HandbackPart::Ca { position: position.ca, table, controls });
+        parts.extend(withdrawals.chunks(TOMBSTONES_PER_BATCH_MAX).map(batch));
+
+        let issuers = self.issuers().map(|issuer| RemoteIssuer {
+            id: issuer.id,
+            datacenter: own.name.clone(),
+            node: issuer.node,
+            root: issuer.root,
+            certificate: issuer.certificate.clone(),
+            not_before: issuer.not_before,
+            not_after: issuer.not_after,
+            created: Revision::default(),
+        });
+        parts.extend(Vec::from_iter(issuers).chunks(ISSUERS_PER_PART).map(|it| HandbackPart::Issuers(it.into())));
+        parts.push(HandbackPart::RevokedIssuers(self.revoked_issuers().all().map(|it| (**it).clone()).collect()));
+        parts.extend(self.shared_removals().into_iter().map(|it| HandbackPart::RemovedDatacenter(it.into())));
+        parts.extend(
+            self.revoked_servers().chunks(REVOKED_SERVERS_MAX).map(|it| HandbackPart::RevokedServers(it.into())),
+        );
+        let revocations = Vec::from_iter(self.revocations().all().map(|it| Revocation::clone(it)));
+        parts.extend(revocations.chunks(REVOCATIONS_PER_BATCH_MAX).map(|it| HandbackPart::Revocations(it.into())));
+
+        let global = self.replicated_tokens();
+        let mut tokens = Vec::from_iter(global.map(|token| (token.accessor, token.secret)));
+        tokens.sort();
+        let (mut after, mut rest) = (None, tokens.as_slice());
+        loop {
+            let (page, later) = rest.split_at(rest.len().min(TOKENS_PER_PART));
+            let upto = page.last().filter(|_| !later.is_empty()).map(|(accessor, _)| accessor.0);
+            parts.push(HandbackPart::Tokens {
+                position: position.tokens,
+                page: Page { after, upto },
+                tokens: page.into(),
+            });
+            (after, rest) = (upto, later);
+            if later.is_empty() {
+                break;
+            }
+        }
+        parts.push(HandbackPart::Done(Box::new(own.into()), self.own_servers()));
+        parts
+    }
+
+    /// Returns why this recovered datacenter serves no trust bundle and issues nothing yet, or `None` if it does.
+    pub fn handback_hold(&self) -> Option<String> {
+        self.has_handback_hold().then(|| {
+            let names = Vec::from_iter(self.primary().into_iter().chain(self.awaited_handbacks()).map(Name::as_str));
+            format!(
+                "this datacenter was recovered from a backup, and waits for the revocations that {} may have. It \
+                 serves no trust bundle and issues no certificates until then, for at most {} s",
+                names.join(", "),
+                HANDBACK_HOLD_MAX.as_secs()
+            )
+        })
+    }
+}

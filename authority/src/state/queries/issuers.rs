@@ -1,0 +1,53 @@
+//! Lists the issuers of all datacenters. While an issuer is revoked, verifiers receive their certificates, to identify
+//! the issuer of a leaf that arrives without a chain.
+
+use std::cmp::Reverse;
+
+use crate::{
+    exposure::{ISSUER_CERTIFICATES_BYTES_MAX, IssuerSummary},
+    id::{KeyId, NodeId},
+    key::Der,
+    state::State,
+};
+
+impl State {
+    /// Returns whether an issuer of this datacenter's server `node` is revoked.
+    pub fn has_revoked_issuer(&self, node: NodeId) -> bool {
+        self.issuers().any(|issuer| issuer.node == node && self.revoked_issuers().find(&issuer.id).is_some())
+    }
+
+    /// Returns the issuers of all datacenters whose certificates verify against the trust bundle, including those
+    /// under roots that have left it.
+    pub fn trusted_issuers(&self) -> Vec<IssuerSummary> {
+        let (roots, cutoff) = (self.trusted_roots(), self.expiry_cutoff());
+        let former = self.former_issuers().filter(|it| roots.contains(&it.root) && it.not_after >= cutoff);
+        self.current_issuers().chain(former.cloned()).collect()
+    }
+
+    /// Returns the ID and certificate of each known issuer of any datacenter. An issuer may appear twice.
+    pub fn issuer_certificates(&self) -> impl Iterator<Item = (KeyId, &Der)> {
+        let own = self.issuers().map(|issuer| (issuer.id, &issuer.certificate));
+        let remote = self.remote_issuers().map(|issuer| (issuer.id, &issuer.certificate));
+        own.chain(remote).chain(self.replicated_issuers().iter().map(|(id, certificate)| (*id, certificate)))
+    }
+
+    /// Returns the issuer certificates for agents and secondaries, which need them only while an issuer is revoked. If
+    /// they exceed the size limit, the oldest are omitted.
+    pub fn shared_issuer_certificates(&self) -> Vec<(KeyId, Der)> {
+        if !self.shares_issuer_certificates() {
+            return Vec::new();
+        }
+        let own = self.issuers().map(|it| (it.created, it.id, &it.certificate));
+        let mut recorded =
+            Vec::from_iter(own.chain(self.remote_issuers().map(|it| (it.created, it.id, &it.certificate))));
+        recorded.sort_by_key(|(created, id, _)| (Reverse(*created), *id));
+        let replicated = self.replicated_issuers().iter().filter(|(id, _)| self.issuer(id).is_none()).cloned();
+        let all = recorded.into_iter().map(|(_, id, certificate)| (id, certificate.clone())).chain(replicated);
+        let mut bytes = 0;
+        let fits = |(_, certificate): &(KeyId, Der)| {
+            bytes += certificate.as_bytes().len();
+            bytes <= ISSUER_CERTIFICATES_BYTES_MAX
+        };
+        all.take_while(fits).collect()
+    }
+}

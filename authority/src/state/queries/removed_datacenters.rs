@@ -1,0 +1,55 @@
+//! Determines what a removed datacenter can still sign.
+
+use std::collections::BTreeSet;
+
+use uuid::Uuid;
+
+use crate::{
+    exposure::{IssuerSummary, REMOVED_DATACENTERS_MAX, RemovalDecision, RemovedDatacenter},
+    id::Revision,
+    levels::EXPOSURE,
+    spiffe::Name,
+    state::State,
+    time::Timestamp,
+    trust::JWT_SVID_TTL_MAX,
+};
+
+impl State {
+    /// Returns the removed datacenters that may still have unexpired issuers, oldest first. A secondary returns none,
+    /// because it keeps its copies only for a takeover.
+    pub fn removed_datacenters(&self) -> Vec<RemovedDatacenter> {
+        if self.primary().is_some() {
+            return Vec::new();
+        }
+        if !self.supports(EXPOSURE) {
+            return self.unrecorded_removals();
+        }
+        self.unexpired_removals()
+    }
+
+    /// Returns the issuers of a removed datacenter that are still trusted and not revoked.
+    pub fn accepted_issuers_of<'a>(&self, removed: &'a RemovedDatacenter) -> Vec<&'a IssuerSummary> {
+        let (roots, cutoff) = (self.trusted_roots(), self.expiry_cutoff());
+        let trusted = removed.issuers.iter().filter(|it| roots.contains(&it.root) && it.not_after >= cutoff);
+        trusted.filter(|it| self.revoked_issuers().find(&it.id).is_none()).collect()
+    }
+
+    /// Derives the datacenters that were removed below feature level 4 from the issuers that they left behind.
+    pub(in crate::state) fn unrecorded_removals(&self) -> Vec<RemovedDatacenter> {
+        let names = self.remote_issuers().map(|issuer| &issuer.datacenter);
+        let names = BTreeSet::from_iter(names.filter(|name| self.datacenter(name).is_none()));
+        names.into_iter().take(REMOVED_DATACENTERS_MAX).map(|name| self.describe_removal(name, None)).collect()
+    }
+
+    pub(in crate::state) fn describe_removal(&self, name: &Name, cluster: Option<Uuid>) -> RemovedDatacenter {
+        let issuers = Vec::from_iter(self.trusted_issuers().into_iter().filter(|issuer| issuer.datacenter == *name));
+        // Before its handback, a datacenter may have issuers under inherited roots that this primary has no record of.
+        let inherited = self.roots_of_lost_servers().filter(|_| self.awaits_handback(name));
+        let inherited = inherited.map(|root| (root.made.id, root.made.not_after));
+        let (roots, expiries): (_, Vec<Timestamp>) =
+            issuers.iter().map(|issuer| (issuer.root, issuer.not_after)).chain(inherited).unzip();
+        let until = expiries.into_iter().fold(self.now().plus(JWT_SVID_TTL_MAX), Timestamp::max);
+        let (name, created, decision) = (name.clone(), Revision(self.index), RemovalDecision::Pending);
+        RemovedDatacenter { name, cluster, created, issuers, roots, until, decision }
+    }
+}

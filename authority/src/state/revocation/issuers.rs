@@ -1,0 +1,126 @@
+//! Applies issuer revocations. They are written in the primary and replicated to all datacenters. A revoked issuer
+//! stops signing, and its leaves are rejected wherever the full certificate is presented. Each datacenter drops expired
+//! revocations according to its own cluster time.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::removed_datacenters::check_shared_removal;
+use crate::{
+    exposure::{
+        CROSS_SIGNATURES_MAX, ISSUER_CERTIFICATES_BYTES_MAX, REMOVED_DATACENTERS_MAX, REVOKED_SERVERS_MAX, Withdrawals,
+    },
+    id::KeyId,
+    key::Der,
+    levels::{COMPROMISE, EXPOSURE},
+    outcome::{Rejection, WatchKey},
+    revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer, RevokedIssuers},
+    state::{ApplyContext, State, check},
+};
+
+impl State {
+    pub const fn revoked_issuers(&self) -> &RevokedIssuers {
+        &self.revoked_issuers
+    }
+
+    /// Drops expired issuer revocations. This is not replicated, because each datacenter expires them according to its
+    /// own cluster time.
+    pub(in crate::state) fn expire_revoked_issuers(&mut self, change: &mut ApplyContext) {
+        let now = change.ended_by;
+        if self.revoked_issuers.remove_where(|revoked| revoked.until < now) {
+            change.touch(WatchKey::RevokedIssuers);
+        }
+    }
+
+    /// Removes the revocations of the issuers that no longer verify, after the root `dropped` has left the trust
+    /// bundle.
+    pub(in crate::state) fn remove_needless_revoked_issuers(
+        &mut self,
+        change: &mut ApplyContext,
+        dropped: &KeyId,
+        was_trusted: &BTreeSet<KeyId>,
+    ) {
+        let (trusted, is_primary) = (self.trusted_roots(), self.primary().is_none());
+        let knows_signatures = self.supports(EXPOSURE);
+        // A secondary can receive a revocation before its root, and must keep that one.
+        let is_needless = |revoked: &RevokedIssuer| match knows_signatures {
+            true => !trusted.contains(&revoked.root) && (is_primary || was_trusted.contains(&revoked.root)),
+            false => revoked.root == *dropped,
+        };
+        if self.revoked_issuers.remove_where(is_needless) {
+            change.touch(WatchKey::RevokedIssuers);
+        }
+    }
+
+    pub(in crate::state) fn check_replicated_revoked_issuers(&self, all: &[RevokedIssuer]) -> Result<(), Rejection> {
+        // Allow twice the limit: revocations that have expired in the primary may still be present here.
+        let new = all.iter().filter(|revoked| self.revoked_issuers.find(&revoked.issuer).is_none()).count();
+        check::at_most("revoked issuers", self.revoked_issuers.count() + new, 2 * REVOKED_ISSUERS_MAX)?;
+        all.iter().try_for_each(|revoked| check::text("the revocation reason", &revoked.reason, REASON_BYTES_MAX))
+    }
+
+    pub(in crate::state) fn shares_issuer_certificates(&self) -> bool {
+        self.supports(EXPOSURE) && self.revoked_issuers.count() > 0
+    }
+
+    /// Makes agents and secondaries receive the issuers that this log entry has added.
+    pub(in crate::state) fn publish_issuer_changes(&self, change: &mut ApplyContext) {
+        let has_changed = change.has_touched(&WatchKey::Issuers) || change.has_touched(&WatchKey::RemoteIssuers);
+        if has_changed && self.shares_issuer_certificates() {
+            change.touch(WatchKey::RevokedIssuers);
+        }
+    }
+
+    pub(in crate::state) fn check_withdrawals(&self, all: &Withdrawals) -> Result<(), Rejection> {
+        check::at_most("cross-signatures", all.cross_signatures.len(), CROSS_SIGNATURES_MAX)?;
+        check::at_most("revoked servers", all.servers.len(), REVOKED_SERVERS_MAX)?;
+        check::at_most("removed datacenters", all.datacenters.len(), REMOVED_DATACENTERS_MAX)?;
+        all.datacenters.iter().try_for_each(check_shared_removal)?;
+        let bytes = all.issuer_certificates.iter().map(|(_, certificate)| certificate.as_bytes().len()).sum();
+        check::at_most("bytes in issuer certificates", bytes, ISSUER_CERTIFICATES_BYTES_MAX)?;
+        self.check_replicated_revoked_issuers(&all.issuers)
+    }
+
+    pub(in crate::state) fn add_revoked_issuer(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {
+        self.revoked_issuers.put(Arc::new(revoked));
+
+        self.announce_crl_withdrawal(change);
+        change.touch(WatchKey::RevokedIssuers);
+    }
+
+    /// Removes the revocations under untrusted roots that the sender no longer lists. Roots are replicated in a
+    /// separate table, so a revocation can arrive after its root was removed. Nothing else would clean it up.
+    pub(in crate::state) fn remove_orphaned_revoked_issuers(
+        &mut self,
+        change: &mut ApplyContext,
+        listed: &[RevokedIssuer],
+    ) {
+        let trusted =
+            if self.supports(EXPOSURE) { self.trusted_roots() } else { self.mesh().roots.keys().copied().collect() };
+        let is_orphan = |revoked: &RevokedIssuer| {
+            !trusted.contains(&revoked.root) && listed.iter().all(|other| other.issuer != revoked.issuer)
+        };
+
+        if self.supports(COMPROMISE) && self.revoked_issuers.remove_where(is_orphan) {
+            change.touch(WatchKey::RevokedIssuers);
+        }
+    }
+
+    /// Returns the issuer certificates that this secondary has received from the primary.
+    pub(in crate::state) fn replicated_issuers(&self) -> &[(KeyId, Der)] {
+        &self.replicated_issuers
+    }
+
+    pub(in crate::state) fn replicate_issuer_certificates(
+        &mut self,
+        change: &mut ApplyContext,
+        certificates: &[(KeyId, Der)],
+    ) {
+        // The primary sends none after deleting its last revocation, which this datacenter may still need.
+        let is_outdated = certificates.is_empty() && self.revoked_issuers.count() > 0;
+
+        if *self.replicated_issuers != certificates && !is_outdated {
+            self.replicated_issuers = Arc::new(certificates.to_vec());
+            change.touch(WatchKey::RevokedIssuers);
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Applies leaf certificate revocations. The primary replicates them to all datacenters. A secondary commits the
+//! revocations of its own leaves first, and forwards them. Each datacenter drops expired revocations according to its
+//! own cluster time.
+
+use std::sync::Arc;
+
+use crate::{
+    ca_config::LEAF_TTL_MAX,
+    federation::Table,
+    id::{Revision, Serial},
+    issuance::BACKDATING,
+    outcome::{Rejection, WatchKey},
+    revocation::{REASON_BYTES_MAX, REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX, Revocation, Revocations},
+    state::{ApplyContext, State, check},
+    time::Timestamp,
+};
+
+impl State {
+    /// Returns the revoked leaf certificates.
+    pub const fn revocations(&self) -> &Revocations {
+        &self.revocations
+    }
+
+    /// Returns the revocations that this secondary has committed and that the primary has not replicated back yet.
+    pub fn unforwarded_revocations(&self) -> impl Iterator<Item = &Arc<Revocation>> {
+        self.unforwarded_revocations.iter().filter_map(|serial| self.revocations.find_by_serial(serial))
+    }
+
+    pub fn is_unforwarded(&self, serial: &Serial) -> bool {
+        self.unforwarded_revocations.contains(serial)
+    }
+
+    /// Revokes one leaf in the primary. Returns the record if it is new or has changed.
+    pub(in crate::state) fn add_revocation(
+        &mut self,
+        change: &mut ApplyContext,
+        serial: &Serial,
+        until: Timestamp,
+        reason: &str,
+    ) -> Result<Option<Arc<Revocation>>, Rejection> {
+        self.require_primary("a revocation")?;
+        check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
+        let found = self.revocations.find_by_serial(serial).cloned();
+        if found.as_ref().is_some_and(|found| found.until >= until && found.reason == reason) {
+            return Ok(None);
+        }
+        let latest = change.now.plus(LEAF_TTL_MAX + BACKDATING);
+        if until <= change.now || until > latest {
+            let reason = format!(
+                "the expiration time must be after {} and no later than {latest}, the latest possible expiry of a \
+                 certificate",
+                change.now
+            );
+            return Err(check::invalid(format!("the expiration time {until} of certificate {serial}"), reason));
+        }
+        if found.is_none() {
+            check::has_capacity("revoked certificates", self.revocations.count(), REVOCATIONS_MAX)?;
+        }
+        Ok(Some(self.put_revocation(change, serial, until, reason)))
+    }
+
+    /// Revokes leaves. It skips those that have expired or are already revoked, so a batch can be sent again.
+    /// Returns the records that it has written.
+    pub(in crate::state) fn add_revocations(
+        &mut self,
+        change: &mut ApplyContext,
+        all: &[Revocation],
+    ) -> Result<Vec<Arc<Revocation>>, Rejection> {
+        check::at_most("revocations in one command", all.len(), REVOCATIONS_PER_BATCH_MAX)?;
+        all.iter().try_for_each(|it| check::text("the revocation reason", &it.reason, REASON_BYTES_MAX))?;
+        let new = all.iter().filter(|it| self.revocations.find_by_serial(&it.serial).is_none()).count();
+        if new > 0 {
+            check::has_capacity("revoked certificates", self.revocations.count() + new - 1, REVOCATIONS_MAX)?;
+        }
+
+        let mut written = Vec::new();
+        for Revocation { serial, until, reason, .. } in all {
+            let until = change.now.plus(LEAF_TTL_MAX + BACKDATING).min(*until);
+            if until < change.ended_by || self.revocations.find_by_serial(serial).is_some_and(|it| it.until >= until) {
+                continue;
+            }
+            written.push(self.put_revocation(change, serial, until, reason));
+            if self.primary().is_some() {
+                Arc::make_mut(&mut self.unforwarded_revocations).insert(*serial);
+            }
+        }
+        Ok(written)
+    }
+
+    /// Removes a revocation from the unforwarded ones, and returns whether it was one of them.
+    fn stop_forwarding(&mut self, serial: &Serial) -> bool {
+        self.is_unforwarded(serial) && Arc::make_mut(&mut self.unforwarded_revocations).remove(serial)
+    }
+
+    fn put_revocation(
+        &mut self,
+        change: &mut ApplyContext,
+        serial: &Serial,
+        until: Timestamp,
+        reason: &str,
+    ) -> Arc<Revocation> {
+        let found = self.revocations.find_by_serial(serial).cloned();
+        let (revision, now) = (change.revision(), change.now);
+        let revocation = Revocation {
+            serial: *serial,
+            // Revoking a certificate again never shortens the revocation.
+            until: found.as_ref().map_or(until, |found| found.until.max(until)),
+            reason: reason.to_owned(),
+            revoked_at: found.as_ref().map_or(now, |found| found.revoked_at),
+            created: found.as_ref().map_or(revision, |found| found.created),
+            modified: revision,
+        };
+        if self.primary().is_none() {
+            change.record_for_replication(Table::Revocations, revocation.key().0);
+        }
+        self.store_revocation(change, revocation)
+    }
+
+    /// Drops expired revocations, and returns their serial numbers. This is not replicated, because each datacenter
+    /// expires them according to its own cluster time.
+    pub(in crate::state) fn expire_revocations(&mut self, change: &mut ApplyContext) -> Vec<Serial> {
+        let expired = self.revocations.expire(change.ended_by);
+
+        for serial in &expired {
+            self.stop_forwarding(serial);
+            change.touch(WatchKey::Revocations);
+        }
+        expired
+    }
+
+    pub(in crate::state) fn check_replicated_revocations(&self, put: &[Revocation]) -> Result<(), Rejection> {
+        // Allow twice the limit: during a full resync, revocations that have expired in the primary may still be
+        // present here.
+        let new = put.iter().filter(|revocation| self.revocations.find_by_key(revocation.key()).is_none()).count();
+        check::at_most("revoked certificates", self.revocations.count() + new, 2 * REVOCATIONS_MAX)?;
+        put.iter().try_for_each(|it| check::text("the revocation reason", &it.reason, REASON_BYTES_MAX))
+    }
+
+    /// Adds replicated revocations and never deletes any. A revocation that is missing from a resync page has expired
+    /// in the primary and will expire here too. Returns the records that it has written.
+    pub(in crate::state) fn add_replicated_revocations(
+        &mut self,
+        change: &mut ApplyContext,
+        put: &[Revocation],
+    ) -> Vec<Arc<Revocation>> {
+        let mut written = Vec::new();
+        for heard in put {
+            if heard.until < change.ended_by {
+                continue;
+            }
+            let found = self.revocations.find_by_key(heard.key()).cloned();
+            if self.is_unforwarded(&heard.serial) && found.as_ref().is_some_and(|own| own.until > heard.until) {
+                continue;
+            }
+            if self.stop_forwarding(&heard.serial) {
+                change.touch(WatchKey::Revocations);
+            }
+            let (created, modified) = found
+                .as_ref()
+                .map_or((change.revision(), Revision::default()), |found| (found.created, found.modified));
+            let mut revocation = Revocation { created, modified, ..heard.clone() };
+            if found.as_deref() == Some(&revocation) {
+                continue;
+            }
+            revocation.modified = change.revision();
+            written.push(self.store_revocation(change, revocation));
+        }
+        written
+    }
+
+    fn store_revocation(&mut self, change: &mut ApplyContext, revocation: Revocation) -> Arc<Revocation> {
+        let revocation = Arc::new(revocation);
+
+        self.revocations.put(revocation.clone());
+        change.touch(WatchKey::Revocations);
+        revocation
+    }
+}

@@ -1,0 +1,122 @@
+//! Tracks removed datacenters, whose issuers stay trusted until they expire, and the operator's decision on each.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use uuid::Uuid;
+
+use crate::{
+    exposure::{CROSS_SIGNATURES_MAX, REMOVED_DATACENTERS_MAX, RemovalDecision, RemovedDatacenter, SHARED_ISSUERS_MAX},
+    id::KeyId,
+    outcome::{Rejection, WatchKey},
+    redacted::Redacted,
+    revocation::REASON_BYTES_MAX,
+    root::ROOTS_MAX,
+    spiffe::Name,
+    state::{ApplyContext, State, check},
+};
+
+impl State {
+    /// Returns a revoked datacenter that can sign under this root.
+    pub fn revoked_datacenter_under(&self, root: &KeyId) -> Option<&RemovedDatacenter> {
+        let is_revoked = |removed: &&RemovedDatacenter| matches!(removed.decision, RemovalDecision::Revoked(_));
+        let all = self.removed_datacenters.iter().filter(|_| self.primary().is_none());
+        all.filter(is_revoked).find(|removed| removed.roots.contains(root))
+    }
+
+    pub(in crate::state) fn push_removal(&mut self, change: &mut ApplyContext, removal: RemovedDatacenter) {
+        let mut all = self.unexpired_removals();
+        if all.len() >= REMOVED_DATACENTERS_MAX {
+            let is_open =
+                |it: &RemovedDatacenter| it.decision != RemovalDecision::Dismissed && self.is_still_trusted(it);
+            all.remove(all.iter().position(|it| !is_open(it)).unwrap_or_default());
+        }
+        all.push(removal);
+        self.removed_datacenters = Arc::new(all);
+        change.touch(WatchKey::RevokedIssuers);
+    }
+
+    /// Deletes the removal record of a cluster that has joined again. The response to a revocation continues, but no
+    /// longer concerns that member.
+    pub(in crate::state) fn forget_removal(&mut self, change: &mut ApplyContext, cluster: Uuid) {
+        if self.removed_datacenters.iter().any(|it| it.cluster == Some(cluster)) {
+            Arc::make_mut(&mut self.removed_datacenters).retain_mut(|it| {
+                it.cluster.take_if(|id| *id == cluster).is_none() || matches!(it.decision, RemovalDecision::Revoked(_))
+            });
+            change.touch(WatchKey::RevokedIssuers);
+        }
+    }
+
+    /// Returns the removed datacenters in the form that other datacenters receive.
+    pub(in crate::state) fn shared_removals(&self) -> Vec<RemovedDatacenter> {
+        let mut all = self.removed_datacenters.to_vec();
+        for removed in &mut all {
+            removed.issuers.sort_by_key(|issuer| Reverse(issuer.not_after));
+            removed.issuers.truncate(SHARED_ISSUERS_MAX);
+        }
+        all
+    }
+
+    pub(in crate::state) fn replicate_removals(&mut self, change: &ApplyContext, all: &[RemovedDatacenter]) {
+        let with_own_revision = |new: &RemovedDatacenter| {
+            let own = self.find_removal(new);
+            RemovedDatacenter { created: own.map_or(change.revision(), |own| own.created), ..new.clone() }
+        };
+        self.removed_datacenters = Arc::new(all.iter().map(with_own_revision).collect());
+    }
+
+    /// Records a decision on every removed datacenter with this name, and returns their records. A revocation is final.
+    pub(in crate::state) fn decide_removal(
+        &mut self,
+        change: &mut ApplyContext,
+        name: &Name,
+        decision: &RemovalDecision,
+    ) -> Result<Vec<RemovedDatacenter>, Rejection> {
+        self.require_primary("the list of datacenters")?;
+        let found = Vec::from_iter(self.unexpired_removals().into_iter().filter(|removed| removed.name == *name));
+        if found.is_empty() {
+            return Err(check::not_found(format!("the removed datacenter `{}`", Redacted::new(name.as_str()))));
+        }
+        for removed in Arc::make_mut(&mut self.removed_datacenters).iter_mut().filter(|removed| removed.name == *name) {
+            if !matches!(removed.decision, RemovalDecision::Revoked(_)) {
+                removed.decision = decision.clone();
+            }
+        }
+        change.touch(WatchKey::Rotation);
+        change.touch(WatchKey::RevokedIssuers);
+        Ok(found)
+    }
+
+    /// Returns the recorded removals whose issuers may not have expired yet, oldest first.
+    pub(in crate::state) fn unexpired_removals(&self) -> Vec<RemovedDatacenter> {
+        let cutoff = self.expiry_cutoff();
+        self.removed_datacenters.iter().filter(|removed| removed.until >= cutoff).cloned().collect()
+    }
+
+    /// Returns the own record of a removal that another datacenter has sent.
+    pub(in crate::state) fn find_removal(&self, removal: &RemovedDatacenter) -> Option<&RemovedDatacenter> {
+        self.removed_datacenters.iter().find(|own| is_same_removal(own, removal))
+    }
+
+    /// Stores the earlier removals when the datacenter is raised to feature level 4.
+    pub(in crate::state) fn start_recording_removals(
+        &mut self,
+        change: &mut ApplyContext,
+        removals: Vec<RemovedDatacenter>,
+    ) {
+        self.removed_datacenters = Arc::new(removals);
+        change.touch(WatchKey::RevokedIssuers);
+    }
+}
+
+fn is_same_removal(one: &RemovedDatacenter, other: &RemovedDatacenter) -> bool {
+    (&one.name, one.cluster, one.until) == (&other.name, other.cluster, other.until)
+}
+
+pub(in crate::state) fn check_shared_removal(removed: &RemovedDatacenter) -> Result<(), Rejection> {
+    check::at_most("issuers of a removed datacenter", removed.issuers.len(), SHARED_ISSUERS_MAX)?;
+    check::at_most("roots of a removed datacenter", removed.roots.len(), CROSS_SIGNATURES_MAX + ROOTS_MAX)?;
+    match &removed.decision {
+        RemovalDecision::Revoked(reason) => check::text("the revocation reason", reason, REASON_BYTES_MAX),
+        RemovalDecision::Pending | RemovalDecision::Dismissed => Ok(()),
+    }
+}

@@ -1,0 +1,75 @@
+//! Stores tombstones, which keep a takeover from reviving a deleted credential or a revoked root.
+
+use std::sync::Arc;
+
+use crate::{
+    acl::Token,
+    federation::Table,
+    id::KeyId,
+    levels::TOMBSTONES,
+    outcome::WatchKey,
+    state::{ApplyContext, State},
+    tombstone::{NEVER, Tombstone, Tombstones, Withdrawn},
+    trust::{FederatedBundle, JwtKey},
+};
+
+impl From<&Token> for Tombstone {
+    fn from(token: &Token) -> Self {
+        let subject = Withdrawn::Token { accessor: token.accessor, secret: token.secret, created_at: token.created_at };
+        Self { subject, until: token.expires_at.unwrap_or(NEVER) }
+    }
+}
+
+impl From<&JwtKey> for Tombstone {
+    fn from(key: &JwtKey) -> Self {
+        Self { subject: Withdrawn::JwtKey(key.public_key.id), until: key.not_after }
+    }
+}
+
+impl From<&FederatedBundle> for Tombstone {
+    fn from(bundle: &FederatedBundle) -> Self {
+        let subject = Withdrawn::Partner { trust_domain: bundle.trust_domain.clone(), came_at: bundle.came_at };
+        Self { subject, until: NEVER }
+    }
+}
+
+impl State {
+    pub const fn tombstones(&self) -> &Tombstones {
+        &self.tombstones
+    }
+
+    /// Returns whether any datacenter is known to have revoked this root.
+    pub fn was_root_revoked(&self, root: &KeyId) -> bool {
+        self.tombstones.contains(&Withdrawn::Root(*root))
+    }
+
+    pub(in crate::state) fn count_revoked_roots(&self) -> u64 {
+        let is_removed_root =
+            |subject: &Withdrawn| matches!(subject, Withdrawn::Root(id) if self.mesh().find(id).is_none());
+        self.tombstones.except_tokens().filter(|tombstone| is_removed_root(&tombstone.subject)).count() as u64
+    }
+
+    /// Returns `false` if the tombstone is already stored, has expired, or needs a higher feature level.
+    pub(in crate::state) fn insert_tombstone(&mut self, change: &mut ApplyContext, tombstone: Tombstone) -> bool {
+        let tombstone = Arc::new(tombstone);
+        if !self.supports(TOMBSTONES) || tombstone.until < change.ended_by || !self.tombstones.insert(tombstone.clone())
+        {
+            return false;
+        }
+
+        change.touch(WatchKey::Tombstones);
+        if self.primary().is_none() {
+            change.record_for_replication(Table::Revocations, tombstone.subject.key());
+        }
+
+        // Agents receive these with the trust bundle.
+        if matches!(tombstone.subject, Withdrawn::Root(_) | Withdrawn::JwtKey(_)) {
+            change.touch(WatchKey::RevokedIssuers);
+        }
+        true
+    }
+
+    pub(in crate::state) fn expire_tombstones(&mut self, change: &ApplyContext) {
+        self.tombstones.expire(change.ended_by);
+    }
+}

@@ -1,0 +1,74 @@
+//! Records, for each server, the trust bundle revision that all of its agents have received. Steps that require a new
+//! root to be trusted everywhere wait for these acknowledgements.
+
+use crate::{
+    agent::{Acknowledgement, LAGGING_NAMED_MAX, LaggingAgents},
+    id::{NodeId, Revision},
+    outcome::{Outcome, Rejection, WatchKey},
+    partners::BundleHost,
+    root::Root,
+    state::{ApplyContext, State, check, revisions::BUNDLE},
+};
+
+impl State {
+    /// Returns a server's latest report of the trust bundle revision that its agents have received.
+    pub fn acknowledgement(&self, node: NodeId) -> Option<&Acknowledgement> {
+        self.acknowledgements.get(&node)
+    }
+
+    /// Returns whether all responsive agents of a server have this root in their trust bundle.
+    pub fn has_acknowledged(&self, node: NodeId, root: &Root) -> bool {
+        self.acknowledgements.get(&node).is_some_and(|told| told.bundle >= root.created)
+    }
+
+    pub(in crate::state) fn acknowledge_bundle(
+        &mut self,
+        change: &mut ApplyContext,
+        node: NodeId,
+        bundle: Revision,
+        lagging: &LaggingAgents,
+    ) -> Result<Outcome, Rejection> {
+        self.require_member(node)?;
+        // Include changes by earlier commands in the same log entry.
+        let is_changed_here = BUNDLE.iter().any(|key| change.has_touched(key));
+        let newest = if is_changed_here { change.revision() } else { self.bundle_revision() };
+        if bundle > newest {
+            let reason = format!("the latest revision is only {newest}");
+            return Err(check::invalid(format!("trust bundle revision {bundle}"), reason));
+        }
+        if lagging.named.len() > LAGGING_NAMED_MAX || lagging.named.len() as u64 > lagging.count {
+            let reason = format!(
+                "the report may name at most {LAGGING_NAMED_MAX} agents, and no more than its own count of \
+                 lagging agents ({})",
+                lagging.count
+            );
+            return Err(check::invalid(
+                format!("a report that names {} agents with an outdated trust bundle", lagging.named.len()),
+                reason,
+            ));
+        }
+        if let Some(told) = self.acknowledgements.get(&node) {
+            if told.bundle == bundle && told.lagging == *lagging {
+                return Ok(Outcome::Done);
+            }
+            // A delayed report must not lower the acknowledged revision.
+            if told.bundle > bundle {
+                let what = format!("the trust bundle acknowledged by the agents of server {node}");
+                return Err(Rejection::Conflict { what, expected: bundle, found: told.bundle });
+            }
+        }
+        self.note_root_arrival(change, &BundleHost::Server(node), |roots, root| {
+            bundle >= root.created && !roots.has_acknowledged(node, root)
+        });
+        let (lagging, told_at, modified) = (lagging.clone(), change.now, change.revision());
+        self.acknowledgements.insert(node, Acknowledgement { node, bundle, lagging, told_at, modified });
+        change.touch(WatchKey::Acknowledgements);
+        Ok(Outcome::Done)
+    }
+
+    pub(in crate::state) fn remove_acknowledgement(&mut self, change: &mut ApplyContext, node: NodeId) {
+        if self.acknowledgements.remove(&node).is_some() {
+            change.touch(WatchKey::Acknowledgements);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Applies the primary's roots and taints in a secondary.
+
+use super::root_sets::check_root_form;
+use crate::{
+    federation::{CaTable, EmergencyControls},
+    id::KeyId,
+    outcome::Rejection,
+    root::{Ca, ROOTS_MAX, Root, RootPhase},
+    rotation::PendingActivation,
+    state::{ApplyContext, State, check},
+};
+
+impl State {
+    pub(in crate::state) fn check_ca(&self, ca: &CaTable) -> Result<(), Rejection> {
+        if let Some(cluster) = self.cluster()
+            && cluster.trust_domain != ca.trust_domain
+        {
+            let reason = format!("this datacenter's trust domain is `{}` and cannot be changed", cluster.trust_domain);
+            return Err(check::invalid(format!("the primary's trust domain `{}`", ca.trust_domain), reason));
+        }
+        ca.config.validate().map_err(Rejection::BadCaConfig)?;
+        check::at_most("roots", ca.roots.len(), ROOTS_MAX)?;
+        let activation = self.received_activation();
+        if ca.activation < activation {
+            let reason = format!("this datacenter has already received a later root activation (number {activation})");
+            return Err(check::invalid(format!("the primary's root activation {}", ca.activation), reason));
+        }
+        let active = ca.roots.iter().filter(|root| root.phase == RootPhase::Active).count();
+        if active > 1 {
+            return Err(check::invalid("the primary's root list", "more than one root is active"));
+        }
+        for root in &ca.roots {
+            if root.made.sealed_key.is_some() || root.activation > ca.activation {
+                let reason = "it includes a sealed key, or its activation number is higher than the primary's latest";
+                return Err(check::invalid(format!("root {}", root.made.id), reason));
+            }
+            // Do not check expiry: the primary keeps an expired root until nothing depends on it.
+            check_root_form(&root.made)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether this secondary must defer the primary's root activation until its agents have the new root and
+    /// its servers have issuers under it.
+    ///
+    /// The first root is activated immediately, because no agent trusts an earlier one. A new root is also activated
+    /// immediately if the locally active root has left the trust bundle, because no other root could issue.
+    fn must_defer_activation(&self, ca: &CaTable) -> bool {
+        let is_news = ca.activation > self.mesh.activation && self.mesh.activation > 0;
+        let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.made.id);
+        let is_other = self.mesh.active().is_some_and(|root| Some(root.made.id) != active);
+        is_news && is_other
+    }
+
+    fn replicate_root(&mut self, change: &mut ApplyContext, heard: &Root) {
+        let found = self.mesh.find(&heard.made.id).cloned();
+        let mut root = Root { created: change.revision(), phase_since: change.now, ..heard.clone() };
+        if self.pending_activation.is_some() {
+            // Until this datacenter switches issuance, its active root stays active and the new root stays prepared.
+            let here = found.as_ref().map(|found| (found.phase, found.activation));
+            (root.phase, root.activation) = match (heard.phase, here) {
+                (RootPhase::Retired | RootPhase::Prepared, Some((RootPhase::Active, activation))) => {
+                    (RootPhase::Active, activation)
+                }
+                (RootPhase::Active, Some((_, activation))) => (RootPhase::Prepared, activation),
+                (RootPhase::Active, None) => (RootPhase::Prepared, 0),
+                (phase, here) => (phase, here.map_or(0, |(_, activation)| activation)),
+            };
+        } else if root.phase == RootPhase::Retired
+            && let Some(found) = found.as_ref().filter(|found| found.phase == RootPhase::Active)
+        {
+            self.record_fence(found, self.mesh.activation);
+        }
+        if let Some(found) = &found {
+            root.created = found.created;
+            root.modified = found.modified;
+            if found.phase == root.phase {
+                root.phase_since = found.phase_since;
+            }
+        }
+        if found.as_deref() != Some(&root) {
+            self.put_root(change, Ca::Mesh, root);
+        }
+    }
+
+    pub(in crate::state) fn replicate_taints(&mut self, change: &mut ApplyContext, switches: &EmergencyControls) {
+        let untainted: Vec<KeyId> = self.tainted.keys().copied().collect();
+        let untainted = untainted.into_iter().filter(|id| switches.tainted.iter().all(|tainted| tainted.root != *id));
+        untainted.for_each(|id| self.untaint(change, &id));
+        for tainted in &switches.tainted {
+            if self.mesh.find(&tainted.root).is_some() && self.tainted.get(&tainted.root) != Some(tainted) {
+                self.put_tainted(change, tainted.clone());
+            }
+        }
+    }
+
+    /// Stores the primary's roots, and applies or defers its latest activation.
+    pub(in crate::state) fn replicate_roots(&mut self, change: &mut ApplyContext, ca: &CaTable) {
+        let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active);
+        let deferred = active.filter(|_| self.must_defer_activation(ca));
+
+        self.pending_activation =
+            deferred.map(|root| PendingActivation { activation: ca.activation, root: root.made.id });
+        if self.pending_activation.is_none() {
+            self.mesh.activation = ca.activation;
+        }
+
+        for root in &ca.roots {
+            self.replicate_root(change, root);
+        }
+    }
+}
