@@ -26,3 +26,30 @@ mod restore;
 mod roles;
 pub(super) mod tokens;
 mod traffic;
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use crate::{
+    acl::{AccessorId, Acl, Token},
+    import::{ImportKey, ImportStatus, Migration},
+    intention::{Intentions, Party},
+    login::Logins,
+    traffic::Flows,
+};
+
+/// ACL objects, logins and intentions.
+#[derive(Clone, Debug, Default)]
+pub struct AccessState {
+    pub(super) acl: Acl,
+    pub(super) logins: Logins,
+    /// In a secondary, the tokens replicated from the primary that are shadowed by a conflicting local token.
+    pub(super) hidden_tokens: OrdMap<AccessorId, Arc<Token>>,
+    pub(super) intentions: Intentions,
+    /// The order in which each destination's sources were written, if it differs from their order by name.
+    pub(super) source_orders: OrdMap<Party, Arc<[Party]>>,
+    pub(super) flows: Flows,
+    pub(super) migration: Option<Arc<Migration>>,
+    pub(super) imported: OrdMap<ImportKey, ImportStatus>,
+}

@@ -13,3 +13,28 @@ pub(super) mod bundles;
 pub(super) mod datacenters;
 mod progress;
 mod replication;
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use uuid::Uuid;
+
+use crate::{
+    federation::{Datacenter, FederationToken, KnownServers, ReplicationProgress, Table},
+    id::Digest,
+    spiffe::Name,
+    trust::FederatedBundle,
+};
+
+/// The other datacenters and trust domains.
+#[derive(Clone, Debug, Default)]
+pub struct FederationState {
+    pub(super) datacenters: OrdMap<Name, Arc<Datacenter>>,
+    /// The servers of each other datacenter that has reported them.
+    pub(super) servers_of: OrdMap<Name, KnownServers>,
+    pub(super) federation_tokens: OrdMap<Digest, FederationToken>,
+    /// In a secondary, the replication progress of each of the primary's tables.
+    pub(super) followed: OrdMap<Table, ReplicationProgress>,
+    /// The bundles of federated trust domains, by record key.
+    pub(super) federated_bundles: OrdMap<Uuid, Arc<FederatedBundle>>,
+}

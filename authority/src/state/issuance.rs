@@ -17,3 +17,29 @@ pub(super) mod leaves;
 mod remote_issuers;
 mod service_names;
 mod usage;
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use uuid::Uuid;
+
+use crate::{
+    federation::RemoteIssuer,
+    id::{KeyId, NodeId},
+    issuance::IssuanceLog,
+    issuer::{Issuer, IssuerRequest},
+    service_names::NamedServices,
+    trust::JwtKey,
+};
+
+/// Issuers, JWT-SVID signing keys, DNS names and the issuance log.
+#[derive(Clone, Debug, Default)]
+pub struct IssuanceState {
+    pub(super) issuers: OrdMap<KeyId, Arc<Issuer>>,
+    pub(super) issuer_requests: OrdMap<NodeId, Arc<IssuerRequest>>,
+    pub(super) remote_issuers: OrdMap<KeyId, Arc<RemoteIssuer>>,
+    pub(super) issuances: IssuanceLog,
+    pub(super) named_services: NamedServices,
+    /// The published JWT-SVID signing keys, by record key.
+    pub(super) jwt_keys: OrdMap<Uuid, Arc<JwtKey>>,
+}

@@ -1,6 +1,8 @@
 //! Records when each table and each replicated record last changed. Blocking queries and secondaries read these
 //! revisions. Rules never write them directly: they report their changes to the `ApplyContext`.
 
+use imbl::OrdMap;
+
 use super::{ApplyContext, State, apply_context::ChangedDestination};
 use crate::{
     federation::{ChangeHistory, Table, table_keys},
@@ -8,6 +10,16 @@ use crate::{
     outcome::WatchKey,
     root::Ca,
 };
+
+/// The revisions at which tables and replicated records last changed.
+#[derive(Clone, Debug, Default)]
+pub struct Revisions {
+    pub(super) histories: Histories,
+    pub(super) modified: OrdMap<WatchKey, Revision>,
+    /// The last revision of each destination whose name contains uppercase letters, indexed by its case-insensitive
+    /// watch key. It never affects how an entry is applied, and it is not included in snapshots.
+    pub(super) modified_in_capitals: OrdMap<WatchKey, Revision>,
+}
 
 /// The change histories of the tables that other datacenters replicate incrementally.
 #[derive(Clone, Debug, Default)]
@@ -56,16 +68,16 @@ impl State {
     }
 
     pub(crate) const fn histories(&self) -> &Histories {
-        &self.histories
+        &self.revisions.histories
     }
 
     /// Returns the revision of the last change to a table that is replicated to other datacenters.
     pub fn table_revision(&self, table: Table) -> Revision {
         match table {
-            Table::Policies => self.histories.policies.last(),
-            Table::Tokens => self.histories.tokens.last(),
-            Table::Intentions => self.histories.intentions.last(),
-            Table::Revocations => self.histories.revocations.last(),
+            Table::Policies => self.revisions.histories.policies.last(),
+            Table::Tokens => self.revisions.histories.tokens.last(),
+            Table::Intentions => self.revisions.histories.intentions.last(),
+            Table::Revocations => self.revisions.histories.revocations.last(),
             Table::Ca | Table::Datacenters | Table::RevokedIssuers => self.last_change_of_any(table_keys(table)),
         }
     }
@@ -73,22 +85,22 @@ impl State {
     /// Returns the revision of the last change to the intentions of the one destination that the watch key names. If it
     /// has none, returns the revision at which any destination last lost all of its intentions.
     pub(super) fn modified_under_name(&self, key: &WatchKey) -> Revision {
-        let own = self.modified.get(key).copied();
-        own.unwrap_or_else(|| self.modified.get(&WatchKey::IntentionsGone).copied().unwrap_or_default())
+        let own = self.revisions.modified.get(key).copied();
+        own.unwrap_or_else(|| self.revisions.modified.get(&WatchKey::IntentionsGone).copied().unwrap_or_default())
     }
 
     /// Rebuilds the revisions of destinations whose names contain uppercase letters. Snapshots do not store them.
     pub(super) fn rebuild_uppercase_revisions(&mut self) {
         for destination in self.intentions().clone().with_capitals() {
             let modified = self.modified_under_name(&WatchKey::for_exact_destination(destination));
-            let noted = self.modified_in_capitals.entry(WatchKey::for_destination(destination)).or_default();
+            let noted = self.revisions.modified_in_capitals.entry(WatchKey::for_destination(destination)).or_default();
             *noted = modified.max(*noted);
         }
     }
 
     /// Returns the revision of the last log entry that changed a table, or `None` if no entry has changed it.
     pub(super) fn last_change(&self, key: &WatchKey) -> Option<Revision> {
-        self.modified.get(key).copied()
+        self.revisions.modified.get(key).copied()
     }
 
     /// Returns the revision of the last log entry that changed any of these tables.
@@ -98,7 +110,7 @@ impl State {
 
     /// Returns the revision of a destination's intentions, including those of names that differ from it only in case.
     pub(super) fn modified_in_any_case(&self, key: &WatchKey) -> Revision {
-        let in_capitals = self.modified_in_capitals.get(key).copied().unwrap_or_default();
+        let in_capitals = self.revisions.modified_in_capitals.get(key).copied().unwrap_or_default();
         self.modified_under_name(key).max(in_capitals)
     }
 
@@ -108,7 +120,7 @@ impl State {
             // The revision of a destination was already set or removed when its intentions changed.
             let has_own = matches!(key, WatchKey::Token(_) | WatchKey::Agent(_) | WatchKey::IntentionsOf(_));
             if !has_own && self.supports(key.level()) {
-                self.modified.insert(*key, change.revision());
+                self.revisions.modified.insert(*key, change.revision());
             }
         }
     }
@@ -116,7 +128,7 @@ impl State {
     /// Stores the revisions of the replicated records and the destinations that a command has changed.
     pub(super) fn store_changed_records(&mut self, change: &mut ApplyContext) {
         for (table, key) in change.take_replicated_records() {
-            if let Some(history) = self.histories.for_table_mut(table) {
+            if let Some(history) = self.revisions.histories.for_table_mut(table) {
                 history.record(change.revision(), key);
             }
         }
@@ -129,24 +141,24 @@ impl State {
     /// A revision is kept only while the destination has intentions, so short-lived names do not leak memory.
     fn record_destination(&mut self, revision: Revision, destination: &ChangedDestination) {
         if destination.has_intentions {
-            self.modified.insert(destination.exact_key, revision);
+            self.revisions.modified.insert(destination.exact_key, revision);
         } else if destination.exact_key != WatchKey::IntentionsOfAny {
-            self.modified.remove(&destination.exact_key);
+            self.revisions.modified.remove(&destination.exact_key);
         }
 
         if !destination.has_intentions_in_any_case {
-            self.modified_in_capitals.remove(&destination.any_case_key);
+            self.revisions.modified_in_capitals.remove(&destination.any_case_key);
         } else if destination.any_case_key != destination.exact_key {
-            self.modified_in_capitals.insert(destination.any_case_key, revision);
+            self.revisions.modified_in_capitals.insert(destination.any_case_key, revision);
         }
     }
 
     /// Discards the change histories, which makes every secondary resynchronize its tables.
     pub(super) fn reset_histories(&mut self, change: &ApplyContext) {
-        self.histories = Histories::default();
+        self.revisions.histories = Histories::default();
 
         for table in Table::ALL {
-            if let Some(history) = self.histories.for_table_mut(table) {
+            if let Some(history) = self.revisions.histories.for_table_mut(table) {
                 history.set_forgotten(change.revision());
             }
         }

@@ -23,7 +23,7 @@ use crate::{
 
 impl State {
     pub const fn acme(&self) -> &Acme {
-        &self.acl.acme
+        &self.access.acl.acme
     }
 
     fn check_acme_key(&self, sealed: &SealedKey) -> Result<(), Rejection> {
@@ -32,7 +32,7 @@ impl State {
     }
 
     fn put_acme_key(&mut self, change: &mut ApplyContext, sealed: &SealedKey) {
-        self.acl.acme.key = Some(Arc::new(AcmeKey { sealed: sealed.clone(), modified: change.revision() }));
+        self.access.acl.acme.key = Some(Arc::new(AcmeKey { sealed: sealed.clone(), modified: change.revision() }));
         // A new server's promotion to voter waits for this key to be resealed.
         change.touch(WatchKey::Members);
     }
@@ -55,7 +55,7 @@ impl State {
         if self.acme().credential(credential.id).is_some_and(|found| found.salt == credential.salt) {
             return Ok(());
         }
-        let is_new = self.acl.token(token.accessor, Timestamp::EPOCH).is_none();
+        let is_new = self.access.acl.token(token.accessor, Timestamp::EPOCH).is_none();
         if !is_new || !token.is_local || token.accessor != credential.id {
             return Err(check::invalid("the ACME credential", "it needs a new local token with the same ID"));
         }
@@ -67,7 +67,7 @@ impl State {
         };
         self.put_token(change, Revision::default(), token)?;
         first_key.into_iter().for_each(|sealed| self.put_acme_key(change, sealed));
-        self.acl.acme.put_credential(Arc::new(credential.clone()));
+        self.access.acl.acme.put_credential(Arc::new(credential.clone()));
         Ok(())
     }
 
@@ -75,7 +75,10 @@ impl State {
     pub(in crate::state) fn mark_exposed_acme_credentials(&mut self) {
         if self.has_own_compromised_server() {
             for credential in Vec::from_iter(self.acme().credentials().filter(|it| !it.is_exposed).cloned()) {
-                self.acl.acme.put_credential(Arc::new(AcmeCredential { is_exposed: true, ..(*credential).clone() }));
+                self.access
+                    .acl
+                    .acme
+                    .put_credential(Arc::new(AcmeCredential { is_exposed: true, ..(*credential).clone() }));
             }
         }
     }
@@ -102,9 +105,9 @@ impl State {
         self.check_acme_account(account)?;
         if let Err(limit) = self.acme().check_capacity(&owner, Resource::Accounts, 1) {
             let evicted = self.acme().evictable_account(&limit, change.ended_by).ok_or(limit.rejection)?;
-            self.acl.acme.delete_account(evicted);
+            self.access.acl.acme.delete_account(evicted);
         }
-        self.acl.acme.put_account(Arc::new(AcmeAccount { busy_until: change.now, ..account.clone() }));
+        self.access.acl.acme.put_account(Arc::new(AcmeAccount { busy_until: change.now, ..account.clone() }));
         Ok(())
     }
 
@@ -122,7 +125,7 @@ impl State {
             return Err(refused("the ACME account was deactivated, or its key was replaced"));
         }
         self.check_acme_account(&account)?;
-        self.acl.acme.put_account(Arc::new(account));
+        self.access.acl.acme.put_account(Arc::new(account));
         Ok(())
     }
 
@@ -135,9 +138,9 @@ impl State {
     /// Stores an order, and protects its account from eviction until `busy_until`.
     pub(in crate::state) fn put_acme_order(&mut self, account: &AcmeAccount, order: AcmeOrder, busy_until: Timestamp) {
         if busy_until > account.busy_until {
-            self.acl.acme.put_account(Arc::new(AcmeAccount { busy_until, ..account.clone() }));
+            self.access.acl.acme.put_account(Arc::new(AcmeAccount { busy_until, ..account.clone() }));
         }
-        self.acl.acme.put_order(Arc::new(order));
+        self.access.acl.acme.put_order(Arc::new(order));
     }
 
     pub(in crate::state) fn create_acme_order(
@@ -156,7 +159,7 @@ impl State {
         self.check_acme_capacity(&owner, Resource::OrderBytes, order.bytes())?;
         let earlier = Vec::from_iter(self.acme().orders_of(account.id).map(|it| it.id));
         if earlier.len() >= ORDERS_PER_ACCOUNT_MAX {
-            self.acl.acme.delete_order(earlier[0]);
+            self.access.acl.acme.delete_order(earlier[0]);
         }
         self.put_acme_order(&account, order, expires_at);
         Ok(())
@@ -215,11 +218,11 @@ impl State {
     }
 
     pub(in crate::state) fn put_acme_revocation(&mut self, record: AcmeRevocation) {
-        self.acl.acme.put_revocation(Arc::new(record));
+        self.access.acl.acme.put_revocation(Arc::new(record));
     }
 
     pub(in crate::state) fn expire_acme(&mut self, change: &ApplyContext) {
-        self.acl.acme.expire(change.ended_by);
+        self.access.acl.acme.expire(change.ended_by);
     }
 }
 

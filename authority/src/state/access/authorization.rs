@@ -28,7 +28,7 @@ impl State {
         if of_namespace.deletion.is_some() {
             return Authorizer::default();
         }
-        let roles: Vec<_> = of_namespace.roles.iter().filter_map(|id| self.acl.role(*id)).collect();
+        let roles: Vec<_> = of_namespace.roles.iter().filter_map(|id| self.access.acl.role(*id)).collect();
         let defaults = record.policies.iter().chain(roles.iter().flat_map(|role| &role.policies));
         let defaults = defaults.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT || !self.supports(NAMESPACE_LIMITS));
         own.with_defaults(self.build_authorizer(datacenter, defaults, &roles, &[], &[]))

@@ -20,12 +20,12 @@ const INTENTION_LABEL: &str = "an intention";
 
 impl State {
     pub const fn intentions(&self) -> &Intentions {
-        &self.intentions
+        &self.access.intentions
     }
 
     /// Returns the revision of the last change to the intentions of exactly this destination, or zero if it has none.
     pub fn destination_revision(&self, destination: &Party) -> Revision {
-        match self.intentions.has_destination(destination) {
+        match self.access.intentions.has_destination(destination) {
             true => self.modified_under_name(&WatchKey::for_exact_destination(destination)),
             false => Revision::default(),
         }
@@ -34,7 +34,7 @@ impl State {
     /// Returns the order in which a destination's sources were written. The slice is empty if that is the order of
     /// their names.
     pub fn source_order(&self, destination: &Party) -> &[Party] {
-        self.source_orders.get(destination).map(|order| &**order).unwrap_or_default()
+        self.access.source_orders.get(destination).map(|order| &**order).unwrap_or_default()
     }
 
     pub(in crate::state) fn put_intention(
@@ -46,14 +46,14 @@ impl State {
         self.require_primary(INTENTION_LABEL)?;
         let mut intention = intention.clone();
         // JWT requirements belong to the destination. Copy them so that writing a single intention cannot bypass them.
-        if let Some(other) = self.intentions.for_destination(&intention.destination).next() {
+        if let Some(other) = self.access.intentions.for_destination(&intention.destination).next() {
             intention.jwt.clone_from(&other.jwt);
         }
         let Some(intention) = self.with_stored_metadata(change, &intention) else { return Ok(Outcome::Done) };
         check::unchanged(describe_intention(&intention), expected, intention.modified)?;
         self.check_source_and_destination(&intention)?;
         if intention.modified == Revision::default() {
-            check::has_capacity("intentions", self.intentions.count(), INTENTIONS_MAX)?;
+            check::has_capacity("intentions", self.access.intentions.count(), INTENTIONS_MAX)?;
         }
         self.check_destination_size(&intention)?;
         self.check_intention(change, &intention)?;
@@ -68,7 +68,7 @@ impl State {
         source: &Party,
     ) -> Result<Outcome, Rejection> {
         self.require_primary(INTENTION_LABEL)?;
-        if let Some(found) = self.intentions.exact(destination, source) {
+        if let Some(found) = self.access.intentions.exact(destination, source) {
             let key = found.key();
             self.remove_intention_and_replicate(change, key);
         }
@@ -84,7 +84,7 @@ impl State {
         self.require_primary(INTENTION_LABEL)?;
         check_intention_set(destination, intentions)?;
         let sources: BTreeSet<&Party> = intentions.iter().map(|intention| &intention.source).collect();
-        let gone = self.intentions.for_destination(destination).filter(|found| !sources.contains(&found.source));
+        let gone = self.access.intentions.for_destination(destination).filter(|found| !sources.contains(&found.source));
         let gone: Vec<IntentionKey> = gone.map(|found| found.key()).collect();
         let put: Vec<Intention> =
             intentions.iter().filter_map(|intention| self.with_stored_metadata(change, intention)).collect();
@@ -94,7 +94,7 @@ impl State {
         }
         self.check_expected(destination, expected)?;
         let new = put.iter().filter(|intention| intention.modified == Revision::default()).count();
-        check::at_most("intentions", self.intentions.count() + new - gone.len(), INTENTIONS_MAX)?;
+        check::at_most("intentions", self.access.intentions.count() + new - gone.len(), INTENTIONS_MAX)?;
         for intention in &put {
             if intention.modified == change.revision() {
                 return Err(change.same_entry_conflict(describe_intention(intention)));
@@ -126,7 +126,7 @@ impl State {
         self.check_destination_size(&restored)?;
         self.check_intention(change, &restored)?;
         self.write_intention(change, restored);
-        check::at_most("intentions", self.intentions.count(), INTENTIONS_MAX)
+        check::at_most("intentions", self.access.intentions.count(), INTENTIONS_MAX)
     }
 
     /// Rejects an intention whose source or destination is invalid.
@@ -164,9 +164,9 @@ impl State {
         let as_written = sources(&rows);
         rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
         if as_written == sources(&rows) {
-            self.source_orders.remove(destination);
+            self.access.source_orders.remove(destination);
         } else if self.supports(SOURCE_ORDER) {
-            self.source_orders.insert(destination.clone(), as_written);
+            self.access.source_orders.insert(destination.clone(), as_written);
         }
     }
 
@@ -178,7 +178,8 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.require_primary(INTENTION_LABEL)?;
         self.check_expected(destination, expected)?;
-        let gone: Vec<IntentionKey> = self.intentions.for_destination(destination).map(|found| found.key()).collect();
+        let gone: Vec<IntentionKey> =
+            self.access.intentions.for_destination(destination).map(|found| found.key()).collect();
         for key in gone {
             self.remove_intention_and_replicate(change, key);
         }
@@ -188,7 +189,7 @@ impl State {
     /// Returns the intention with the timestamps and revisions of the stored version, or `None` if the write would
     /// change nothing.
     fn with_stored_metadata(&self, change: &ApplyContext, intention: &Intention) -> Option<Intention> {
-        let former = self.intentions.exact(&intention.destination, &intention.source);
+        let former = self.access.intentions.exact(&intention.destination, &intention.source);
         let mut intention = intention.clone();
         let first = (change.revision(), Revision::default(), change.now, change.now);
         (intention.created, intention.modified, intention.created_at, intention.updated_at) =
@@ -207,11 +208,11 @@ impl State {
         let key = intention.key();
         if intention.modified == Revision::default() {
             change.check_not_recreated(&describe_intention(intention), key.0)?;
-            if self.intentions.find_by_key(key).is_some() {
+            if self.access.intentions.find_by_key(key).is_some() {
                 return Err(Rejection::AlreadyExists { what: format!("another intention with the key {}", key.0) });
             }
         }
-        let owner = intention.legacy_id.and_then(|id| self.intentions.find_by_legacy_id(id));
+        let owner = intention.legacy_id.and_then(|id| self.access.intentions.find_by_legacy_id(id));
         if owner.is_some_and(|owner| owner.key() != key) {
             return Err(Rejection::AlreadyExists { what: "an intention with this ID".into() });
         }
@@ -220,8 +221,8 @@ impl State {
 
     /// Checks the total size of a destination's intentions, which are sent to agents in a single message.
     fn check_destination_size(&self, intention: &Intention) -> Result<(), Rejection> {
-        let former = self.intentions.exact(&intention.destination, &intention.source);
-        let others = self.intentions.bytes_of_destination(&intention.destination);
+        let former = self.access.intentions.exact(&intention.destination, &intention.source);
+        let others = self.access.intentions.bytes_of_destination(&intention.destination);
         let others = others - former.map_or(0, |former| former.bytes());
         check::at_most("bytes in the intentions of one destination", others + intention.bytes(), DESTINATION_BYTES_MAX)
     }
@@ -240,9 +241,9 @@ impl State {
     }
 
     fn drop_intention(&mut self, change: &mut ApplyContext, key: IntentionKey) -> Option<Arc<Intention>> {
-        let gone = self.intentions.delete(key)?;
-        if !self.intentions.has_destination(&gone.destination) {
-            self.source_orders.remove(&gone.destination);
+        let gone = self.access.intentions.delete(key)?;
+        if !self.access.intentions.has_destination(&gone.destination) {
+            self.access.source_orders.remove(&gone.destination);
         }
         self.touch_intentions_of(change, &gone.destination);
         Some(gone)
@@ -250,7 +251,7 @@ impl State {
 
     fn store_intention(&mut self, change: &mut ApplyContext, intention: Intention) {
         let destination = intention.destination.clone();
-        self.intentions.put(Arc::new(intention));
+        self.access.intentions.put(Arc::new(intention));
         self.touch_intentions_of(change, &destination);
     }
 
@@ -258,17 +259,17 @@ impl State {
     fn touch_intentions_of(&self, change: &mut ApplyContext, destination: &Party) {
         change.touch_destination(ChangedDestination {
             exact_key: WatchKey::for_exact_destination(destination),
-            has_intentions: self.intentions.has_destination(destination),
+            has_intentions: self.access.intentions.has_destination(destination),
             any_case_key: WatchKey::for_destination(destination),
-            has_intentions_in_any_case: self.intentions.has_entry(destination),
+            has_intentions_in_any_case: self.access.intentions.has_entry(destination),
         });
     }
 
     pub(in crate::state) fn check_replicated_intentions(&self, put: &[Intention]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, intentions that the primary has deleted may still be present
         // here.
-        let new = put.iter().filter(|intention| self.intentions.find_by_key(intention.key()).is_none()).count();
-        check::at_most("intentions", self.intentions.count() + new, 2 * INTENTIONS_MAX)?;
+        let new = put.iter().filter(|intention| self.access.intentions.find_by_key(intention.key()).is_none()).count();
+        check::at_most("intentions", self.access.intentions.count() + new, 2 * INTENTIONS_MAX)?;
         put.iter().try_for_each(check_intention_form)
     }
 
@@ -282,7 +283,7 @@ impl State {
         let mut gone = deleted.to_vec();
         if let Some(page) = page {
             let heard: BTreeSet<IntentionKey> = put.iter().map(Intention::key).collect();
-            let here = self.intentions.after(page.after.map(IntentionKey)).map(|intention| intention.key());
+            let here = self.access.intentions.after(page.after.map(IntentionKey)).map(|intention| intention.key());
             let here = here.take_while(|key| page.contains(key.0));
             gone.extend(here.filter(|key| !heard.contains(key)));
         }
@@ -296,7 +297,7 @@ impl State {
     }
 
     fn replicate_intention(&mut self, change: &mut ApplyContext, heard: &Intention) {
-        let found = self.intentions.find_by_key(heard.key());
+        let found = self.access.intentions.find_by_key(heard.key());
         let first = (change.revision(), change.revision());
         let (created, modified) = found.map_or(first, |found| (found.created, found.modified));
         let mut intention = Intention { created, modified, ..heard.clone() };
@@ -306,7 +307,7 @@ impl State {
         intention.modified = change.revision();
         // IDs are unique in the primary. A local intention with this ID has therefore been changed or deleted there,
         // and a later update will reflect that.
-        let owner = intention.legacy_id.and_then(|id| self.intentions.find_by_legacy_id(id));
+        let owner = intention.legacy_id.and_then(|id| self.access.intentions.find_by_legacy_id(id));
         if let Some(other) = owner.map(|owner| owner.key()).filter(|owner| *owner != intention.key()) {
             self.drop_intention(change, other);
         }
@@ -315,10 +316,10 @@ impl State {
 
     /// Writes the order of a destination's sources from a backup or an import.
     pub(in crate::state) fn restore_source_order(&mut self, destination: &Party, sources: &Arc<[Party]>) {
-        if sources.is_empty() || !self.intentions.has_destination(destination) {
-            self.source_orders.remove(destination);
+        if sources.is_empty() || !self.access.intentions.has_destination(destination) {
+            self.access.source_orders.remove(destination);
         } else {
-            self.source_orders.insert(destination.clone(), sources.clone());
+            self.access.source_orders.insert(destination.clone(), sources.clone());
         }
     }
 }

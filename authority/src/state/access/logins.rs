@@ -25,7 +25,7 @@ const NAME_BYTES_MAX: usize = 128;
 impl State {
     /// Returns the auth methods and binding rules.
     pub const fn logins(&self) -> &Logins {
-        &self.logins
+        &self.access.logins
     }
 
     pub(in crate::state) fn put_auth_method(
@@ -35,7 +35,7 @@ impl State {
         method: &AuthMethod,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("auth method `{}`", method.name);
-        let former = self.logins.method(&method.name).cloned();
+        let former = self.access.logins.method(&method.name).cloned();
         let mut method = method.clone();
         method.created = former.as_ref().map_or(change.revision(), |former| former.created);
         method.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
@@ -48,7 +48,7 @@ impl State {
                 return Err(check::invalid(what(), "an auth method's Type and TokenLocality cannot be changed"));
             }
             Some(_) => {}
-            None => check::has_capacity("auth methods", self.logins.methods.len(), METHODS_MAX)?,
+            None => check::has_capacity("auth methods", self.access.logins.methods.len(), METHODS_MAX)?,
         }
         check::text("auth method type", &method.kind, NAME_BYTES_MAX)?;
         check::text("auth method display name", &method.display_name, NAME_BYTES_MAX)?;
@@ -64,10 +64,10 @@ impl State {
         }
         method.modified = change.revision();
         // The new settings may name another cluster or signer.
-        if let Some(roots) = self.logins.pod_bundles.get_mut(&method.name) {
+        if let Some(roots) = self.access.logins.pod_bundles.get_mut(&method.name) {
             roots.clear();
         }
-        self.logins.methods.insert(method.name.clone(), Arc::new(method));
+        self.access.logins.methods.insert(method.name.clone(), Arc::new(method));
         change.touch(WatchKey::Policies);
         Ok(Outcome::Done)
     }
@@ -78,19 +78,19 @@ impl State {
         change: &mut ApplyContext,
         name: &Name,
     ) -> Result<Outcome, Rejection> {
-        let Some(method) = self.logins.methods.remove(name) else { return Ok(Outcome::Done) };
+        let Some(method) = self.access.logins.methods.remove(name) else { return Ok(Outcome::Done) };
         change.touch(WatchKey::Policies);
-        self.acl.annotations.remove(&AclObjectId::AuthMethod(name.clone()));
-        if self.logins.pod_bundles.remove(name).is_some() {
+        self.access.acl.annotations.remove(&AclObjectId::AuthMethod(name.clone()));
+        if self.access.logins.pod_bundles.remove(name).is_some() {
             change.touch(WatchKey::Acknowledgements);
         }
-        let rules: Vec<Uuid> = self.logins.rules_for_method(name).map(|rule| rule.id).collect();
+        let rules: Vec<Uuid> = self.access.logins.rules_for_method(name).map(|rule| rule.id).collect();
         for rule in rules {
             self.delete_binding_rule(change, &rule);
         }
-        for accessor in self.acl.login_tokens(name) {
+        for accessor in self.access.acl.login_tokens(name) {
             // Delete expired tokens too, because they would become valid again if cluster time were set back.
-            if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(token)) {
+            if self.access.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(token)) {
                 self.delete_token(change, accessor)?;
             }
         }
@@ -104,7 +104,7 @@ impl State {
         rule: &BindingRule,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("binding rule {}", rule.id);
-        let former = self.logins.rule(&rule.id).cloned();
+        let former = self.access.logins.rule(&rule.id).cloned();
         let mut rule = rule.clone();
         rule.created = former.as_ref().map_or(change.revision(), |former| former.created);
         rule.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
@@ -113,27 +113,27 @@ impl State {
         }
         check::unchanged(what(), expected, rule.modified)?;
         if former.is_none() {
-            check::has_capacity("binding rules", self.logins.rules.len(), RULES_MAX)?;
+            check::has_capacity("binding rules", self.access.logins.rules.len(), RULES_MAX)?;
         }
         check::text("binding rule description", &rule.description, DESCRIPTION_BYTES_MAX)?;
         check::text("binding rule selector", &rule.selector, SELECTOR_BYTES_MAX)?;
         check::text("bind name", &rule.name, BIND_NAME_BYTES_MAX)?;
-        if self.logins.method(&rule.method).is_none() {
+        if self.access.logins.method(&rule.method).is_none() {
             return Err(check::not_found(format!("auth method `{}`", rule.method)));
         }
         rule.modified = change.revision();
         if let Some(former) = former {
             self.delete_unrecorded_socket_logins(change, &former.method);
         }
-        self.logins.rules.insert(rule.id, Arc::new(rule));
+        self.access.logins.rules.insert(rule.id, Arc::new(rule));
         change.touch(WatchKey::Policies);
         Ok(Outcome::Done)
     }
 
     pub(in crate::state) fn delete_binding_rule(&mut self, change: &mut ApplyContext, id: &Uuid) -> Outcome {
-        if let Some(rule) = self.logins.rules.remove(id) {
+        if let Some(rule) = self.access.logins.rules.remove(id) {
             self.delete_unrecorded_socket_logins(change, &rule.method);
-            self.acl.annotations.remove(&AclObjectId::BindingRule(*id));
+            self.access.acl.annotations.remove(&AclObjectId::BindingRule(*id));
             change.touch(WatchKey::Policies);
         }
         Outcome::Done
@@ -143,7 +143,7 @@ impl State {
     /// quota is not exhausted.
     pub(super) fn check_login(&self, token: &Token, is_new: bool) -> Result<(), Rejection> {
         let Some(name) = &token.auth_method else { return Ok(()) };
-        let method = self.logins.method(name).filter(|_| self.supports(LOGINS));
+        let method = self.access.logins.method(name).filter(|_| self.supports(LOGINS));
         let method = method.ok_or_else(|| check::not_found(format!("auth method `{name}`")))?;
         if token.expires_at.is_none() || token.is_local == method.is_global {
             let reason = "the token must have an expiration time, and must be local or global as the auth method's \
@@ -152,7 +152,7 @@ impl State {
         }
         if is_new {
             let what = format!("login tokens of auth method `{name}`");
-            check::has_capacity(&what, self.acl.login_token_count(name), LOGINS_PER_METHOD_MAX)?;
+            check::has_capacity(&what, self.access.acl.login_token_count(name), LOGINS_PER_METHOD_MAX)?;
         }
         Ok(())
     }

@@ -14,28 +14,28 @@ use crate::{
 
 impl State {
     pub const fn migration(&self) -> Option<&Arc<Migration>> {
-        self.migration.as_ref()
+        self.access.migration.as_ref()
     }
 
     pub fn import_status(&self, key: &ImportKey) -> Option<ImportStatus> {
-        self.imported.get(key).copied()
+        self.access.imported.get(key).copied()
     }
 
     pub fn imported_keys(&self) -> impl Iterator<Item = &ImportKey> {
-        self.imported.keys()
+        self.access.imported.keys()
     }
 
     /// Returns a dependency if Consul may still have unexpired certificates under a root.
     pub(crate) fn consul_dependency(&self, root: &Root, now: Timestamp) -> Option<RootDependency> {
         let migration =
-            self.migration.as_ref().filter(|migration| migration.roots.contains(&root_key_id(&root.made)))?;
+            self.access.migration.as_ref().filter(|migration| migration.roots.contains(&root_key_id(&root.made)))?;
         let until = migration.finished_at.map(|stopped| stopped.plus(migration.leaf_ttl).plus(CLOCK_SKEW));
         until.is_none_or(|until| until >= now).then_some(RootDependency::Consul { until })
     }
 
     /// Prevents later imports from creating a deleted object again.
     pub(super) fn revoke_import(&mut self, id: AclObjectId) {
-        if let Some(status) = self.imported.get_mut(&ImportKey::Acl(id)) {
+        if let Some(status) = self.access.imported.get_mut(&ImportKey::Acl(id)) {
             *status = ImportStatus::Revoked;
         }
     }
@@ -45,18 +45,18 @@ impl State {
         check::at_most("imported roots", migration.roots.len(), ROOTS_MAX)?;
 
         let mut next = Migration { finished_at: None, ..migration.clone() };
-        if let Some(former) = &self.migration {
+        if let Some(former) = &self.access.migration {
             next.roots.extend(former.roots.iter().filter(|key| self.root_with_key(key).is_some()));
             next.leaf_ttl = next.leaf_ttl.max(former.leaf_ttl);
             next.consul_index = next.consul_index.max(former.consul_index);
         }
 
-        self.migration = Some(Arc::new(next));
+        self.access.migration = Some(Arc::new(next));
         Ok(())
     }
 
     pub(in crate::state) fn finish_migration(&mut self, change: &mut ApplyContext) -> Result<(), Rejection> {
-        let migration = self.migration.as_mut().ok_or_else(|| check::not_found("an import from Consul"))?;
+        let migration = self.access.migration.as_mut().ok_or_else(|| check::not_found("an import from Consul"))?;
 
         Arc::make_mut(migration).finished_at.get_or_insert(change.now);
         change.touch(WatchKey::Rotation);
@@ -65,11 +65,11 @@ impl State {
 
     /// Records that an object came from Consul. The caller must discard the state if this fails.
     pub(in crate::state) fn track_import(&mut self, key: ImportKey) -> Result<(), Rejection> {
-        self.imported.insert(key, ImportStatus::Tracked);
-        check::at_most("imported objects", self.imported.len(), IMPORTED_MAX)
+        self.access.imported.insert(key, ImportStatus::Tracked);
+        check::at_most("imported objects", self.access.imported.len(), IMPORTED_MAX)
     }
 
     pub(in crate::state) fn untrack_import(&mut self, key: &ImportKey) -> Option<ImportStatus> {
-        self.imported.remove(key)
+        self.access.imported.remove(key)
     }
 }

@@ -59,8 +59,8 @@ impl State {
         // Drop default roles and policies that no longer exist. They would fail link validation and block the
         // namespace's deletion permanently.
         if wanted.deletion.is_some() && self.supports(NAMESPACE_CLEANUP) {
-            wanted.roles.retain(|id| self.acl.role(*id).is_some());
-            role.policies.retain(|id| self.acl.policy(*id).is_some());
+            wanted.roles.retain(|id| self.access.acl.role(*id).is_some());
+            role.policies.retain(|id| self.access.acl.policy(*id).is_some());
         }
         if let Some(deletion) = &mut wanted.deletion
             && deletion.unconfirmed.is_empty()
@@ -116,7 +116,7 @@ impl State {
         change.touch(WatchKey::RevokedIssuers);
         for accessor in self.tokens_in(record.id) {
             let is_local = self.acl().token(accessor, Timestamp::EPOCH).is_some_and(|token| token.is_local);
-            if is_local && self.acl.delete_token(accessor).is_some() {
+            if is_local && self.access.acl.delete_token(accessor).is_some() {
                 change.touch(WatchKey::Tokens);
                 change.touch(WatchKey::Token(accessor));
             }
@@ -139,11 +139,11 @@ impl State {
         // Do this on creation too, because agents keep reporting the connections that they deny to a deleted
         // namespace's workloads.
         let ours = self.cluster().map(|cluster| cluster.trust_domain.clone());
-        if ours.is_some_and(|ours| self.flows.remove_namespace(role.namespace(), &ours)) {
+        if ours.is_some_and(|ours| self.access.flows.remove_namespace(role.namespace(), &ours)) {
             change.touch(WatchKey::Flows);
         }
         if !role.is_live_namespace() {
-            let rules = self.logins.rules().filter(|rule| rule.namespace() == Some(role.namespace()));
+            let rules = self.access.logins.rules().filter(|rule| rule.namespace() == Some(role.namespace()));
             for id in rules.map(|rule| rule.id).collect::<Vec<_>>() {
                 self.delete_binding_rule(change, &id);
             }

@@ -14,7 +14,7 @@ use crate::{
 impl State {
     /// Returns the roots in the ClusterTrustBundle of an auth method, or `None` if it has no signer.
     pub fn pod_bundle(&self, method: &Name) -> Option<&BTreeSet<KeyId>> {
-        self.logins.pod_bundles.get(method)
+        self.access.logins.pod_bundles.get(method)
     }
 
     pub fn pod_bundle_has_active_root(&self, method: &Name) -> bool {
@@ -28,7 +28,7 @@ impl State {
         if root.phase != RootPhase::Prepared || self.pending_activation().is_some_and(|pending| pending.root == id) {
             return Vec::new();
         }
-        let outdated = self.logins.pod_bundles.iter().filter(|(_, roots)| !roots.contains(&id));
+        let outdated = self.access.logins.pod_bundles.iter().filter(|(_, roots)| !roots.contains(&id));
         outdated.map(|(method, _)| method.clone()).collect()
     }
 
@@ -38,14 +38,14 @@ impl State {
         bundle: &PodBundle,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("auth method `{}`", bundle.method);
-        let method = self.logins.method(&bundle.method).ok_or_else(|| check::not_found(what()))?;
+        let method = self.access.logins.method(&bundle.method).ok_or_else(|| check::not_found(what()))?;
         check::unchanged(what(), bundle.expected, method.modified)?;
         match &bundle.roots {
             Some(roots) => {
                 check::at_most("roots in a ClusterTrustBundle", roots.len(), ROOTS_MAX)?;
-                self.logins.pod_bundles.insert(bundle.method.clone(), roots.clone())
+                self.access.logins.pod_bundles.insert(bundle.method.clone(), roots.clone())
             }
-            None => self.logins.pod_bundles.remove(&bundle.method),
+            None => self.access.logins.pod_bundles.remove(&bundle.method),
         };
         change.touch(WatchKey::Acknowledgements);
         Ok(Outcome::Done)

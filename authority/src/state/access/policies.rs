@@ -24,7 +24,7 @@ impl State {
         match id {
             PolicyId::GLOBAL_MANAGEMENT => Some(global_management()),
             PolicyId::GLOBAL_READ_ONLY => self.supports(READ_ONLY_POLICY).then(global_read_only),
-            _ => self.acl.policy(id).map(|policy| &**policy),
+            _ => self.access.acl.policy(id).map(|policy| &**policy),
         }
     }
 
@@ -39,7 +39,7 @@ impl State {
             return Err(Rejection::BuiltIn { what: what() });
         }
         self.require_primary("a policy")?;
-        let former = self.acl.policy(policy.id).cloned();
+        let former = self.access.acl.policy(policy.id).cloned();
         let mut policy = policy.clone();
         policy.created = former.as_ref().map_or(change.revision(), |former| former.created);
         policy.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
@@ -49,23 +49,23 @@ impl State {
         check::unchanged(what(), expected, policy.modified)?;
         if former.is_none() {
             change.check_not_recreated(&what(), policy.id.0)?;
-            check::has_capacity("policies", self.acl.policy_count(), POLICIES_MAX)?;
+            check::has_capacity("policies", self.access.acl.policy_count(), POLICIES_MAX)?;
         }
         self.check_policy(&policy)?;
         self.check_namespace_of_policy(&policy, former.as_deref())?;
         policy.modified = change.revision();
         change.record_for_replication(Table::Policies, policy.id.0);
-        self.acl.put_policy(Arc::new(policy));
+        self.access.acl.put_policy(Arc::new(policy));
         change.touch(WatchKey::Policies);
         Ok(Outcome::Done)
     }
 
     fn check_policy(&self, policy: &Policy) -> Result<(), Rejection> {
         check_policy_bounds(policy)?;
-        if self.acl.role(RoleId(policy.id.0)).is_some() {
+        if self.access.acl.role(RoleId(policy.id.0)).is_some() {
             return Err(Rejection::AlreadyExists { what: format!("a role with the id {}", policy.id) });
         }
-        match self.acl.policy_by_name(&policy.name) {
+        match self.access.acl.policy_by_name(&policy.name) {
             Some(other) if other.id != policy.id => {
                 Err(Rejection::AlreadyExists { what: format!("a policy named `{}`", policy.name) })
             }
@@ -82,7 +82,7 @@ impl State {
             return Err(Rejection::BuiltIn { what: format!("policy {id}") });
         }
         self.require_primary("a policy")?;
-        if let Some(gone) = self.acl.delete_policy(id) {
+        if let Some(gone) = self.access.acl.delete_policy(id) {
             change.note_deletion(id.0, gone.modified);
             change.record_for_replication(Table::Policies, id.0);
             change.touch(WatchKey::Policies);

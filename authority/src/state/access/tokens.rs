@@ -20,7 +20,7 @@ use crate::{
 
 impl State {
     pub const fn acl(&self) -> &Acl {
-        &self.acl
+        &self.access.acl
     }
 
     pub(in crate::state) fn bootstrap_acl(
@@ -30,7 +30,7 @@ impl State {
         reset: Option<u64>,
     ) -> Result<Outcome, Rejection> {
         self.require_primary("the first management token")?;
-        let bootstrapped = self.acl.bootstrapped();
+        let bootstrapped = self.access.acl.bootstrapped();
         if bootstrapped != Revision::default() {
             if self.is_same_token(token) {
                 return Ok(Outcome::Done);
@@ -46,7 +46,7 @@ impl State {
             ));
         }
         self.put_token(change, Revision::default(), token)?;
-        self.acl.bootstrapped = change.revision();
+        self.access.acl.bootstrapped = change.revision();
         Ok(Outcome::Done)
     }
 
@@ -60,7 +60,7 @@ impl State {
         if !self.is_token_writable(token) {
             return Err(Rejection::BuiltIn { what: what() });
         }
-        let former = self.acl.token(token.accessor, self.now()).cloned();
+        let former = self.access.acl.token(token.accessor, self.now()).cloned();
         let mut token = token.clone();
         let first = (change.revision(), change.now);
         (token.created, token.created_at) = former.as_ref().map_or(first, |former| (former.created, former.created_at));
@@ -77,7 +77,7 @@ impl State {
             Some(former) => check_same_credential(former, &token)?,
             None => {
                 change.check_not_recreated(&what(), token.accessor.0)?;
-                check::has_capacity("tokens", self.acl.token_count(), TOKENS_MAX)?;
+                check::has_capacity("tokens", self.access.acl.token_count(), TOKENS_MAX)?;
             }
         }
         self.check_token(&token)?;
@@ -89,7 +89,7 @@ impl State {
         if !token.is_local {
             change.record_for_replication(Table::Tokens, token.accessor.0);
         }
-        self.acl.put_token(Arc::new(token));
+        self.access.acl.put_token(Arc::new(token));
         Ok(Outcome::Done)
     }
 
@@ -104,7 +104,7 @@ impl State {
             return Err(check::invalid("the login token", reason));
         }
         let outcome = self.put_token(change, Revision::default(), token)?;
-        self.acl.login_subjects.entry(token.accessor).or_insert_with(|| subject.into());
+        self.access.acl.login_subjects.entry(token.accessor).or_insert_with(|| subject.into());
         Ok(outcome)
     }
 
@@ -116,7 +116,7 @@ impl State {
 
     fn check_token(&self, token: &Token) -> Result<(), Rejection> {
         check::text("token description", &token.description, DESCRIPTION_BYTES_MAX)?;
-        if let Some(owner) = self.acl.accessor_by_secret(&token.secret)
+        if let Some(owner) = self.access.acl.accessor_by_secret(&token.secret)
             && owner != token.accessor
         {
             return Err(Rejection::AlreadyExists { what: "a token with this secret".into() });
@@ -137,7 +137,7 @@ impl State {
         if accessor.is_reserved() {
             return Err(Rejection::BuiltIn { what: format!("token {accessor}") });
         }
-        let found = self.acl.token(accessor, Timestamp::EPOCH);
+        let found = self.access.acl.token(accessor, Timestamp::EPOCH);
         let (is_known, is_local) = (found.is_some(), found.is_some_and(|token| token.is_local));
         if !is_local {
             // An unknown token may be a global token that the primary has just created.
@@ -146,7 +146,7 @@ impl State {
                 change.record_for_replication(Table::Tokens, accessor.0);
             }
         }
-        if let Some(gone) = self.acl.delete_token(accessor) {
+        if let Some(gone) = self.access.acl.delete_token(accessor) {
             if !is_local {
                 change.add_tombstone((&*gone).into());
             }
@@ -159,11 +159,11 @@ impl State {
     }
 
     fn is_same_token(&self, token: &Token) -> bool {
-        self.acl.token(token.accessor, self.now()).is_some_and(|found| found.secret == token.secret)
+        self.access.acl.token(token.accessor, self.now()).is_some_and(|found| found.secret == token.secret)
     }
 
     pub(in crate::state) fn expire_tokens(&mut self, change: &mut ApplyContext) {
-        for accessor in self.acl.expire(change.ended_by) {
+        for accessor in self.access.acl.expire(change.ended_by) {
             change.touch(WatchKey::Tokens);
             change.touch(WatchKey::Token(accessor));
         }

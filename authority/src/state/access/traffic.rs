@@ -10,7 +10,7 @@ use crate::{
 impl State {
     /// Returns the observed service-to-service traffic in this datacenter.
     pub const fn flows(&self) -> &Flows {
-        &self.flows
+        &self.access.flows
     }
 
     pub(in crate::state) fn record_flows(
@@ -27,19 +27,19 @@ impl State {
             )
         })?;
         for seen in seen {
-            self.flows.add(seen, change.now);
+            self.access.flows.add(seen, change.now);
             if !self.supports(NAMESPACE_LIMITS) {
-                self.flows.evict_excess();
+                self.access.flows.evict_excess();
             }
             change.touch(WatchKey::Flows);
         }
-        self.flows.evict_above_shares();
-        self.flows.evict_excess();
+        self.access.flows.evict_above_shares();
+        self.access.flows.evict_excess();
         Ok(Outcome::Done)
     }
 
     pub(in crate::state) fn expire_flows(&mut self, change: &mut ApplyContext) {
-        if self.flows.expire(change.ended_by.minus(FLOW_RETENTION)) {
+        if self.access.flows.expire(change.ended_by.minus(FLOW_RETENTION)) {
             change.touch(WatchKey::Flows);
         }
     }

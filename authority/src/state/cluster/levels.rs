@@ -48,7 +48,7 @@ impl State {
             ));
         }
         check::unchanged("feature level", Revision(expected.0.into()), Revision(found.0.into()))?;
-        if let Some(member) = self.members.values().find(|member| member.supports < level) {
+        if let Some(member) = self.cluster.members.values().find(|member| member.supports < level) {
             let who = format!("server {}", member.name);
             return Err(Rejection::TooOld { who, supports: member.supports, level });
         }

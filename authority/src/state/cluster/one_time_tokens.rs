@@ -22,20 +22,20 @@ impl State {
         jumped_to: Timestamp,
         gap: Duration,
     ) {
-        if shift_expiries(&mut self.join_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+        if shift_expiries(&mut self.cluster.join_tokens, |token| &mut token.expires_at, jumped_to, gap) {
             change.touch(WatchKey::JoinTokens);
         }
-        if shift_expiries(&mut self.agent_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+        if shift_expiries(&mut self.cluster.agent_tokens, |token| &mut token.expires_at, jumped_to, gap) {
             change.touch(WatchKey::AgentTokens);
         }
     }
 
     pub(in crate::state) fn join_tokens(&self) -> impl Iterator<Item = &JoinToken> {
-        self.join_tokens.values()
+        self.cluster.join_tokens.values()
     }
 
     pub(in crate::state) fn agent_tokens(&self) -> impl Iterator<Item = &AgentToken> {
-        self.agent_tokens.values()
+        self.cluster.agent_tokens.values()
     }
 
     /// Deletes the join token or agent token whose secret has this digest.
@@ -44,8 +44,8 @@ impl State {
             change.touch(WatchKey::JoinTokens);
         }
 
-        if self.agent_tokens.remove(secret).is_some() {
-            self.proven_nodes.remove(secret);
+        if self.cluster.agent_tokens.remove(secret).is_some() {
+            self.cluster.proven_nodes.remove(secret);
             change.touch(WatchKey::AgentTokens);
         }
     }

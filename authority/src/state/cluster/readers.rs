@@ -15,7 +15,7 @@ use crate::{
 impl State {
     /// Returns the highest feature level that another datacenter or an agent has reported.
     pub fn level_of(&self, reader: &Reader) -> FeatureLevel {
-        self.readers.get(reader).copied().unwrap_or(FIRST)
+        self.cluster.readers.get(reader).copied().unwrap_or(FIRST)
     }
 
     /// Returns whether this is the primary, and must send `datacenter` a token's digest instead of its secret.
@@ -75,7 +75,7 @@ impl State {
             Reader::Agent(public_key) => return Err(check::not_found(format!("an agent with the key {public_key}"))),
         };
         if self.level_of(reader) != reads {
-            self.readers.insert(reader.clone(), reads);
+            self.cluster.readers.insert(reader.clone(), reads);
             change.touch(key);
         }
         Ok(Outcome::Done)

@@ -14,7 +14,7 @@ use crate::{
 impl State {
     /// Returns the age recipients of the operator's recovery keys.
     pub fn recovery_recipients(&self) -> impl Iterator<Item = &str> {
-        recovery_recipients(self.cluster.as_ref().and_then(|cluster| cluster.recovery.as_deref()))
+        recovery_recipients(self.cluster.identity.as_ref().and_then(|cluster| cluster.recovery.as_deref()))
     }
 
     /// Returns the age recipients that Kubernetes reviewer tokens must be sealed to.
@@ -26,11 +26,11 @@ impl State {
     /// Returns the node ID and encryption recipient of each registered server. A sealed (encrypted) CA key must be
     /// encrypted to exactly these recipients. A leaving server is included until it is removed.
     pub fn sealing_slots(&self) -> Vec<(NodeId, String)> {
-        self.members.values().map(|member| (member.node, member.sealing_recipient.clone())).collect()
+        self.cluster.members.values().map(|member| (member.node, member.sealing_recipient.clone())).collect()
     }
 
     pub(in crate::state) fn check_recipients(&self, sealed: &SealedKey) -> Result<(), Rejection> {
-        let recovery = self.cluster.as_ref().and_then(|cluster| cluster.recovery.as_ref());
+        let recovery = self.cluster.identity.as_ref().and_then(|cluster| cluster.recovery.as_ref());
         let is_exact = sealed.slots == self.sealing_slots() && sealed.recovery.as_ref() == recovery;
         if is_exact { Ok(()) } else { Err(Rejection::WrongRecipients) }
     }

@@ -17,18 +17,18 @@ use crate::{
 impl State {
     pub(super) fn remove_datacenter(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
         self.require_primary("the list of datacenters")?;
-        self.servers_of.remove(name);
-        self.awaited_handbacks.remove(name);
-        if self.superseded_by.take_if(|promoted| promoted == name).is_some() {
+        self.federation.servers_of.remove(name);
+        self.recovery.awaited_handbacks.remove(name);
+        if self.cluster.superseded_by.take_if(|promoted| promoted == name).is_some() {
             change.touch(WatchKey::Cluster);
         }
-        self.proxy_reports.remove(name);
-        if self.standings.remove(name).is_some() {
+        self.roots.proxy_reports.remove(name);
+        if self.roots.standings.remove(name).is_some() {
             change.touch(WatchKey::Rotation);
         }
-        match self.datacenters.remove(name) {
+        match self.federation.datacenters.remove(name) {
             Some(gone) => {
-                self.readers.remove(&Reader::Datacenter(name.clone(), gone.cluster));
+                self.cluster.readers.remove(&Reader::Datacenter(name.clone(), gone.cluster));
                 self.remove_refresh_hint(&BundleHost::Datacenter(name.clone(), gone.cluster));
                 self.remove_jwt_publisher(change, name);
                 change.touch(WatchKey::Datacenters);

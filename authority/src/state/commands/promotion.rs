@@ -37,30 +37,30 @@ impl State {
             check_sealed_key(sealed)?;
             self.check_recipients(sealed)?;
         }
-        let former = self.primary.as_ref().and_then(|name| self.datacenters.get(name)).cloned();
+        let former = self.cluster.primary.as_ref().and_then(|name| self.federation.datacenters.get(name)).cloned();
         let former = former.ok_or_else(|| check::not_found("the primary datacenter"))?;
-        if let Some(pending) = self.pending_activation {
+        if let Some(pending) = self.roots.pending_activation {
             self.apply_pending_activation(change, pending.activation)?;
         }
         // During a full sync, the table already contains tokens from the revision at which the sync started.
         let (mut position, tokens) = (self.replica_position(), self.replication_progress(Table::Tokens).cursor);
         position.tokens = position.tokens.max(tokens.reading.unwrap_or_default());
-        (self.primary, self.former_position) = (None, None);
+        (self.cluster.primary, self.recovery.former_position) = (None, None);
         // The former primary has bootstrapped the ACLs. Another bootstrap would give any local user a management token.
-        self.acl.bootstrapped = change.revision();
-        self.followed.clear();
-        self.hidden_tokens.clear();
+        self.access.acl.bootstrapped = change.revision();
+        self.federation.followed.clear();
+        self.access.hidden_tokens.clear();
         // The other secondaries receive this datacenter's revocations in the full sync that follows.
-        (self.unforwarded_revocations, self.replicated_issuers) = Default::default();
+        (self.revocation.unforwarded_revocations, self.revocation.replicated_issuers) = Default::default();
         // Only the previous primary knew the issuers under the roots that have been pruned.
-        for pruned in self.trusted_roots().iter().filter(|id| self.mesh.find(id).is_none()).collect::<Vec<_>>() {
+        for pruned in self.trusted_roots().iter().filter(|id| self.roots.mesh.find(id).is_none()).collect::<Vec<_>>() {
             self.warn_signers_of(pruned, RootWarning::IncompleteHistory);
         }
         self.remove_datacenter(change, &former.name)?;
-        if std::mem::take(&mut self.is_primary_halted) {
+        if std::mem::take(&mut self.cluster.is_primary_halted) {
             self.set_halt(change, true);
         }
-        for found in self.mesh.bundle() {
+        for found in self.roots.mesh.bundle() {
             let made = match root_key.filter(|(id, _)| *id == found.made.id) {
                 Some((_, sealed)) => {
                     NewRoot { provider: BUILTIN.into(), sealed_key: Some(sealed.clone()), ..found.made.clone() }
@@ -70,7 +70,7 @@ impl State {
             let phase = if found.phase == RootPhase::Active { RootPhase::Active } else { RootPhase::Retired };
             self.put_root(change, Ca::Mesh, Root { made, phase, ..Root::clone(&found) });
         }
-        self.awaited_handbacks = self.datacenters.keys().cloned().collect();
+        self.recovery.awaited_handbacks = self.federation.datacenters.keys().cloned().collect();
         let lost = LostServers::Primary(former.name.clone(), former.cluster);
         self.begin_takeover(change, lost, former.wan_addresses.clone(), position);
         self.share_banned_keys(change);

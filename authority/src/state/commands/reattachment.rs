@@ -32,11 +32,12 @@ impl State {
         is_successor: bool,
     ) -> Result<Outcome, Rejection> {
         self.check_may_reattach()?;
-        self.cluster.iter().try_for_each(|own| check_primary(primary, &own.datacenter, &own.id))?;
-        let is_successor = is_successor && self.primary.is_some();
-        self.former_position = Some(if is_successor { self.replica_position() } else { ReplicaPosition::default() });
-        match self.primary.as_ref().and_then(|name| self.datacenters.get(name)) {
-            None if self.primary.is_none() => self.discard_primary_records(change)?,
+        self.cluster.identity.iter().try_for_each(|own| check_primary(primary, &own.datacenter, &own.id))?;
+        let is_successor = is_successor && self.cluster.primary.is_some();
+        self.recovery.former_position =
+            Some(if is_successor { self.replica_position() } else { ReplicaPosition::default() });
+        match self.cluster.primary.as_ref().and_then(|name| self.federation.datacenters.get(name)) {
+            None if self.cluster.primary.is_none() => self.discard_primary_records(change)?,
             // This datacenter must fence its former primary if it is promoted later.
             Some(former) if is_successor && former.cluster != primary.cluster => {
                 self.remember_lost_servers(Arc::new(Takeover {
@@ -53,23 +54,23 @@ impl State {
         }
         if !is_successor {
             // Activation zero makes this datacenter adopt the new primary's roots immediately, like a new secondary.
-            (self.mesh.activation, self.pending_activation) = (0, None);
-            for root in self.mesh.bundle() {
+            (self.roots.mesh.activation, self.roots.pending_activation) = (0, None);
+            for root in self.roots.mesh.bundle() {
                 let mut root = Root { activation: 0, ..Root::clone(&root) };
                 root.made.sealed_key = None;
                 self.put_root(change, Ca::Mesh, root);
             }
         }
-        self.datacenters.clear();
-        self.servers_of.clear();
-        self.primary = Some(primary.name.clone());
+        self.federation.datacenters.clear();
+        self.federation.servers_of.clear();
+        self.cluster.primary = Some(primary.name.clone());
         self.add_primary(change, primary);
         let restarted = |(table, progress): (&Table, &ReplicationProgress)| {
             // The staleness limits keep counting from the last contact with the former primary.
             let heard_at = if *table == Table::Datacenters { Timestamp::EPOCH } else { progress.heard_at };
             (*table, ReplicationProgress { cursor: Cursor::default(), heard_at })
         };
-        self.followed = self.followed.iter().map(restarted).collect();
+        self.federation.followed = self.federation.followed.iter().map(restarted).collect();
         // Agents receive the primary's name with the roots.
         for key in [WatchKey::Cluster, WatchKey::Replication, WatchKey::Roots(Ca::Mesh)] {
             change.touch(key);
@@ -78,19 +79,19 @@ impl State {
     }
 
     fn discard_primary_records(&mut self, change: &mut ApplyContext) -> Result<(), Rejection> {
-        for name in self.datacenters.clone().keys() {
+        for name in self.federation.datacenters.clone().keys() {
             self.remove_datacenter(change, name)?;
         }
         self.cancel_rotation(change);
         self.retire_takeover();
-        (self.last_rotation, self.taken_back) = (None, None);
-        (self.requested_root, self.rotation_period, self.written_config) = (None, None, None);
-        self.outside_providers = Default::default();
-        self.federation_tokens.clear();
-        self.remote_issuers.clear();
-        self.compromised.clear();
-        self.mesh_trust =
-            Arc::new(MeshTrust { root_revoked_at: self.mesh_trust.root_revoked_at, ..Default::default() });
+        (self.roots.last_rotation, self.roots.taken_back) = (None, None);
+        (self.roots.requested_root, self.roots.rotation_period, self.roots.written_config) = (None, None, None);
+        self.roots.outside_providers = Default::default();
+        self.federation.federation_tokens.clear();
+        self.issuance.remote_issuers.clear();
+        self.revocation.compromised.clear();
+        self.roots.mesh_trust =
+            Arc::new(MeshTrust { root_revoked_at: self.roots.mesh_trust.root_revoked_at, ..Default::default() });
         change.touch(WatchKey::Rotation);
         Ok(())
     }

@@ -21,7 +21,7 @@ impl State {
     /// secret to that server.
     pub fn recover(mut self, recovery: &Recovery) -> Result<Self, Rejection> {
         let Recovery { index, now, member, server_root, certificate, later_roots } = recovery;
-        if *index <= self.index || !(self.next_node..=FIRST_NODE_MAX).contains(&member.node.0) {
+        if *index <= self.index || !(self.cluster.next_node..=FIRST_NODE_MAX).contains(&member.node.0) {
             return Err(check::invalid("the recovery", "its Raft index or server ID is out of range"));
         }
         check_server(&member.addresses, &member.sealing_recipient)?;
@@ -29,7 +29,8 @@ impl State {
             ReplicaPosition { ca: self.table_revision(Table::Ca), tokens: self.table_revision(Table::Tokens) };
         let (after, before) = (Revision(self.index), Revision(*index));
         self.apply(*index, &Entry { stamp: *now, proposals: Vec::new() });
-        let change = &mut ApplyContext::new(*index, self.now, self.clock.expiry_cutoff(self.now));
+        let change =
+            &mut ApplyContext::new(*index, self.cluster.now, self.cluster.clock.expiry_cutoff(self.cluster.now));
         let addresses = self.members().map(|lost| lost.addresses.grpc.clone()).collect();
         self.replace_servers(change, member, server_root)?;
         self.raise_feature_level(change, self.feature_level(), member.supports)?;
@@ -38,22 +39,28 @@ impl State {
         for root in later_roots {
             self.require_primary("the mesh CA's roots")?;
             // The caller knows this root, but not its cross-signed certificate.
-            self.mesh.bundle().iter().for_each(|earlier| self.warn(earlier.made.id, RootWarning::IncompleteHistory));
+            self.roots
+                .mesh
+                .bundle()
+                .iter()
+                .for_each(|earlier| self.warn(earlier.made.id, RootWarning::IncompleteHistory));
             self.add_retired_root(change, &root.without_key())?;
         }
-        if self.primary.is_none() {
+        if self.cluster.primary.is_none() {
             let can_hand_back =
                 |name: &_, cluster| self.level_of(&Reader::Datacenter(Clone::clone(name), cluster)) >= TAKEOVER;
             let awaited = self.datacenters().filter(|other| can_hand_back(&other.name, other.cluster));
             // A backup from just after a promotion already awaits secondaries whose level it does not know.
-            self.awaited_handbacks.extend(Vec::from_iter(awaited.map(|other| other.name.clone())));
+            self.recovery.awaited_handbacks.extend(Vec::from_iter(awaited.map(|other| other.name.clone())));
         }
         self.begin_takeover(change, LostServers::Own(certificate.clone()), addresses, position);
-        if let Some(cluster) = self.cluster.as_ref().filter(|_| self.primary.is_none()).map(|own| own.id) {
+        if let Some(cluster) =
+            self.cluster.identity.as_ref().filter(|_| self.cluster.primary.is_none()).map(|own| own.id)
+        {
             let subject = Withdrawn::Revisions { cluster, after, before };
             change.add_tombstone(Tombstone { subject, until: NEVER });
         }
-        self.has_handback_hold = self.supports(TAKEOVER_REPAIRS);
+        self.recovery.has_handback_hold = self.supports(TAKEOVER_REPAIRS);
         self.release_hold_if_synced(change);
         self.store_pending(change);
         self.advance_all_revisions(change);
@@ -63,40 +70,45 @@ impl State {
     /// Removes all servers and server CA roots, and adds the recovered server with its new root.
     fn replace_servers(&mut self, change: &mut ApplyContext, member: &Member, root: &NewRoot) -> Result<(), Rejection> {
         check_root(change, root)?;
-        for lost in self.members.clone().values() {
+        for lost in self.cluster.members.clone().values() {
             self.drop_member(change, lost);
         }
         let (created, modified) = (change.revision(), change.revision());
         let member = Member { created, modified, admitted_at: change.now, ..member.clone() };
-        self.next_node = member.node.0 + 1;
-        self.members.insert(member.node, Arc::new(member));
-        self.former_server_roots.extend(std::mem::take(&mut self.server.roots).keys().copied());
-        self.server.activation += 1;
-        let root = Root { activation: self.server.activation, ..change.new_root(root, RootPhase::Active) };
+        self.cluster.next_node = member.node.0 + 1;
+        self.cluster.members.insert(member.node, Arc::new(member));
+        self.roots.former_server_roots.extend(std::mem::take(&mut self.roots.server.roots).keys().copied());
+        self.roots.server.activation += 1;
+        let root = Root { activation: self.roots.server.activation, ..change.new_root(root, RootPhase::Active) };
         self.put_root(change, Ca::Server, root);
         Ok(())
     }
 
     /// Discards the one-time tokens, which may have been used since the backup, and the outdated progress reports.
     fn discard_transient_records(&mut self) {
-        self.join_tokens.clear();
-        self.join_token_makers.clear();
-        self.agent_tokens.clear();
-        self.proven_nodes =
-            self.proven_nodes.clone().into_iter().filter(|(key, _)| self.agent_keys.contains_key(key)).collect();
-        self.federation_tokens.clear();
-        self.standings.clear();
-        self.proxy_reports.clear();
-        self.staged_restore.clear();
+        self.cluster.join_tokens.clear();
+        self.cluster.join_token_makers.clear();
+        self.cluster.agent_tokens.clear();
+        self.cluster.proven_nodes = self
+            .cluster
+            .proven_nodes
+            .clone()
+            .into_iter()
+            .filter(|(key, _)| self.cluster.agent_keys.contains_key(key))
+            .collect();
+        self.federation.federation_tokens.clear();
+        self.roots.standings.clear();
+        self.roots.proxy_reports.clear();
+        self.recovery.staged_restore.clear();
     }
 
     /// Marks every table as changed, because clients may have seen later revisions than the backup has.
     fn advance_all_revisions(&mut self, change: &mut ApplyContext) {
-        let tables = self.modified.keys().filter(|key| !matches!(key, WatchKey::FeatureLevel(_)));
+        let tables = self.revisions.modified.keys().filter(|key| !matches!(key, WatchKey::FeatureLevel(_)));
         change.touched.extend(tables);
         change.touch(WatchKey::Roots(Ca::Mesh));
-        self.bundle_version.iter_mut().for_each(|version| version.content = Digest([0; 32]));
+        self.roots.bundle_version.iter_mut().for_each(|version| version.content = Digest([0; 32]));
         self.update_bundle_sequence(change);
-        self.modified.extend(change.touched.iter().map(|key| (*key, Revision(change.index))));
+        self.revisions.modified.extend(change.touched.iter().map(|key| (*key, Revision(change.index))));
     }
 }

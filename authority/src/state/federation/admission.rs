@@ -21,7 +21,7 @@ use crate::{
 impl State {
     /// Returns the federation token whose secret has this digest.
     pub fn federation_token(&self, secret: &Digest) -> Option<&FederationToken> {
-        self.federation_tokens.get(secret)
+        self.federation.federation_tokens.get(secret)
     }
 
     pub(in crate::state) fn create_federation_token(
@@ -30,7 +30,7 @@ impl State {
         token: &FederationToken,
     ) -> Result<Outcome, Rejection> {
         self.require_primary("a federation token")?;
-        if let Some(found) = self.federation_tokens.get(&token.secret) {
+        if let Some(found) = self.federation.federation_tokens.get(&token.secret) {
             let is_duplicate = found.datacenter == token.datacenter && found.expires_at == token.expires_at;
             return if is_duplicate {
                 Ok(Outcome::Done)
@@ -38,7 +38,7 @@ impl State {
                 Err(Rejection::AlreadyExists { what: "a federation token with this secret".into() })
             };
         }
-        let unused = self.federation_tokens.values().filter(|token| token.consumed.is_none()).count();
+        let unused = self.federation.federation_tokens.values().filter(|token| token.consumed.is_none()).count();
         check::has_capacity("unused federation tokens", unused, FEDERATION_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(FEDERATION_TOKEN_TTL_MAX) {
             let days = FEDERATION_TOKEN_TTL_MAX.as_secs() / 86_400;
@@ -51,7 +51,7 @@ impl State {
         self.evict_used_federation_token();
         let mut token = token.clone();
         (token.consumed, token.created) = (None, change.revision());
-        self.federation_tokens.insert(token.secret, token);
+        self.federation.federation_tokens.insert(token.secret, token);
         change.touch(WatchKey::FederationTokens);
         Ok(Outcome::Done)
     }
@@ -59,18 +59,18 @@ impl State {
     /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
     /// are kept so that a datacenter can retry its join after a lost response.
     fn evict_used_federation_token(&mut self) {
-        if self.federation_tokens.len() < 2 * FEDERATION_TOKENS_MAX {
+        if self.federation.federation_tokens.len() < 2 * FEDERATION_TOKENS_MAX {
             return;
         }
-        let used = self.federation_tokens.values().filter(|token| token.consumed.is_some());
+        let used = self.federation.federation_tokens.values().filter(|token| token.consumed.is_some());
         if let Some(first) = used.min_by_key(|token| (token.expires_at, token.secret)).map(|token| token.secret) {
-            self.federation_tokens.remove(&first);
+            self.federation.federation_tokens.remove(&first);
         }
     }
 
     fn check_free_name(&self, name: &Name) -> Result<(), Rejection> {
         let is_own = self.cluster().is_some_and(|cluster| cluster.datacenter == *name);
-        if is_own || self.datacenters.contains_key(name) {
+        if is_own || self.federation.datacenters.contains_key(name) {
             return Err(Rejection::AlreadyExists { what: format!("a datacenter named `{name}`") });
         }
         Ok(())
@@ -84,7 +84,7 @@ impl State {
         self.require_primary("a datacenter")?;
         let refused = |reason: String| Rejection::FederationTokenRefused { reason };
         let facts = &admit.facts;
-        let token = self.federation_tokens.get(&admit.secret).filter(|token| token.expires_at >= change.now);
+        let token = self.federation.federation_tokens.get(&admit.secret).filter(|token| token.expires_at >= change.now);
         let token = token.ok_or_else(|| refused("the token is unknown or has expired".into()))?;
         if token.datacenter != facts.name {
             let (wanted, found) = (&token.datacenter, &facts.name);
@@ -100,12 +100,12 @@ impl State {
             None => {}
         }
         check_facts(facts)?;
-        check::has_capacity("datacenters", self.datacenters.len(), DATACENTERS_MAX)?;
+        check::has_capacity("datacenters", self.federation.datacenters.len(), DATACENTERS_MAX)?;
         self.check_free_name(&facts.name)?;
         self.check_free_cluster(&facts.cluster)?;
         let mut token = token.clone();
         token.consumed = Some(facts.cluster);
-        self.federation_tokens.insert(admit.secret, token);
+        self.federation.federation_tokens.insert(admit.secret, token);
         let datacenter = Datacenter {
             name: facts.name.clone(),
             cluster: facts.cluster,
@@ -116,7 +116,7 @@ impl State {
             created: change.revision(),
             modified: change.revision(),
         };
-        self.datacenters.insert(facts.name.clone(), Arc::new(datacenter));
+        self.federation.datacenters.insert(facts.name.clone(), Arc::new(datacenter));
         change.touch(WatchKey::Datacenters);
         change.touch(WatchKey::FederationTokens);
         Ok(Outcome::Done)
@@ -126,7 +126,7 @@ impl State {
     /// roots, just as servers and agents are identified by their keys. A caller that presents other roots only has a
     /// copy of the token.
     fn readmit_datacenter(&self, facts: &DatacenterInfo) -> Result<Outcome, Rejection> {
-        let found = self.datacenters.get(&facts.name).filter(|found| found.cluster == facts.cluster);
+        let found = self.federation.datacenters.get(&facts.name).filter(|found| found.cluster == facts.cluster);
         if found.is_some_and(|found| found.server_roots == facts.server_roots) {
             return Ok(Outcome::Done);
         }
@@ -136,14 +136,14 @@ impl State {
 
     fn check_free_cluster(&self, cluster: &Uuid) -> Result<(), Rejection> {
         let is_own = self.cluster().is_some_and(|own| own.id == *cluster);
-        if is_own || self.datacenters.values().any(|other| other.cluster == *cluster) {
+        if is_own || self.federation.datacenters.values().any(|other| other.cluster == *cluster) {
             return Err(Rejection::AlreadyExists { what: format!("a datacenter with cluster ID {cluster}") });
         }
         Ok(())
     }
 
     pub(in crate::state) fn expire_federation_tokens(&mut self, change: &mut ApplyContext) {
-        let expired = self.federation_tokens.iter().filter(|(_, token)| token.expires_at < change.ended_by);
+        let expired = self.federation.federation_tokens.iter().filter(|(_, token)| token.expires_at < change.ended_by);
 
         for secret in Vec::from_iter(expired.map(|(secret, _)| *secret)) {
             self.delete_federation_token(change, &secret);
@@ -151,11 +151,11 @@ impl State {
     }
 
     pub(in crate::state) fn federation_tokens(&self) -> impl Iterator<Item = &FederationToken> {
-        self.federation_tokens.values()
+        self.federation.federation_tokens.values()
     }
 
     pub(in crate::state) fn delete_federation_token(&mut self, change: &mut ApplyContext, secret: &Digest) {
-        if self.federation_tokens.remove(secret).is_some() {
+        if self.federation.federation_tokens.remove(secret).is_some() {
             change.touch(WatchKey::FederationTokens);
         }
     }
@@ -167,7 +167,7 @@ impl State {
         jumped_to: Timestamp,
         gap: Duration,
     ) {
-        if shift_expiries(&mut self.federation_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+        if shift_expiries(&mut self.federation.federation_tokens, |token| &mut token.expires_at, jumped_to, gap) {
             change.touch(WatchKey::FederationTokens);
         }
     }

@@ -23,15 +23,15 @@ use crate::{
 impl State {
     /// Returns the bundles of federated trust domains.
     pub fn federated_bundles(&self) -> impl Iterator<Item = &Arc<FederatedBundle>> {
-        self.federated_bundles.values()
+        self.federation.federated_bundles.values()
     }
 
     pub fn federated_bundle(&self, trust_domain: &TrustDomain) -> Option<&Arc<FederatedBundle>> {
-        self.federated_bundles.get(&FederatedBundle::key_of(trust_domain))
+        self.federation.federated_bundles.get(&FederatedBundle::key_of(trust_domain))
     }
 
     pub(crate) const fn federated_bundles_by_key(&self) -> &OrdMap<Uuid, Arc<FederatedBundle>> {
-        &self.federated_bundles
+        &self.federation.federated_bundles
     }
 
     pub(in crate::state) fn put_federated_bundle(
@@ -62,7 +62,11 @@ impl State {
         }
         if former.is_none() {
             change.check_not_recreated(&what(), bundle.key())?;
-            check::has_capacity("bundles of other trust domains", self.federated_bundles.len(), BUNDLES_MAX)?;
+            check::has_capacity(
+                "bundles of other trust domains",
+                self.federation.federated_bundles.len(),
+                BUNDLES_MAX,
+            )?;
         }
         let (bytes_max, total_max) = self.bundle_limits();
         check_bundle(&bundle, bytes_max)?;
@@ -78,7 +82,7 @@ impl State {
         }
         bundle.modified = change.revision();
         change.record_for_replication(Table::Policies, bundle.key());
-        self.federated_bundles.insert(bundle.key(), Arc::new(bundle));
+        self.federation.federated_bundles.insert(bundle.key(), Arc::new(bundle));
         change.touch(WatchKey::FederatedBundles);
         Ok(Outcome::Done)
     }
@@ -99,7 +103,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.require_primary("a bundle of another trust domain")?;
         let key = FederatedBundle::key_of(trust_domain);
-        if let Some(gone) = self.federated_bundles.remove(&key) {
+        if let Some(gone) = self.federation.federated_bundles.remove(&key) {
             change.note_deletion(key, gone.modified);
             change.add_tombstone((&*gone).into());
             change.record_for_replication(Table::Policies, key);
@@ -115,7 +119,7 @@ impl State {
         put: &[FederatedBundle],
         deleted: &[PolicyId],
     ) {
-        if replicate_records(&mut self.federated_bundles, change.revision(), page, put, deleted) {
+        if replicate_records(&mut self.federation.federated_bundles, change.revision(), page, put, deleted) {
             change.touch(WatchKey::FederatedBundles);
         }
     }

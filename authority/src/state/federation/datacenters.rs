@@ -24,17 +24,17 @@ use crate::{
 impl State {
     /// Returns the other datacenters, ordered by name.
     pub fn datacenters(&self) -> impl Iterator<Item = &Arc<Datacenter>> {
-        self.datacenters.values()
+        self.federation.datacenters.values()
     }
 
     /// Returns another datacenter by name.
     pub fn datacenter(&self, name: &Name) -> Option<&Arc<Datacenter>> {
-        self.datacenters.get(name)
+        self.federation.datacenters.get(name)
     }
 
     /// Returns another datacenter's server list, or `None` if it has not reported one.
     pub fn servers_of(&self, datacenter: &Name) -> Option<&KnownServers> {
-        self.servers_of.get(datacenter)
+        self.federation.servers_of.get(datacenter)
     }
 
     /// Returns whether another datacenter has reported this server as a member. The primary signs no issuer for an
@@ -51,7 +51,7 @@ impl State {
     pub(in crate::state) fn add_primary(&mut self, change: &mut ApplyContext, primary: &Datacenter) {
         let (created, modified, joined_at) = (change.revision(), change.revision(), change.now);
         let primary = Datacenter { created, modified, joined_at, ..primary.clone() };
-        self.datacenters.insert(primary.name.clone(), Arc::new(primary));
+        self.federation.datacenters.insert(primary.name.clone(), Arc::new(primary));
         change.touch(WatchKey::Datacenters);
     }
 
@@ -69,7 +69,7 @@ impl State {
         datacenter.server_roots = facts.server_roots.clone();
         datacenter.wan_addresses = facts.wan_addresses.clone();
         datacenter.modified = change.revision();
-        self.datacenters.insert(facts.name.clone(), Arc::new(datacenter));
+        self.federation.datacenters.insert(facts.name.clone(), Arc::new(datacenter));
         change.touch(WatchKey::Datacenters);
         Ok(Outcome::Done)
     }
@@ -82,7 +82,7 @@ impl State {
         cluster: &Uuid,
     ) -> Result<Arc<Datacenter>, Rejection> {
         self.require_primary("a datacenter")?;
-        let found = self.datacenters.get(name).cloned();
+        let found = self.federation.datacenters.get(name).cloned();
         let found =
             found.ok_or_else(|| check::not_found(format!("the datacenter `{}`", Redacted::new(name.as_str()))))?;
         if found.cluster == *cluster {
@@ -102,7 +102,7 @@ impl State {
     ) -> Result<Option<KnownServers>, Rejection> {
         self.announcing_datacenter(name, cluster)?;
         check_servers(name, servers)?;
-        let found = self.servers_of.get(name);
+        let found = self.federation.servers_of.get(name);
         let is_recovered = self.supports(TAKEOVER) && found.is_some_and(|it| servers.is_recovery_of(it, change.now));
         if let Some(found) =
             found.filter(|found| servers.next.0 > found.next.0.saturating_add(NEW_SERVERS_PER_REPORT_MAX))
@@ -120,25 +120,25 @@ impl State {
             return Ok(None);
         }
 
-        self.servers_of.insert(name.clone(), servers.clone());
+        self.federation.servers_of.insert(name.clone(), servers.clone());
         change.touch(WatchKey::Datacenters);
         Ok(Some(servers))
     }
 
     /// Deletes a datacenter's record and server list, so that it can be admitted again.
     pub(in crate::state) fn forget_datacenter(&mut self, name: &Name) {
-        self.datacenters.remove(name);
-        self.servers_of.remove(name);
+        self.federation.datacenters.remove(name);
+        self.federation.servers_of.remove(name);
     }
 
     pub(in crate::state) fn datacenter_names(&self) -> impl Iterator<Item = &Name> {
-        self.datacenters.keys()
+        self.federation.datacenters.keys()
     }
 
     /// Returns the latest expiry of a leaf that another datacenter has issued. Those leaves are unknown here, so this
     /// assumes a full `LeafCertTTL`.
     pub(in crate::state) fn remote_leaf_expiry(&self) -> Timestamp {
-        if self.datacenters.is_empty() { Timestamp::EPOCH } else { self.now().plus(self.leaf_ttl()) }
+        if self.federation.datacenters.is_empty() { Timestamp::EPOCH } else { self.now().plus(self.leaf_ttl()) }
     }
 }
 

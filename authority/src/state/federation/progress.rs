@@ -12,14 +12,14 @@ use crate::{
 impl State {
     /// Returns a secondary's replication progress for one of the primary's tables.
     pub fn replication_progress(&self, table: Table) -> ReplicationProgress {
-        self.followed.get(&table).copied().unwrap_or_default()
+        self.federation.followed.get(&table).copied().unwrap_or_default()
     }
 
     fn check_primary_cluster(&self, cluster: &Uuid) -> Result<(), Rejection> {
         let Some(name) = self.primary() else {
             return Err(check::invalid("the replicated data", "this datacenter is the primary"));
         };
-        match self.datacenters.get(name) {
+        match self.federation.datacenters.get(name) {
             Some(primary) if primary.cluster == *cluster => Ok(()),
             _ => Err(check::invalid(
                 format!("the data replicated from cluster {cluster}"),
@@ -30,15 +30,17 @@ impl State {
 
     /// Limits the time of each table's last synchronization to `now`.
     pub(in crate::state) fn clamp_sync_times(&mut self, now: Timestamp) {
-        for (table, progress) in self.followed.clone() {
-            self.followed.insert(table, ReplicationProgress { heard_at: progress.heard_at.min(now), ..progress });
+        for (table, progress) in self.federation.followed.clone() {
+            self.federation
+                .followed
+                .insert(table, ReplicationProgress { heard_at: progress.heard_at.min(now), ..progress });
         }
     }
 
     /// Resets the replication cursors, which forces a full resync.
     pub(in crate::state) fn restart_replication(&mut self) {
-        for (table, progress) in self.followed.clone() {
-            self.followed.insert(table, ReplicationProgress { cursor: Cursor::default(), ..progress });
+        for (table, progress) in self.federation.followed.clone() {
+            self.federation.followed.insert(table, ReplicationProgress { cursor: Cursor::default(), ..progress });
         }
     }
 
@@ -66,7 +68,7 @@ impl State {
         // Only a complete update counts as being in sync. After a partial one, the remainder may still delete a token.
         let last_sync = if update.is_all { change.now } else { self.replication_progress(update.table).heard_at };
 
-        self.followed.insert(update.table, ReplicationProgress { cursor: update.to, heard_at: last_sync });
+        self.federation.followed.insert(update.table, ReplicationProgress { cursor: update.to, heard_at: last_sync });
         change.touch(WatchKey::Replication);
     }
 }

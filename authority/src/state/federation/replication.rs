@@ -12,7 +12,7 @@ use crate::{
 impl State {
     pub(in crate::state) fn check_datacenters(&self, datacenters: &[&Datacenter]) -> Result<(), Rejection> {
         check::at_most("datacenters", datacenters.len(), DATACENTERS_MAX + 1)?;
-        let known = self.primary().and_then(|name| self.datacenters.get(name));
+        let known = self.primary().and_then(|name| self.federation.datacenters.get(name));
         let is_there = |known: &Arc<Datacenter>| {
             datacenters
                 .iter()
@@ -31,22 +31,27 @@ impl State {
         let own = self.cluster().map(|cluster| cluster.id);
         let others = datacenters.iter().copied().filter(|other| Some(other.cluster) != own);
         let others: Vec<&Datacenter> = others.collect();
-        let gone: Vec<_> =
-            self.datacenters.keys().filter(|name| others.iter().all(|other| other.name != **name)).cloned().collect();
+        let gone: Vec<_> = self
+            .federation
+            .datacenters
+            .keys()
+            .filter(|name| others.iter().all(|other| other.name != **name))
+            .cloned()
+            .collect();
         for name in gone {
-            self.datacenters.remove(&name);
-            self.servers_of.remove(&name);
+            self.federation.datacenters.remove(&name);
+            self.federation.servers_of.remove(&name);
             change.touch(WatchKey::Datacenters);
         }
         for heard in others {
-            let found = self.datacenters.get(&heard.name).cloned();
+            let found = self.federation.datacenters.get(&heard.name).cloned();
             let mut other = Datacenter::clone(heard);
             let first = (change.revision(), change.revision(), change.now);
             (other.created, other.modified, other.joined_at) =
                 found.as_ref().map_or(first, |found| (found.created, found.modified, found.joined_at));
             if found.as_deref() != Some(&other) {
                 other.modified = change.revision();
-                self.datacenters.insert(other.name.clone(), Arc::new(other));
+                self.federation.datacenters.insert(other.name.clone(), Arc::new(other));
                 change.touch(WatchKey::Datacenters);
             }
         }
@@ -54,13 +59,13 @@ impl State {
 
     pub(in crate::state) fn replicate_servers(&mut self, change: &mut ApplyContext, known: &[KnownDatacenter]) {
         for KnownDatacenter { datacenter, servers } in known {
-            let (name, found) = (&datacenter.name, self.servers_of.get(&datacenter.name));
-            if found == servers.as_ref() || !self.datacenters.contains_key(name) {
+            let (name, found) = (&datacenter.name, self.federation.servers_of.get(&datacenter.name));
+            if found == servers.as_ref() || !self.federation.datacenters.contains_key(name) {
                 continue;
             }
             match servers {
-                Some(servers) => self.servers_of.insert(name.clone(), servers.clone()),
-                None => self.servers_of.remove(name),
+                Some(servers) => self.federation.servers_of.insert(name.clone(), servers.clone()),
+                None => self.federation.servers_of.remove(name),
             };
             change.touch(WatchKey::Datacenters);
         }

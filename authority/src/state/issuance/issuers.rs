@@ -16,22 +16,22 @@ use crate::{
 
 impl State {
     pub fn issuer(&self, id: &KeyId) -> Option<&Arc<Issuer>> {
-        self.issuers.get(id)
+        self.issuance.issuers.get(id)
     }
 
     /// Returns all unexpired issuers, ordered by ID.
     pub fn issuers(&self) -> impl Iterator<Item = &Arc<Issuer>> {
-        self.issuers.values()
+        self.issuance.issuers.values()
     }
 
     /// Returns the pending requests for issuers, ordered by node ID.
     pub fn issuer_requests(&self) -> impl Iterator<Item = &Arc<IssuerRequest>> {
-        self.issuer_requests.values()
+        self.issuance.issuer_requests.values()
     }
 
     /// Returns whether a server has a live, unexpired issuer under a root.
     pub fn has_issuer(&self, node: NodeId, root: &KeyId) -> bool {
-        self.issuers.values().any(|issuer| {
+        self.issuance.issuers.values().any(|issuer| {
             issuer.node == node
                 && issuer.root == *root
                 && issuer.phase == IssuerPhase::Live
@@ -65,17 +65,17 @@ impl State {
         self.cluster().into_iter().try_for_each(|own| self.check_may_have_issuer(&own.datacenter, request.node))?;
         check::der("the CSR for an issuer", &request.csr, REQUEST_BYTES_MAX)?;
         self.signing_root(&request.root)?;
-        if self.issuer_requests.get(&request.node).is_some_and(|found| found.csr == request.csr) {
+        if self.issuance.issuer_requests.get(&request.node).is_some_and(|found| found.csr == request.csr) {
             return Ok(Outcome::Done);
         }
-        let mut others = self.issuer_requests.values().filter(|other| other.node != request.node);
-        if self.issuers.contains_key(&request.key) || others.any(|other| other.key == request.key) {
+        let mut others = self.issuance.issuer_requests.values().filter(|other| other.node != request.node);
+        if self.issuance.issuers.contains_key(&request.key) || others.any(|other| other.key == request.key) {
             return Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", request.key) });
         }
-        let own = self.issuers.values().filter(|issuer| issuer.node == request.node).count();
+        let own = self.issuance.issuers.values().filter(|issuer| issuer.node == request.node).count();
         check::has_capacity("unexpired issuers of one server", own, ISSUERS_PER_SERVER_MAX)?;
         let request = IssuerRequest { revision: change.revision(), ..request.clone() };
-        self.issuer_requests.insert(request.node, Arc::new(request));
+        self.issuance.issuer_requests.insert(request.node, Arc::new(request));
         change.touch(WatchKey::Issuers);
         Ok(Outcome::Done)
     }
@@ -88,17 +88,17 @@ impl State {
     ) -> Result<Option<KeyId>, Rejection> {
         let is_duplicate =
             |issuer: &&Arc<Issuer>| issuer.node == signed.node && issuer.certificate == signed.certificate;
-        if self.issuers.values().find(is_duplicate).is_some() {
+        if self.issuance.issuers.values().find(is_duplicate).is_some() {
             return Ok(None);
         }
         if self.is_halted() {
             return Err(Rejection::Halted);
         }
-        let request = self.issuer_requests.get(&signed.node).cloned();
+        let request = self.issuance.issuer_requests.get(&signed.node).cloned();
         let request =
             request.ok_or_else(|| check::not_found(format!("the issuer request of server {}", signed.node)))?;
         check::unchanged(format!("the issuer request of server {}", signed.node), signed.expected, request.revision)?;
-        check::has_capacity("issuers", self.issuers.len(), ISSUERS_MAX)?;
+        check::has_capacity("issuers", self.issuance.issuers.len(), ISSUERS_MAX)?;
         check::der("the issuer's certificate", &signed.certificate, CERTIFICATE_BYTES_MAX)?;
         let root = self.signing_root(&request.root)?;
         let (not_before, not_after) = (signed.not_before, signed.not_after);
@@ -116,8 +116,8 @@ impl State {
             created: change.revision(),
             modified: change.revision(),
         };
-        self.issuers.insert(issuer.id, Arc::new(issuer));
-        self.issuer_requests.remove(&signed.node);
+        self.issuance.issuers.insert(issuer.id, Arc::new(issuer));
+        self.issuance.issuer_requests.remove(&signed.node);
         change.touch(WatchKey::Issuers);
         Ok(Some(request.key))
     }
@@ -149,7 +149,7 @@ impl State {
     }
 
     pub(in crate::state) fn retire_issuers_of(&mut self, change: &mut ApplyContext, node: NodeId) {
-        if self.issuer_requests.remove(&node).is_some() {
+        if self.issuance.issuer_requests.remove(&node).is_some() {
             change.touch(WatchKey::Issuers);
         }
         self.retire_issuers(change, |issuer| issuer.node == node);
@@ -161,34 +161,36 @@ impl State {
     }
 
     pub(in crate::state) fn retire_issuers(&mut self, change: &mut ApplyContext, is_meant: impl Fn(&Issuer) -> bool) {
-        let live = self.issuers.values().filter(|issuer| issuer.phase == IssuerPhase::Live && is_meant(issuer));
+        let live =
+            self.issuance.issuers.values().filter(|issuer| issuer.phase == IssuerPhase::Live && is_meant(issuer));
         let live: Vec<_> = live.cloned().collect();
         for issuer in live {
             let mut issuer = Issuer::clone(&issuer);
             (issuer.phase, issuer.modified) = (IssuerPhase::Retired, change.revision());
-            self.issuers.insert(issuer.id, Arc::new(issuer));
+            self.issuance.issuers.insert(issuer.id, Arc::new(issuer));
             change.touch(WatchKey::Issuers);
         }
     }
 
     /// Removes the issuers and issuer requests under a root that is leaving the trust bundle.
     pub(in crate::state) fn remove_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
-        let issuers: Vec<KeyId> = self.issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
+        let issuers: Vec<KeyId> =
+            self.issuance.issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
         let requests: Vec<NodeId> =
-            self.issuer_requests.values().filter(|it| it.root == *root).map(|it| it.node).collect();
+            self.issuance.issuer_requests.values().filter(|it| it.root == *root).map(|it| it.node).collect();
         if !issuers.is_empty() || !requests.is_empty() {
             change.touch(WatchKey::Issuers);
         }
-        issuers.iter().for_each(|id| drop(self.issuers.remove(id)));
-        requests.iter().for_each(|node| drop(self.issuer_requests.remove(node)));
+        issuers.iter().for_each(|id| drop(self.issuance.issuers.remove(id)));
+        requests.iter().for_each(|node| drop(self.issuance.issuer_requests.remove(node)));
     }
 
     pub(in crate::state) fn expire_issuers(&mut self, change: &mut ApplyContext) {
         let now = change.ended_by;
         let ended: Vec<KeyId> =
-            self.issuers.values().filter(|issuer| issuer.not_after < now).map(|issuer| issuer.id).collect();
+            self.issuance.issuers.values().filter(|issuer| issuer.not_after < now).map(|issuer| issuer.id).collect();
         for id in ended {
-            self.issuers.remove(&id);
+            self.issuance.issuers.remove(&id);
             change.touch(WatchKey::Issuers);
         }
     }

@@ -29,11 +29,11 @@ pub(in crate::state) const JWT_KEYS_MAX: usize = 4096;
 impl State {
     /// Returns the published JWT-SVID signing keys of all datacenters.
     pub fn jwt_keys(&self) -> impl Iterator<Item = &Arc<JwtKey>> {
-        self.jwt_keys.values()
+        self.issuance.jwt_keys.values()
     }
 
     pub fn jwt_key(&self, id: &KeyId) -> Option<&Arc<JwtKey>> {
-        self.jwt_keys.get(&JwtKey::key_of(id))
+        self.issuance.jwt_keys.get(&JwtKey::key_of(id))
     }
 
     /// Returns the JWT-SVID signing keys that this secondary already publishes but has not yet confirmed to the
@@ -52,7 +52,7 @@ impl State {
     }
 
     pub(crate) const fn jwt_keys_by_key(&self) -> &OrdMap<Uuid, Arc<JwtKey>> {
-        &self.jwt_keys
+        &self.issuance.jwt_keys
     }
 
     pub(in crate::state) fn publish_jwt_key(
@@ -91,7 +91,7 @@ impl State {
             ));
         }
         check::der("the public key", &wanted.public_key.spki, PUBLIC_KEY_BYTES_MAX)?;
-        check::has_capacity("JWT-SVID signing keys", self.jwt_keys.len(), JWT_KEYS_MAX)?;
+        check::has_capacity("JWT-SVID signing keys", self.issuance.jwt_keys.len(), JWT_KEYS_MAX)?;
         let own = self.jwt_keys().filter(|key| key.datacenter == *datacenter && key.node == node).count();
         check::has_capacity("JWT-SVID signing keys of one server", own, KEYS_PER_SERVER_MAX)?;
         let signs_until = change.now.plus(JWT_KEY_SIGNING_PERIOD);
@@ -134,14 +134,14 @@ impl State {
     fn write_jwt_key(&mut self, change: &mut ApplyContext, mut key: JwtKey) {
         key.modified = change.revision();
         change.record_for_replication(Table::Policies, key.key());
-        self.jwt_keys.insert(key.key(), Arc::new(key));
+        self.issuance.jwt_keys.insert(key.key(), Arc::new(key));
         change.touch(WatchKey::JwtKeys);
     }
 
     pub(in crate::state) fn remove_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
         let gone: Vec<Uuid> = self.jwt_keys().filter(|key| is_gone(key)).map(|key| key.key()).collect();
         for key in gone {
-            if let Some(removed) = self.jwt_keys.remove(&key) {
+            if let Some(removed) = self.issuance.jwt_keys.remove(&key) {
                 change.add_tombstone((&*removed).into());
             }
             change.record_for_replication(Table::Policies, key);
@@ -189,7 +189,7 @@ impl State {
 
     /// Deletes expired JWT-SVID signing keys. Only the primary does this, and secondaries replicate each deletion.
     pub(in crate::state) fn expire_jwt_keys(&mut self, change: &mut ApplyContext) {
-        if self.primary().is_none() && !self.jwt_keys.is_empty() {
+        if self.primary().is_none() && !self.issuance.jwt_keys.is_empty() {
             let now = change.ended_by;
             self.remove_jwt_keys(change, |key| key.not_after < now);
         }
@@ -202,7 +202,7 @@ impl State {
         put: &[JwtKey],
         deleted: &[PolicyId],
     ) {
-        if replicate_records(&mut self.jwt_keys, change.revision(), page, put, deleted) {
+        if replicate_records(&mut self.issuance.jwt_keys, change.revision(), page, put, deleted) {
             change.touch(WatchKey::JwtKeys);
         }
     }

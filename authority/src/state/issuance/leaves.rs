@@ -23,7 +23,7 @@ pub(in crate::state) const OBJECT_NAME_BYTES_MAX: usize = 63 + 1 + 253;
 
 impl State {
     pub const fn issuances(&self) -> &IssuanceLog {
-        &self.issuances
+        &self.issuance.issuances
     }
 
     /// Checks that neither the datacenter nor `grant` has reached its limit on unexpired certificates. A server calls
@@ -34,7 +34,7 @@ impl State {
     }
 
     pub(in crate::state) fn acme_revocation(&self, serial: &Serial, reason: &str) -> Option<AcmeRevocation> {
-        let issuance = &self.issuances.find(serial)?.issuance;
+        let issuance = &self.issuance.issuances.find(serial)?.issuance;
         let (credential, service) = issuance.acme_owner()?;
         // An operator's reason is free text, such as "key compromise".
         let letters = |text: &str| text.to_ascii_lowercase().replace([' ', '-', '_'], "");
@@ -44,11 +44,15 @@ impl State {
     }
 
     fn check_issuance_capacity(&self) -> Result<(), Rejection> {
-        check::has_capacity("unexpired certificates", self.issuances.unexpired(), ISSUANCES_MAX)
+        check::has_capacity("unexpired certificates", self.issuance.issuances.unexpired(), ISSUANCES_MAX)
     }
 
     pub(in crate::state) fn check_quota(&self, grant: &Arc<Grant>) -> Result<(), Rejection> {
-        if self.supports(QUOTAS) { check_token_quota(grant, self.issuances.count_for_grant(grant)) } else { Ok(()) }
+        if self.supports(QUOTAS) {
+            check_token_quota(grant, self.issuance.issuances.count_for_grant(grant))
+        } else {
+            Ok(())
+        }
     }
 
     fn check_deadline(&self, change: &ApplyContext, issuance: &Issuance) -> Result<(), Rejection> {
@@ -67,6 +71,7 @@ impl State {
     fn check_issuer(&self, proposer: NodeId, issuance: &Issuance) -> Result<(), Rejection> {
         let refused = |reason: &str| Rejection::IssuerRefused { issuer: issuance.issuer, reason: reason.into() };
         let issuer = self
+            .issuance
             .issuers
             .get(&issuance.issuer)
             .ok_or_else(|| refused("the issuer is not registered in this datacenter"))?;
@@ -102,7 +107,7 @@ impl State {
             return Err(dates_refused(issuance, "the certificate is not valid yet"));
         }
         if issuance.not_before.plus(BACKDATING + DEADLINE_MAX) < clocks
-            && self.issuers.get(&issuance.issuer).is_none_or(|issuer| issuer.not_before != issuance.not_before)
+            && self.issuance.issuers.get(&issuance.issuer).is_none_or(|issuer| issuer.not_before != issuance.not_before)
         {
             return Err(dates_refused(issuance, "the certificate was signed too long ago"));
         }
@@ -145,30 +150,30 @@ impl State {
         issuance: &Issuance,
         names: &BTreeSet<LeafName>,
     ) -> u64 {
-        let sequence = self.issuances.append(change.index, change.now, issuance, names);
+        let sequence = self.issuance.issuances.append(change.index, change.now, issuance, names);
         change.touch(WatchKey::Issuances);
 
         // The serial was revoked before it was recorded. Count it as revoked, as a server that restores a snapshot
         // would.
         if self.revocations().find_by_serial(&issuance.serial).is_some() {
-            self.issuances.note_revoked(&issuance.serial);
+            self.issuance.issuances.note_revoked(&issuance.serial);
         }
         sequence
     }
 
     /// Counts a leaf as revoked. Returns its root if that changes the counts of a known issuer.
     pub(in crate::state) fn note_revoked(&mut self, serial: &Serial) -> Option<KeyId> {
-        let issuer = self.issuances.note_revoked(serial)?;
-        self.issuers.get(&issuer).map(|issuer| issuer.root)
+        let issuer = self.issuance.issuances.note_revoked(serial)?;
+        self.issuance.issuers.get(&issuer).map(|issuer| issuer.root)
     }
 
     pub(in crate::state) fn note_revocation_expired(&mut self, serial: &Serial) {
-        self.issuances.note_revocation_ended(serial);
+        self.issuance.issuances.note_revocation_ended(serial);
     }
 
     /// Returns whether any leaf has expired.
     pub(in crate::state) fn expire_leaves(&mut self, change: &mut ApplyContext) -> bool {
-        let has_expired = self.issuances.expire(change.ended_by);
+        let has_expired = self.issuance.issuances.expire(change.ended_by);
         if has_expired {
             change.touch(WatchKey::Issuances);
         }

@@ -14,20 +14,21 @@ use crate::{
 impl State {
     /// Returns the unexpired issuers that were signed for other datacenters, ordered by ID.
     pub fn remote_issuers(&self) -> impl Iterator<Item = &Arc<RemoteIssuer>> {
-        self.remote_issuers.values()
+        self.issuance.remote_issuers.values()
     }
 
     pub fn remote_issuer(&self, id: &KeyId) -> Option<&Arc<RemoteIssuer>> {
-        self.remote_issuers.get(id)
+        self.issuance.remote_issuers.get(id)
     }
 
     /// Removes the records of other datacenters' issuers under a root that is leaving the trust bundle.
     pub(in crate::state) fn remove_remote_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
-        let gone: Vec<KeyId> = self.remote_issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
+        let gone: Vec<KeyId> =
+            self.issuance.remote_issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
         if !gone.is_empty() {
             change.touch(WatchKey::RemoteIssuers);
         }
-        gone.iter().for_each(|id| drop(self.remote_issuers.remove(id)));
+        gone.iter().for_each(|id| drop(self.issuance.remote_issuers.remove(id)));
     }
 
     pub(in crate::state) fn record_remote_issuer(
@@ -36,7 +37,7 @@ impl State {
         issuer: &RemoteIssuer,
     ) -> Result<Outcome, Rejection> {
         self.require_primary("an issuer for another datacenter")?;
-        if let Some(found) = self.remote_issuers.get(&issuer.id) {
+        if let Some(found) = self.issuance.remote_issuers.get(&issuer.id) {
             let is_duplicate = found.certificate == issuer.certificate && found.datacenter == issuer.datacenter;
             return if is_duplicate {
                 Ok(Outcome::Done)
@@ -57,10 +58,12 @@ impl State {
                 "server {node} in the server list reported by datacenter `{datacenter}`"
             )));
         }
-        if self.issuers.contains_key(&issuer.id) || self.issuer_requests.values().any(|other| other.key == issuer.id) {
+        if self.issuance.issuers.contains_key(&issuer.id)
+            || self.issuance.issuer_requests.values().any(|other| other.key == issuer.id)
+        {
             return Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", issuer.id) });
         }
-        let of_datacenter = self.remote_issuers.values().filter(|other| other.datacenter == issuer.datacenter);
+        let of_datacenter = self.issuance.remote_issuers.values().filter(|other| other.datacenter == issuer.datacenter);
         let (all, own) =
             of_datacenter.fold((0, 0), |(all, own), other| (all + 1, own + usize::from(other.node == issuer.node)));
         check::has_capacity("unexpired issuers of one datacenter", all, REMOTE_ISSUERS_MAX)?;
@@ -73,7 +76,7 @@ impl State {
         let root = self.signing_root(&issuer.root)?;
         self.check_issuer_dates(change, &root, issuer.not_before, issuer.not_after)?;
         let issuer = RemoteIssuer { created: change.revision(), ..issuer.clone() };
-        self.remote_issuers.insert(issuer.id, Arc::new(issuer));
+        self.issuance.remote_issuers.insert(issuer.id, Arc::new(issuer));
         change.touch(WatchKey::RemoteIssuers);
         Ok(Outcome::Done)
     }
@@ -85,23 +88,24 @@ impl State {
         all: &[RemoteIssuer],
     ) -> Result<(), Rejection> {
         all.iter().try_for_each(|it| check::der("an issuer's certificate", &it.certificate, CERTIFICATE_BYTES_MAX))?;
-        let is_new = |id: &KeyId| !self.remote_issuers.contains_key(id) && !self.issuers.contains_key(id);
+        let is_new =
+            |id: &KeyId| !self.issuance.remote_issuers.contains_key(id) && !self.issuance.issuers.contains_key(id);
         let capacity =
             REMOTE_ISSUERS_MAX.saturating_sub(self.remote_issuers().filter(|it| it.datacenter == *name).count());
         let new = all.iter().filter(|issuer| is_new(&issuer.id) && self.mesh().find(&issuer.root).is_some());
         for issuer in Vec::from_iter(new.take(capacity)) {
             let issuer = RemoteIssuer { datacenter: name.clone(), created: change.revision(), ..issuer.clone() };
-            self.remote_issuers.insert(issuer.id, Arc::new(issuer));
+            self.issuance.remote_issuers.insert(issuer.id, Arc::new(issuer));
             change.touch(WatchKey::RemoteIssuers);
         }
         Ok(())
     }
 
     pub(in crate::state) fn expire_remote_issuers(&mut self, change: &mut ApplyContext) {
-        let expired = self.remote_issuers.values().filter(|issuer| issuer.not_after < change.ended_by);
+        let expired = self.issuance.remote_issuers.values().filter(|issuer| issuer.not_after < change.ended_by);
 
         for id in Vec::from_iter(expired.map(|issuer| issuer.id)) {
-            self.remote_issuers.remove(&id);
+            self.issuance.remote_issuers.remove(&id);
             change.touch(WatchKey::RemoteIssuers);
         }
     }

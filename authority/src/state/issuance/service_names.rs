@@ -22,7 +22,7 @@ use crate::{
 impl State {
     /// Returns the DNS names assigned to services.
     pub const fn named_services(&self) -> &NamedServices {
-        &self.named_services
+        &self.issuance.named_services
     }
 
     pub(in crate::state) fn check_name_list(
@@ -33,7 +33,7 @@ impl State {
         check::at_most("DNS names of a service", names.len(), NAMES_MAX)?;
         let common = Vec::from_iter(names.iter().filter(|name| name.as_common().is_some()));
         check::at_most("common names of a service", common.len(), 1)?;
-        let former = self.named_services.for_service(service).and_then(|record| record.common_name());
+        let former = self.issuance.named_services.for_service(service).and_then(|record| record.common_name());
         if common.first().is_some_and(|name| former != Some(*name)) {
             self.require(COMMON_NAMES)?;
             self.require_datacenters(COMMON_NAMES)?;
@@ -50,7 +50,9 @@ impl State {
         remote_expiry: Timestamp,
     ) {
         for name in names {
-            if let Some(owner) = self.named_services.owner(name).filter(|owner| owner.service != *service).cloned() {
+            if let Some(owner) =
+                self.issuance.named_services.owner(name).filter(|owner| owner.service != *service).cloned()
+            {
                 let left = owner.names.iter().filter(|other| other.host() != name.host()).cloned().collect();
                 self.write_names(change, &owner.service, left, remote_expiry);
             }
@@ -71,7 +73,7 @@ impl State {
         if name.host().parse().and_then(DnsName::into_linkerd).is_ok() {
             return refused("the name has the form of a Linkerd proxy's identity".into());
         }
-        if let Some(owner) = self.named_services.owner(name) {
+        if let Some(owner) = self.issuance.named_services.owner(name) {
             return match takes_over {
                 _ if owner.service == *service => Ok(()),
                 true if owner.modified == change.revision() => {
@@ -85,7 +87,7 @@ impl State {
                 )),
             };
         }
-        let former = self.named_services.former_owner(name, service, change.ended_by);
+        let former = self.issuance.named_services.former_owner(name, service, change.ended_by);
         match former.filter(|_| !takes_over) {
             Some((former, until)) => refused(format!(
                 "certificates of service `{}` may contain the name until {until}; use `--take-over` to assign the \
@@ -105,7 +107,7 @@ impl State {
         names: BTreeSet<LeafName>,
         remote_expiry: Timestamp,
     ) {
-        let former = self.named_services.for_service(service).cloned();
+        let former = self.issuance.named_services.for_service(service).cloned();
         let created = former.as_ref().map_or(change.revision(), |former| former.created);
         let mut released = former.as_ref().map(|former| former.released.clone()).unwrap_or_default();
         for name in former.iter().flat_map(|former| &former.names).filter(|name| !names.contains(*name)) {
@@ -124,12 +126,12 @@ impl State {
             return;
         }
         change.record_for_replication(Table::Policies, key.0);
-        self.named_services.put(Arc::new(record));
+        self.issuance.named_services.put(Arc::new(record));
         change.touch(WatchKey::ServiceNames);
     }
 
     fn remove_service_names(&mut self, change: &mut ApplyContext, key: ServiceNamesKey) {
-        if let Some(gone) = self.named_services.delete(key) {
+        if let Some(gone) = self.issuance.named_services.delete(key) {
             change.note_deletion(key.0, gone.modified);
             change.record_for_replication(Table::Policies, key.0);
             change.touch(WatchKey::ServiceNames);
@@ -142,9 +144,9 @@ impl State {
             SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), service.clone())
         });
         let own = own.map(|id| Arc::new(Identity::Spiffe(id)));
-        let records = own.iter().flat_map(|identity| self.issuances.for_identity(identity));
+        let records = own.iter().flat_map(|identity| self.issuance.issuances.for_identity(identity));
         let named = records.filter(|record| {
-            let has_name = self.issuances.names_of(record.sequence).is_some_and(|names| names.contains(name));
+            let has_name = self.issuance.issuances.names_of(record.sequence).is_some_and(|names| names.contains(name));
             let revoked = self.revocations().find_by_serial(&record.issuance.serial);
             has_name && revoked.is_none_or(|revoked| revoked.until < record.issuance.not_after)
         });
@@ -153,7 +155,7 @@ impl State {
 
     /// Deletes the records of services that have no DNS names and no unexpired certificates with released names.
     pub(in crate::state) fn prune_released_names(&mut self, change: &mut ApplyContext) {
-        let over = self.named_services.all().filter(|record| record.is_obsolete(change.ended_by));
+        let over = self.issuance.named_services.all().filter(|record| record.is_obsolete(change.ended_by));
         let over: Vec<ServiceNamesKey> = over.map(|record| record.key()).collect();
         over.into_iter().for_each(|key| self.remove_service_names(change, key));
     }
@@ -165,7 +167,7 @@ impl State {
         namespace: &str,
         remote_expiry: Timestamp,
     ) {
-        let inside = self.named_services.all().filter(|record| record.service.namespace() == namespace);
+        let inside = self.issuance.named_services.all().filter(|record| record.service.namespace() == namespace);
         let inside: Vec<Name> = inside.map(|record| record.service.clone()).collect();
         inside.iter().for_each(|service| self.write_names(change, service, BTreeSet::new(), remote_expiry));
     }
@@ -191,7 +193,8 @@ impl State {
             Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => Some(service),
             _ => None,
         };
-        let own = service.and_then(|service| self.named_services.for_service(service)).map(|record| &record.names);
+        let own =
+            service.and_then(|service| self.issuance.named_services.for_service(service)).map(|record| &record.names);
         let foreign = names.iter().find(|name| !own.is_some_and(|own| own.contains(*name)));
         let Some(name) = foreign else { return Ok(()) };
         Err(match service {
@@ -213,8 +216,9 @@ impl State {
 
     pub(in crate::state) fn check_replicated_names(&self, put: &[AssignedNames]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, records that the primary has deleted may still be present here.
-        let new = put.iter().filter(|record| self.named_services.for_service(&record.service).is_none()).count();
-        check::at_most("services with DNS names", self.named_services.count() + new, 2 * NAMED_SERVICES_MAX)?;
+        let new =
+            put.iter().filter(|record| self.issuance.named_services.for_service(&record.service).is_none()).count();
+        check::at_most("services with DNS names", self.issuance.named_services.count() + new, 2 * NAMED_SERVICES_MAX)?;
         put.iter().try_for_each(|record| {
             check::at_most("DNS names of a service", record.names.len(), NAMES_MAX)?;
             check::at_most("released DNS names of a service", record.released.len(), RELEASED_MAX)
@@ -231,17 +235,17 @@ impl State {
     ) {
         let mut gone: Vec<ServiceNamesKey> = deleted.iter().map(|id| ServiceNamesKey(id.0)).collect();
         if let Some(page) = page {
-            let here = self.named_services.after(page.after.map(ServiceNamesKey)).map(|record| record.key());
+            let here = self.issuance.named_services.after(page.after.map(ServiceNamesKey)).map(|record| record.key());
             let here = here.take_while(|key| page.contains(key.0));
             gone.extend(here.filter(|key| put.iter().all(|record| record.key() != *key)));
         }
         for key in gone {
-            if self.named_services.delete(key).is_some() {
+            if self.issuance.named_services.delete(key).is_some() {
                 change.touch(WatchKey::ServiceNames);
             }
         }
         for heard in put {
-            let found = self.named_services.for_service(&heard.service).cloned();
+            let found = self.issuance.named_services.for_service(&heard.service).cloned();
             let first = (change.revision(), change.revision());
             let (created, modified) = found.as_ref().map_or(first, |found| (found.created, found.modified));
             let mut record = AssignedNames { created, modified, ..heard.clone() };
@@ -249,7 +253,7 @@ impl State {
                 continue;
             }
             record.modified = change.revision();
-            self.named_services.put(Arc::new(record));
+            self.issuance.named_services.put(Arc::new(record));
             change.touch(WatchKey::ServiceNames);
         }
     }

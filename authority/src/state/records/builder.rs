@@ -38,13 +38,13 @@ impl StateBuilder {
     pub fn finish(self) -> Result<State, InvalidSnapshot> {
         let mut state = self.state.ok_or(InvalidSnapshot::NoHead)?;
         state.rebuild_uppercase_revisions();
-        if let Some(sequence) = state.issuances.names_without_record() {
+        if let Some(sequence) = state.issuance.issuances.names_without_record() {
             return Err(contradiction(
                 format!("the DNS name list of issuance record {sequence}"),
                 "the issuance record does not exist",
             ));
         }
-        if state.cluster.is_none() && state.to_records().nth(1).is_some() {
+        if state.cluster.identity.is_none() && state.to_records().nth(1).is_some() {
             return Err(contradiction(
                 "a missing datacenter record",
                 "the snapshot contains other records, which require a datacenter record",
@@ -57,13 +57,13 @@ impl StateBuilder {
 impl State {
     fn from_head(head: &StateHead) -> Self {
         let mut state = Self { index: head.index, ..Self::default() };
-        state.now = head.now;
-        state.next_node = head.next_node.0;
-        state.config = head.config;
-        state.issuances = IssuanceLog::with_head(head.issuance_head, head.issuance_length);
-        state.mesh.activation = head.mesh_activation;
-        state.server.activation = head.server_activation;
-        state.acl.bootstrapped = head.acl_bootstrapped;
+        state.cluster.now = head.now;
+        state.cluster.next_node = head.next_node.0;
+        state.roots.config = head.config;
+        state.issuance.issuances = IssuanceLog::with_head(head.issuance_head, head.issuance_length);
+        state.roots.mesh.activation = head.mesh_activation;
+        state.roots.server.activation = head.server_activation;
+        state.access.acl.bootstrapped = head.acl_bootstrapped;
         state
     }
 }

@@ -32,53 +32,59 @@ impl State {
     ) -> Result<(), InvalidSnapshot> {
         match record {
             StateRecord::Head(_) => Err(InvalidSnapshot::SecondHead),
-            StateRecord::Cluster(cluster) => ensure_unique("the datacenter record", self.cluster.replace(cluster)),
+            StateRecord::Cluster(cluster) => {
+                ensure_unique("the datacenter record", self.cluster.identity.replace(cluster))
+            }
             StateRecord::Member(member) => self.put_member(member),
             StateRecord::RemovedMember(removed) => self.put_removed_member(removed),
             StateRecord::JoinToken(token) => {
-                ensure_unique("a join token", self.join_tokens.insert(token.secret, token))
+                ensure_unique("a join token", self.cluster.join_tokens.insert(token.secret, token))
             }
             StateRecord::Root(ca, root) => self.put_root_record(ca, root),
-            StateRecord::Issuer(issuer) => ensure_unique("an issuer", self.issuers.insert(issuer.id, issuer)),
+            StateRecord::Issuer(issuer) => ensure_unique("an issuer", self.issuance.issuers.insert(issuer.id, issuer)),
             StateRecord::IssuerRequest(request) => {
-                ensure_unique("an issuer request", self.issuer_requests.insert(request.node, request))
+                ensure_unique("an issuer request", self.issuance.issuer_requests.insert(request.node, request))
             }
-            StateRecord::Issuance(record) => Ok(self.issuances.restore(record, holders)?),
+            StateRecord::Issuance(record) => Ok(self.issuance.issuances.restore(record, holders)?),
             StateRecord::Token(token) => self.put_token_record(token),
             StateRecord::LoginSubject(accessor, subject) => self.put_login_subject_record(accessor, subject),
             StateRecord::Annotations(id, _) if self.acl_object_revision(&id).is_none() => {
                 Err(contradiction("an annotation", "its ACL object does not exist"))
             }
             StateRecord::Annotations(id, annotations) => {
-                ensure_unique("an annotation", self.acl.annotations.insert(id, annotations))
+                ensure_unique("an annotation", self.access.acl.annotations.insert(id, annotations))
             }
             StateRecord::TokenSecretKey(key) => {
-                ensure_unique("the key for token secrets", self.acl.secret_key.replace(key))
+                ensure_unique("the key for token secrets", self.access.acl.secret_key.replace(key))
             }
-            StateRecord::Migration(migration) => ensure_unique("the migration", self.migration.replace(migration)),
+            StateRecord::Migration(migration) => {
+                ensure_unique("the migration", self.access.migration.replace(migration))
+            }
             StateRecord::PodBundle(method, roots) => {
-                ensure_unique("a ClusterTrustBundle", self.logins.pod_bundles.insert(method, roots))
+                ensure_unique("a ClusterTrustBundle", self.access.logins.pod_bundles.insert(method, roots))
             }
-            StateRecord::ProvenNode(key, node) => ensure_unique("an agent's node", self.proven_nodes.insert(key, node)),
+            StateRecord::ProvenNode(key, node) => {
+                ensure_unique("an agent's node", self.cluster.proven_nodes.insert(key, node))
+            }
             StateRecord::Imported(key, status) => {
-                ensure_unique("an imported object", self.imported.insert(key, status))
+                ensure_unique("an imported object", self.access.imported.insert(key, status))
             }
             StateRecord::Policy(policy) => self.put_policy_record(policy),
             StateRecord::Modified(key, revision) => {
-                ensure_unique("a table's revision", self.modified.insert(key, revision))
+                ensure_unique("a table's revision", self.revisions.modified.insert(key, revision))
             }
             StateRecord::Primary(primary) => {
-                ensure_unique("the name of the primary datacenter", self.primary.replace(primary))
+                ensure_unique("the name of the primary datacenter", self.cluster.primary.replace(primary))
             }
             StateRecord::Datacenter(other) => self.put_datacenter_record(other),
             StateRecord::FederationToken(token) => {
-                ensure_unique("a federation token", self.federation_tokens.insert(token.secret, token))
+                ensure_unique("a federation token", self.federation.federation_tokens.insert(token.secret, token))
             }
             StateRecord::RemoteIssuer(issuer) => {
-                ensure_unique("an issuer of another datacenter", self.remote_issuers.insert(issuer.id, issuer))
+                ensure_unique("an issuer of another datacenter", self.issuance.remote_issuers.insert(issuer.id, issuer))
             }
             StateRecord::ReplicationProgress(table, progress) => {
-                ensure_unique("a table's replication progress", self.followed.insert(table, progress))
+                ensure_unique("a table's replication progress", self.federation.followed.insert(table, progress))
             }
             StateRecord::Changed(table, revision, key) => self.put_changed_record(table, revision, key),
             StateRecord::Forgotten(table, revision) => self.put_forgotten_record(table, revision),
@@ -87,44 +93,50 @@ impl State {
             StateRecord::Agent(agent) => self.put_agent_record(agent),
             StateRecord::Revocation(revocation) => self.put_revocation_record(revocation),
             StateRecord::AgentToken(token) => {
-                ensure_unique("an agent token", self.agent_tokens.insert(token.secret, token))
+                ensure_unique("an agent token", self.cluster.agent_tokens.insert(token.secret, token))
             }
             StateRecord::Intention(intention) => self.put_intention_record(intention),
             StateRecord::Acknowledgement(told) => self.put_acknowledgement_record(told),
-            StateRecord::RevokedIssuer(revoked) => ensure_unique("a revoked issuer", self.revoked_issuers.put(revoked)),
-            StateRecord::Rotation(rotation) => {
-                ensure_unique("the rotation in progress", self.rotation.replace(rotation))
+            StateRecord::RevokedIssuer(revoked) => {
+                ensure_unique("a revoked issuer", self.revocation.revoked_issuers.put(revoked))
             }
-            StateRecord::LastRotation(last) => ensure_unique("the previous rotation", self.last_rotation.replace(last)),
-            StateRecord::RolledBack(taken) => ensure_unique("the rolled back rotation", self.taken_back.replace(taken)),
+            StateRecord::Rotation(rotation) => {
+                ensure_unique("the rotation in progress", self.roots.rotation.replace(rotation))
+            }
+            StateRecord::LastRotation(last) => {
+                ensure_unique("the previous rotation", self.roots.last_rotation.replace(last))
+            }
+            StateRecord::RolledBack(taken) => {
+                ensure_unique("the rolled back rotation", self.roots.taken_back.replace(taken))
+            }
             StateRecord::CompromisedServer(server) => {
                 let key = (server.datacenter.clone(), server.node);
-                ensure_unique("a compromised server", self.compromised.insert(key, server))
+                ensure_unique("a compromised server", self.revocation.compromised.insert(key, server))
             }
             StateRecord::JoinTokenBy(secret, maker) => {
-                ensure_unique("the creator of a join token", self.join_token_makers.insert(secret, maker))
+                ensure_unique("the creator of a join token", self.cluster.join_token_makers.insert(secret, maker))
             }
             StateRecord::AdmittedBy(node, maker) => {
-                ensure_unique("the creator of a server's join token", self.admitted_by.insert(node, maker))
+                ensure_unique("the creator of a server's join token", self.cluster.admitted_by.insert(node, maker))
             }
             StateRecord::RemovedBy(node, entry) => {
-                ensure_unique("the removal of a server", self.removed_by.insert(node, entry))
+                ensure_unique("the removal of a server", self.cluster.removed_by.insert(node, entry))
             }
             StateRecord::Fence(fence) => ensure_unique(
                 "the record of when issuance stopped under a retired root",
-                self.fences.insert(fence.root, fence),
+                self.roots.fences.insert(fence.root, fence),
             ),
             StateRecord::TaintedRoot(tainted) => {
-                ensure_unique("a tainted root", self.tainted.insert(tainted.root, tainted))
+                ensure_unique("a tainted root", self.roots.tainted.insert(tainted.root, tainted))
             }
             StateRecord::Standing(name, heard) => self.put_standing_record(name, heard),
             StateRecord::PendingActivation(heard) => self.put_pending_activation_record(heard),
             StateRecord::RotationPeriod(period) => {
-                ensure_unique("the RotationPeriod", self.rotation_period.replace(period))
+                ensure_unique("the RotationPeriod", self.roots.rotation_period.replace(period))
             }
             StateRecord::Reader(reader, reads) => self.put_reader_record(reader, reads),
             StateRecord::Clock(clock) => {
-                let former = std::mem::replace(&mut self.clock, clock);
+                let former = std::mem::replace(&mut self.cluster.clock, clock);
                 ensure_unique(
                     "the cluster time record",
                     Some(former).filter(|former| **former != ClusterClock::default()),
@@ -132,123 +144,149 @@ impl State {
             }
             StateRecord::Role(role) => self.put_role_record(role),
             StateRecord::AuthMethod(method) => {
-                ensure_unique("an auth method", self.logins.methods.insert(method.name.clone(), method))
+                ensure_unique("an auth method", self.access.logins.methods.insert(method.name.clone(), method))
             }
-            StateRecord::BindingRule(rule) => ensure_unique("a binding rule", self.logins.rules.insert(rule.id, rule)),
+            StateRecord::BindingRule(rule) => {
+                ensure_unique("a binding rule", self.access.logins.rules.insert(rule.id, rule))
+            }
             StateRecord::SourceOrder(destination, sources) => ensure_unique(
                 "the order of the intention sources for a destination",
-                self.source_orders.insert(destination, sources),
+                self.access.source_orders.insert(destination, sources),
             ),
             StateRecord::WrittenCaConfig(written) => {
-                ensure_unique("the submitted text of the CA configuration", self.written_config.replace(written))
+                ensure_unique("the submitted text of the CA configuration", self.roots.written_config.replace(written))
             }
             StateRecord::NamesOfIssuance(sequence, names) => {
                 self.put_record(StateRecord::LeafNames(sequence, leaf_names(&names)), holders)
             }
             StateRecord::LeafNames(sequence, names) => {
-                let former = self.issuances.restore_names(sequence, names);
+                let former = self.issuance.issuances.restore_names(sequence, names);
                 ensure_unique("the DNS name list of an issuance record", former.then_some(()))
             }
             StateRecord::ServiceNames(record) => {
                 self.put_record(StateRecord::AssignedNames(Arc::new((&*record).into())), holders)
             }
             StateRecord::AssignedNames(record) => {
-                let former = self.named_services.find_by_key(record.key()).cloned();
-                self.named_services.put(record);
+                let former = self.issuance.named_services.find_by_key(record.key()).cloned();
+                self.issuance.named_services.put(record);
                 ensure_unique("the DNS name list of a service", former)
             }
             StateRecord::ExternalProvider(provider) => {
-                let former = Arc::make_mut(&mut self.outside_providers).insert(provider.id.clone(), provider);
+                let former = Arc::make_mut(&mut self.roots.outside_providers).insert(provider.id.clone(), provider);
                 ensure_unique("a CA provider", former)
             }
             StateRecord::RequestedRoot(requested) => {
-                ensure_unique("the pending root CSR", self.requested_root.replace(requested))
+                ensure_unique("the pending root CSR", self.roots.requested_root.replace(requested))
             }
-            StateRecord::JwtKey(key) => {
-                ensure_unique("a JWT-SVID signing key", self.jwt_keys.insert(JwtKey::key_of(&key.public_key.id), key))
-            }
+            StateRecord::JwtKey(key) => ensure_unique(
+                "a JWT-SVID signing key",
+                self.issuance.jwt_keys.insert(JwtKey::key_of(&key.public_key.id), key),
+            ),
             StateRecord::FederatedBundle(bundle) => {
                 let key = FederatedBundle::key_of(&bundle.trust_domain);
-                ensure_unique("the bundle of another trust domain", self.federated_bundles.insert(key, bundle))
+                ensure_unique(
+                    "the bundle of another trust domain",
+                    self.federation.federated_bundles.insert(key, bundle),
+                )
             }
             StateRecord::BundleVersion(version) => {
-                ensure_unique("the trust bundle's sequence number", self.bundle_version.replace(version))
+                ensure_unique("the trust bundle's sequence number", self.roots.bundle_version.replace(version))
             }
-            StateRecord::Flow(flow) => ensure_unique("a traffic record", self.flows.put(Arc::unwrap_or_clone(flow))),
-            StateRecord::BannedRootKey(key) => ensure_unique("a banned root key", self.banned_root_keys.insert(key)),
+            StateRecord::Flow(flow) => {
+                ensure_unique("a traffic record", self.access.flows.put(Arc::unwrap_or_clone(flow)))
+            }
+            StateRecord::BannedRootKey(key) => {
+                ensure_unique("a banned root key", self.roots.banned_root_keys.insert(key))
+            }
             StateRecord::FormerServerRoot(key) => {
-                ensure_unique("a former server CA root", self.former_server_roots.insert(key))
+                ensure_unique("a former server CA root", self.roots.former_server_roots.insert(key))
             }
             StateRecord::StagedChunk(staged) => {
-                ensure_unique("a chunk of a restore", self.staged_restore.insert(staged.chunk.number, staged))
+                ensure_unique("a chunk of a restore", self.recovery.staged_restore.insert(staged.chunk.number, staged))
             }
-            StateRecord::SuccessionKey(key) => ensure_unique("the succession key", self.succession_key.replace(key)),
-            StateRecord::Takeover(takeover) => ensure_unique("the takeover", self.takeover.replace(takeover)),
+            StateRecord::SuccessionKey(key) => {
+                ensure_unique("the succession key", self.roots.succession_key.replace(key))
+            }
+            StateRecord::Takeover(takeover) => ensure_unique("the takeover", self.recovery.takeover.replace(takeover)),
             StateRecord::AwaitedHandback(name) => {
-                ensure_unique("an awaited handback", self.awaited_handbacks.insert(name))
+                ensure_unique("an awaited handback", self.recovery.awaited_handbacks.insert(name))
             }
-            StateRecord::FormerPosition(position) => {
-                ensure_unique("the position in the former primary's log", self.former_position.replace(position))
+            StateRecord::FormerPosition(position) => ensure_unique(
+                "the position in the former primary's log",
+                self.recovery.former_position.replace(position),
+            ),
+            StateRecord::SupersededBy(name) => {
+                ensure_unique("the promoted primary", self.cluster.superseded_by.replace(name))
             }
-            StateRecord::SupersededBy(name) => ensure_unique("the promoted primary", self.superseded_by.replace(name)),
-            StateRecord::UnloggedRoot(root) => ensure_unique("an imported root", self.unlogged_roots.insert(root)),
+            StateRecord::UnloggedRoot(root) => {
+                ensure_unique("an imported root", self.roots.unlogged_roots.insert(root))
+            }
             StateRecord::JoinSecrets(secrets) => {
-                let former = std::mem::replace(&mut self.join_secrets, secrets);
+                let former = std::mem::replace(&mut self.cluster.join_secrets, secrets);
                 ensure_unique("the record of join secrets", Some(former).filter(|former| *former != Arc::default()))
             }
             StateRecord::PartnerPolling(polling) => {
-                let former = std::mem::replace(&mut self.partner_polling, polling);
+                let former = std::mem::replace(&mut self.roots.partner_polling, polling);
                 ensure_unique(
                     "the record of how long a rotation waits for federated trust domains",
                     Some(former).filter(|former| **former != PartnerPolling::default()),
                 )
             }
             StateRecord::CrossSignature(it) => {
-                let all = Arc::make_mut(&mut self.cross_signatures);
+                let all = Arc::make_mut(&mut self.roots.cross_signatures);
                 ensure_unique("a cross-signature", all.insert((it.root, it.signed_by), it))
             }
             StateRecord::RootWarning(root, warning) => {
-                ensure_unique("a warning", Arc::make_mut(&mut self.root_warnings).replace((root, warning)))
+                ensure_unique("a warning", Arc::make_mut(&mut self.roots.root_warnings).replace((root, warning)))
             }
-            StateRecord::RemovedDatacenter(removed) => push(&mut self.removed_datacenters, *removed),
-            StateRecord::RevokedServer(server) => push(&mut self.revoked_servers, server),
-            StateRecord::ReplicatedIssuer(id, certificate) => push(&mut self.replicated_issuers, (id, certificate)),
+            StateRecord::RemovedDatacenter(removed) => push(&mut self.revocation.removed_datacenters, *removed),
+            StateRecord::RevokedServer(server) => push(&mut self.revocation.revoked_servers, server),
+            StateRecord::ReplicatedIssuer(id, certificate) => {
+                push(&mut self.revocation.replicated_issuers, (id, certificate))
+            }
             StateRecord::UnforwardedRevocation(serial) => ensure_unique(
                 "an unforwarded revocation",
-                Arc::make_mut(&mut self.unforwarded_revocations).replace(serial),
+                Arc::make_mut(&mut self.revocation.unforwarded_revocations).replace(serial),
             ),
             StateRecord::Login(accessor, _) | StateRecord::DueLogin(accessor)
-                if !self.acl.tokens.contains_key(&accessor) =>
+                if !self.access.acl.tokens.contains_key(&accessor) =>
             {
                 Err(contradiction("a login", "its token does not exist"))
             }
             StateRecord::Login(accessor, login) => {
-                ensure_unique("a login", self.acl.recorded_logins.insert(accessor, login))
+                ensure_unique("a login", self.access.acl.recorded_logins.insert(accessor, login))
             }
-            StateRecord::DueLogin(accessor) => ensure_unique("a due login", self.acl.due_logins.insert(accessor)),
-            StateRecord::Tombstone(it) => ensure_unique("a tombstone", (!self.tombstones.insert(it)).then_some(())),
-            StateRecord::FormerTakeover(takeover) => push(&mut self.former_takeovers, takeover),
-            StateRecord::HandbackHold => {
-                ensure_unique("the handback hold", std::mem::replace(&mut self.has_handback_hold, true).then_some(()))
+            StateRecord::DueLogin(accessor) => {
+                ensure_unique("a due login", self.access.acl.due_logins.insert(accessor))
             }
+            StateRecord::Tombstone(it) => {
+                ensure_unique("a tombstone", (!self.revocation.tombstones.insert(it)).then_some(()))
+            }
+            StateRecord::FormerTakeover(takeover) => push(&mut self.recovery.former_takeovers, takeover),
+            StateRecord::HandbackHold => ensure_unique(
+                "the handback hold",
+                std::mem::replace(&mut self.recovery.has_handback_hold, true).then_some(()),
+            ),
             StateRecord::MeshTrust(trust) => {
-                let former = std::mem::replace(&mut self.mesh_trust, trust);
+                let former = std::mem::replace(&mut self.roots.mesh_trust, trust);
                 ensure_unique("the trust of the meshes", (former != Arc::default()).then_some(()))
             }
-            StateRecord::ProxyReport(name, _) if !self.datacenters.contains_key(&name) => {
+            StateRecord::ProxyReport(name, _) if !self.federation.datacenters.contains_key(&name) => {
                 Err(contradiction(format!("the proxy report of datacenter {name}"), "the datacenter does not exist"))
             }
             StateRecord::ProxyReport(name, report) => {
-                ensure_unique("the proxy report of a datacenter", self.proxy_reports.insert(name, report))
+                ensure_unique("the proxy report of a datacenter", self.roots.proxy_reports.insert(name, report))
             }
-            StateRecord::Acme(AcmeRecord::Credential(it)) if !self.acl.tokens.contains_key(&it.id) => {
+            StateRecord::Acme(AcmeRecord::Credential(it)) if !self.access.acl.tokens.contains_key(&it.id) => {
                 Err(contradiction("an ACME credential", "its token does not exist"))
             }
-            StateRecord::Acme(record) => (self.acl.acme.restore(record).then_some(()))
+            StateRecord::Acme(record) => (self.access.acl.acme.restore(record).then_some(()))
                 .ok_or_else(|| contradiction("an ACME record", "it appears twice, or its owner does not exist")),
-            StateRecord::Crl(record) => ensure_unique("a CRL record", self.crls.restore(record).then_some(())),
+            StateRecord::Crl(record) => {
+                ensure_unique("a CRL record", self.revocation.crls.restore(record).then_some(()))
+            }
             StateRecord::PrimaryHalted(is_halted) => {
-                self.is_primary_halted = is_halted;
+                self.cluster.is_primary_halted = is_halted;
                 Ok(())
             }
         }
@@ -256,34 +294,34 @@ impl State {
 
     fn put_member(&mut self, member: Arc<Member>) -> Result<(), InvalidSnapshot> {
         self.check_node_id_assigned(member.node)?;
-        if self.members.values().any(|other| other.name == member.name || other.store == member.store) {
+        if self.cluster.members.values().any(|other| other.name == member.name || other.store == member.store) {
             return Err(InvalidSnapshot::Duplicate {
                 what: format!("the name or Raft store ID of server {}", member.node),
             });
         }
-        ensure_unique("a server", self.members.insert(member.node, member))
+        ensure_unique("a server", self.cluster.members.insert(member.node, member))
     }
 
     fn put_removed_member(&mut self, removed: RemovedMember) -> Result<(), InvalidSnapshot> {
         self.check_node_id_assigned(removed.node)?;
-        if self.members.contains_key(&removed.node) {
+        if self.cluster.members.contains_key(&removed.node) {
             return Err(contradiction(
                 format!("the removed server {}", removed.node),
                 "the server is also listed as a current member",
             ));
         }
-        ensure_unique("a removed server", self.removed.insert(removed.node, removed))
+        ensure_unique("a removed server", self.cluster.removed.insert(removed.node, removed))
     }
 
     /// Checks that a node ID is below the next ID to assign. IDs are assigned in ascending order, so a higher one would
     /// later be assigned twice.
     fn check_node_id_assigned(&self, node: NodeId) -> Result<(), InvalidSnapshot> {
-        if (1..self.next_node).contains(&node.0) {
+        if (1..self.cluster.next_node).contains(&node.0) {
             return Ok(());
         }
         Err(contradiction(
             format!("server {node}"),
-            format!("the server ID is out of range, because the next ID to assign is {}", self.next_node),
+            format!("the server ID is out of range, because the next ID to assign is {}", self.cluster.next_node),
         ))
     }
 
@@ -309,54 +347,54 @@ impl State {
     }
 
     fn put_datacenter_record(&mut self, other: Arc<Datacenter>) -> Result<(), InvalidSnapshot> {
-        if self.datacenters.values().any(|known| known.cluster == other.cluster) {
+        if self.federation.datacenters.values().any(|known| known.cluster == other.cluster) {
             return Err(InvalidSnapshot::Duplicate { what: format!("the cluster ID of datacenter {}", other.name) });
         }
-        ensure_unique("a datacenter", self.datacenters.insert(other.name.clone(), other))
+        ensure_unique("a datacenter", self.federation.datacenters.insert(other.name.clone(), other))
     }
 
     fn put_servers_record(&mut self, name: Name, servers: KnownServers) -> Result<(), InvalidSnapshot> {
-        if !self.datacenters.contains_key(&name) {
+        if !self.federation.datacenters.contains_key(&name) {
             return Err(contradiction(
                 format!("the server list of datacenter {name}"),
                 "the datacenter does not exist",
             ));
         }
-        ensure_unique("the server list of a datacenter", self.servers_of.insert(name, servers))
+        ensure_unique("the server list of a datacenter", self.federation.servers_of.insert(name, servers))
     }
 
     fn put_revocation_record(&mut self, revocation: Arc<Revocation>) -> Result<(), InvalidSnapshot> {
-        if self.revocations.find_by_key(revocation.key()).is_some() {
+        if self.revocation.revocations.find_by_key(revocation.key()).is_some() {
             return Err(InvalidSnapshot::Duplicate { what: format!("the revocation of {}", revocation.serial) });
         }
-        self.issuances.note_revoked(&revocation.serial);
-        self.revocations.put(revocation);
+        self.issuance.issuances.note_revoked(&revocation.serial);
+        self.revocation.revocations.put(revocation);
         Ok(())
     }
 
     fn put_agent_record(&mut self, agent: Arc<Agent>) -> Result<(), InvalidSnapshot> {
-        ensure_unique("the key of an agent", self.agent_keys.insert(agent.public_key, agent.node.clone()))?;
-        ensure_unique("an agent", self.agents.insert(agent.node.clone(), agent))
+        ensure_unique("the key of an agent", self.cluster.agent_keys.insert(agent.public_key, agent.node.clone()))?;
+        ensure_unique("an agent", self.cluster.agents.insert(agent.node.clone(), agent))
     }
 
     fn put_acknowledgement_record(&mut self, told: Acknowledgement) -> Result<(), InvalidSnapshot> {
-        if !self.members.contains_key(&told.node) {
+        if !self.cluster.members.contains_key(&told.node) {
             return Err(contradiction(
                 format!("the trust bundle acknowledgement of server {}", told.node),
                 "the server is not a cluster member",
             ));
         }
-        ensure_unique("a server's trust bundle acknowledgement", self.acknowledgements.insert(told.node, told))
+        ensure_unique("a server's trust bundle acknowledgement", self.roots.acknowledgements.insert(told.node, told))
     }
 
     fn put_standing_record(&mut self, name: Name, heard: Arc<ReportedStanding>) -> Result<(), InvalidSnapshot> {
-        if !self.datacenters.contains_key(&name) {
+        if !self.federation.datacenters.contains_key(&name) {
             return Err(contradiction(
                 format!("the rotation status of datacenter {name}"),
                 "the datacenter does not exist",
             ));
         }
-        ensure_unique("the rotation status of a datacenter", self.standings.insert(name, heard))
+        ensure_unique("the rotation status of a datacenter", self.roots.standings.insert(name, heard))
     }
 
     fn put_reader_record(&mut self, reader: Reader, reads: FeatureLevel) -> Result<(), InvalidSnapshot> {
@@ -366,24 +404,24 @@ impl State {
                 "the datacenter or agent is not registered",
             ));
         }
-        ensure_unique("the feature level of a datacenter or agent", self.readers.insert(reader, reads))
+        ensure_unique("the feature level of a datacenter or agent", self.cluster.readers.insert(reader, reads))
     }
 
     fn put_pending_activation_record(&mut self, heard: PendingActivation) -> Result<(), InvalidSnapshot> {
-        if heard.activation <= self.mesh.activation || self.mesh.find(&heard.root).is_none() {
+        if heard.activation <= self.roots.mesh.activation || self.roots.mesh.find(&heard.root).is_none() {
             let reason = format!(
                 "the activation number is not higher than the last applied one ({}), or the root to activate is \
                  missing",
-                self.mesh.activation
+                self.roots.mesh.activation
             );
             return Err(contradiction(format!("the pending root activation {}", heard.activation), reason));
         }
-        ensure_unique("the pending root activation", self.pending_activation.replace(heard))
+        ensure_unique("the pending root activation", self.roots.pending_activation.replace(heard))
     }
 
     fn put_changed_record(&mut self, table: Table, revision: Revision, key: Uuid) -> Result<(), InvalidSnapshot> {
         let index = self.index;
-        let Some(history) = self.histories.for_table_mut(table) else { return Err(no_history(table)) };
+        let Some(history) = self.revisions.histories.for_table_mut(table) else { return Err(no_history(table)) };
         if history.contains(key) {
             return Err(InvalidSnapshot::Duplicate { what: format!("the last change to {key} in table {table}") });
         }
@@ -399,7 +437,7 @@ impl State {
     }
 
     fn put_forgotten_record(&mut self, table: Table, revision: Revision) -> Result<(), InvalidSnapshot> {
-        let Some(history) = self.histories.for_table_mut(table) else { return Err(no_history(table)) };
+        let Some(history) = self.revisions.histories.for_table_mut(table) else { return Err(no_history(table)) };
         if history.forgotten() > Revision(0) || history.entries().next().is_some() {
             return Err(InvalidSnapshot::Duplicate {
                 what: format!("the start of the retained history of table {table}"),

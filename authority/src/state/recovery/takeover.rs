@@ -15,29 +15,29 @@ use crate::{
 
 impl State {
     pub const fn takeover(&self) -> Option<&Arc<Takeover>> {
-        self.takeover.as_ref()
+        self.recovery.takeover.as_ref()
     }
 
     /// Returns the current takeover and the remembered earlier ones.
     pub fn takeovers(&self) -> impl Iterator<Item = &Arc<Takeover>> {
-        self.takeover.iter().chain(self.former_takeovers.iter())
+        self.recovery.takeover.iter().chain(self.recovery.former_takeovers.iter())
     }
 
     /// Returns the roots in the trust bundle under which the lost servers of a takeover can sign.
     pub fn roots_of_lost_servers(&self) -> impl Iterator<Item = &Arc<Root>> {
-        self.takeover.iter().flat_map(|takeover| &takeover.roots).filter_map(|id| self.mesh().find(id))
+        self.recovery.takeover.iter().flat_map(|takeover| &takeover.roots).filter_map(|id| self.mesh().find(id))
     }
 
     /// Ends the current takeover, and remembers its lost servers.
     pub(in crate::state) fn retire_takeover(&mut self) {
-        if let Some(takeover) = self.takeover.take() {
+        if let Some(takeover) = self.recovery.takeover.take() {
             self.remember_lost_servers(takeover);
         }
     }
 
     pub(in crate::state) fn remember_lost_servers(&mut self, takeover: Arc<Takeover>) {
         if self.supports(TAKEOVER_REPAIRS) {
-            let all = Arc::make_mut(&mut self.former_takeovers);
+            let all = Arc::make_mut(&mut self.recovery.former_takeovers);
             all.retain(|earlier| earlier.lost != takeover.lost);
             all.insert(0, takeover);
             all.truncate(FORMER_TAKEOVERS_MAX);
@@ -45,7 +45,7 @@ impl State {
     }
 
     pub(in crate::state) fn dismiss_lost_servers(&mut self, change: &mut ApplyContext) -> Outcome {
-        for takeover in self.takeover.iter_mut().chain(Arc::make_mut(&mut self.former_takeovers)) {
+        for takeover in self.recovery.takeover.iter_mut().chain(Arc::make_mut(&mut self.recovery.former_takeovers)) {
             Arc::make_mut(takeover).is_dismissed = true;
             change.touch(WatchKey::Cluster);
         }
@@ -55,10 +55,13 @@ impl State {
     /// Ends the takeover once the lost servers cannot sign under a trusted root, and every secondary has handed back
     /// its records.
     pub(in crate::state) fn expire_takeover(&mut self, change: &mut ApplyContext) {
-        if let Some(position) = self.former_takeovers.iter().position(|it| self.has_rejoined(&it.lost)) {
-            Arc::make_mut(&mut self.former_takeovers).remove(position);
+        if let Some(position) = self.recovery.former_takeovers.iter().position(|it| self.has_rejoined(&it.lost)) {
+            Arc::make_mut(&mut self.recovery.former_takeovers).remove(position);
         }
-        let Some(takeover) = self.takeover.as_ref().filter(|_| self.awaited_handbacks.is_empty()) else { return };
+        let Some(takeover) = self.recovery.takeover.as_ref().filter(|_| self.recovery.awaited_handbacks.is_empty())
+        else {
+            return;
+        };
         if takeover.is_dismissed || self.roots_of_lost_servers().next().is_none() {
             self.retire_takeover();
             change.touch(WatchKey::Cluster);
@@ -68,7 +71,7 @@ impl State {
     /// Returns whether an operator has added `bundle` after the deletion of the version from `deleted`. A version from
     /// after the takeover is no evidence of that, because the leader refreshes bundles automatically.
     pub(in crate::state) fn was_added_again(&self, bundle: &FederatedBundle, deleted: Timestamp) -> bool {
-        self.takeover.as_ref().is_some_and(|takeover| {
+        self.recovery.takeover.as_ref().is_some_and(|takeover| {
             bundle.created > takeover.revision || (deleted < bundle.came_at && bundle.came_at < takeover.at)
         })
     }
@@ -83,7 +86,7 @@ impl State {
     ) {
         self.retire_takeover();
 
-        self.takeover = Some(Arc::new(Takeover {
+        self.recovery.takeover = Some(Arc::new(Takeover {
             lost,
             addresses,
             at: change.now,
@@ -99,7 +102,7 @@ impl State {
     pub(in crate::state) fn add_root_of_lost_servers(&mut self, id: &KeyId) {
         let inherited = self.roots_of_lost_servers().map(|root| root.made.id).chain([*id]).collect();
 
-        if let Some(takeover) = &mut self.takeover {
+        if let Some(takeover) = &mut self.recovery.takeover {
             Arc::make_mut(takeover).roots = inherited;
         }
     }

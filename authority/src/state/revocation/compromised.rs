@@ -14,12 +14,12 @@ use crate::{
 impl State {
     /// Returns the compromised servers for which the response is still in progress.
     pub fn compromised_servers(&self) -> impl Iterator<Item = &Arc<CompromisedServer>> {
-        self.compromised.values()
+        self.revocation.compromised.values()
     }
 
     /// Rejects a new issuer for a compromised server. Such an issuer would be valid until the leader revoked it.
     pub fn check_may_have_issuer(&self, datacenter: &Name, node: NodeId) -> Result<(), Rejection> {
-        if self.compromised.contains_key(&(datacenter.clone(), node)) {
+        if self.revocation.compromised.contains_key(&(datacenter.clone(), node)) {
             let reason = format!(
                 "an operator has revoked the server; run `carrack members remove {node}` in {datacenter} to remove it"
             );
@@ -31,7 +31,7 @@ impl State {
     /// Rejects a new JWT-SVID signing key from a compromised server. The server could otherwise replace the keys that
     /// were deleted when it was revoked.
     pub fn check_may_publish_jwt_key(&self, datacenter: &Name, node: NodeId) -> Result<(), Rejection> {
-        if self.compromised.contains_key(&(datacenter.clone(), node)) {
+        if self.revocation.compromised.contains_key(&(datacenter.clone(), node)) {
             let what = format!("a JWT key for server {node} of {datacenter}");
             return Err(check::invalid(what, "an operator has revoked the server"));
         }
@@ -43,16 +43,16 @@ impl State {
         datacenter: &Name,
         node: NodeId,
     ) -> Option<&Arc<CompromisedServer>> {
-        self.compromised.get(&(datacenter.clone(), node))
+        self.revocation.compromised.get(&(datacenter.clone(), node))
     }
 
     /// Returns whether the response to a compromised server of this datacenter is in progress.
     pub(in crate::state) fn has_own_compromised_server(&self) -> bool {
-        self.compromised.values().any(|server| self.is_own_datacenter(&server.datacenter))
+        self.revocation.compromised.values().any(|server| self.is_own_datacenter(&server.datacenter))
     }
 
     pub(in crate::state) fn check_compromised_capacity(&self) -> Result<(), Rejection> {
-        check::has_capacity("compromised servers", self.compromised.len(), COMPROMISED_MAX)
+        check::has_capacity("compromised servers", self.revocation.compromised.len(), COMPROMISED_MAX)
     }
 
     pub(in crate::state) fn add_compromised(
@@ -73,22 +73,22 @@ impl State {
             reported_at: change.now,
             created: change.revision(),
         };
-        self.compromised.insert((datacenter.clone(), node), Arc::new(server));
+        self.revocation.compromised.insert((datacenter.clone(), node), Arc::new(server));
         change.touch(WatchKey::Rotation);
     }
 
     pub(in crate::state) fn remove_compromised(&mut self, change: &mut ApplyContext, datacenter: &Name, node: NodeId) {
-        self.compromised.remove(&(datacenter.clone(), node));
+        self.revocation.compromised.remove(&(datacenter.clone(), node));
         change.touch(WatchKey::Rotation);
     }
 
     /// Returns the most recently revoked servers of all datacenters, newest first.
     pub(in crate::state) fn revoked_servers(&self) -> &[RevokedServer] {
-        &self.revoked_servers
+        &self.revocation.revoked_servers
     }
 
     pub(in crate::state) fn record_revoked_server(&mut self, change: &mut ApplyContext, server: RevokedServer) {
-        let servers = Arc::make_mut(&mut self.revoked_servers);
+        let servers = Arc::make_mut(&mut self.revocation.revoked_servers);
         servers.retain(|other| *other != server);
         servers.insert(0, server);
         servers.truncate(REVOKED_SERVERS_MAX);
@@ -97,8 +97,8 @@ impl State {
     }
 
     pub(in crate::state) fn replicate_revoked_servers(&mut self, change: &mut ApplyContext, servers: &[RevokedServer]) {
-        if *self.revoked_servers != servers {
-            self.revoked_servers = Arc::new(servers.to_vec());
+        if *self.revocation.revoked_servers != servers {
+            self.revocation.revoked_servers = Arc::new(servers.to_vec());
             change.touch(WatchKey::RevokedIssuers);
         }
     }

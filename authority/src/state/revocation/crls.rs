@@ -22,20 +22,20 @@ const REPORT_DELAY_MAX: Duration = Duration::from_secs(60);
 
 impl State {
     pub const fn crls(&self) -> &Crls {
-        &self.crls
+        &self.revocation.crls
     }
 
     pub fn trusted_signers(&self) -> TrustedSigners {
         TrustedSigners {
             roots: self.mesh().roots.keys().copied().collect(),
-            revoked_issuers: self.revoked_issuers.all().map(|revoked| revoked.issuer).collect(),
+            revoked_issuers: self.revocation.revoked_issuers.all().map(|revoked| revoked.issuer).collect(),
             expiry_cutoff: self.expiry_cutoff(),
         }
     }
 
     pub(crate) fn accepts_crl(&self, crl: &Crl) -> bool {
         self.trusted_signers().includes(crl)
-            && self.crls.find(&crl.signer).is_none_or(|it| it.crl.version() < crl.version())
+            && self.revocation.crls.find(&crl.signer).is_none_or(|it| it.crl.version() < crl.version())
     }
 
     pub(in crate::state) fn publish_crl(
@@ -50,17 +50,20 @@ impl State {
             return Ok(());
         }
         let (signer, modified) = (record.crl.signer, change.revision());
-        let previous = self.crls.find(&signer).cloned();
+        let previous = self.revocation.crls.find(&signer).cloned();
         if previous.is_none() {
-            check::has_capacity("CRLs", self.crls.by_signer.len(), CRLS_MAX)?;
+            check::has_capacity("CRLs", self.revocation.crls.by_signer.len(), CRLS_MAX)?;
             // The deadline counts from the first moment at which a subscriber can load the CRL.
-            Arc::make_mut(&mut self.crls.delivery).pending_issuers.entry(signer).and_modify(|it| *it = change.now);
+            Arc::make_mut(&mut self.revocation.crls.delivery)
+                .pending_issuers
+                .entry(signer)
+                .and_modify(|it| *it = change.now);
         }
         let listed_since = |serial| previous.as_ref().and_then(|it| it.serials.get(serial).copied());
         let serials = record.serials.keys().map(|serial| (*serial, listed_since(serial).unwrap_or(modified))).collect();
         let created = previous.map_or(modified, |previous| previous.created);
         let (crl, issuer) = (record.crl.clone(), record.issuer.clone());
-        self.crls.by_signer.insert(signer, Arc::new(CrlRecord { crl, issuer, serials, created, modified }));
+        self.revocation.crls.by_signer.insert(signer, Arc::new(CrlRecord { crl, issuer, serials, created, modified }));
         change.touch(WatchKey::Crls);
         Ok(())
     }
@@ -81,12 +84,12 @@ impl State {
         check::at_most("subscribers in a CRL report", report.late.named.len(), LAGGING_NAMED_MAX)?;
         check::at_most("serial numbers in a CRL report", report.withdrawn_serials.len(), WITHDRAWN_SERIALS_MAX)?;
         report.late.named.iter().try_for_each(check_subscriber_id)?;
-        let is_outdated = self.crls.reports.get(name).is_some_and(|(known, at)| {
+        let is_outdated = self.revocation.crls.reports.get(name).is_some_and(|(known, at)| {
             let is_recent = (*at..at.plus(REPORT_DELAY_MAX)).contains(&change.now);
             known == new || (known.revision > new.revision && is_recent)
         });
         if !is_outdated {
-            self.crls.reports.insert(name.clone(), (new.clone(), change.now));
+            self.revocation.crls.reports.insert(name.clone(), (new.clone(), change.now));
             change.touch(WatchKey::CrlReports);
         }
         Ok(())
@@ -94,16 +97,16 @@ impl State {
 
     /// Sends a withdrawal to the subscribers, which may have the signer's CRL even if a recovered datacenter does not.
     pub(in crate::state) fn announce_crl_withdrawal(&self, change: &mut ApplyContext) {
-        if !self.crls.by_signer.is_empty() {
+        if !self.revocation.crls.by_signer.is_empty() {
             change.touch(WatchKey::Crls);
         }
     }
 
     pub(in crate::state) fn withdraw_crls(&mut self, change: &mut ApplyContext) {
         let trusted = self.trusted_signers();
-        let withdrawn = self.crls.by_signer.values().filter(|record| !trusted.includes(&record.crl));
+        let withdrawn = self.revocation.crls.by_signer.values().filter(|record| !trusted.includes(&record.crl));
         for signer in Vec::from_iter(withdrawn.map(|record| record.crl.signer)) {
-            self.crls.by_signer.remove(&signer);
+            self.revocation.crls.by_signer.remove(&signer);
             change.touch(WatchKey::Crls);
         }
     }
@@ -112,8 +115,8 @@ impl State {
     pub(in crate::state) fn remove_orphaned_crl_reports(&mut self, change: &mut ApplyContext) {
         let is_removed = |name: &&Name| !self.is_own_datacenter(name) && self.datacenter(name).is_none();
 
-        for name in Vec::from_iter(self.crls.reports.keys().filter(is_removed).cloned()) {
-            self.crls.reports.remove(&name);
+        for name in Vec::from_iter(self.revocation.crls.reports.keys().filter(is_removed).cloned()) {
+            self.revocation.crls.reports.remove(&name);
             change.touch(WatchKey::CrlReports);
         }
     }

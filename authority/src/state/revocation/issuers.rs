@@ -19,14 +19,14 @@ use crate::{
 
 impl State {
     pub const fn revoked_issuers(&self) -> &RevokedIssuers {
-        &self.revoked_issuers
+        &self.revocation.revoked_issuers
     }
 
     /// Drops expired issuer revocations. This is not replicated, because each datacenter expires them according to its
     /// own cluster time.
     pub(in crate::state) fn expire_revoked_issuers(&mut self, change: &mut ApplyContext) {
         let now = change.ended_by;
-        if self.revoked_issuers.remove_where(|revoked| revoked.until < now) {
+        if self.revocation.revoked_issuers.remove_where(|revoked| revoked.until < now) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
@@ -46,20 +46,20 @@ impl State {
             true => !trusted.contains(&revoked.root) && (is_primary || was_trusted.contains(&revoked.root)),
             false => revoked.root == *dropped,
         };
-        if self.revoked_issuers.remove_where(is_needless) {
+        if self.revocation.revoked_issuers.remove_where(is_needless) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
 
     pub(in crate::state) fn check_replicated_revoked_issuers(&self, all: &[RevokedIssuer]) -> Result<(), Rejection> {
         // Allow twice the limit: revocations that have expired in the primary may still be present here.
-        let new = all.iter().filter(|revoked| self.revoked_issuers.find(&revoked.issuer).is_none()).count();
-        check::at_most("revoked issuers", self.revoked_issuers.count() + new, 2 * REVOKED_ISSUERS_MAX)?;
+        let new = all.iter().filter(|revoked| self.revocation.revoked_issuers.find(&revoked.issuer).is_none()).count();
+        check::at_most("revoked issuers", self.revocation.revoked_issuers.count() + new, 2 * REVOKED_ISSUERS_MAX)?;
         all.iter().try_for_each(|revoked| check::text("the revocation reason", &revoked.reason, REASON_BYTES_MAX))
     }
 
     pub(in crate::state) fn shares_issuer_certificates(&self) -> bool {
-        self.supports(EXPOSURE) && self.revoked_issuers.count() > 0
+        self.supports(EXPOSURE) && self.revocation.revoked_issuers.count() > 0
     }
 
     /// Makes agents and secondaries receive the issuers that this log entry has added.
@@ -81,7 +81,7 @@ impl State {
     }
 
     pub(in crate::state) fn add_revoked_issuer(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {
-        self.revoked_issuers.put(Arc::new(revoked));
+        self.revocation.revoked_issuers.put(Arc::new(revoked));
 
         self.announce_crl_withdrawal(change);
         change.touch(WatchKey::RevokedIssuers);
@@ -100,14 +100,14 @@ impl State {
             !trusted.contains(&revoked.root) && listed.iter().all(|other| other.issuer != revoked.issuer)
         };
 
-        if self.supports(COMPROMISE) && self.revoked_issuers.remove_where(is_orphan) {
+        if self.supports(COMPROMISE) && self.revocation.revoked_issuers.remove_where(is_orphan) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
 
     /// Returns the issuer certificates that this secondary has received from the primary.
     pub(in crate::state) fn replicated_issuers(&self) -> &[(KeyId, Der)] {
-        &self.replicated_issuers
+        &self.revocation.replicated_issuers
     }
 
     pub(in crate::state) fn replicate_issuer_certificates(
@@ -116,10 +116,10 @@ impl State {
         certificates: &[(KeyId, Der)],
     ) {
         // The primary sends none after deleting its last revocation, which this datacenter may still need.
-        let is_outdated = certificates.is_empty() && self.revoked_issuers.count() > 0;
+        let is_outdated = certificates.is_empty() && self.revocation.revoked_issuers.count() > 0;
 
-        if *self.replicated_issuers != certificates && !is_outdated {
-            self.replicated_issuers = Arc::new(certificates.to_vec());
+        if *self.revocation.replicated_issuers != certificates && !is_outdated {
+            self.revocation.replicated_issuers = Arc::new(certificates.to_vec());
             change.touch(WatchKey::RevokedIssuers);
         }
     }

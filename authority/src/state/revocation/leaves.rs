@@ -18,16 +18,19 @@ use crate::{
 impl State {
     /// Returns the revoked leaf certificates.
     pub const fn revocations(&self) -> &Revocations {
-        &self.revocations
+        &self.revocation.revocations
     }
 
     /// Returns the revocations that this secondary has committed and that the primary has not replicated back yet.
     pub fn unforwarded_revocations(&self) -> impl Iterator<Item = &Arc<Revocation>> {
-        self.unforwarded_revocations.iter().filter_map(|serial| self.revocations.find_by_serial(serial))
+        self.revocation
+            .unforwarded_revocations
+            .iter()
+            .filter_map(|serial| self.revocation.revocations.find_by_serial(serial))
     }
 
     pub fn is_unforwarded(&self, serial: &Serial) -> bool {
-        self.unforwarded_revocations.contains(serial)
+        self.revocation.unforwarded_revocations.contains(serial)
     }
 
     /// Revokes one leaf in the primary. Returns the record if it is new or has changed.
@@ -40,7 +43,7 @@ impl State {
     ) -> Result<Option<Arc<Revocation>>, Rejection> {
         self.require_primary("a revocation")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
-        let found = self.revocations.find_by_serial(serial).cloned();
+        let found = self.revocation.revocations.find_by_serial(serial).cloned();
         if found.as_ref().is_some_and(|found| found.until >= until && found.reason == reason) {
             return Ok(None);
         }
@@ -54,7 +57,7 @@ impl State {
             return Err(check::invalid(format!("the expiration time {until} of certificate {serial}"), reason));
         }
         if found.is_none() {
-            check::has_capacity("revoked certificates", self.revocations.count(), REVOCATIONS_MAX)?;
+            check::has_capacity("revoked certificates", self.revocation.revocations.count(), REVOCATIONS_MAX)?;
         }
         Ok(Some(self.put_revocation(change, serial, until, reason)))
     }
@@ -68,20 +71,26 @@ impl State {
     ) -> Result<Vec<Arc<Revocation>>, Rejection> {
         check::at_most("revocations in one command", all.len(), REVOCATIONS_PER_BATCH_MAX)?;
         all.iter().try_for_each(|it| check::text("the revocation reason", &it.reason, REASON_BYTES_MAX))?;
-        let new = all.iter().filter(|it| self.revocations.find_by_serial(&it.serial).is_none()).count();
+        let new = all.iter().filter(|it| self.revocation.revocations.find_by_serial(&it.serial).is_none()).count();
         if new > 0 {
-            check::has_capacity("revoked certificates", self.revocations.count() + new - 1, REVOCATIONS_MAX)?;
+            check::has_capacity(
+                "revoked certificates",
+                self.revocation.revocations.count() + new - 1,
+                REVOCATIONS_MAX,
+            )?;
         }
 
         let mut written = Vec::new();
         for Revocation { serial, until, reason, .. } in all {
             let until = change.now.plus(LEAF_TTL_MAX + BACKDATING).min(*until);
-            if until < change.ended_by || self.revocations.find_by_serial(serial).is_some_and(|it| it.until >= until) {
+            if until < change.ended_by
+                || self.revocation.revocations.find_by_serial(serial).is_some_and(|it| it.until >= until)
+            {
                 continue;
             }
             written.push(self.put_revocation(change, serial, until, reason));
             if self.primary().is_some() {
-                Arc::make_mut(&mut self.unforwarded_revocations).insert(*serial);
+                Arc::make_mut(&mut self.revocation.unforwarded_revocations).insert(*serial);
             }
         }
         Ok(written)
@@ -89,7 +98,7 @@ impl State {
 
     /// Removes a revocation from the unforwarded ones, and returns whether it was one of them.
     fn stop_forwarding(&mut self, serial: &Serial) -> bool {
-        self.is_unforwarded(serial) && Arc::make_mut(&mut self.unforwarded_revocations).remove(serial)
+        self.is_unforwarded(serial) && Arc::make_mut(&mut self.revocation.unforwarded_revocations).remove(serial)
     }
 
     fn put_revocation(
@@ -99,7 +108,7 @@ impl State {
         until: Timestamp,
         reason: &str,
     ) -> Arc<Revocation> {
-        let found = self.revocations.find_by_serial(serial).cloned();
+        let found = self.revocation.revocations.find_by_serial(serial).cloned();
         let (revision, now) = (change.revision(), change.now);
         let revocation = Revocation {
             serial: *serial,
@@ -119,7 +128,7 @@ impl State {
     /// Drops expired revocations, and returns their serial numbers. This is not replicated, because each datacenter
     /// expires them according to its own cluster time.
     pub(in crate::state) fn expire_revocations(&mut self, change: &mut ApplyContext) -> Vec<Serial> {
-        let expired = self.revocations.expire(change.ended_by);
+        let expired = self.revocation.revocations.expire(change.ended_by);
 
         for serial in &expired {
             self.stop_forwarding(serial);
@@ -131,8 +140,9 @@ impl State {
     pub(in crate::state) fn check_replicated_revocations(&self, put: &[Revocation]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, revocations that have expired in the primary may still be
         // present here.
-        let new = put.iter().filter(|revocation| self.revocations.find_by_key(revocation.key()).is_none()).count();
-        check::at_most("revoked certificates", self.revocations.count() + new, 2 * REVOCATIONS_MAX)?;
+        let new =
+            put.iter().filter(|revocation| self.revocation.revocations.find_by_key(revocation.key()).is_none()).count();
+        check::at_most("revoked certificates", self.revocation.revocations.count() + new, 2 * REVOCATIONS_MAX)?;
         put.iter().try_for_each(|it| check::text("the revocation reason", &it.reason, REASON_BYTES_MAX))
     }
 
@@ -148,7 +158,7 @@ impl State {
             if heard.until < change.ended_by {
                 continue;
             }
-            let found = self.revocations.find_by_key(heard.key()).cloned();
+            let found = self.revocation.revocations.find_by_key(heard.key()).cloned();
             if self.is_unforwarded(&heard.serial) && found.as_ref().is_some_and(|own| own.until > heard.until) {
                 continue;
             }
@@ -171,7 +181,7 @@ impl State {
     fn store_revocation(&mut self, change: &mut ApplyContext, revocation: Revocation) -> Arc<Revocation> {
         let revocation = Arc::new(revocation);
 
-        self.revocations.put(revocation.clone());
+        self.revocation.revocations.put(revocation.clone());
         change.touch(WatchKey::Revocations);
         revocation
     }

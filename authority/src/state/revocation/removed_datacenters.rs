@@ -19,7 +19,7 @@ impl State {
     /// Returns a revoked datacenter that can sign under this root.
     pub fn revoked_datacenter_under(&self, root: &KeyId) -> Option<&RemovedDatacenter> {
         let is_revoked = |removed: &&RemovedDatacenter| matches!(removed.decision, RemovalDecision::Revoked(_));
-        let all = self.removed_datacenters.iter().filter(|_| self.primary().is_none());
+        let all = self.revocation.removed_datacenters.iter().filter(|_| self.primary().is_none());
         all.filter(is_revoked).find(|removed| removed.roots.contains(root))
     }
 
@@ -31,15 +31,15 @@ impl State {
             all.remove(all.iter().position(|it| !is_open(it)).unwrap_or_default());
         }
         all.push(removal);
-        self.removed_datacenters = Arc::new(all);
+        self.revocation.removed_datacenters = Arc::new(all);
         change.touch(WatchKey::RevokedIssuers);
     }
 
     /// Deletes the removal record of a cluster that has joined again. The response to a revocation continues, but no
     /// longer concerns that member.
     pub(in crate::state) fn forget_removal(&mut self, change: &mut ApplyContext, cluster: Uuid) {
-        if self.removed_datacenters.iter().any(|it| it.cluster == Some(cluster)) {
-            Arc::make_mut(&mut self.removed_datacenters).retain_mut(|it| {
+        if self.revocation.removed_datacenters.iter().any(|it| it.cluster == Some(cluster)) {
+            Arc::make_mut(&mut self.revocation.removed_datacenters).retain_mut(|it| {
                 it.cluster.take_if(|id| *id == cluster).is_none() || matches!(it.decision, RemovalDecision::Revoked(_))
             });
             change.touch(WatchKey::RevokedIssuers);
@@ -48,7 +48,7 @@ impl State {
 
     /// Returns the removed datacenters in the form that other datacenters receive.
     pub(in crate::state) fn shared_removals(&self) -> Vec<RemovedDatacenter> {
-        let mut all = self.removed_datacenters.to_vec();
+        let mut all = self.revocation.removed_datacenters.to_vec();
         for removed in &mut all {
             removed.issuers.sort_by_key(|issuer| Reverse(issuer.not_after));
             removed.issuers.truncate(SHARED_ISSUERS_MAX);
@@ -61,7 +61,7 @@ impl State {
             let own = self.find_removal(new);
             RemovedDatacenter { created: own.map_or(change.revision(), |own| own.created), ..new.clone() }
         };
-        self.removed_datacenters = Arc::new(all.iter().map(with_own_revision).collect());
+        self.revocation.removed_datacenters = Arc::new(all.iter().map(with_own_revision).collect());
     }
 
     /// Records a decision on every removed datacenter with this name, and returns their records. A revocation is final.
@@ -76,7 +76,9 @@ impl State {
         if found.is_empty() {
             return Err(check::not_found(format!("the removed datacenter `{}`", Redacted::new(name.as_str()))));
         }
-        for removed in Arc::make_mut(&mut self.removed_datacenters).iter_mut().filter(|removed| removed.name == *name) {
+        for removed in
+            Arc::make_mut(&mut self.revocation.removed_datacenters).iter_mut().filter(|removed| removed.name == *name)
+        {
             if !matches!(removed.decision, RemovalDecision::Revoked(_)) {
                 removed.decision = decision.clone();
             }
@@ -89,12 +91,12 @@ impl State {
     /// Returns the recorded removals whose issuers may not have expired yet, oldest first.
     pub(in crate::state) fn unexpired_removals(&self) -> Vec<RemovedDatacenter> {
         let cutoff = self.expiry_cutoff();
-        self.removed_datacenters.iter().filter(|removed| removed.until >= cutoff).cloned().collect()
+        self.revocation.removed_datacenters.iter().filter(|removed| removed.until >= cutoff).cloned().collect()
     }
 
     /// Returns the own record of a removal that another datacenter has sent.
     pub(in crate::state) fn find_removal(&self, removal: &RemovedDatacenter) -> Option<&RemovedDatacenter> {
-        self.removed_datacenters.iter().find(|own| is_same_removal(own, removal))
+        self.revocation.removed_datacenters.iter().find(|own| is_same_removal(own, removal))
     }
 
     /// Stores the earlier removals when the datacenter is raised to feature level 4.
@@ -103,7 +105,7 @@ impl State {
         change: &mut ApplyContext,
         removals: Vec<RemovedDatacenter>,
     ) {
-        self.removed_datacenters = Arc::new(removals);
+        self.revocation.removed_datacenters = Arc::new(removals);
         change.touch(WatchKey::RevokedIssuers);
     }
 }

@@ -35,24 +35,27 @@ impl From<&FederatedBundle> for Tombstone {
 
 impl State {
     pub const fn tombstones(&self) -> &Tombstones {
-        &self.tombstones
+        &self.revocation.tombstones
     }
 
     /// Returns whether any datacenter is known to have revoked this root.
     pub fn was_root_revoked(&self, root: &KeyId) -> bool {
-        self.tombstones.contains(&Withdrawn::Root(*root))
+        self.revocation.tombstones.contains(&Withdrawn::Root(*root))
     }
 
     pub(in crate::state) fn count_revoked_roots(&self) -> u64 {
         let is_removed_root =
             |subject: &Withdrawn| matches!(subject, Withdrawn::Root(id) if self.mesh().find(id).is_none());
-        self.tombstones.except_tokens().filter(|tombstone| is_removed_root(&tombstone.subject)).count() as u64
+        self.revocation.tombstones.except_tokens().filter(|tombstone| is_removed_root(&tombstone.subject)).count()
+            as u64
     }
 
     /// Returns `false` if the tombstone is already stored, has expired, or needs a higher feature level.
     pub(in crate::state) fn insert_tombstone(&mut self, change: &mut ApplyContext, tombstone: Tombstone) -> bool {
         let tombstone = Arc::new(tombstone);
-        if !self.supports(TOMBSTONES) || tombstone.until < change.ended_by || !self.tombstones.insert(tombstone.clone())
+        if !self.supports(TOMBSTONES)
+            || tombstone.until < change.ended_by
+            || !self.revocation.tombstones.insert(tombstone.clone())
         {
             return false;
         }
@@ -70,6 +73,6 @@ impl State {
     }
 
     pub(in crate::state) fn expire_tombstones(&mut self, change: &ApplyContext) {
-        self.tombstones.expire(change.ended_by);
+        self.revocation.tombstones.expire(change.ended_by);
     }
 }

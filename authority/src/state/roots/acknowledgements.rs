@@ -13,12 +13,12 @@ use crate::{
 impl State {
     /// Returns a server's latest report of the trust bundle revision that its agents have received.
     pub fn acknowledgement(&self, node: NodeId) -> Option<&Acknowledgement> {
-        self.acknowledgements.get(&node)
+        self.roots.acknowledgements.get(&node)
     }
 
     /// Returns whether all responsive agents of a server have this root in their trust bundle.
     pub fn has_acknowledged(&self, node: NodeId, root: &Root) -> bool {
-        self.acknowledgements.get(&node).is_some_and(|told| told.bundle >= root.created)
+        self.roots.acknowledgements.get(&node).is_some_and(|told| told.bundle >= root.created)
     }
 
     pub(in crate::state) fn acknowledge_bundle(
@@ -47,7 +47,7 @@ impl State {
                 reason,
             ));
         }
-        if let Some(told) = self.acknowledgements.get(&node) {
+        if let Some(told) = self.roots.acknowledgements.get(&node) {
             if told.bundle == bundle && told.lagging == *lagging {
                 return Ok(Outcome::Done);
             }
@@ -61,13 +61,13 @@ impl State {
             bundle >= root.created && !roots.has_acknowledged(node, root)
         });
         let (lagging, told_at, modified) = (lagging.clone(), change.now, change.revision());
-        self.acknowledgements.insert(node, Acknowledgement { node, bundle, lagging, told_at, modified });
+        self.roots.acknowledgements.insert(node, Acknowledgement { node, bundle, lagging, told_at, modified });
         change.touch(WatchKey::Acknowledgements);
         Ok(Outcome::Done)
     }
 
     pub(in crate::state) fn remove_acknowledgement(&mut self, change: &mut ApplyContext, node: NodeId) {
-        if self.acknowledgements.remove(&node).is_some() {
+        if self.roots.acknowledgements.remove(&node).is_some() {
             change.touch(WatchKey::Acknowledgements);
         }
     }

@@ -15,13 +15,13 @@ impl State {
     /// Returns the root activation (switch to a new signing root) that this secondary has received from the primary but
     /// has not applied yet.
     pub const fn pending_activation(&self) -> Option<&PendingActivation> {
-        self.pending_activation.as_ref()
+        self.roots.pending_activation.as_ref()
     }
 
     /// Returns the sequence number for the next root activation, which is higher than any that a datacenter has
     /// reported.
     fn next_activation(&self, ca: Ca) -> u64 {
-        let told = self.standings.values().map(|heard| heard.standing.activation).filter(|_| ca == Ca::Mesh);
+        let told = self.roots.standings.values().map(|heard| heard.standing.activation).filter(|_| ca == Ca::Mesh);
         told.fold(self.roots(ca).activation, u64::max) + 1
     }
 
@@ -43,7 +43,7 @@ impl State {
         }
         self.roots_mut(ca).activation = activation;
         if ca == Ca::Mesh {
-            self.fences.remove(&to.made.id);
+            self.roots.fences.remove(&to.made.id);
         }
         let (phase, phase_since) = (RootPhase::Active, change.now);
         self.put_root(change, ca, Root { phase, phase_since, activation, ..to.clone() });
@@ -56,12 +56,13 @@ impl State {
         change: &mut ApplyContext,
         activation: u64,
     ) -> Result<Option<KeyId>, Rejection> {
-        if self.mesh.activation == activation && self.pending_activation.is_none() {
+        if self.roots.mesh.activation == activation && self.roots.pending_activation.is_none() {
             return Ok(None);
         }
-        let heard = self.pending_activation.filter(|heard| heard.activation == activation);
+        let heard = self.roots.pending_activation.filter(|heard| heard.activation == activation);
         let Some(heard) = heard else {
-            let found = Revision(self.pending_activation.map_or(self.mesh.activation, |heard| heard.activation));
+            let found =
+                Revision(self.roots.pending_activation.map_or(self.roots.mesh.activation, |heard| heard.activation));
             return Err(Rejection::Conflict {
                 what: "the pending root activation".into(),
                 expected: Revision(activation),
@@ -70,7 +71,7 @@ impl State {
         };
         let root = self.require_root(Ca::Mesh, &heard.root)?;
         self.switch_active_root(change, Ca::Mesh, &root, activation);
-        self.pending_activation = None;
+        self.roots.pending_activation = None;
         Ok(Some(root.made.id))
     }
 
@@ -116,7 +117,7 @@ impl State {
         expected_active: &KeyId,
         made: &NewRoot,
     ) -> Result<Outcome, Rejection> {
-        let active = self.server.active().cloned().ok_or_else(|| check::not_found("an active server CA root"))?;
+        let active = self.roots.server.active().cloned().ok_or_else(|| check::not_found("an active server CA root"))?;
         if active.made.id == made.id && active.made.certificate == made.certificate {
             return Ok(Outcome::Done);
         }
@@ -136,7 +137,7 @@ impl State {
         }
         self.add_prepared_root(change, Ca::Server, made)?;
         let root = self.require_root(Ca::Server, &made.id)?;
-        self.switch_active_root(change, Ca::Server, &root, self.server.activation + 1);
+        self.switch_active_root(change, Ca::Server, &root, self.roots.server.activation + 1);
         // A compromised server could have installed a succession key of its own.
         if self.has_own_compromised_server() {
             self.discard_succession_key(change);
@@ -147,7 +148,7 @@ impl State {
     /// Checks that the current rotation allows a mesh CA root to be activated, independently of the proposer's own
     /// checks.
     fn check_rotation_activates(&self, root: &Root) -> Result<(), Rejection> {
-        if self.mesh.active().is_none() {
+        if self.roots.mesh.active().is_none() {
             return Ok(());
         }
         let id = root.made.id;
@@ -155,7 +156,7 @@ impl State {
             let phase = root.phase.as_str().into();
             Err(Rejection::WrongPhase { root: id, phase, reason })
         };
-        let Some(rotation) = self.rotation.as_ref().filter(|rotation| rotation.root == Some(id)) else {
+        let Some(rotation) = self.roots.rotation.as_ref().filter(|rotation| rotation.root == Some(id)) else {
             return refused("the root is not the target of a rotation in progress".into());
         };
         if rotation.is_paused {
@@ -168,12 +169,12 @@ impl State {
     }
 
     fn note_activation(&mut self, change: &mut ApplyContext, root: &KeyId) {
-        let rotation = self.rotation.clone().filter(|rotation| rotation.root == Some(*root));
+        let rotation = self.roots.rotation.clone().filter(|rotation| rotation.root == Some(*root));
         if let Some(rotation) = rotation {
             self.put_rotation(change, Rotation { activated_at: Some(change.now), ..Rotation::clone(&rotation) });
             if rotation.cause == RotationCause::Compromise {
                 let has_parent = |id| {
-                    let made = self.mesh.find(id).map(|root| &root.made);
+                    let made = self.roots.mesh.find(id).map(|root| &root.made);
                     made.is_some_and(|made| {
                         !made.chain.is_empty() || !names_itself_as_issuer(made.certificate.as_bytes())
                     })

@@ -16,25 +16,25 @@ impl State {
     /// Returns whether a root with this public key was revoked, tainted or compromised. The ban list is empty below
     /// feature level 3.
     pub fn is_root_key_banned(&self, key: &KeyId) -> bool {
-        self.banned_root_keys.contains(key)
+        self.roots.banned_root_keys.contains(key)
     }
 
     /// Returns the taint record of a root, or `None` if the root is not tainted.
     pub fn tainted(&self, root: &KeyId) -> Option<&TaintedRoot> {
-        self.tainted.get(root)
+        self.roots.tainted.get(root)
     }
 
     /// Returns the roots that are tainted, meaning that they should no longer be relied on.
     pub fn tainted_roots(&self) -> impl Iterator<Item = &TaintedRoot> {
-        self.tainted.values()
+        self.roots.tainted.values()
     }
 
     /// Permanently bans the key of a root that is in the trust bundle. The ban list cannot be full, because
     /// [`Self::check_not_banned`] checked for space when the root was added.
     pub(in crate::state) fn ban_root_key(&mut self, change: &mut ApplyContext, root: &KeyId) {
-        let Some(root) = self.mesh.find(root).filter(|_| self.supports(BANNED_ROOT_KEYS)) else { return };
+        let Some(root) = self.roots.mesh.find(root).filter(|_| self.supports(BANNED_ROOT_KEYS)) else { return };
         let key = root_key_id(&root.made);
-        self.banned_root_keys.insert(key);
+        self.roots.banned_root_keys.insert(key);
         if self.primary().is_none() {
             change.add_tombstone(Tombstone { subject: Withdrawn::RootKey(key), until: NEVER });
         }
@@ -46,7 +46,7 @@ impl State {
 
     /// Records the tombstone of a root that is leaving the primary's trust bundle, if its key is banned.
     pub(in crate::state) fn record_if_revoked(&self, change: &mut ApplyContext, id: &KeyId) {
-        let root = self.mesh.find(id).filter(|root| self.primary().is_none() && self.has_banned_key(&root.made));
+        let root = self.roots.mesh.find(id).filter(|root| self.primary().is_none() && self.has_banned_key(&root.made));
         if let Some(until) = root.map(|root| root.made.not_after) {
             change.add_tombstone(Tombstone { subject: Withdrawn::Root(*id), until });
         }
@@ -54,7 +54,7 @@ impl State {
 
     /// Bans the roots that were tainted before the feature level was raised.
     pub(in crate::state) fn ban_tainted_roots(&mut self, change: &mut ApplyContext) {
-        let tainted: Vec<KeyId> = self.tainted.keys().copied().collect();
+        let tainted: Vec<KeyId> = self.roots.tainted.keys().copied().collect();
         for root in &tainted {
             self.ban_root_key(change, root);
         }
@@ -62,7 +62,7 @@ impl State {
 
     /// Rejects a new mesh CA root whose key is banned.
     pub fn check_not_banned(&self, root: &NewRoot) -> Result<(), Rejection> {
-        check::has_capacity("banned root keys", self.banned_root_keys.len() + ROOTS_MAX, BANNED_ROOT_KEYS_MAX)?;
+        check::has_capacity("banned root keys", self.roots.banned_root_keys.len() + ROOTS_MAX, BANNED_ROOT_KEYS_MAX)?;
         if self.is_root_key_banned(&root_key_id(root)) {
             let reason = "its key belongs to a root that was revoked, tainted or compromised, and can never be used again; \
                  use a new key";
@@ -78,12 +78,12 @@ impl State {
     /// Marks a root as tainted and bans its key. Verifiers receive the taint with the trust bundle.
     pub(in crate::state) fn put_tainted(&mut self, change: &mut ApplyContext, tainted: TaintedRoot) {
         self.ban_root_key(change, &tainted.root);
-        self.tainted.insert(tainted.root, tainted);
+        self.roots.tainted.insert(tainted.root, tainted);
         change.touch(WatchKey::Roots(Ca::Mesh));
     }
 
     pub(super) fn untaint(&mut self, change: &mut ApplyContext, id: &KeyId) {
-        if self.tainted.remove(id).is_some() {
+        if self.roots.tainted.remove(id).is_some() {
             change.touch(WatchKey::Roots(Ca::Mesh));
         }
     }
@@ -91,14 +91,14 @@ impl State {
     /// Records the tombstones of the keys that were banned below feature level 4, or while this was a secondary.
     pub(in crate::state) fn share_banned_keys(&self, change: &mut ApplyContext) {
         if self.primary().is_none() {
-            for key in self.banned_root_keys.clone() {
+            for key in self.roots.banned_root_keys.clone() {
                 change.add_tombstone(Tombstone { subject: Withdrawn::RootKey(key), until: NEVER });
             }
         }
     }
 
     pub(in crate::state) fn taint_banned_roots(&mut self, change: &mut ApplyContext) {
-        let retired = self.mesh.roots.values().filter(|root| root.phase == RootPhase::Retired);
+        let retired = self.roots.mesh.roots.values().filter(|root| root.phase == RootPhase::Retired);
         let banned = retired.filter(|root| self.has_banned_key(&root.made) && self.tainted(&root.made.id).is_none());
         for root in Vec::from_iter(banned.map(|root| root.made.id)) {
             let reason = "another datacenter has banned its key".into();
@@ -109,15 +109,15 @@ impl State {
     /// Bans the key in a tombstone. A full ban list would prevent every rotation, so another datacenter can fill only
     /// half of it.
     pub(in crate::state) fn adopt_ban(&mut self, key: KeyId) {
-        if self.banned_root_keys.len() < BANNED_ROOT_KEYS_MAX / 2 {
-            self.banned_root_keys.insert(key);
+        if self.roots.banned_root_keys.len() < BANNED_ROOT_KEYS_MAX / 2 {
+            self.roots.banned_root_keys.insert(key);
         }
     }
 
     /// Returns whether a banned key belongs to no root in the trust bundle.
     pub(in crate::state) fn has_banned_key_outside_bundle(&self) -> bool {
-        let present = Vec::from_iter(self.mesh.roots.values().map(|root| root_key_id(&root.made)));
-        self.banned_root_keys.iter().any(|key| !present.contains(key))
+        let present = Vec::from_iter(self.roots.mesh.roots.values().map(|root| root_key_id(&root.made)));
+        self.roots.banned_root_keys.iter().any(|key| !present.contains(key))
     }
 }
 

@@ -15,20 +15,20 @@ use crate::{
 
 impl State {
     pub const fn ca_config(&self) -> &StoredCaConfig {
-        &self.config
+        &self.roots.config
     }
 
     /// Returns the interval between a root's activation and the next scheduled rotation, or `None` if rotations are
     /// only started manually.
     pub const fn rotation_period(&self) -> Option<Duration> {
-        self.rotation_period
+        self.roots.rotation_period
     }
 
     /// Returns the configuration keys as the client wrote them, or `None` if they no longer match the effective
     /// configuration.
     pub fn written_ca_config(&self) -> Option<&str> {
-        let written = self.written_config.as_ref()?;
-        let holds = written.config == self.config.config && written.rotation_period == self.rotation_period;
+        let written = self.roots.written_config.as_ref()?;
+        let holds = written.config == self.roots.config.config && written.rotation_period == self.roots.rotation_period;
         holds.then_some(written.keys.as_str())
     }
 
@@ -38,14 +38,14 @@ impl State {
         period: Option<Duration>,
     ) -> Result<Outcome, Rejection> {
         self.require_primary("the CA configuration")?;
-        check_rotation_period(period, self.config.config.leaf_ttl)?;
+        check_rotation_period(period, self.roots.config.config.leaf_ttl)?;
         self.put_rotation_period(change, period);
         Ok(Outcome::Done)
     }
 
     pub(super) fn put_rotation_period(&mut self, change: &mut ApplyContext, period: Option<Duration>) {
-        if self.rotation_period != period {
-            self.rotation_period = period;
+        if self.roots.rotation_period != period {
+            self.roots.rotation_period = period;
             change.touch(WatchKey::Rotation);
             // `RotationPeriod` is part of the CA configuration, which has a single revision for compare-and-set.
             self.touch_ca_config(change);
@@ -58,15 +58,15 @@ impl State {
         keys: &str,
     ) -> Result<Outcome, Rejection> {
         self.require_primary("the CA configuration")?;
-        check::unchanged("CA configuration", expected, self.config.modified)?;
+        check::unchanged("CA configuration", expected, self.roots.config.modified)?;
         check::text("the submitted text of the CA configuration", keys, WRITTEN_BYTES_MAX)?;
-        let (config, rotation_period) = (self.config.config, self.rotation_period);
-        self.written_config = Some(Arc::new(WrittenCaConfig { keys: keys.into(), config, rotation_period }));
+        let (config, rotation_period) = (self.roots.config.config, self.roots.rotation_period);
+        self.roots.written_config = Some(Arc::new(WrittenCaConfig { keys: keys.into(), config, rotation_period }));
         Ok(Outcome::Done)
     }
 
     fn touch_ca_config(&mut self, change: &mut ApplyContext) {
-        self.config.modified = change.revision();
+        self.roots.config.modified = change.revision();
         change.touch(WatchKey::CaConfig);
     }
 
@@ -78,13 +78,13 @@ impl State {
         rotation: Option<&RotationRequest>,
     ) -> Result<Outcome, Rejection> {
         self.require_primary("the CA configuration")?;
-        if self.config.config == *config && self.rotation_period == period && rotation.is_none() {
+        if self.roots.config.config == *config && self.roots.rotation_period == period && rotation.is_none() {
             return Ok(Outcome::Done);
         }
-        check::unchanged("CA configuration", expected, self.config.modified)?;
+        check::unchanged("CA configuration", expected, self.roots.config.modified)?;
         config.validate().map_err(Rejection::BadCaConfig)?;
         check_rotation_period(period, config.leaf_ttl)?;
-        let kind = rotation.map_or(self.config.config.key_kind, |request| request.wanted.key_kind());
+        let kind = rotation.map_or(self.roots.config.config.key_kind, |request| request.wanted.key_kind());
         if config.key_kind != kind {
             let reason = format!(
                 "the root's key type is {kind}, and the change to the CA configuration includes no rotation to a \
@@ -101,20 +101,20 @@ impl State {
     }
 
     pub(in crate::state) fn put_ca_config(&mut self, change: &mut ApplyContext, config: CaConfig) {
-        if self.config.config != config {
-            self.config.config = config;
+        if self.roots.config.config != config {
+            self.roots.config.config = config;
             self.touch_ca_config(change);
         }
     }
 
     /// Sets `PrivateKeyType`, which tracks the key type of the active root or of the root being rotated to.
     pub(in crate::state) fn put_key_kind(&mut self, change: &mut ApplyContext, key_kind: KeyKind) {
-        self.put_ca_config(change, CaConfig { key_kind, ..self.config.config });
+        self.put_ca_config(change, CaConfig { key_kind, ..self.roots.config.config });
     }
 
     /// Returns `LeafCertTTL`.
     pub(in crate::state) const fn leaf_ttl(&self) -> Duration {
-        self.config.config.leaf_ttl
+        self.roots.config.config.leaf_ttl
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{
 impl State {
     /// Returns the roots whose certificates verify against the trust bundle.
     pub fn trusted_roots(&self) -> BTreeSet<KeyId> {
-        self.mesh.roots.keys().flat_map(|anchor| self.trusted_through(anchor)).collect()
+        self.roots.mesh.roots.keys().flat_map(|anchor| self.trusted_through(anchor)).collect()
     }
 
     /// Returns a revoked or compromised root that verifiers still accept because they trust `anchor`.
@@ -25,7 +25,7 @@ impl State {
     }
 
     pub fn cross_signatures(&self) -> impl Iterator<Item = &CrossSignature> {
-        self.cross_signatures.values()
+        self.roots.cross_signatures.values()
     }
 
     /// Returns whether a removed datacenter can sign certificates that verify against the trust bundle. `authorize`
@@ -41,13 +41,13 @@ impl State {
     pub fn trusted_through(&self, anchor: &KeyId) -> Vec<KeyId> {
         let recorded = self.cross_signatures().map(|it| (it.signed_by, it.root, it.not_after));
         // Below feature level 4, only the roots in the trust bundle show who cross-signed them.
-        let current = self.mesh.roots.values().filter_map(|root| {
+        let current = self.roots.mesh.roots.values().filter_map(|root| {
             root.bridge.as_ref().map(|cross_cert| (cross_cert.signed_by, root.made.id, cross_cert.not_after))
         });
         let cutoff = self.expiry_cutoff();
         let edges = Vec::from_iter(recorded.chain(current).filter(|(.., not_after)| *not_after >= cutoff));
         let (mut trusted, mut expanded, mut next) = (vec![*anchor], BTreeSet::new(), vec![*anchor]);
-        let is_present = |id: &KeyId| id == anchor || self.mesh.find(id).is_some();
+        let is_present = |id: &KeyId| id == anchor || self.roots.mesh.find(id).is_some();
         while let Some(signer) = next.pop() {
             for (_, root, _) in edges.iter().filter(|(signed_by, ..)| *signed_by == signer) {
                 if !trusted.contains(root) {
@@ -85,7 +85,7 @@ impl State {
     pub(in crate::state) fn record_cross_signature(&mut self, root: &Root) {
         let Some(cross_cert) = &root.bridge else { return };
         let (signed_by, not_after) = (cross_cert.signed_by, cross_cert.not_after);
-        let signer_key = self.mesh.find(&signed_by).map_or(signed_by, |signer| root_key_id(&signer.made));
+        let signer_key = self.roots.mesh.find(&signed_by).map_or(signed_by, |signer| root_key_id(&signer.made));
         let (root, issuers) = (root.made.id, Vec::new());
         self.merge_cross_signature(&CrossSignature {
             root,
@@ -102,7 +102,7 @@ impl State {
         if !self.supports(EXPOSURE) {
             return;
         }
-        let all = Arc::make_mut(&mut self.cross_signatures);
+        let all = Arc::make_mut(&mut self.roots.cross_signatures);
         let record = all.entry((new.root, new.signed_by)).or_insert(CrossSignature { issuers: Vec::new(), ..*new });
         record.not_after = record.not_after.max(new.not_after);
         record.is_revoked |= new.is_revoked;
@@ -111,20 +111,24 @@ impl State {
         }
         let (trusted, cutoff) = (self.trusted_roots(), self.expiry_cutoff());
         let value = |it: &&CrossSignature| {
-            (it.not_after >= cutoff && trusted.contains(&it.root), self.mesh.find(&it.root).is_some(), it.is_revoked)
+            (
+                it.not_after >= cutoff && trusted.contains(&it.root),
+                self.roots.mesh.find(&it.root).is_some(),
+                it.is_revoked,
+            )
         };
         let Some(evicted) = self.cross_signatures().min_by_key(|it| (value(it), it.not_after)).cloned() else { return };
         let warning =
             if evicted.is_revoked { RootWarning::UnknownCrossSignatures } else { RootWarning::IncompleteHistory };
         self.warn_signers_of(&evicted.root, warning);
-        Arc::make_mut(&mut self.cross_signatures).remove(&(evicted.root, evicted.signed_by));
+        Arc::make_mut(&mut self.roots.cross_signatures).remove(&(evicted.root, evicted.signed_by));
     }
 
     /// Records that a root outside the trust bundle, or about to leave it, must no longer be accepted. The leader then
     /// replaces every root that leads to it.
     pub(in crate::state) fn mark_root_revoked(&mut self, change: &mut ApplyContext, id: &KeyId) {
         if self.cross_signatures().any(|it| it.root == *id && !it.is_revoked) {
-            let signatures = Arc::make_mut(&mut self.cross_signatures).values_mut();
+            let signatures = Arc::make_mut(&mut self.roots.cross_signatures).values_mut();
             signatures.filter(|it| it.root == *id).for_each(|it| it.is_revoked = true);
             change.touch(WatchKey::Roots(Ca::Mesh));
             change.touch(WatchKey::RevokedIssuers);
@@ -143,11 +147,11 @@ impl State {
         } else if self.tainted(&id).is_some() {
             self.warn_signers_of(&id, RootWarning::UnknownCrossSignatures);
         }
-        Arc::make_mut(&mut self.root_warnings).retain(|(root, _)| *root != id);
+        Arc::make_mut(&mut self.roots.root_warnings).retain(|(root, _)| *root != id);
         if self.primary().is_none() && self.cross_signatures().any(|it| it.root == id) {
             let issuers = Vec::from_iter(self.current_issuers().filter(|it| it.root == id));
             let cutoff = change.ended_by;
-            for signature in Arc::make_mut(&mut self.cross_signatures).values_mut() {
+            for signature in Arc::make_mut(&mut self.roots.cross_signatures).values_mut() {
                 signature.issuers.extend(issuers.iter().filter(|it| it.root == signature.root).cloned());
                 signature.issuers.retain(|it| it.not_after >= cutoff);
             }

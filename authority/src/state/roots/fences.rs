@@ -14,7 +14,7 @@ impl State {
     /// Returns the record written when this datacenter stopped issuing under a root. It holds the expiry of the last
     /// leaf under that root.
     pub fn fence_of(&self, root: &KeyId) -> Option<&Fence> {
-        self.fences.get(root)
+        self.roots.fences.get(root)
     }
 
     /// Moves the fence of each selected root back to `to`, if every remaining leaf under that root is revoked.
@@ -26,13 +26,13 @@ impl State {
     ) {
         let is_released = |fence: &&Fence| {
             let is_candidate =
-                select(&fence.root) && fence.last_not_after > to && !self.unlogged_roots.contains(&fence.root);
-            let root = self.mesh.find(&fence.root).filter(|_| is_candidate);
+                select(&fence.root) && fence.last_not_after > to && !self.roots.unlogged_roots.contains(&fence.root);
+            let root = self.roots.mesh.find(&fence.root).filter(|_| is_candidate);
             let revoked = root.map_or(0, |root| self.revoked_leaves_under(&root.made.id));
             root.is_some_and(|root| revoked > 0 && revoked == self.leaves_under(&root.made.id).unexpired)
         };
-        for fence in Vec::from_iter(self.fences.values().filter(is_released).copied()) {
-            self.fences.insert(fence.root, Fence { last_not_after: to, ..fence });
+        for fence in Vec::from_iter(self.roots.fences.values().filter(is_released).copied()) {
+            self.roots.fences.insert(fence.root, Fence { last_not_after: to, ..fence });
             change.touch(WatchKey::Rotation);
         }
     }
@@ -43,9 +43,10 @@ impl State {
         let root = root.made.id;
         let last_not_after = self.leaves_under(&root).last_not_after.max(self.fenced_until(&root));
 
-        let unlogged = self.unlogged_roots.contains(&root).then(|| self.now().plus(self.config.config.leaf_ttl));
+        let unlogged =
+            self.roots.unlogged_roots.contains(&root).then(|| self.now().plus(self.roots.config.config.leaf_ttl));
         let last_not_after = last_not_after.max(unlogged.unwrap_or_default());
-        self.fences.insert(root, Fence { root, activation, last_not_after });
+        self.roots.fences.insert(root, Fence { root, activation, last_not_after });
     }
 
     pub(in crate::state) fn remote_root_dependency(
@@ -54,7 +55,8 @@ impl State {
         root: &KeyId,
         now: Timestamp,
     ) -> Option<RootDependency> {
-        let heard = self.standings.get(name).filter(|heard| heard.standing.activation == self.mesh.activation);
+        let heard =
+            self.roots.standings.get(name).filter(|heard| heard.standing.activation == self.roots.mesh.activation);
         if let Some(heard) = heard {
             let left = heard.standing.for_root(root)?;
             // A leaf cannot outlive its issuer, so cap the reported expiry at that of the issuers.
@@ -67,7 +69,7 @@ impl State {
         }
         let issuers = self.remote_issuers().filter(|it| it.datacenter == *name && it.root == *root);
         // Under an imported or restored root, the datacenter may have issuers that this primary has no record of.
-        let unrecorded = self.mesh.find(root).filter(|_| self.unlogged_roots.contains(root));
+        let unrecorded = self.roots.mesh.find(root).filter(|_| self.roots.unlogged_roots.contains(root));
         let expiries = issuers.map(|issuer| issuer.not_after).chain(unrecorded.map(|root| root.made.not_after));
         let until = expiries.max()?.plus(CLOCK_SKEW);
         (until >= now).then(|| RootDependency::NoFence { datacenter: name.clone(), until })
@@ -75,6 +77,6 @@ impl State {
 
     /// Returns the expiry in a root's fence, or the epoch if it has none.
     pub(in crate::state) fn fenced_until(&self, root: &KeyId) -> Timestamp {
-        self.fences.get(root).map_or(Timestamp::EPOCH, |fence| fence.last_not_after)
+        self.roots.fences.get(root).map_or(Timestamp::EPOCH, |fence| fence.last_not_after)
     }
 }

@@ -27,8 +27,8 @@ impl State {
         table.roots.iter().try_for_each(|root| check_root_form(&root.made))?;
         let mut reasons = controls.tainted.iter().map(|tainted| &tainted.reason);
         reasons.try_for_each(|reason| check::text("the reason for tainting a root", reason, REASON_BYTES_MAX))?;
-        if table.activation > self.mesh.activation.saturating_add(FORGOTTEN_ACTIVATIONS_MAX) {
-            let reason = format!("the primary's latest root activation is number {}", self.mesh.activation);
+        if table.activation > self.roots.mesh.activation.saturating_add(FORGOTTEN_ACTIVATIONS_MAX) {
+            let reason = format!("the primary's latest root activation is number {}", self.roots.mesh.activation);
             return Err(check::invalid(format!("root activation {}", table.activation), reason));
         }
         Ok(())
@@ -52,7 +52,7 @@ impl State {
                 self.check_recipients(sealed)?;
                 (BUILTIN.into(), Some(sealed.clone()))
             }
-            RootKeyLocation::Provider(provider) if self.outside_providers.contains_key(provider) => {
+            RootKeyLocation::Provider(provider) if self.roots.outside_providers.contains_key(provider) => {
                 (provider.clone(), None)
             }
             RootKeyLocation::Provider(provider) => {
@@ -63,15 +63,15 @@ impl State {
         self.put_root(change, Ca::Mesh, Root { made, ..Root::clone(&root) });
         change.touch(WatchKey::CaConfig);
         let is_needless = |it: &Arc<Rotation>| it.cause == RotationCause::LostKey && root.phase == RootPhase::Active;
-        Ok(self.rotation.clone().filter(|rotation| rotation.former == *id && is_needless(rotation)))
+        Ok(self.roots.rotation.clone().filter(|rotation| rotation.former == *id && is_needless(rotation)))
     }
 
     /// Records that a root may have certificates that are not in the issuance log.
     pub(in crate::state) fn mark_unlogged(&mut self, id: &KeyId) {
-        let Some(root) = self.mesh.find(id).filter(|_| self.supports(UNLOGGED_ROOTS)).cloned() else { return };
-        self.unlogged_roots.insert(*id);
+        let Some(root) = self.roots.mesh.find(id).filter(|_| self.supports(UNLOGGED_ROOTS)).cloned() else { return };
+        self.roots.unlogged_roots.insert(*id);
         if root.phase == RootPhase::Retired {
-            self.record_fence(&root, self.mesh.activation);
+            self.record_fence(&root, self.roots.mesh.activation);
         }
     }
 
@@ -83,7 +83,7 @@ impl State {
         change: &mut ApplyContext,
         original: &NewRoot,
     ) -> Result<Outcome, Rejection> {
-        let is_lost = self.mesh.active().is_some_and(|active| active.made.is_key_lost());
+        let is_lost = self.roots.mesh.active().is_some_and(|active| active.made.is_key_lost());
         if !is_lost || original.provider != BUILTIN || !original.chain.is_empty() || self.check_may_rotate().is_err() {
             return Ok(Outcome::Done);
         }
@@ -100,9 +100,9 @@ impl State {
 
     /// Keeps `active` as the active root, with an activation number of at least `minimum`.
     pub(in crate::state) fn raise_activation(&mut self, change: &mut ApplyContext, active: &Root, minimum: u64) {
-        let activation = self.mesh.activation.max(minimum);
+        let activation = self.roots.mesh.activation.max(minimum);
 
-        self.mesh.activation = activation;
+        self.roots.mesh.activation = activation;
         self.put_root(change, Ca::Mesh, Root { activation, ..active.clone() });
     }
 
@@ -113,7 +113,7 @@ impl State {
     ) -> Result<(), Rejection> {
         check_root_form(root)?;
         self.check_not_banned(root)?;
-        check::has_capacity("roots", self.mesh.roots.len(), ROOTS_MAX)?;
+        check::has_capacity("roots", self.roots.mesh.roots.len(), ROOTS_MAX)?;
 
         self.put_root(change, Ca::Mesh, change.new_root(root, RootPhase::Retired));
         Ok(())

@@ -25,9 +25,11 @@ impl State {
 
     /// Returns the roots that Linkerd proxies trust, or `None` if they are unknown.
     pub fn linkerd_anchors(&self) -> Option<BTreeSet<KeyId>> {
-        match &self.mesh_trust.linkerd {
+        match &self.roots.mesh_trust.linkerd {
             LinkerdAnchors::Confirmed(anchors) => Some(anchors.clone()),
-            LinkerdAnchors::Unrecorded if self.mesh.activation == 1 => self.mesh.active().map(|it| [it.made.id].into()),
+            LinkerdAnchors::Unrecorded if self.roots.mesh.activation == 1 => {
+                self.roots.mesh.active().map(|it| [it.made.id].into())
+            }
             LinkerdAnchors::Unrecorded | LinkerdAnchors::Overridden => None,
         }
     }
@@ -35,13 +37,13 @@ impl State {
     /// Returns the roots that each verify a chain that is issued under `root` at time `at`. A leaf is served without a
     /// cross-signed certificate that expires before it.
     pub fn chain_anchors(&self, root: &Root, at: Timestamp) -> Vec<KeyId> {
-        let cross_cert = root.bridge.iter().filter(|it| it.not_after >= at.plus(self.config.config.leaf_ttl));
+        let cross_cert = root.bridge.iter().filter(|it| it.not_after >= at.plus(self.roots.config.config.leaf_ttl));
         std::iter::once(root.made.id).chain(cross_cert.map(|it| it.signed_by)).collect()
     }
 
     pub(in crate::state) fn istio_proxies_without(&self, anchors: &[KeyId], now: Timestamp) -> ProxyCount {
-        let published = Vec::from_iter(anchors.iter().filter_map(|id| self.mesh.find(id)));
-        let confirmed = self.mesh_trust.istio.as_ref().map(|(roots, _)| roots);
+        let published = Vec::from_iter(anchors.iter().filter_map(|id| self.roots.mesh.find(id)));
+        let confirmed = self.roots.mesh_trust.istio.as_ref().map(|(roots, _)| roots);
         if published.iter().any(|root| confirmed.is_some_and(|roots| roots.contains(&root.made.id))) {
             return ProxyCount::default();
         }
@@ -59,7 +61,7 @@ impl State {
         now: Timestamp,
         select: impl Fn(&ProxyReport) -> ProxyCount,
     ) -> ProxyCount {
-        self.proxy_reports.values().map(|report| select(report)).filter(|it| it.until >= now).collect()
+        self.roots.proxy_reports.values().map(|report| select(report)).filter(|it| it.until >= now).collect()
     }
 
     pub(in crate::state) fn announce_proxies(
@@ -69,7 +71,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.announcing_datacenter(name, cluster)?;
         check::at_most("roots in a datacenter's report of its proxies", report.roots.len(), ROOTS_MAX)?;
-        self.proxy_reports.insert(name.clone(), Arc::new(report.clone()));
+        self.roots.proxy_reports.insert(name.clone(), Arc::new(report.clone()));
         change.touch(WatchKey::Rotation);
         Ok(Outcome::Done)
     }
@@ -85,9 +87,11 @@ impl State {
             MeshConfirmation::Linkerd(anchors) => {
                 let anchors = anchors.clone().unwrap_or(bundle);
                 check::at_most("trust anchors of Linkerd", anchors.len(), ANCHORS_MAX)?;
-                Arc::make_mut(&mut self.mesh_trust).linkerd = LinkerdAnchors::Confirmed(anchors);
+                Arc::make_mut(&mut self.roots.mesh_trust).linkerd = LinkerdAnchors::Confirmed(anchors);
             }
-            MeshConfirmation::Istio => Arc::make_mut(&mut self.mesh_trust).istio = Some((bundle, change.revision())),
+            MeshConfirmation::Istio => {
+                Arc::make_mut(&mut self.roots.mesh_trust).istio = Some((bundle, change.revision()))
+            }
         }
         change.touch(WatchKey::Rotation);
         Ok(Outcome::Done)
@@ -99,7 +103,7 @@ impl State {
         if !self.supports(MESH_TRUST) {
             return;
         }
-        Arc::make_mut(&mut self.mesh_trust).linkerd = if self.has_mesh(MeshKind::Linkerd, self.now()) {
+        Arc::make_mut(&mut self.roots.mesh_trust).linkerd = if self.has_mesh(MeshKind::Linkerd, self.now()) {
             self.linkerd_anchors().map_or(LinkerdAnchors::Overridden, LinkerdAnchors::Confirmed)
         } else {
             LinkerdAnchors::Unrecorded
@@ -109,15 +113,15 @@ impl State {
     /// Records that the trust bundles in the earlier responses to Istio proxies can have a revoked root.
     pub(in crate::state) fn note_revoked_root(&mut self, change: &ApplyContext) {
         if self.supports(MESH_TRUST) {
-            Arc::make_mut(&mut self.mesh_trust).root_revoked_at = change.revision();
+            Arc::make_mut(&mut self.roots.mesh_trust).root_revoked_at = change.revision();
         }
     }
 
     pub(in crate::state) fn mesh_trust(&self) -> &MeshTrust {
-        &self.mesh_trust
+        &self.roots.mesh_trust
     }
 
     pub(in crate::state) fn proxy_report(&self, datacenter: &Name) -> Option<&Arc<ProxyReport>> {
-        self.proxy_reports.get(datacenter)
+        self.roots.proxy_reports.get(datacenter)
     }
 }

@@ -19,19 +19,19 @@ impl State {
     /// Returns the state that tracks how federated trust domains poll for the trust bundle. A rotation uses it to delay
     /// a new root's activation until they have had time to fetch that root.
     pub fn partner_polling(&self) -> &PartnerPolling {
-        &self.partner_polling
+        &self.roots.partner_polling
     }
 
     /// Returns the longest SPIFFE bundle refresh hint (polling interval) among the servers and datacenters that
     /// federated trust domains poll, or `None` if none is polled.
     pub fn longest_refresh_hint(&self) -> Option<Duration> {
-        self.partner_polling.refresh_hints.values().copied().max()
+        self.roots.partner_polling.refresh_hints.values().copied().max()
     }
 
     /// Returns the sequence number of this trust domain's bundle. It increases exactly when the set of roots or JWT
     /// keys changes.
     pub fn bundle_sequence(&self) -> u64 {
-        self.bundle_version.map_or(1, |version| version.sequence)
+        self.roots.bundle_version.map_or(1, |version| version.sequence)
     }
 
     pub(in crate::state) fn announce_refresh_hint(
@@ -56,8 +56,8 @@ impl State {
             let reason = format!("the maximum is {} seconds", REFRESH_HINT_MAX.as_secs());
             return Err(check::invalid(format!("a SPIFFE bundle refresh hint of {} seconds", hint.as_secs()), reason));
         }
-        if self.partner_polling.refresh_hints.get(host).copied() != refresh_hint {
-            let hints = &mut Arc::make_mut(&mut self.partner_polling).refresh_hints;
+        if self.roots.partner_polling.refresh_hints.get(host).copied() != refresh_hint {
+            let hints = &mut Arc::make_mut(&mut self.roots.partner_polling).refresh_hints;
             match refresh_hint {
                 Some(hint) => hints.insert(host.clone(), hint),
                 None => hints.remove(host),
@@ -68,7 +68,7 @@ impl State {
     }
 
     pub(in crate::state) fn remove_refresh_hint(&mut self, host: &BundleHost) {
-        Arc::make_mut(&mut self.partner_polling).refresh_hints.remove(host);
+        Arc::make_mut(&mut self.roots.partner_polling).refresh_hints.remove(host);
     }
 
     /// Restarts the delay before a new root's activation if `host` has just received that root and federated trust
@@ -79,7 +79,7 @@ impl State {
         host: &BundleHost,
         has_arrived: impl FnOnce(&Self, &Root) -> bool,
     ) {
-        let is_polled = self.partner_polling.refresh_hints.contains_key(host);
+        let is_polled = self.roots.partner_polling.refresh_hints.contains_key(host);
         if is_polled && self.awaited_root().is_some_and(|root| has_arrived(self, root)) {
             self.restart_partner_wait(change);
         }
@@ -89,15 +89,15 @@ impl State {
     /// activated. Below the feature level [`PARTNER_WAIT`] no refresh hints are recorded, so this writes nothing.
     pub(in crate::state) fn restart_partner_wait(&mut self, change: &mut ApplyContext) {
         let is_waiting = self.awaited_root().is_some() && self.longest_refresh_hint().is_some();
-        if let Some(id) = self.rotation.as_ref().filter(|_| is_waiting).map(|rotation| rotation.id) {
-            Arc::make_mut(&mut self.partner_polling).restarted = Some((id, change.now));
+        if let Some(id) = self.roots.rotation.as_ref().filter(|_| is_waiting).map(|rotation| rotation.id) {
+            Arc::make_mut(&mut self.roots.partner_polling).restarted = Some((id, change.now));
             change.touch(WatchKey::Rotation);
         }
     }
 
     /// Returns the root that the current rotation has published but not yet activated.
     fn awaited_root(&self) -> Option<&Root> {
-        let root = self.mesh.find(&self.rotation.as_ref()?.root?)?;
+        let root = self.roots.mesh.find(&self.roots.rotation.as_ref()?.root?)?;
         (root.phase == RootPhase::Prepared).then_some(root)
     }
 
@@ -106,13 +106,13 @@ impl State {
         if !is_touched || !self.supports(TRUST) {
             return;
         }
-        let roots = self.mesh.roots.keys().map(|id| id.0);
+        let roots = self.roots.mesh.roots.keys().map(|id| id.0);
         let keys = self.jwt_keys().map(|key| key.public_key.id.0);
         let hash = roots.chain([[0; 20]]).chain(keys).fold(Sha256::new(), |hash, id| hash.chain_update(id));
-        let (content, former) = (Digest(hash.finalize().into()), self.bundle_version);
+        let (content, former) = (Digest(hash.finalize().into()), self.roots.bundle_version);
         if former.is_none_or(|former| former.content != content) {
             let next = former.map_or(1, |former| former.sequence.saturating_add(1));
-            self.bundle_version = Some(BundleVersion { content, sequence: next.max(self.now().0 / 1000) });
+            self.roots.bundle_version = Some(BundleVersion { content, sequence: next.max(self.now().0 / 1000) });
         }
     }
 }

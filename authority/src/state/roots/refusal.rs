@@ -29,7 +29,7 @@ impl State {
     /// Returns the sequence number of the last root activation that this secondary has received from the primary,
     /// whether or not it issues under that root yet.
     pub(super) fn received_activation(&self) -> u64 {
-        self.pending_activation.map_or(self.mesh.activation, |heard| heard.activation)
+        self.roots.pending_activation.map_or(self.roots.mesh.activation, |heard| heard.activation)
     }
 
     /// Builds a change that applies only the primary's halt flag and tainted roots. The rejected roots and
@@ -46,14 +46,14 @@ impl State {
 
     /// Returns the CA table that this secondary last accepted from the primary.
     pub(in crate::state) fn received_ca_table(&self, trust_domain: TrustDomain) -> CaTable {
-        let roots = self.mesh.bundle().iter().map(|root| self.as_received(root)).collect();
+        let roots = self.roots.mesh.bundle().iter().map(|root| self.as_received(root)).collect();
         CaTable { trust_domain, config: self.ca_config().config, roots, activation: self.received_activation() }
     }
 
     /// Returns a copy of `root` with the lifecycle phase that the primary reported. That phase can differ from the
     /// local one while this secondary has yet to switch to the primary's active root.
     fn as_received(&self, root: &Root) -> Root {
-        let phase = match (&self.pending_activation, root.phase) {
+        let phase = match (&self.roots.pending_activation, root.phase) {
             (Some(heard), _) if heard.root == root.made.id => RootPhase::Active,
             (Some(_), RootPhase::Active) => RootPhase::Retired,
             (_, phase) => phase,

@@ -46,16 +46,16 @@ impl State {
     /// The first root is activated immediately, because no agent trusts an earlier one. A new root is also activated
     /// immediately if the locally active root has left the trust bundle, because no other root could issue.
     fn must_defer_activation(&self, ca: &CaTable) -> bool {
-        let is_news = ca.activation > self.mesh.activation && self.mesh.activation > 0;
+        let is_news = ca.activation > self.roots.mesh.activation && self.roots.mesh.activation > 0;
         let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.made.id);
-        let is_other = self.mesh.active().is_some_and(|root| Some(root.made.id) != active);
+        let is_other = self.roots.mesh.active().is_some_and(|root| Some(root.made.id) != active);
         is_news && is_other
     }
 
     fn replicate_root(&mut self, change: &mut ApplyContext, heard: &Root) {
-        let found = self.mesh.find(&heard.made.id).cloned();
+        let found = self.roots.mesh.find(&heard.made.id).cloned();
         let mut root = Root { created: change.revision(), phase_since: change.now, ..heard.clone() };
-        if self.pending_activation.is_some() {
+        if self.roots.pending_activation.is_some() {
             // Until this datacenter switches issuance, its active root stays active and the new root stays prepared.
             let here = found.as_ref().map(|found| (found.phase, found.activation));
             (root.phase, root.activation) = match (heard.phase, here) {
@@ -69,7 +69,7 @@ impl State {
         } else if root.phase == RootPhase::Retired
             && let Some(found) = found.as_ref().filter(|found| found.phase == RootPhase::Active)
         {
-            self.record_fence(found, self.mesh.activation);
+            self.record_fence(found, self.roots.mesh.activation);
         }
         if let Some(found) = &found {
             root.created = found.created;
@@ -84,11 +84,11 @@ impl State {
     }
 
     pub(in crate::state) fn replicate_taints(&mut self, change: &mut ApplyContext, switches: &EmergencyControls) {
-        let untainted: Vec<KeyId> = self.tainted.keys().copied().collect();
+        let untainted: Vec<KeyId> = self.roots.tainted.keys().copied().collect();
         let untainted = untainted.into_iter().filter(|id| switches.tainted.iter().all(|tainted| tainted.root != *id));
         untainted.for_each(|id| self.untaint(change, &id));
         for tainted in &switches.tainted {
-            if self.mesh.find(&tainted.root).is_some() && self.tainted.get(&tainted.root) != Some(tainted) {
+            if self.roots.mesh.find(&tainted.root).is_some() && self.roots.tainted.get(&tainted.root) != Some(tainted) {
                 self.put_tainted(change, tainted.clone());
             }
         }
@@ -99,10 +99,10 @@ impl State {
         let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active);
         let deferred = active.filter(|_| self.must_defer_activation(ca));
 
-        self.pending_activation =
+        self.roots.pending_activation =
             deferred.map(|root| PendingActivation { activation: ca.activation, root: root.made.id });
-        if self.pending_activation.is_none() {
-            self.mesh.activation = ca.activation;
+        if self.roots.pending_activation.is_none() {
+            self.roots.mesh.activation = ca.activation;
         }
 
         for root in &ca.roots {

@@ -14,7 +14,7 @@ use crate::{
 impl State {
     /// Returns the most recently rolled back rotation, whether or not it had activated its root.
     pub const fn last_rolled_back(&self) -> Option<&Arc<LastRotation>> {
-        self.taken_back.as_ref()
+        self.roots.taken_back.as_ref()
     }
 
     /// Rolls back a rotation. `seen` is the ID of the rotation that the operator selected, either the current or the
@@ -25,8 +25,8 @@ impl State {
         seen: Revision,
     ) -> Result<Option<Arc<Rotation>>, Rejection> {
         self.require_primary("the root")?;
-        let Some(rotation) = self.rotation.clone() else {
-            let last = self.last_rotation.clone().filter(|last| last.rotation.id == seen);
+        let Some(rotation) = self.roots.rotation.clone() else {
+            let last = self.roots.last_rotation.clone().filter(|last| last.rotation.id == seen);
             if last.is_none() && self.was_rolled_back(seen) {
                 return Ok(None);
             }
@@ -69,13 +69,13 @@ impl State {
     /// Returns whether this rotation was already rolled back. This makes the request idempotent when two operators send
     /// it.
     fn was_rolled_back(&self, rotation: Revision) -> bool {
-        self.taken_back.as_ref().is_some_and(|taken| taken.rotation.id == rotation)
+        self.roots.taken_back.as_ref().is_some_and(|taken| taken.rotation.id == rotation)
     }
 
     fn record_rolled_back(&mut self, change: &ApplyContext, rotation: &Rotation, end: RotationEnd) {
         if self.supports(ROTATIONS) {
             let rotation = rotation.clone();
-            self.taken_back = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
+            self.roots.taken_back = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
         }
     }
 
@@ -103,17 +103,17 @@ impl State {
         let is_roll_back = rotation.cause == RotationCause::RollBack;
 
         // The root of a rollback was active before and may have leaves in use, so it continues to drain.
-        if let Some(root) = rotation.root.and_then(|root| self.mesh.find(&root)).filter(|_| is_roll_back) {
+        if let Some(root) = rotation.root.and_then(|root| self.roots.mesh.find(&root)).filter(|_| is_roll_back) {
             let retired = Root { phase: RootPhase::Retired, phase_since: change.now, ..Root::clone(root) };
             self.put_root(change, Ca::Mesh, retired);
         }
-        if let Some(former) = self.mesh.find(&rotation.former) {
+        if let Some(former) = self.roots.mesh.find(&rotation.former) {
             self.put_key_kind(change, former.made.key_kind);
         }
-        let active = self.mesh.active().map(|root| root.made.id);
-        let last = self.last_rotation.clone().filter(|last| {
+        let active = self.roots.mesh.active().map(|root| root.made.id);
+        let last = self.roots.last_rotation.clone().filter(|last| {
             let was_activated = last.end != RotationEnd::Abandoned && last.rotation.root == active;
-            was_activated && self.mesh.find(&last.rotation.former).is_some()
+            was_activated && self.roots.mesh.find(&last.rotation.former).is_some()
         });
         // The rollback is canceled, so the rotation that it would have undone counts as finished again.
         let last = last.map(|last| match last.end {
@@ -124,7 +124,7 @@ impl State {
         });
         self.record_rolled_back(change, rotation, RotationEnd::Abandoned);
         self.end_rotation(change, rotation, RotationEnd::Abandoned);
-        self.last_rotation = last.or(self.last_rotation.take());
+        self.roots.last_rotation = last.or(self.roots.last_rotation.take());
     }
 
     /// Disables the rotation schedule if it triggered this rotation. Otherwise the rotation that the operator has just
@@ -140,13 +140,13 @@ impl State {
     /// other rotation.
     fn begin_roll_back(&mut self, change: &mut ApplyContext, rotation: &Rotation) -> Result<(), Rejection> {
         let refused = |reason: String| Err(check::invalid(format!("the rollback of rotation {}", rotation.id), reason));
-        let active = self.mesh.active().map(|root| root.made.id);
+        let active = self.roots.mesh.active().map(|root| root.made.id);
         if active != rotation.root {
             return refused(
                 "only the latest activation can be rolled back, and another root has been activated since".into(),
             );
         }
-        let Some(former) = self.mesh.find(&rotation.former).cloned() else {
+        let Some(former) = self.roots.mesh.find(&rotation.former).cloned() else {
             return refused(format!("the previous root {} has already been pruned", rotation.former));
         };
         if let Some(revoked) = self.revoked_root_behind(&rotation.former).filter(|_| self.supports(EXPOSURE)) {
@@ -158,7 +158,7 @@ impl State {
                 rotation.former
             ));
         }
-        if former.made.not_after <= change.now.plus(self.config.config.leaf_ttl) {
+        if former.made.not_after <= change.now.plus(self.roots.config.config.leaf_ttl) {
             let (id, end) = (rotation.former, former.made.not_after);
             return refused(format!(
                 "the previous root {id} expires at {end}, before the certificates that it would issue"
@@ -172,7 +172,7 @@ impl State {
             return Err(Rejection::Halted);
         }
         self.record_rolled_back(change, rotation, RotationEnd::RolledBack);
-        if self.rotation.is_some() {
+        if self.roots.rotation.is_some() {
             self.end_rotation(change, &Arc::new(rotation.clone()), RotationEnd::RolledBack);
         }
         let (phase, phase_since) = (RootPhase::Prepared, change.now);

@@ -20,48 +20,48 @@ use crate::{
 impl State {
     pub const fn roots(&self, ca: Ca) -> &RootSet {
         match ca {
-            Ca::Mesh => &self.mesh,
-            Ca::Server => &self.server,
+            Ca::Mesh => &self.roots.mesh,
+            Ca::Server => &self.roots.server,
         }
     }
 
     /// Returns the root in the trust bundle that has this public key.
     pub fn root_with_key(&self, key: &KeyId) -> Option<&Arc<Root>> {
-        self.mesh.roots.values().find(|root| root_key_id(&root.made) == *key)
+        self.roots.mesh.roots.values().find(|root| root_key_id(&root.made) == *key)
     }
 
     /// Returns the roots of the mesh CA, which form the trust bundle of workloads.
     pub const fn mesh(&self) -> &RootSet {
-        &self.mesh
+        &self.roots.mesh
     }
 
     /// Returns the roots of this datacenter's server CA.
     pub const fn server(&self) -> &RootSet {
-        &self.server
+        &self.roots.server
     }
 
     pub(in crate::state) const fn roots_mut(&mut self, ca: Ca) -> &mut RootSet {
         match ca {
-            Ca::Mesh => &mut self.mesh,
-            Ca::Server => &mut self.server,
+            Ca::Mesh => &mut self.roots.mesh,
+            Ca::Server => &mut self.roots.server,
         }
     }
 
     pub(in crate::state) fn is_active(&self, root: &KeyId) -> bool {
-        self.mesh.active().is_some_and(|active| active.made.id == *root)
+        self.roots.mesh.active().is_some_and(|active| active.made.id == *root)
     }
 
     /// Returns the key type for a new issuer under `root`. During a rotation, the configuration already has the next
     /// root's type, but an issuer must neither add ML-DSA to a classical chain nor weaken an ML-DSA chain.
     pub fn issuer_key_kind(&self, root: &KeyId) -> KeyKind {
-        let configured = self.config.config.key_kind;
-        let of_root = self.mesh.find(root).map(|root| root.made.key_kind);
+        let configured = self.roots.config.config.key_kind;
+        let of_root = self.roots.mesh.find(root).map(|root| root.made.key_kind);
         of_root.filter(|kind| kind.is_post_quantum() || configured.is_post_quantum()).unwrap_or(configured)
     }
 
     /// Returns the root if it may sign issuers, which requires it to be prepared or active.
     pub(in crate::state) fn signing_root(&self, id: &KeyId) -> Result<Arc<Root>, Rejection> {
-        let root = self.mesh.find(id).cloned().ok_or_else(|| check::not_found(format!("root {id}")))?;
+        let root = self.roots.mesh.find(id).cloned().ok_or_else(|| check::not_found(format!("root {id}")))?;
         match root.phase {
             RootPhase::Prepared | RootPhase::Active => Ok(root),
             RootPhase::Retired => {
@@ -77,7 +77,7 @@ impl State {
         made: &ServerCertificate,
     ) -> Result<(), Rejection> {
         check::der("the server certificate", &made.certificate, CERTIFICATE_BYTES_MAX)?;
-        let root = self.server.find(&made.root);
+        let root = self.roots.server.find(&made.root);
         let root = root.ok_or_else(|| check::not_found(format!("the server CA root {}", made.root)))?;
         if root.phase == RootPhase::Retired {
             let phase = root.phase.as_str().into();
@@ -111,7 +111,7 @@ impl State {
             };
         }
         self.require_root_ownership(ca)?;
-        if ca == Ca::Mesh && self.mesh.active().is_some() {
+        if ca == Ca::Mesh && self.roots.mesh.active().is_some() {
             let reason = "an active root already exists; run `carrack ca rotate` to replace it".into();
             return Err(Rejection::Invalid { what: format!("the root {}", made.id), reason });
         }
@@ -159,7 +159,7 @@ impl State {
             let reason = "only a retired root can be removed from the trust bundle".into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
-        self.server.roots.remove(id);
+        self.roots.server.roots.remove(id);
         self.remember_server_root(*id);
         change.touch(WatchKey::Roots(Ca::Server));
         Ok(Outcome::Done)
@@ -211,23 +211,23 @@ impl State {
     /// Stores the first server CA root and the CA configuration of a new datacenter.
     pub(in crate::state) fn create_server_ca(&mut self, change: &mut ApplyContext, bootstrap: &Bootstrap) {
         let root = Root { activation: 1, ..change.new_root(&bootstrap.server_root, RootPhase::Active) };
-        self.server.activation = 1;
-        self.server.roots.insert(root.made.id, Arc::new(root));
+        self.roots.server.activation = 1;
+        self.roots.server.roots.insert(root.made.id, Arc::new(root));
         change.touch(WatchKey::Roots(Ca::Server));
 
         let revision = change.revision();
-        self.config = StoredCaConfig { config: bootstrap.config, created: revision, modified: revision };
+        self.roots.config = StoredCaConfig { config: bootstrap.config, created: revision, modified: revision };
         change.touch(WatchKey::CaConfig);
     }
 
     /// Deletes a mesh CA root, with its fence, its taint and a provider that no other root uses.
     pub(in crate::state) fn remove_mesh_root(&mut self, change: &mut ApplyContext, id: &KeyId) {
-        self.mesh.roots.remove(id);
+        self.roots.mesh.roots.remove(id);
         change.touch(WatchKey::Roots(Ca::Mesh));
 
-        self.unlogged_roots.remove(id);
-        self.fences.remove(id);
-        self.pending_activation.take_if(|pending| pending.root == *id);
+        self.roots.unlogged_roots.remove(id);
+        self.roots.fences.remove(id);
+        self.roots.pending_activation.take_if(|pending| pending.root == *id);
         self.untaint(change, id);
         self.remove_unused_providers(change);
     }

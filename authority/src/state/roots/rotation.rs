@@ -21,18 +21,18 @@ use crate::{
 impl State {
     /// Returns the root rotation in progress.
     pub const fn rotation(&self) -> Option<&Arc<Rotation>> {
-        self.rotation.as_ref()
+        self.roots.rotation.as_ref()
     }
 
     /// Returns the previous root rotation.
     pub const fn last_rotation(&self) -> Option<&Arc<LastRotation>> {
-        self.last_rotation.as_ref()
+        self.roots.last_rotation.as_ref()
     }
 
     /// Returns whether the current rotation's prepared root is not yet valid at cluster time `now`. Only an operator
     /// can set cluster time back, so clocks that are briefly behind do not affect the result.
     pub fn is_rotation_to_future_root(&self, now: Timestamp) -> bool {
-        let root = self.rotation.as_ref().and_then(|rotation| self.mesh.find(&rotation.root?));
+        let root = self.roots.rotation.as_ref().and_then(|rotation| self.roots.mesh.find(&rotation.root?));
         self.supports(CLOCKS)
             && root.is_some_and(|root| root.phase == RootPhase::Prepared && root.made.not_before > now)
     }
@@ -40,7 +40,7 @@ impl State {
     /// Checks the preconditions for starting any rotation, regardless of its target root.
     pub fn check_may_rotate(&self) -> Result<(), Rejection> {
         self.require_primary("the root")?;
-        if let Some(rotation) = &self.rotation {
+        if let Some(rotation) = &self.roots.rotation {
             let (id, began_at) = (rotation.id, rotation.began_at);
             let what = format!(
                 "rotation {id} (in progress since {began_at}; inspect it with `carrack ca status` or cancel it with \
@@ -60,7 +60,7 @@ impl State {
         request: &RotationRequest,
     ) -> Result<Outcome, Rejection> {
         self.check_may_rotate()?;
-        let active = self.mesh.active().cloned().ok_or_else(|| check::not_found("an active root"))?;
+        let active = self.roots.mesh.active().cloned().ok_or_else(|| check::not_found("an active root"))?;
         if active.made.id != request.expected_active {
             let (expected, found) = (Revision::default(), active.modified);
             return Err(Rejection::Conflict { what: "the active root".into(), expected, found });
@@ -101,7 +101,7 @@ impl State {
 
     /// Checks that the trust bundle can hold one more retired root, because a rotation retires the active root.
     pub(crate) fn check_retired_root_limit(&self) -> Result<(), Rejection> {
-        let retired = || self.mesh.roots.values().filter(|root| root.phase == RootPhase::Retired);
+        let retired = || self.roots.mesh.roots.values().filter(|root| root.phase == RootPhase::Retired);
         let Some(oldest) = retired().min_by_key(|root| root.phase_since) else { return Ok(()) };
         if retired().count() < RETIRED_MAX {
             return Ok(());
@@ -123,7 +123,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let rotation = self.require_rotation(id)?;
         if let Some(root) = &rotation.root {
-            let is_duplicate = self.mesh.find(root).is_some_and(|root| root.made.certificate == made.certificate);
+            let is_duplicate = self.roots.mesh.find(root).is_some_and(|root| root.made.certificate == made.certificate);
             let found = rotation.modified;
             let raced = || Rejection::Conflict { what: format!("the root of rotation {id}"), expected, found };
             return if is_duplicate { Ok(Outcome::Done) } else { Err(raced()) };
@@ -131,7 +131,7 @@ impl State {
         check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
         self.add_prepared_root(change, Ca::Mesh, made)?;
         // The provider may have signed certificates under this root before carrack used it.
-        if self.outside_providers.contains_key(&made.provider) {
+        if self.roots.outside_providers.contains_key(&made.provider) {
             self.mark_unlogged(&made.id);
         }
         if self.supports(EXTERNAL_ROOTS) {
@@ -172,7 +172,8 @@ impl State {
             return refused("a cross-signed certificate must be within the validity periods of both roots");
         }
         // A cross-signed certificate that expired earlier would cut off verifiers that still trust only the old root.
-        let covered = change.now.plus(self.config.config.leaf_ttl).min(former.made.not_after).min(root.made.not_after);
+        let covered =
+            change.now.plus(self.roots.config.config.leaf_ttl).min(former.made.not_after).min(root.made.not_after);
         if not_after < covered {
             return refused("the cross-signed certificate would expire before the leaf certificates that depend on it");
         }
@@ -203,7 +204,7 @@ impl State {
             RotationControl::Resume => changed.is_paused = false,
             RotationControl::Force => (changed.is_forced, changed.is_paused) = (true, false),
             RotationControl::SkipPartnerWait => {
-                Arc::make_mut(&mut self.partner_polling).skipped = Some(id);
+                Arc::make_mut(&mut self.roots.partner_polling).skipped = Some(id);
                 change.touch(WatchKey::Rotation);
             }
         }
@@ -239,9 +240,9 @@ impl State {
     /// activated it.
     pub(in crate::state) fn cancel_rotation(&mut self, change: &mut ApplyContext) {
         let Some(rotation) = self.rotation().cloned() else { return };
-        let root = rotation.root.and_then(|root| self.mesh.find(&root)).cloned();
+        let root = rotation.root.and_then(|root| self.roots.mesh.find(&root)).cloned();
         if let Some(root) = root.filter(|root| root.phase == RootPhase::Prepared) {
-            self.record_fence(&root, self.mesh.activation);
+            self.record_fence(&root, self.roots.mesh.activation);
             let (phase, phase_since) = (RootPhase::Retired, change.now);
             self.put_root(change, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&root) });
         }
@@ -251,20 +252,20 @@ impl State {
 
     pub(super) fn end_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>, end: RotationEnd) {
         let rotation = Rotation::clone(rotation);
-        self.last_rotation = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
-        self.rotation = None;
+        self.roots.last_rotation = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
+        self.roots.rotation = None;
         change.touch(WatchKey::Rotation);
     }
 
     pub(super) fn put_rotation(&mut self, change: &mut ApplyContext, mut rotation: Rotation) {
         rotation.modified = change.revision();
-        self.rotation = Some(Arc::new(rotation));
+        self.roots.rotation = Some(Arc::new(rotation));
         change.touch(WatchKey::Rotation);
     }
 
     fn require_rotation(&self, id: Revision) -> Result<Arc<Rotation>, Rejection> {
         self.require_primary("the root")?;
-        let found = self.rotation.clone().filter(|rotation| rotation.id == id);
+        let found = self.roots.rotation.clone().filter(|rotation| rotation.id == id);
         found.ok_or_else(|| check::not_found(format!("in-progress rotation {id}")))
     }
 }

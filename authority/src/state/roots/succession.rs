@@ -17,19 +17,19 @@ use crate::{
 impl State {
     /// Returns the succession key: a server CA root whose private key is sealed only to the recovery recipients.
     pub const fn succession_key(&self) -> Option<&Arc<NewRoot>> {
-        self.succession_key.as_ref()
+        self.roots.succession_key.as_ref()
     }
 
     /// Returns the certificates with which clients, agents and other datacenters authenticate this datacenter's
     /// servers: the server CA's roots, followed by the succession key.
     pub fn server_trust_anchors(&self) -> Vec<Der> {
-        let roots = self.server.bundle().into_iter().map(|root| root.made.certificate.clone());
-        roots.chain(self.succession_key.iter().map(|key| key.certificate.clone())).collect()
+        let roots = self.roots.server.bundle().into_iter().map(|root| root.made.certificate.clone());
+        roots.chain(self.roots.succession_key.iter().map(|key| key.certificate.clone())).collect()
     }
 
     /// Returns whether this is the key of a current or former root of this datacenter's server CA, which signs backups.
     pub fn is_backup_signer(&self, key: &KeyId) -> bool {
-        self.server.find(key).is_some() || self.former_server_roots.contains(key)
+        self.roots.server.find(key).is_some() || self.roots.former_server_roots.contains(key)
     }
 
     pub(in crate::state) fn set_succession_key(
@@ -42,29 +42,29 @@ impl State {
             return Ok(Outcome::Done);
         };
         check_root(change, key)?;
-        let roots = self.server.roots.values().map(|root| &root.made.certificate);
+        let roots = self.roots.server.roots.values().map(|root| &root.made.certificate);
         check_server_roots_bytes(roots.chain([&key.certificate]))?;
         let recovery = self.cluster().and_then(|cluster| cluster.recovery.as_ref());
         let sealed = key.sealed_key.as_ref().filter(|sealed| sealed.slots.is_empty());
         if recovery.is_none() || sealed.and_then(|sealed| sealed.recovery.as_ref()) != recovery {
             return Err(Rejection::WrongRecipients);
         }
-        self.succession_key = Some(Arc::new(key.clone()));
+        self.roots.succession_key = Some(Arc::new(key.clone()));
         change.touch(WatchKey::Roots(Ca::Server));
         Ok(Outcome::Done)
     }
 
     /// Withdraws the succession key from all peers. The leader then generates a new one.
     pub(in crate::state) fn discard_succession_key(&mut self, change: &mut ApplyContext) {
-        if self.succession_key.take().is_some() {
+        if self.roots.succession_key.take().is_some() {
             change.touch(WatchKey::Roots(Ca::Server));
         }
     }
 
     /// Records the key of a pruned server CA root, so that the backups that it signed can still be restored.
     pub(super) fn remember_server_root(&mut self, key: KeyId) {
-        if self.supports(BACKUPS) && self.former_server_roots.len() < FORMER_SERVER_ROOTS_MAX {
-            self.former_server_roots.insert(key);
+        if self.supports(BACKUPS) && self.roots.former_server_roots.len() < FORMER_SERVER_ROOTS_MAX {
+            self.roots.former_server_roots.insert(key);
         }
     }
 }

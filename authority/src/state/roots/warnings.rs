@@ -16,22 +16,22 @@ use crate::{
 impl State {
     pub(in crate::state) fn warn(&mut self, root: KeyId, warning: RootWarning) {
         if self.supports(EXPOSURE) {
-            Arc::make_mut(&mut self.root_warnings).insert((root, warning));
+            Arc::make_mut(&mut self.roots.root_warnings).insert((root, warning));
         }
     }
 
     /// Adds a warning to every other root in the trust bundle that leads to the root `id`.
     pub(in crate::state) fn warn_signers_of(&mut self, id: &KeyId, warning: RootWarning) {
         let signers =
-            self.mesh.roots.keys().filter(|anchor| *anchor != id && self.trusted_through(anchor).contains(id));
+            self.roots.mesh.roots.keys().filter(|anchor| *anchor != id && self.trusted_through(anchor).contains(id));
         Vec::from_iter(signers.copied()).into_iter().for_each(|signer| self.warn(signer, warning));
     }
 
     /// Reports the roots with an incomplete history that are old enough to have cross-signed a root that is now
     /// revoked. `not_before` is an upper bound on the start of that root's validity.
     pub(in crate::state) fn report_incomplete_histories(&mut self, change: &mut ApplyContext, not_before: Timestamp) {
-        for root in self.mesh.bundle().iter().filter(|root| root.made.not_before <= not_before) {
-            if self.root_warnings.contains(&(root.made.id, RootWarning::IncompleteHistory)) {
+        for root in self.roots.mesh.bundle().iter().filter(|root| root.made.not_before <= not_before) {
+            if self.roots.root_warnings.contains(&(root.made.id, RootWarning::IncompleteHistory)) {
                 self.warn(root.made.id, RootWarning::UnknownCrossSignatures);
                 change.touch(WatchKey::Rotation);
             }
@@ -40,7 +40,7 @@ impl State {
 
     /// Starts the record of cross-signatures when the datacenter is raised from `former` to feature level 4.
     pub(in crate::state) fn start_recording_exposure(&mut self, former: FeatureLevel) {
-        for root in self.mesh.bundle() {
+        for root in self.roots.mesh.bundle() {
             self.record_cross_signature(&root);
             if let Some(warning) = self.history_warning(&root, former) {
                 self.warn(root.made.id, RootWarning::IncompleteHistory);
@@ -56,10 +56,11 @@ impl State {
         let is_successor = |other: &Arc<Root>| {
             other.activation == root.activation + 1 || other.bridge.as_ref().is_some_and(|it| it.signed_by == id)
         };
-        let lacks_successor =
-            root.phase == RootPhase::Retired && root.activation > 0 && !self.mesh.roots.values().any(is_successor);
+        let lacks_successor = root.phase == RootPhase::Retired
+            && root.activation > 0
+            && !self.roots.mesh.roots.values().any(is_successor);
         // After a rollback, a root can have cross-signed more roots than its successor.
-        let has_seen_rollback = self.taken_back.iter().chain(&self.last_rotation).any(|last| {
+        let has_seen_rollback = self.roots.taken_back.iter().chain(&self.roots.last_rotation).any(|last| {
             let is_rollback = last.end != RotationEnd::Finished || last.rotation.cause == RotationCause::RollBack;
             is_rollback && last.rotation.id > root.created
         });
@@ -87,12 +88,12 @@ impl State {
             return Err(check::invalid(format!("dismissing root {id}"), reason));
         }
         let is_reported = |warning: &RootWarning| *warning != RootWarning::IncompleteHistory;
-        Arc::make_mut(&mut self.root_warnings).retain(|(root, warning)| root != id || !is_reported(warning));
+        Arc::make_mut(&mut self.roots.root_warnings).retain(|(root, warning)| root != id || !is_reported(warning));
         change.touch(WatchKey::Rotation);
         Ok(Outcome::Done)
     }
 
     pub(in crate::state) fn has_recorded_warning(&self, root: &Root, warning: RootWarning) -> bool {
-        self.root_warnings.contains(&(root.made.id, warning))
+        self.roots.root_warnings.contains(&(root.made.id, warning))
     }
 }
