@@ -71,12 +71,14 @@ impl Origin {
     /// Returns the origin as a Raft entry can carry it in `state`, or `None` if entries cannot carry one yet.
     pub fn for_entry(&self, state: &State) -> Option<Self> {
         let actor = match self.actor.clone() {
-            Actor::ResolvedToken(TokenActor { accessor, description, login, .. }) if !state.supports(AUDIT_ACTORS) => {
+            Actor::ResolvedToken(TokenActor { accessor, description, login, .. })
+                if !state.cluster().supports(AUDIT_ACTORS) =>
+            {
                 Actor::Token { accessor, description, login }
             }
             actor => actor,
         };
-        state.supports(AUDIT).then(|| Self { actor, ..self.clone() })
+        state.cluster().supports(AUDIT).then(|| Self { actor, ..self.clone() })
     }
 }
 

@@ -37,6 +37,7 @@ use crate::{
     audit::Transition,
     command::Entry,
     outcome::{Applied, Outcome},
+    time::Timestamp,
 };
 
 /// The replicated state. Cloning is cheap, and a clone is a consistent view that later entries do not change.
@@ -71,7 +72,7 @@ impl State {
         mut transitions: Option<&mut Vec<Transition>>,
     ) -> Applied {
         self.index = index;
-        let mut change = self.advance_time(index, entry.stamp);
+        let mut change = self.cluster.advance_time(index, entry.stamp);
 
         self.expire(&mut change);
         self.store_pending(&mut change);
@@ -119,5 +120,14 @@ impl State {
         }
 
         self.store_changed_records(change);
+    }
+
+    /// Returns the cluster time of the last applied entry.
+    pub const fn now(&self) -> Timestamp {
+        self.cluster.now()
+    }
+
+    pub const fn cluster(&self) -> &ClusterState {
+        &self.cluster
     }
 }

@@ -156,15 +156,15 @@ pub fn check_may_replicate(state: &State, datacenter: &Name) -> Result<(), Prima
 }
 
 fn require_primary(state: &State) -> Result<(), PrimaryError> {
-    if let Some(promoted) = state.superseded_by() {
+    if let Some(promoted) = state.cluster().superseded_by() {
         return Err(refused(format!(
             "`{promoted}` was promoted and has replaced this primary; reattach with a federation token from \
              `{promoted}`, as described in docs/operations/recovery.md"
         )));
     }
-    match state.primary() {
+    match state.cluster().primary() {
         Some(primary) => Err(refused(format!("this datacenter is a secondary; the primary is `{primary}`"))),
-        None if state.cluster().is_none() => {
+        None if state.cluster().identity().is_none() => {
             Err(PrimaryError::Unavailable("this datacenter is not bootstrapped".into()))
         }
         None => Ok(()),
@@ -185,8 +185,10 @@ pub async fn sign_issuer(
     }
     let csr = VerifiedIssuerCsr::verify(asked.csr.as_bytes(), &CsrLimits::default());
     let csr = csr.map_err(|error| refused(error.to_string()))?;
-    let cluster =
-        state.cluster().ok_or_else(|| PrimaryError::Unavailable("this datacenter is not bootstrapped".into()))?;
+    let cluster = state
+        .cluster()
+        .identity()
+        .ok_or_else(|| PrimaryError::Unavailable("this datacenter is not bootstrapped".into()))?;
     if *csr.trust_domain() != cluster.trust_domain {
         let (asked, own) = (csr.trust_domain(), &cluster.trust_domain);
         return Err(refused(format!(
@@ -216,7 +218,7 @@ pub async fn sign_issuer(
             asked.root
         )));
     }
-    let (now, ttl) = state.clock().ca_validity(log.cluster_time(), state.ca_config().config.intermediate_ttl);
+    let (now, ttl) = state.cluster().clock().ca_validity(log.cluster_time(), state.ca_config().config.intermediate_ttl);
     let key = csr.public_key().id;
     let to_sign =
         IssuerToSign { csr: csr.clone(), datacenter: datacenter.clone(), server: asked.node_name.clone(), now, ttl };

@@ -171,7 +171,7 @@ impl Replica {
         command: &Command,
         deadline: Instant,
     ) -> Result<Option<ProposalResult>, ProposeError> {
-        if self.state().state.check_level(command).is_ok() {
+        if self.state().state.cluster().check_level(command).is_ok() {
             return Ok(None);
         }
         // The feature level may have been raised in an entry that this server has not applied yet.
@@ -180,7 +180,7 @@ impl Replica {
             ReadError::Overloaded => ProposeError::Overloaded,
             ReadError::Stopped => ProposeError::Stopped,
         })?;
-        let refused = read.state.check_level(command).err();
+        let refused = read.state.cluster().check_level(command).err();
         Ok(refused.map(|refused| ProposalResult { index: read.index, outcome: Outcome::Rejected(refused) }))
     }
 
@@ -302,7 +302,9 @@ impl Replica {
     /// Returns the reason why new records are rejected, or `None` if a majority of the voters has enough disk space.
     pub fn disk_shortage_error(&self) -> Option<String> {
         let applied = self.state();
-        let name = |node| applied.state.member(node).map_or_else(|| node.to_string(), |member| member.name.to_string());
+        let name = |node| {
+            applied.state.cluster().member(node).map_or_else(|| node.to_string(), |member| member.name.to_string())
+        };
         self.core.starts.room.rejection_reason(&self.core.leadership.borrow().membership.voters, name)
     }
 
@@ -445,7 +447,7 @@ impl Core {
 
     /// Returns the datacenter's feature level according to this server's applied state.
     pub(crate) fn level(&self) -> FeatureLevel {
-        self.published.current().state.feature_level()
+        self.published.current().state.cluster().feature_level()
     }
 
     /// Returns the first index at which `append` conflicts with an entry that is committed on this server. A conflict

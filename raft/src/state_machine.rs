@@ -103,7 +103,7 @@ impl StateMachine {
                 if let Some(observer) = &self.observer {
                     observer.applied(log_id.index, &commands, &applied.outcomes, &self.state);
                 }
-                self.check_level("the datacenter", self.state.feature_level())?;
+                self.check_level("the datacenter", self.state.cluster().feature_level())?;
                 applied.outcomes
             }
         };
@@ -188,7 +188,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 "the snapshot's content does not match the metadata in the install request",
             ));
         }
-        self.check_level("the leader's snapshot", state.feature_level())?;
+        self.check_level("the leader's snapshot", state.cluster().feature_level())?;
         if let Some(audit) = &self.audit {
             audit.installed(index_and_term(self.last).0 + 1..=index_and_term(meta.last_log_id).0, &state).await;
         }

@@ -229,6 +229,6 @@ async fn a_cluster_whose_server_certificates_all_expired_starts_and_renews_them(
 /// Returns the expiry time of each member's certificate, according to the first server's state.
 fn certificate_expiries(datacenter: &Datacenter) -> Vec<Timestamp> {
     let applied = datacenter.nodes[0].running().context().replica.state();
-    let members = applied.state.members();
+    let members = applied.state.cluster().members();
     members.filter_map(|member| member.certificate.as_ref()).map(|certificate| certificate.not_after).collect()
 }

@@ -119,7 +119,8 @@ async fn a_blocked_removal_is_reported_and_completes_when_a_voter_returns() -> a
     until("the leader's status reports the blocked removal", || addresses.into_iter().any(says_why)).await?;
 
     datacenter.nodes[down].start(StartMode::Restart).await?;
-    until("the server is no longer a member", || context.replica.state().state.member(node).is_none()).await?;
+    until("the server is no longer a member", || context.replica.state().state.cluster().member(node).is_none())
+        .await?;
     let removed = command(&["members", "remove", &node.to_string()]);
     assert!(removed.expect_output().contains("Wipe its data directory"));
     Ok(())

@@ -234,8 +234,10 @@ async fn a_halt_in_the_primary_stops_issuance_in_a_secondary_until_it_is_lifted(
     for halted in [true, false] {
         let set = send_body(&in_primary, "PUT", "/v1/carrack/halt", &json!({ "Halted": halted })).await?;
         assert_eq!(set.status, 200, "{}", set.body);
-        until("the secondary has replicated the halt state", || replica.state().state.is_primary_halted() == halted)
-            .await?;
+        until("the secondary has replicated the halt state", || {
+            replica.state().state.cluster().is_primary_halted() == halted
+        })
+        .await?;
         if halted {
             let (message, code) = refusal(&client, "api").await?;
             assert!(message.contains("issuing is halted"), "{message}");

@@ -38,7 +38,7 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
     until("every datacenter to know the token and the others", || {
         let states = [&dc1, &dc2, &dc3].map(state);
         states.iter().all(|it| it.acl().token_count() == 1 && it.datacenters().count() == 2)
-            && states[0].datacenters().all(|it| states[0].forwards_digests_to(it))
+            && states[0].datacenters().all(|it| states[0].cluster().forwards_digests_to(it))
     })
     .await?;
 
@@ -73,7 +73,7 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
         primary.datacenters().find(|it| it.name.as_str() == "dc2").expect("dc2 is missing from the federation");
     let reader = Reader::Datacenter(secondary.name.clone(), secondary.cluster);
     assert!(
-        primary.reader_level_update(reader, FeatureLevel(3)).is_none(),
+        primary.cluster().reader_level_update(reader, FeatureLevel(3)).is_none(),
         "expected no update when a secondary reports a lower feature level"
     );
     Ok(())

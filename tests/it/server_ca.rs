@@ -126,7 +126,10 @@ async fn an_operator_replaces_an_expired_server_ca() -> anyhow::Result<()> {
     until("a server certificate under the new root", || {
         let state = context.replica.state().state.clone();
         let active = state.roots(Ca::Server).active().map(|root| root.made.id);
-        state.members().all(|member| member.certificate.as_ref().map(|certificate| certificate.root) == active)
+        state
+            .cluster()
+            .members()
+            .all(|member| member.certificate.as_ref().map(|certificate| certificate.root) == active)
     })
     .await
 }

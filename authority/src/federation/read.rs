@@ -58,7 +58,7 @@ pub const fn table_keys(table: Table) -> &'static [WatchKey] {
 
 /// Returns the update that follows the cursor `from` in `table`, or `None` if the cursor is up to date.
 pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUpdate> {
-    let cluster = state.cluster()?;
+    let cluster = state.cluster().identity()?;
     match table {
         Table::Ca => whole_table_update(state, table, from, || {
             let roots = state.roots(Ca::Mesh).bundle().iter().map(|root| without_key(root)).collect();
@@ -69,7 +69,7 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
             Change::CaAndSwitches(Box::new(CaTable { trust_domain, config, roots, activation }), switches)
         }),
         Table::Datacenters => whole_table_update(state, table, from, || {
-            let own = state.own_datacenter().map(|datacenter| (datacenter, Some(state.own_servers())));
+            let own = state.own_datacenter().map(|datacenter| (datacenter, Some(state.cluster().own_servers())));
             let others =
                 state.datacenters().map(|other| (Datacenter::clone(other), state.servers_of(&other.name).cloned()));
             let all = own.into_iter().chain(others);
@@ -82,7 +82,7 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
         Table::Intentions => record_table_update::<Intention>(state, from),
         Table::Revocations => record_table_update::<RevocationRecord>(state, from),
         Table::RevokedIssuers => whole_table_update(state, table, from, || {
-            Change::Withdrawals(Box::new(state.withdrawals())).readable_at(state.feature_level())
+            Change::Withdrawals(Box::new(state.withdrawals())).readable_at(state.cluster().feature_level())
         }),
     }
 }

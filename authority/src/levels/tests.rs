@@ -49,8 +49,8 @@ fn the_newest_variant_counts_wherever_it_is() {
 #[test]
 fn a_refusal_says_what_to_do() {
     let state = State::default();
-    assert_eq!(state.require(FIRST), Ok(()));
-    let refused = state.require(FeatureLevel(7)).unwrap_err();
+    assert_eq!(state.cluster().require(FIRST), Ok(()));
+    let refused = state.cluster().require(FeatureLevel(7)).unwrap_err();
     assert_eq!(
         refused.to_string(),
         "this operation needs feature level 7, but the datacenter uses level 1: run `carrack upgrade finish`, then try again"

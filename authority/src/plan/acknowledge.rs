@@ -62,12 +62,12 @@ pub fn awaits_every_agent(state: &State) -> bool {
     roots.active().is_some_and(|root| root.made.is_key_lost())
         && roots.roots.values().any(|root| root.phase == RootPhase::Prepared)
         && state.pending_activation().is_none()
-        && state.supports(AGENT_BUNDLE_QUERIES)
+        && state.cluster().supports(AGENT_BUNDLE_QUERIES)
 }
 
 /// Plans the server's next report of which trust bundle its agents use.
 pub fn acknowledge(state: &State, node: NodeId, seen: &AgentsView) -> AcknowledgeStep {
-    if state.member(node).is_none() {
+    if state.cluster().member(node).is_none() {
         return AcknowledgeStep::Wait(None);
     }
     let (newest, told) = (state.bundle_revision(), state.acknowledgement(node));
@@ -75,7 +75,7 @@ pub fn acknowledge(state: &State, node: NodeId, seen: &AgentsView) -> Acknowledg
     let behind: Vec<&ObservedAgent> = seen.agents.iter().filter(|agent| agent.has < newest).collect();
     // Agents that were connected before the restart may be lagging and may not have reconnected yet. That cannot happen
     // if the datacenter has no agents.
-    let unknown_for = if state.agent_count() > 0 { seen.unknown_for } else { Duration::ZERO };
+    let unknown_for = if state.cluster().agent_count() > 0 { seen.unknown_for } else { Duration::ZERO };
     let bundle = if behind.is_empty() && unknown_for.is_zero() { newest } else { told_bundle };
     let had_time = |agent: &ObservedAgent| agent.known_for.min(seen.newest_for);
     let lag = || behind.iter().filter(|agent| had_time(agent) >= LAG_AFTER);

@@ -61,13 +61,13 @@ pub enum CompromiseBlocker {
 
 /// Plans the next step in the response to the compromised `server`.
 pub fn respond(state: &State, server: &CompromisedServer) -> CompromiseStep {
-    let is_own = state.cluster().is_some_and(|cluster| cluster.datacenter == server.datacenter);
+    let is_own = state.cluster().identity().is_some_and(|cluster| cluster.datacenter == server.datacenter);
     if let Some(issuer) = issuers_to_revoke(state, server, is_own).into_iter().find(|id| !is_revoked(state, id)) {
         return CompromiseStep::RevokeIssuer(issuer);
     }
-    match (is_own, state.member(server.node)) {
+    match (is_own, state.cluster().member(server.node)) {
         (true, Some(member)) if member.is_leaving => return CompromiseStep::Wait(CompromiseBlocker::Removal),
-        (true, Some(_)) if state.members().all(|other| other.node == server.node || other.is_leaving) => {
+        (true, Some(_)) if state.cluster().members().all(|other| other.node == server.node || other.is_leaving) => {
             return CompromiseStep::Wait(CompromiseBlocker::LastServer);
         }
         (true, Some(_)) => return CompromiseStep::Remove(server.node),
@@ -78,7 +78,7 @@ pub fn respond(state: &State, server: &CompromisedServer) -> CompromiseStep {
         (false, _) => {}
     }
     if is_own && had_server_root(state, server.node) {
-        return match state.clock().is_unreliable(state.now()) {
+        return match state.cluster().clock().is_unreliable(state.now()) {
             true => CompromiseStep::Wait(CompromiseBlocker::Clocks),
             false => CompromiseStep::ReplaceServerRoot,
         };
@@ -86,7 +86,7 @@ pub fn respond(state: &State, server: &CompromisedServer) -> CompromiseStep {
     if let Some(key) = state.requested_root_known_to(server.node).filter(|_| is_own) {
         return CompromiseStep::DiscardRequest(key);
     }
-    if state.primary().is_some() {
+    if state.cluster().primary().is_some() {
         return CompromiseStep::Close;
     }
     replace_roots(state, &|root| state.is_exposed(root, &server.datacenter, server.node))
@@ -99,7 +99,7 @@ pub fn respond_to_datacenter(state: &State, revoked: &RemovedDatacenter) -> Comp
 
 /// Plans the next step towards replacing a root that another primary has revoked while it was active here.
 pub fn respond_to_revoked_root(state: &State) -> CompromiseStep {
-    replace_roots(state, &|root| state.primary().is_none() && state.was_root_revoked(&root.made.id))
+    replace_roots(state, &|root| state.cluster().primary().is_none() && state.was_root_revoked(&root.made.id))
 }
 
 /// Plans the next step towards replacing the roots under which an attacker can sign.
@@ -118,7 +118,7 @@ fn replace_roots(state: &State, is_exposed: &dyn Fn(&Root) -> bool) -> Compromis
             CompromiseStep::Wait(CompromiseBlocker::OwnRotation(rotation.id))
         }
         Some(rotation) => CompromiseStep::Wait(CompromiseBlocker::Rotation(rotation.id)),
-        None if state.is_halted() => CompromiseStep::Wait(CompromiseBlocker::Halt),
+        None if state.cluster().is_halted() => CompromiseStep::Wait(CompromiseBlocker::Halt),
         None => rotate_or_evict(state),
     }
 }
@@ -139,7 +139,7 @@ fn rotate_or_evict(state: &State) -> CompromiseStep {
 /// Returns whether a removed server could unseal the key of the server CA's active root.
 pub fn had_server_root(state: &State, node: NodeId) -> bool {
     let root = state.roots(Ca::Server).active();
-    state.removed_member(node).is_some() && root.is_some_and(|root| state.had_root_key(node, root))
+    state.cluster().removed_member(node).is_some() && root.is_some_and(|root| state.cluster().had_root_key(node, root))
 }
 
 fn is_revoked(state: &State, issuer: &KeyId) -> bool {
@@ -148,9 +148,9 @@ fn is_revoked(state: &State, issuer: &KeyId) -> bool {
 
 /// Returns the server's issuers that the leader must revoke.
 fn issuers_to_revoke(state: &State, server: &CompromisedServer, is_own: bool) -> Vec<KeyId> {
-    if state.supports(EXPOSURE) {
+    if state.cluster().supports(EXPOSURE) {
         // A full table must not block the replacement of the roots, which also makes these issuers invalid.
-        let may_revoke = state.primary().is_none() && state.revoked_issuers().count() < REVOKED_ISSUERS_MAX;
+        let may_revoke = state.cluster().primary().is_none() && state.revoked_issuers().count() < REVOKED_ISSUERS_MAX;
         let all = state.trusted_issuers().into_iter().filter(|_| may_revoke);
         return all.filter(|it| it.datacenter == server.datacenter && it.node == server.node).map(|it| it.id).collect();
     }

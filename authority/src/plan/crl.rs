@@ -25,13 +25,13 @@ pub const RENEWED_ISSUER_WAIT: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns whether the list of datacenters is complete. A new or reattached secondary knows only the primary.
 pub(crate) fn knows_datacenters(state: &State) -> bool {
-    state.primary().is_none() || state.replication_progress(Table::Datacenters).heard_at != Timestamp::EPOCH
+    state.cluster().primary().is_none() || state.replication_progress(Table::Datacenters).heard_at != Timestamp::EPOCH
 }
 
 /// Returns a reason why a verifier with this datacenter's CRLs could reject a valid certificate.
 pub fn gap(state: &State) -> Option<CrlGap> {
     let roots = state.roots(Ca::Mesh).bundle();
-    let Some(own) = state.cluster().filter(|_| !roots.is_empty() && knows_datacenters(state)) else {
+    let Some(own) = state.cluster().identity().filter(|_| !roots.is_empty() && knows_datacenters(state)) else {
         return Some(CrlGap::NotInitialized);
     };
     if let Some(other) = state.datacenters().find(|other| state.crls().report_of(&other.name).is_none()) {
@@ -63,7 +63,7 @@ pub(crate) fn first_subscription_gap(state: &State) -> Option<CrlGap> {
 
 /// Returns the reason why this datacenter's subscribers may not enforce CRLs yet.
 pub fn start_gap(state: &State) -> Option<CrlGap> {
-    let own = state.cluster().filter(|_| !state.crls().is_started())?;
+    let own = state.cluster().identity().filter(|_| !state.crls().is_started())?;
     first_subscription_gap(state).or_else(|| {
         let confirmed = |name| state.crls().report_of(name)?.confirmed.get(&own.datacenter).copied();
         let since = state.crls().delivery.subscribed_since;
@@ -78,7 +78,7 @@ fn root_gap(state: &State, root: &Root) -> Option<CrlGap> {
         return (root.made.not_after > state.now()).then_some(CrlGap::Root(id));
     };
     let until = record.crl.this_update.plus(CLOCK_SKEW);
-    (until > state.clock().to_wall_time(state.now())).then_some(CrlGap::RootNotValidYet { root: id, until })
+    (until > state.cluster().clock().to_wall_time(state.now())).then_some(CrlGap::RootNotValidYet { root: id, until })
 }
 
 fn has_consul_certificates(state: &State) -> bool {
@@ -107,7 +107,7 @@ fn is_delivered(state: &State, signer: &KeyId) -> bool {
 /// Returns whether every reachable server has an issuer under `root` that may sign.
 fn is_ready(state: &State, root: &KeyId, absent: &BTreeSet<NodeId>) -> bool {
     let can_sign = |node| state.issuers().any(|it| it.node == node && it.root == *root && may_sign(state, it));
-    state.members().all(|member| absent.contains(&member.node) || can_sign(member.node))
+    state.cluster().members().all(|member| absent.contains(&member.node) || can_sign(member.node))
 }
 
 /// Returns this datacenter's report. `absent` holds the servers that have not responded to the leader for a while.

@@ -23,7 +23,7 @@ pub enum InitializeStep {
 /// Returns the next step, or `None` if a root is already active.
 pub fn plan(state: &State) -> Option<InitializeStep> {
     // A secondary replicates its roots from the primary.
-    state.cluster().filter(|_| state.primary().is_none())?;
+    state.cluster().identity().filter(|_| state.cluster().primary().is_none())?;
     let roots = state.roots(Ca::Mesh).bundle();
     if roots.is_empty() {
         return Some(InitializeStep::GenerateRoot);

@@ -13,12 +13,16 @@ use crate::{
 ///
 /// `is_held` reports whether the server has the private key.
 pub fn is_jwt_key_due(state: &State, node: NodeId, now: Timestamp, is_held: impl Fn(&KeyId) -> bool) -> bool {
-    let Some(datacenter) = state.cluster().map(|cluster| &cluster.datacenter) else { return false };
-    let is_member = state.member(node).is_some_and(|member| !member.is_leaving);
+    let Some(datacenter) = state.cluster().identity().map(|cluster| &cluster.datacenter) else { return false };
+    let is_member = state.cluster().member(node).is_some_and(|member| !member.is_leaving);
     // In a secondary, wait for an issuer, which proves that the primary knows this server. Issuer and key requests also
     // share a rate limit in the primary.
-    let is_known = state.primary().is_none() || state.issuers().any(|issuer| issuer.node == node);
-    if !state.supports(TRUST) || !is_member || !is_known || state.check_may_publish_jwt_key(datacenter, node).is_err() {
+    let is_known = state.cluster().primary().is_none() || state.issuers().any(|issuer| issuer.node == node);
+    if !state.cluster().supports(TRUST)
+        || !is_member
+        || !is_known
+        || state.check_may_publish_jwt_key(datacenter, node).is_err()
+    {
         return false;
     }
     let own = || state.jwt_keys().filter(|key| key.node == node && key.datacenter == *datacenter);

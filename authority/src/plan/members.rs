@@ -82,13 +82,14 @@ fn quorum_without(raft: &RaftMembership, node: NodeId) -> Quorum {
 
 /// Returns the action that postpones the removal of the first voter that is waiting to leave.
 fn hold(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
-    let mut leaving = state.members().filter(|member| member.is_leaving && raft.voters.contains(&member.node));
+    let mut leaving =
+        state.cluster().members().filter(|member| member.is_leaving && raft.voters.contains(&member.node));
     leaving.next().map(|member| MemberAction::Hold { node: member.node, quorum: quorum_without(raft, member.node) })
 }
 
 fn leave(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
     let is_in_raft = |node: NodeId| raft.voters.contains(&node) || raft.learners.contains(&node);
-    for member in state.members().filter(|member| member.is_leaving) {
+    for member in state.cluster().members().filter(|member| member.is_leaving) {
         let node = member.node;
         if !is_in_raft(node) {
             return Some(MemberAction::RemoveServer { node, expected: member.modified });
@@ -101,7 +102,7 @@ fn leave(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
         if node != raft.leader {
             return Some(MemberAction::RemoveFromRaft { node });
         }
-        let stays = |node: &&NodeId| state.member(**node).is_some_and(|member| !member.is_leaving);
+        let stays = |node: &&NodeId| state.cluster().member(**node).is_some_and(|member| !member.is_leaving);
         let nearest =
             raft.voters.iter().filter(stays).min_by_key(|node| raft.lag.get(node).copied().unwrap_or(u64::MAX));
         if let Some(to) = nearest {
@@ -112,7 +113,7 @@ fn leave(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
 }
 
 fn join(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
-    for member in state.members().filter(|member| !member.is_leaving && member.certificate.is_some()) {
+    for member in state.cluster().members().filter(|member| !member.is_leaving && member.certificate.is_some()) {
         let (node, address) = (member.node, member.addresses.raft.clone());
         let is_voter = raft.voters.contains(&node);
         if !is_voter && !raft.learners.contains(&node) {

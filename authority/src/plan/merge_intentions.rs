@@ -25,7 +25,7 @@ pub struct DestinationMerge {
 /// Returns the next destination to merge. Returns `None` in a secondary, which replicates its intentions from the
 /// primary.
 pub fn plan(state: &State) -> Option<DestinationMerge> {
-    if state.primary().is_some() {
+    if state.cluster().primary().is_some() {
         return None;
     }
     let names = state.intentions().with_several_spellings().next()?;

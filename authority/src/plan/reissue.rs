@@ -43,7 +43,7 @@ fn issuer_renewal_window(state: &State, issuer: &Issuer, within: Duration) -> Op
         return Some(if state.tainted(&issuer.root).is_some() { Duration::ZERO } else { within });
     }
     // Anyone with a removed server's disk has its keys, so its leaves should not stay in use for long.
-    let is_of_removed = issuer.phase == IssuerPhase::Retired && state.member(issuer.node).is_none();
+    let is_of_removed = issuer.phase == IssuerPhase::Retired && state.cluster().member(issuer.node).is_none();
     is_of_removed.then_some(REMOVED_SERVER_RENEWAL_WINDOW)
 }
 

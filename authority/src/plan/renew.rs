@@ -127,10 +127,10 @@ fn own_issuer(
 /// after clocks that were ahead have been corrected. A new issuer does not help if the root is not valid yet either, or
 /// if cluster time is too far ahead.
 fn is_replaceable_future_issuer(state: &State, issuer: &Issuer, now: Timestamp) -> bool {
-    let clocks = state.clock().to_wall_time(now);
+    let clocks = state.cluster().clock().to_wall_time(now);
     let Some(root) = state.roots(Ca::Mesh).find(&issuer.root) else { return false };
     let bounds = Validity { not_before: root.made.not_before, not_after: root.made.not_after };
-    let (from, ttl) = state.clock().ca_validity(now, state.ca_config().config.intermediate_ttl);
+    let (from, ttl) = state.cluster().clock().ca_validity(now, state.ca_config().config.intermediate_ttl);
     let next = bounds.for_ca_or_server(from, ttl);
     let helps = next.is_ok_and(|next| next.not_before <= clocks);
     issuer.not_before > clocks && helps
@@ -162,7 +162,7 @@ pub fn own_record(
     addresses: &Addresses,
     supports: FeatureLevel,
 ) -> OwnRecordStep {
-    let Some(member) = state.member(node) else { return OwnRecordStep::Removed };
+    let Some(member) = state.cluster().member(node) else { return OwnRecordStep::Removed };
     if member.addresses != *addresses || member.supports != supports {
         return OwnRecordStep::Announce;
     }
@@ -183,7 +183,7 @@ pub fn own_record(
 /// request is a new server CA root. Peers that missed the new root then still recognize the server by its key.
 pub fn keeps_key(state: &State, node: NodeId, now: Timestamp) -> bool {
     let active = state.roots(Ca::Server).active().map(|root| root.made.id);
-    let certificate = state.member(node).and_then(|member| member.certificate.as_ref());
+    let certificate = state.cluster().member(node).and_then(|member| member.certificate.as_ref());
     certificate.is_some_and(|certificate| {
         let renew_at = renew_own_at(certificate.not_before, certificate.not_after, &certificate.public_key.0);
         Some(certificate.root) != active && renew_at > now

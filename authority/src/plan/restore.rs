@@ -53,7 +53,7 @@ pub type AdaptAuthMethod<'a> = &'a dyn Fn(&AuthMethod) -> Result<AuthMethod, Str
 /// because the other records belong to the primary.
 pub fn plan(current: &State, backup: &State, adapt: AdaptAuthMethod<'_>) -> RestorePlan {
     let mut planner = Planner { current, backup, plan: RestorePlan::default() };
-    if current.primary().is_none() {
+    if current.cluster().primary().is_none() {
         planner.policies();
         planner.roles();
         planner.namespaces();
@@ -196,7 +196,7 @@ impl Planner<'_> {
 
     fn is_source_known(&self, source: &Party) -> bool {
         source.full_id().is_none_or(|id| {
-            self.current.cluster().is_some_and(|cluster| cluster.trust_domain == *id.trust_domain())
+            self.current.cluster().identity().is_some_and(|cluster| cluster.trust_domain == *id.trust_domain())
                 || self.current.federated_bundle(id.trust_domain()).is_some()
         })
     }

@@ -266,7 +266,7 @@ fn before_activation(
 /// is lost and no local server has an issuer under that root.
 pub fn agent_wait_ends_at(state: &State) -> Option<Timestamp> {
     let active = state.roots(Ca::Mesh).active().filter(|root| root.made.is_key_lost())?;
-    let can_issue = state.members().any(|member| state.has_issuer(member.node, &active.made.id));
+    let can_issue = state.cluster().members().any(|member| state.has_issuer(member.node, &active.made.id));
     let rotation = state.rotation().filter(|_| !can_issue && awaits_every_agent(state))?;
     Some(rotation.began_at.plus(LOST_KEY_AGENT_WAIT))
 }
@@ -274,7 +274,7 @@ pub fn agent_wait_ends_at(state: &State) -> Option<Timestamp> {
 /// Returns the prerequisites that the local datacenter must still meet before it can issue under `root`.
 fn missing_local_prerequisites(state: &State, root: &Root, absent: &BTreeSet<NodeId>) -> Vec<LocalPrerequisite> {
     let mut lacks = Vec::new();
-    let there = || state.members().filter(|member| !absent.contains(&member.node));
+    let there = || state.cluster().members().filter(|member| !absent.contains(&member.node));
     let unheard: Vec<_> = there().filter(|member| !state.has_acknowledged(member.node, root)).collect();
     if !unheard.is_empty() {
         let told = || unheard.iter().filter_map(|member| state.acknowledgement(member.node));
@@ -358,7 +358,7 @@ fn root_schedule_blocker(active: &Root) -> Option<ScheduleBlocker> {
 /// Returns whether the leader replaces the active root because it cross-signed a revoked root. Only an operator
 /// replaces a root that an operator has supplied, because verifiers outside the mesh may trust only that root.
 pub fn replaces_cross_signer(state: &State, active: &Root) -> bool {
-    state.supports(EXPOSURE)
+    state.cluster().supports(EXPOSURE)
         && state.revoked_root_behind(&active.made.id).is_some()
         // A compromised root is replaced without cross-signing, by the compromise response.
         && !state.is_root_compromised(active)
@@ -371,10 +371,11 @@ pub fn replaces_cross_signer(state: &State, active: &Root) -> bool {
 pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
     let active = state.roots(Ca::Mesh).active()?;
     // Use the servers' clocks, because they match what verifiers see.
-    let begins_later = state.supports(CLOCKS) && active.made.not_before > state.clock().to_wall_time(now);
-    let is_free = state.rotation().is_none() && state.primary().is_none() && !state.is_halted();
+    let begins_later =
+        state.cluster().supports(CLOCKS) && active.made.not_before > state.cluster().clock().to_wall_time(now);
+    let is_free = state.rotation().is_none() && state.cluster().primary().is_none() && !state.cluster().is_halted();
     // Do not start a rotation based on a cluster time that may be wrong.
-    let is_free = is_free && !state.clock().is_unreliable(now);
+    let is_free = is_free && !state.cluster().clock().is_unreliable(now);
     let is_free = is_free && state.check_retired_root_limit().is_ok();
     let has_ended = active.made.not_after <= now;
     let is_free = is_free
@@ -447,7 +448,7 @@ pub struct PrunableRoot {
 pub fn prune(state: &State, now: Timestamp) -> (Vec<PrunableRoot>, Option<Timestamp>) {
     let (mut prunes, mut look_again) = (Vec::new(), None::<Timestamp>);
     // Leaves that have expired by an unreliable cluster time may still be in use.
-    if state.primary().is_some() || state.clock().is_unreliable(now) {
+    if state.cluster().primary().is_some() || state.cluster().clock().is_unreliable(now) {
         return (prunes, look_again);
     }
     for root in state.roots(Ca::Mesh).bundle().iter().filter(|root| root.phase == RootPhase::Retired) {
@@ -469,7 +470,7 @@ pub fn prune(state: &State, now: Timestamp) -> (Vec<PrunableRoot>, Option<Timest
 pub fn untainted_cross_signers(state: &State) -> Vec<(KeyId, KeyId)> {
     let mut retired = state.roots(Ca::Mesh).bundle();
     retired.retain(|root| root.phase == RootPhase::Retired && state.tainted(&root.made.id).is_none());
-    retired.retain(|root| state.primary().is_none() && state.check_not_needed_by_handback(root).is_ok());
+    retired.retain(|root| state.cluster().primary().is_none() && state.check_not_needed_by_handback(root).is_ok());
     retired.iter().filter_map(|root| Some((root.made.id, state.revoked_root_behind(&root.made.id)?))).collect()
 }
 
@@ -477,7 +478,7 @@ pub fn untainted_cross_signers(state: &State) -> Vec<(KeyId, KeyId)> {
 /// others still have leaves in use. The returned roots leave the trust bundle although their superseded leaves have not
 /// expired.
 pub fn drained_compromised_roots(state: &State) -> (Vec<KeyId>, bool) {
-    if state.primary().is_some() {
+    if state.cluster().primary().is_some() {
         return (Vec::new(), false);
     }
     let bundle = state.roots(Ca::Mesh).bundle();

@@ -77,8 +77,8 @@ pub fn sealed_records(state: &State) -> impl Iterator<Item = SealedRecord> + '_ 
 
 /// Returns the secrets that must be resealed.
 pub fn plan(state: &State) -> Vec<Reseal> {
-    let slots = state.sealing_slots();
-    let recovery = state.cluster().and_then(|cluster| cluster.recovery.clone());
+    let slots = state.cluster().sealing_slots();
+    let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
     let is_outdated =
         |sealed: &SealedRecord| sealed.key().is_some_and(|key| key.slots != slots || key.recovery != recovery);
     let outdated = sealed_records(state).filter(is_outdated);

@@ -47,9 +47,11 @@ pub fn server_ca(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Op
     let roots = state.roots(Ca::Server);
     // Do nothing while the clocks may be wrong: a new root could be dated in the future, and a root that looks expired
     // may still be valid.
-    let active = roots.active().filter(|_| state.supports(SERVER_CA) && !state.clock().is_unreliable(now))?;
+    let active = roots
+        .active()
+        .filter(|_| state.cluster().supports(SERVER_CA) && !state.cluster().clock().is_unreliable(now))?;
     let is_left = |root: &KeyId| {
-        let present = state.members().filter(|member| !absent.contains(&member.node));
+        let present = state.cluster().members().filter(|member| !absent.contains(&member.node));
         let mut certificates = present.map(|member| member.certificate.as_ref());
         certificates.all(|certificate| certificate.is_some_and(|certificate| certificate.root != *root))
     };
@@ -70,11 +72,13 @@ fn is_due(root: &NewRoot, now: Timestamp) -> bool {
 
 /// Returns whether the datacenter has recovery recipients, but no succession key for them yet.
 pub fn lacks_succession_key(state: &State) -> bool {
-    state.supports(TAKEOVER) && state.recovery_recipients().next().is_some() && state.succession_key().is_none()
+    state.cluster().supports(TAKEOVER)
+        && state.cluster().recovery_recipients().next().is_some()
+        && state.succession_key().is_none()
 }
 
 /// Returns whether the leader must generate a succession key.
 pub fn is_succession_key_due(state: &State, now: Timestamp) -> bool {
     let is_outdated = state.succession_key().is_some_and(|key| is_due(key, now));
-    lacks_succession_key(state) || (is_outdated && !state.clock().is_unreliable(now))
+    lacks_succession_key(state) || (is_outdated && !state.cluster().clock().is_unreliable(now))
 }

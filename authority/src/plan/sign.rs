@@ -32,7 +32,8 @@ pub struct SignIssuer {
 /// Returns the server certificates to sign under the server CA's active root.
 pub fn server_certificates(state: &State) -> Vec<SignServerCertificate> {
     let Some(root) = state.roots(Ca::Server).active() else { return Vec::new() };
-    let waiting = state.members().filter_map(|member| member.request.as_ref().map(|request| (member, request)));
+    let waiting =
+        state.cluster().members().filter_map(|member| member.request.as_ref().map(|request| (member, request)));
     waiting
         .map(|(member, request)| SignServerCertificate {
             member: member.clone(),
@@ -45,14 +46,14 @@ pub fn server_certificates(state: &State) -> Vec<SignServerCertificate> {
 /// Returns the issuers that this datacenter must sign, each under the root that its server requested. A secondary signs
 /// none.
 pub fn issuers(state: &State) -> Vec<SignIssuer> {
-    if state.primary().is_some() { Vec::new() } else { requested_issuers(state) }
+    if state.cluster().primary().is_some() { Vec::new() } else { requested_issuers(state) }
 }
 
 /// Returns the pending issuer requests of this datacenter's servers, regardless of which datacenter signs them.
 pub fn requested_issuers(state: &State) -> Vec<SignIssuer> {
     let waiting = state.issuer_requests().filter_map(|request| {
         let root = state.roots(Ca::Mesh).find(&request.root)?;
-        let member = state.member(request.node)?;
+        let member = state.cluster().member(request.node)?;
         let signs = matches!(root.phase, RootPhase::Prepared | RootPhase::Active) && !root.made.is_key_lost();
         signs.then(|| SignIssuer { member: member.clone(), request: request.clone(), root: root.clone() })
     });

@@ -39,7 +39,8 @@ pub fn is_withdrawn(state: &State, issuer: &KeyId) -> bool {
 
 /// Returns the CRL that `root` must sign, or `None` if its CRL is usable.
 pub fn next_root_crl(state: &State, root: &Root, now: Timestamp) -> Option<CrlContents> {
-    let (previous, clocks) = (state.crls().find(&root.made.id).map(|it| &it.crl), state.clock().to_wall_time(now));
+    let (previous, clocks) =
+        (state.crls().find(&root.made.id).map(|it| &it.crl), state.cluster().clock().to_wall_time(now));
     let is_due = previous.is_none_or(|previous| is_postdated(previous, clocks));
     (is_due && root.made.not_after > now).then(|| successor(previous, clocks, RevokedSerials::new()))
 }
@@ -54,7 +55,7 @@ pub fn next_issuer_crl(
     if is_withdrawn(state, &issuer.id) || issuer.not_after <= now {
         return Ok(None);
     }
-    let clocks = state.clock().to_wall_time(now);
+    let clocks = state.cluster().clock().to_wall_time(now);
     let Some(previous) = state.crls().find(&issuer.id) else {
         return Ok(Some(successor(None, clocks, unlisted.into_iter().take(CRL_ENTRIES_MAX).collect())));
     };
@@ -71,7 +72,9 @@ pub fn next_issuer_crl(
     let listed = CrlContents::read_signed_by(previous.crl.der.as_bytes(), &facts)?.entries;
     let (revoked, mut unknown): (Vec<_>, Vec<_>) = listed.into_iter().partition(|(serial, _)| is_revoked(serial));
     // A restored datacenter may have lost a revocation, so its entry stays for as long as the leaf can be valid.
-    unknown.retain(|(_, at)| at.plus(CRL_BACKDATING + state.ca_config().config.leaf_ttl) >= state.expiry_cutoff());
+    unknown.retain(|(_, at)| {
+        at.plus(CRL_BACKDATING + state.ca_config().config.leaf_ttl) >= state.cluster().expiry_cutoff()
+    });
     let entries = RevokedSerials::from_iter(revoked.into_iter().chain(unlisted).chain(unknown).take(CRL_ENTRIES_MAX));
     Ok((grows || shrinks(entries.len()) || is_postdated).then(|| successor(Some(&previous.crl), clocks, entries)))
 }

@@ -29,8 +29,8 @@ impl UpgradeProgress {
 
 /// Returns the progress of the upgrade.
 pub fn upgrade(state: &State) -> UpgradeProgress {
-    let level = state.feature_level();
-    let newest = state.members().map(|member| member.supports).max().unwrap_or(level);
-    let older = state.members().filter(|member| member.supports < newest);
+    let level = state.cluster().feature_level();
+    let newest = state.cluster().members().map(|member| member.supports).max().unwrap_or(level);
+    let older = state.cluster().members().filter(|member| member.supports < newest);
     UpgradeProgress { level, newest, older: older.map(|member| (member.name.clone(), member.supports)).collect() }
 }

@@ -55,33 +55,33 @@ impl State {
             }
             _ => {}
         }
-        if self.cluster().is_none() {
+        if self.cluster.identity().is_none() {
             return Err(Rejection::NotBootstrapped);
         }
-        self.check_level(command)?;
-        if self.supports(NAMESPACE_LIMITS) {
+        self.cluster.check_level(command)?;
+        if self.cluster.supports(NAMESPACE_LIMITS) {
             self.check_share(command)?;
             self.check_default_roles(command)?;
         }
         match command {
             Command::Bootstrap(_) | Command::BootstrapSecondary { .. } => Err(Rejection::AlreadyBootstrapped),
             Command::RaiseFeatureLevel { expected, level } => self.raise_feature_level(change, *expected, *level),
-            Command::SetHalt { halted } => Ok(self.set_halt(change, *halted)),
+            Command::SetHalt { halted } => Ok(self.cluster.set_halt(change, *halted)),
             Command::SetCaConfig { expected, config, rotation_period, rotation } => {
                 self.set_ca_config(change, *expected, (config, *rotation_period), rotation.as_deref())
             }
-            Command::CreateJoinToken(token) => self.create_join_token(change, token),
-            Command::AdmitServer(server) => self.admit_server(change, server),
+            Command::CreateJoinToken(token) => self.cluster.create_join_token(change, token),
+            Command::AdmitServer(server) => self.cluster.admit_server(change, server),
             Command::AnnounceServer { node, addresses, supports } => {
-                self.announce_server(change, proposer, *node, addresses, *supports)
+                self.cluster.announce_server(change, proposer, *node, addresses, *supports)
             }
             Command::RequestServerCertificate { node, request } => {
-                self.request_server_certificate(change, proposer, *node, request)
+                self.cluster.request_server_certificate(change, proposer, *node, request)
             }
             Command::RecordServerCertificate { node, expected, certificate } => {
                 self.record_server_certificate(change, *node, *expected, certificate)
             }
-            Command::RequestRemoval { node } => self.request_removal(change, *node),
+            Command::RequestRemoval { node } => self.cluster.request_removal(change, *node),
             Command::RemoveServer { node, expected } => self.remove_server(change, *node, *expected),
             Command::PublishRoot { ca, root } => self.publish_root(change, *ca, root),
             Command::ActivateRoot { ca, root, expected, expected_active } => {
@@ -129,9 +129,11 @@ impl State {
                 self.announce_servers_of(change, datacenter, cluster, servers)
             }
             Command::RevokeLeaf { serial, until, reason } => self.revoke_leaf(change, serial, *until, reason),
-            Command::CreateAgentToken(token) => self.create_agent_token(change, token),
+            Command::CreateAgentToken(token) => self.cluster.create_agent_token(change, token),
             Command::CreateAgentTokenForNode(token, node) => self.create_agent_token_for_node(change, token, node),
-            Command::AdmitAgent { secret, node, public_key } => self.admit_agent(change, secret, node, *public_key),
+            Command::AdmitAgent { secret, node, public_key } => {
+                self.cluster.admit_agent(change, secret, node, *public_key)
+            }
             Command::RemoveAgent { node, expected } => self.remove_agent(change, node, *expected),
             Command::PutIntention { expected, intention } => self.put_intention(change, *expected, intention),
             Command::DeleteIntention { destination, source } => self.delete_intention(change, destination, source),
@@ -168,7 +170,7 @@ impl State {
                 self.acknowledge_bundle(change, *node, *bundle, lagging)
             }
             Command::RecordPodBundle(bundle) => self.record_pod_bundle(change, bundle),
-            Command::RecordClocks { ahead } => Ok(self.record_clocks(change, *ahead)),
+            Command::RecordClocks { ahead } => Ok(self.cluster.record_clocks(change, *ahead)),
             Command::SetTimeBack { clocks } => self.set_time_back(change, *clocks),
             Command::DeleteUnusedToken { secret } => self.delete_unused_token(change, secret),
             Command::ReplaceServerRoot { expected_active, root } => {
@@ -179,7 +181,7 @@ impl State {
                 self.report_compromise(change, datacenter, *node, reason)
             }
             Command::CloseCompromise { datacenter, node } => self.close_compromise(change, datacenter, *node),
-            Command::CreateJoinTokenBy { token, maker } => self.create_join_token_by(change, token, *maker),
+            Command::CreateJoinTokenBy { token, maker } => self.cluster.create_join_token_by(change, token, *maker),
             Command::PutRole { expected, role } => self.put_role(change, *expected, role),
             Command::DeleteRole { role } => self.delete_role(change, *role),
             Command::PutAuthMethod { expected, method } => self.put_auth_method(change, *expected, method),
@@ -189,7 +191,7 @@ impl State {
             Command::DescribeCaConfig { expected, keys } => self.describe_ca_config(*expected, keys),
             Command::PublishJwtKey(key) => self.publish_jwt_key(change, proposer, key),
             Command::ConfirmJwtKey { key, datacenter } => {
-                self.require_primary("a JWT-SVID signing key")?;
+                self.cluster.require_primary("a JWT-SVID signing key")?;
                 Ok(self.confirm_jwt_key(change, key, datacenter))
             }
             Command::DeleteJwtKey { key } => self.delete_jwt_key(change, key),
@@ -219,9 +221,9 @@ impl State {
             Command::Crl(command) => self.apply_crl_command(change, command),
             Command::EndHandbackHold => Ok(self.end_handback_hold(change)),
             Command::RestoreRootKey { root, key } => self.restore_root_key(change, root, key),
-            Command::ActivateJoinSecret { fingerprint } => self.activate_join_secret(change, fingerprint),
-            Command::DisableJoinSecret => Ok(self.retire_join_secret(change, Retirement::Disabled)),
-            Command::AdmitServerWithSecret(server) => self.admit_server_with_secret(change, server),
+            Command::ActivateJoinSecret { fingerprint } => self.cluster.activate_join_secret(change, fingerprint),
+            Command::DisableJoinSecret => Ok(self.cluster.retire_join_secret(change, Retirement::Disabled)),
+            Command::AdmitServerWithSecret(server) => self.cluster.admit_server_with_secret(change, server),
             Command::RevokeLeaves(revocations) => self.revoke_leaves(change, revocations),
             Command::RevokeDatacenter { name, includes_member, reason } => {
                 self.revoke_datacenter(change, name, *includes_member, reason)

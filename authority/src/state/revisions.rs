@@ -119,7 +119,7 @@ impl State {
         for key in &change.touched {
             // The revision of a destination was already set or removed when its intentions changed.
             let has_own = matches!(key, WatchKey::Token(_) | WatchKey::Agent(_) | WatchKey::IntentionsOf(_));
-            if !has_own && self.supports(key.level()) {
+            if !has_own && self.cluster.supports(key.level()) {
                 self.revisions.modified.insert(*key, change.revision());
             }
         }

@@ -63,7 +63,7 @@ fn a_token_lets_one_agent_in_and_a_lost_answer_is_given_again() {
     assert_eq!(join(&mut state, "s", "n1", "key"), Ok(Outcome::Done), "its answer was lost");
     let stolen = join(&mut state, "s", "n1", "another key").unwrap_err().to_string();
     assert!(stolen.contains("already used by an agent with a different key"), "{stolen}");
-    assert_eq!(state.agent_by_key(&digest("key")).unwrap().node, name("n1"));
+    assert_eq!(state.cluster().agent_by_key(&digest("key")).unwrap().node, name("n1"));
     make(&mut state, "s2", "n2");
     let taken = join(&mut state, "s2", "n2", "key").unwrap_err().to_string();
     assert!(taken.contains("another agent (`n1`) with the same key"), "{taken}");
@@ -74,13 +74,13 @@ fn a_host_that_is_set_up_anew_takes_its_names_place_and_a_removed_one_is_nobody(
     let mut state = issuing();
     make(&mut state, "s", "n1");
     join(&mut state, "s", "n1", "key").unwrap();
-    let first = state.agent(&name("n1")).unwrap().clone();
+    let first = state.cluster().agent(&name("n1")).unwrap().clone();
     let seen = state.modified(&WatchKey::Agent(first.public_key));
     make(&mut state, "s2", "n1");
     join(&mut state, "s2", "n1", "new key").unwrap();
-    let second = state.agent(&name("n1")).unwrap().clone();
+    let second = state.cluster().agent(&name("n1")).unwrap().clone();
     assert_eq!((second.created, second.public_key), (first.created, digest("new key")));
-    assert!(state.agent_by_key(&first.public_key).is_none());
+    assert!(state.cluster().agent_by_key(&first.public_key).is_none());
     assert!(state.modified(&WatchKey::Agent(first.public_key)) > seen, "whoever holds its stream is woken");
     let late = join(&mut state, "s", "n1", "key").unwrap_err().to_string();
     assert!(late.contains("has since been removed or replaced"), "{late}");
@@ -88,7 +88,7 @@ fn a_host_that_is_set_up_anew_takes_its_names_place_and_a_removed_one_is_nobody(
     let bounced = propose(&mut state, START, remove(first.modified)).into_result();
     assert!(matches!(bounced, Err(Rejection::Conflict { .. })), "it was replaced since it was looked at: {bounced:?}");
     assert_eq!(propose(&mut state, START, remove(second.modified)), Outcome::Done);
-    assert_eq!((state.agent_count(), state.agent_by_key(&digest("new key"))), (0, None));
+    assert_eq!((state.cluster().agent_count(), state.cluster().agent_by_key(&digest("new key"))), (0, None));
     assert_eq!(propose(&mut state, START, remove(second.modified)), Outcome::Done, "again");
 }
 
@@ -110,7 +110,7 @@ fn an_agent_gets_its_own_certificate_with_its_own_key_and_nothing_else() {
         let refused = propose(&mut state, START, refused).into_result().unwrap_err();
         assert!(matches!(refused, Rejection::GrantRefused { .. }) && refused.to_string().contains(reason), "{refused}");
     }
-    let expected = state.agent(&name("n1")).unwrap().modified;
+    let expected = state.cluster().agent(&name("n1")).unwrap().modified;
     propose(&mut state, START, Command::RemoveAgent { node: name("n1"), expected }).into_result().unwrap();
     let removed = propose(&mut state, START, own_certificate(5, "n1", "n1", "key")).into_result().unwrap_err();
     assert!(removed.to_string().contains("not registered"), "{removed}");
@@ -160,7 +160,10 @@ fn agent_tokens_end_are_bounded_and_used_ones_give_way() {
     let records: Vec<StateRecord> = state.to_records().collect();
     let restored = State::from_records(records.clone()).unwrap();
     assert_eq!(restored.to_records().collect::<Vec<_>>(), records);
-    assert_eq!(restored.agent_by_key(&state.agent(&name("n1")).unwrap().public_key), state.agent(&name("n1")));
+    assert_eq!(
+        restored.cluster().agent_by_key(&state.cluster().agent(&name("n1")).unwrap().public_key),
+        state.cluster().agent(&name("n1"))
+    );
     propose(&mut state, START.plus(HOUR * 2), Command::SetHalt { halted: false }).into_result().unwrap();
     assert_eq!(tokens(&state), 0, "they have ended");
 }
@@ -174,7 +177,7 @@ fn a_newer_agent_token_can_expire_before_an_older_one() {
         token.secret
     });
     propose(&mut state, START.plus(HOUR * 2), Command::SetHalt { halted: false }).into_result().unwrap();
-    assert!(state.agent_token(&long).is_some() && state.agent_token(&short).is_none());
+    assert!(state.cluster().agent_token(&long).is_some() && state.cluster().agent_token(&short).is_none());
 }
 
 #[test]
@@ -194,7 +197,7 @@ fn a_proven_node_belongs_only_to_the_key_that_used_the_logins_token() {
     log_in(&mut state, "first").unwrap();
     join(&mut state, "first", "n1", "key").unwrap();
     log_in(&mut state, "first").unwrap();
-    assert_eq!((state.proven_node(&digest("key")), count(&state)), (Some(&proven), 1));
+    assert_eq!((state.cluster().proven_node(&digest("key")), count(&state)), (Some(&proven), 1));
     make(&mut state, "from an operator", "n1");
     join(&mut state, "from an operator", "n1", "key").unwrap();
     assert_eq!(count(&state), 0);
@@ -203,7 +206,7 @@ fn a_proven_node_belongs_only_to_the_key_that_used_the_logins_token() {
     assert_eq!(propose(&mut state, START, Command::DeleteUnusedToken { secret: digest("deleted") }), Outcome::Done);
     log_in(&mut state, "removed").unwrap();
     join(&mut state, "removed", "n1", "second key").unwrap();
-    let expected = state.agent(&name("n1")).unwrap().modified;
+    let expected = state.cluster().agent(&name("n1")).unwrap().modified;
     assert_eq!(propose(&mut state, START, Command::RemoveAgent { node: name("n1"), expected }), Outcome::Done);
     assert_eq!(count(&state), 0);
 

@@ -42,7 +42,7 @@ fn join(state: &mut State, number: usize) -> NodeId {
 
 fn remove(state: &mut State, node: NodeId) {
     propose(state, START, Command::RequestRemoval { node }).into_result().unwrap();
-    let expected = state.member(node).unwrap().modified;
+    let expected = state.cluster().member(node).unwrap().modified;
     propose(state, START, Command::RemoveServer { node, expected }).into_result().unwrap();
 }
 
@@ -58,7 +58,7 @@ fn unused_join_tokens_are_bounded_and_used_ones_give_way() {
     }
     let refused = propose(&mut state, START, Command::CreateJoinToken(token(999)));
     assert_eq!(limit_of(refused), ("unused join tokens".into(), JOIN_TOKENS_MAX as u64));
-    let kept = (0..1000).filter(|number| state.join_token(&token(*number).secret).is_some()).count();
+    let kept = (0..1000).filter(|number| state.cluster().join_token(&token(*number).secret).is_some()).count();
     assert_eq!(kept, 2 * JOIN_TOKENS_MAX);
 }
 
@@ -81,8 +81,8 @@ fn the_oldest_removed_servers_are_forgotten_but_their_ids_are_not_given_again() 
         assert_eq!(node, NodeId(number as u64 + 2));
         remove(&mut state, node);
     }
-    assert_eq!(state.removed_members().count(), REMOVED_MEMBERS_MAX);
-    assert!(state.removed_member(NodeId(2)).is_none() && state.removed_member(NodeId(3)).is_some());
+    assert_eq!(state.cluster().removed_members().count(), REMOVED_MEMBERS_MAX);
+    assert!(state.cluster().removed_member(NodeId(2)).is_none() && state.cluster().removed_member(NodeId(3)).is_some());
     assert_eq!(join(&mut state, REMOVED_MEMBERS_MAX + 1), NodeId(REMOVED_MEMBERS_MAX as u64 + 3));
 }
 

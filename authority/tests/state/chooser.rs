@@ -103,7 +103,7 @@ impl<'a> Chooser<'a> {
     /// Returns the ID of a current, removed or unknown server.
     fn any_node(&mut self, state: &State) -> NodeId {
         let arbitrary = NodeId(self.below(5) as u64);
-        self.pick(state.members().map(|member| member.node).chain([arbitrary])).unwrap()
+        self.pick(state.cluster().members().map(|member| member.node).chain([arbitrary])).unwrap()
     }
 
     fn any_root(&mut self, state: &State, ca: Ca) -> KeyId {
@@ -113,8 +113,8 @@ impl<'a> Chooser<'a> {
     }
 
     fn sealed(&mut self, state: &State) -> SealedKey {
-        let recovery = state.cluster().unwrap().recovery.clone();
-        let mut sealed = SealedKey { ciphertext: der("sealed"), slots: state.sealing_slots(), recovery };
+        let recovery = state.cluster().identity().unwrap().recovery.clone();
+        let mut sealed = SealedKey { ciphertext: der("sealed"), slots: state.cluster().sealing_slots(), recovery };
 
         self.spoil(&mut sealed.slots, &[Vec::new(), vec![(NodeId(9), "age1x".into())]]);
         self.spoil(&mut sealed.recovery, &[None]);

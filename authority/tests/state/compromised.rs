@@ -57,7 +57,7 @@ fn a_server_in_other_hands_is_kept_until_nothing_that_it_had_is_worth_anything()
             }
             CompromiseStep::Remove(node) => Command::RequestRemoval { node },
             CompromiseStep::Wait(CompromiseBlocker::Removal) => {
-                let expected = state.member(NodeId(2)).expect("it is one").modified;
+                let expected = state.cluster().member(NodeId(2)).expect("it is one").modified;
                 Command::RemoveServer { node: NodeId(2), expected }
             }
             _ => break,
@@ -86,14 +86,14 @@ fn it_is_known_by_whose_token_a_server_has_joined() {
         Outcome::Admitted { node: NodeId(2) }
     );
     let mut state = State::from_records(state.to_records()).expect("it is kept");
-    assert_eq!((state.admitted_by(NodeId(1)), state.admitted_by(NodeId(2))), (None, Some(maker)));
+    assert_eq!((state.cluster().admitted_by(NodeId(1)), state.cluster().admitted_by(NodeId(2))), (None, Some(maker)));
     // The token ends, and who made it is known for as long as its server is one.
     for _ in 0..2 {
         let now = state.now().plus(MINUTE);
         assert_eq!(propose(&mut state, now, Command::RequestRemoval { node: NodeId(2) }), Outcome::Done);
     }
-    assert_eq!(state.admitted_by(NodeId(2)), Some(maker));
-    let expected = state.member(NodeId(2)).expect("it is one").modified;
+    assert_eq!(state.cluster().admitted_by(NodeId(2)), Some(maker));
+    let expected = state.cluster().member(NodeId(2)).expect("it is one").modified;
     assert_eq!(propose(&mut state, START, Command::RemoveServer { node: NodeId(2), expected }), Outcome::Done);
     assert_eq!(
         state
@@ -136,12 +136,12 @@ fn where_eight_roots_drain_one_without_leaves_makes_room_for_the_next() {
             CompromiseStep::RevokeIssuer(issuer) => Command::RevokeIssuer { issuer, reason, is_forced: true },
             CompromiseStep::Remove(node) => Command::RequestRemoval { node },
             CompromiseStep::Wait(CompromiseBlocker::Removal) => {
-                let expected = state.member(NodeId(2)).expect("it is one").modified;
+                let expected = state.cluster().member(NodeId(2)).expect("it is one").modified;
                 Command::RemoveServer { node: NodeId(2), expected }
             }
             CompromiseStep::ReplaceServerRoot => {
                 let recovery = Some("age1recovery".into());
-                let sealed = SealedKey { ciphertext: der("sealed"), slots: state.sealing_slots(), recovery };
+                let sealed = SealedKey { ciphertext: der("sealed"), slots: state.cluster().sealing_slots(), recovery };
                 let root = Box::new(new_root("the next server CA", START, Some(sealed)));
                 let expected_active = state.roots(Ca::Server).active().expect("there is one").made.id;
                 Command::ReplaceServerRoot { expected_active, root }

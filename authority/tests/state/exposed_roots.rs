@@ -55,7 +55,7 @@ impl Story {
 
     fn sealed(&self) -> Option<SealedKey> {
         let recovery = Some("age1recovery".into());
-        Some(SealedKey { ciphertext: der("sealed"), slots: self.state.sealing_slots(), recovery })
+        Some(SealedKey { ciphertext: der("sealed"), slots: self.state.cluster().sealing_slots(), recovery })
     }
 
     fn new_key(&self) -> String {
@@ -82,7 +82,7 @@ impl Story {
     }
 
     fn next_of_removal(&self) -> Option<Command> {
-        let member = self.state.member(STOLEN)?;
+        let member = self.state.cluster().member(STOLEN)?;
         Some(match member.is_leaving {
             true => Command::RemoveServer { node: STOLEN, expected: member.modified },
             false => Command::RequestRemoval { node: STOLEN },

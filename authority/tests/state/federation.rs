@@ -410,7 +410,7 @@ fn join(state: &mut State, of: &str) -> NodeId {
 
 fn remove(state: &mut State, node: NodeId) {
     assert_eq!(propose(state, START, Command::RequestRemoval { node }), Outcome::Done);
-    let expected = state.member(node).unwrap().modified;
+    let expected = state.cluster().member(node).unwrap().modified;
     assert_eq!(propose(state, START, Command::RemoveServer { node, expected }), Outcome::Done);
 }
 
@@ -428,10 +428,10 @@ fn every_datacenter_hears_which_servers_the_others_removed() {
 
     let told = |servers| Command::AnnounceServersOf { datacenter: name("dc2"), cluster: SECONDARY, servers };
     let node = join(&mut dc2, "b");
-    let before = dc2.own_servers();
+    let before = dc2.cluster().own_servers();
     remove(&mut dc2, node);
-    assert_eq!((&before, dc2.own_servers()), (&servers(&[1, 2], 3), servers(&[1], 3)));
-    for late in [dc2.own_servers(), before] {
+    assert_eq!((&before, dc2.cluster().own_servers()), (&servers(&[1, 2], 3), servers(&[1], 3)));
+    for late in [dc2.cluster().own_servers(), before] {
         assert_eq!(propose(&mut primary, START, told(late)), Outcome::Done);
         assert_eq!(primary.servers_of(&name("dc2")), Some(&servers(&[1], 3)), "a late word brings nobody back");
     }

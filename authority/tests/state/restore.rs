@@ -270,7 +270,7 @@ fn new_recovery_recipients_require_every_key_to_be_resealed() {
     }
     assert_eq!(seal::plan(&state), []);
     apply(&mut state, set(&["age1y", "age1x"]));
-    assert_eq!(state.reviewer_token_recipients(), ["age1a", "age1x", "age1y"]);
+    assert_eq!(state.cluster().reviewer_token_recipients(), ["age1a", "age1x", "age1y"]);
     let resealed: Vec<_> = seal::plan(&state).into_iter().map(|reseal| reseal.recovery.unwrap()).collect();
     assert_eq!(resealed, ["age1x,age1y"; 2]);
 }

@@ -52,7 +52,7 @@ fn a_halt_reaches_a_secondary_that_refuses_the_roots_and_changes_none() {
         let before = (roots(&secondary), secondary.pending_activation().copied(), *secondary.ca_config());
         let alone = secondary.switches_only_change(&ca, &switches);
         done(&mut secondary, followed(Table::Ca, from, to, alone));
-        assert!(secondary.is_halted());
+        assert!(secondary.cluster().is_halted());
         assert_eq!((roots(&secondary), secondary.pending_activation().copied(), *secondary.ca_config()), before);
     }
 }

@@ -185,7 +185,7 @@ fn a_server_that_is_away_is_not_waited_for_and_force_waives_agents_alone() {
     let (not_before, not_after) = (START, START.plus(DAY));
     let (certificate, public_key, root) = (der("b"), digest("key b"), key_id("server root"));
     let certificate = ServerCertificate { certificate, public_key, root, not_before, not_after };
-    let expected = state.member(node).unwrap().request.as_ref().unwrap().revision;
+    let expected = state.cluster().member(node).unwrap().request.as_ref().unwrap().revision;
     done(&mut state, Command::RecordServerCertificate { node, expected, certificate });
     prepare(&mut state);
     acknowledge(&mut state);
@@ -499,7 +499,7 @@ fn a_root_of_the_operators_own_is_published_as_the_rotation_begins() {
 pub(crate) fn hear(secondary: &mut State, primary: &State) {
     let from = secondary.replication_progress(Table::Ca).cursor;
     let Some(next) = next_update(primary, Table::Ca, &from) else { return };
-    let (primary, to): (Uuid, Cursor) = (primary.cluster().unwrap().id, next.to);
+    let (primary, to): (Uuid, Cursor) = (primary.cluster().identity().unwrap().id, next.to);
     let heard = ReplicationUpdate { primary, table: Table::Ca, from, to, change: next.change, is_all: true };
     done(secondary, Command::ReplicateFromPrimary(Box::new(heard)));
 }

@@ -108,15 +108,19 @@ impl Site {
     pub(crate) fn recovery(&self, supports: FeatureLevel) -> Operation {
         let index = self.state.index() + 100;
         let label = format!("recovered {index}");
-        let member =
-            Member { node: self.state.own_servers().next, store: store(&label), supports, ..bootstrap().member };
+        let member = Member {
+            node: self.state.cluster().own_servers().next,
+            store: store(&label),
+            supports,
+            ..bootstrap().member
+        };
 
-        let active = self.state.roots(Ca::Mesh).active().filter(|_| self.backup.primary().is_none());
+        let active = self.state.roots(Ca::Mesh).active().filter(|_| self.backup.cluster().primary().is_none());
         let later_root = active.filter(|root| self.backup.roots(Ca::Mesh).find(&root.made.id).is_none());
 
         Operation::Recover {
             index,
-            now: self.backup.clock().to_entry_stamp(self.state.now()),
+            now: self.backup.cluster().clock().to_entry_stamp(self.state.now()),
             server_root: Box::new(new_root(&label, START, Some(sealed(&[(member.node.0, "a")])))),
             member: Box::new(member),
             later_roots: later_root.iter().map(|root| root.made.clone()).collect(),
@@ -133,7 +137,7 @@ impl Scenario {
     /// Returns the other datacenters that are bootstrapped.
     pub(crate) fn peers_of(&self, own: usize) -> Vec<&State> {
         let others = self.sites.iter().enumerate().filter(|(position, _)| *position != own);
-        others.map(|(_, site)| &site.state).filter(|state| state.cluster().is_some()).collect()
+        others.map(|(_, site)| &site.state).filter(|state| state.cluster().identity().is_some()).collect()
     }
 }
 
@@ -172,8 +176,8 @@ fn bootstrap_secondary(site: usize, primary: &State) -> Command {
     let mut bootstrap = bootstrap();
     bootstrap.cluster = Uuid::from_u128(100 + site as u128);
     bootstrap.datacenter = name(DATACENTERS[site]);
-    bootstrap.feature_level = primary.feature_level();
-    bootstrap.member.supports = primary.feature_level();
+    bootstrap.feature_level = primary.cluster().feature_level();
+    bootstrap.member.supports = primary.cluster().feature_level();
 
     Command::BootstrapSecondary { bootstrap: Box::new(bootstrap), primary: Box::new(primary.own_datacenter().unwrap()) }
 }
@@ -187,14 +191,22 @@ fn admission(primary: &State, secondary: &State) -> Vec<Command> {
     let mut commands = vec![
         Command::CreateFederationToken(token.clone()),
         Command::AdmitDatacenter(Box::new(AdmitDatacenter { secret: token.secret, facts })),
-        Command::AnnounceServersOf { datacenter: datacenter.clone(), cluster, servers: secondary.own_servers() },
+        Command::AnnounceServersOf {
+            datacenter: datacenter.clone(),
+            cluster,
+            servers: secondary.cluster().own_servers(),
+        },
     ];
-    commands.extend(primary.reader_level_update(Reader::Datacenter(datacenter, cluster), secondary.feature_level()));
+    commands.extend(
+        primary
+            .cluster()
+            .reader_level_update(Reader::Datacenter(datacenter, cluster), secondary.cluster().feature_level()),
+    );
     commands
 }
 
 pub(crate) fn datacenter_name(state: &State) -> Name {
-    state.cluster().unwrap().datacenter.clone()
+    state.cluster().identity().unwrap().datacenter.clone()
 }
 
 pub(crate) fn datacenter_info(state: &State) -> DatacenterInfo {
@@ -208,8 +220,8 @@ pub(crate) fn replication_update(primary: &State, secondary: &State, table: Tabl
     let empty = TableUpdate { change: Change::Nothing, to: from, is_all: true };
     let TableUpdate { change, to, is_all } = next_update(primary, table, &from).unwrap_or(empty);
 
-    let change = change.readable_at(secondary.feature_level());
-    ReplicationUpdate { primary: primary.cluster().unwrap().id, table, from, to, change, is_all }
+    let change = change.readable_at(secondary.cluster().feature_level());
+    ReplicationUpdate { primary: primary.cluster().identity().unwrap().id, table, from, to, change, is_all }
 }
 
 pub(crate) fn is_accepted(outcome: &Outcome) -> bool {

@@ -22,7 +22,7 @@ fn admit_command(server: AdmitServer) -> Command {
 }
 
 fn modified(story: &Transcript, node: u64) -> Revision {
-    story.state.member(NodeId(node)).map_or(Revision(0), |member| member.modified)
+    story.state.cluster().member(NodeId(node)).map_or(Revision(0), |member| member.modified)
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn servers_announce_themselves_and_get_certificates() {
         let expected = Revision(expected);
         Command::RecordServerCertificate { node: NodeId(2), expected, certificate }
     };
-    let at = story.state.member(NodeId(2)).and_then(|member| member.request.clone()).unwrap().revision.0;
+    let at = story.state.cluster().member(NodeId(2)).and_then(|member| member.request.clone()).unwrap().revision.0;
     story.step("b's first request is answered with another key", record(at, certificate("x")));
     story.step("... for another request", record(at + 1, certificate("b")));
     story.step(
@@ -153,9 +153,9 @@ fn servers_announce_themselves_and_get_certificates() {
     story.step("a asks for b", request("b2"));
     story.step_of(2, "b asks for a new one", request("b2"));
     story.step_of(2, "b asks again", request("b2"));
-    let former_key = |story: &Transcript| story.state.member(NodeId(2)).and_then(|member| member.former_key);
+    let former_key = |story: &Transcript| story.state.cluster().member(NodeId(2)).and_then(|member| member.former_key);
     let asked_at = |story: &Transcript| {
-        story.state.member(NodeId(2)).and_then(|member| member.request.clone()).unwrap().revision.0
+        story.state.cluster().member(NodeId(2)).and_then(|member| member.request.clone()).unwrap().revision.0
     };
     assert_eq!(former_key(&story), None);
     story.step("b is renewed", record(asked_at(&story), certificate("b2")));

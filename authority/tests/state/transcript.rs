@@ -61,12 +61,14 @@ impl Transcript {
     pub(crate) fn show(&mut self) {
         let state = &self.state;
         let mut lines = Vec::new();
-        for member in state.members() {
+        for member in state.cluster().members() {
             let leaving = if member.is_leaving { ", leaving" } else { "" };
             let certificate = if member.certificate.is_some() { "certificate" } else { "no certificate" };
             lines.push(format!("server {} `{}`: {certificate}{leaving}", member.node, member.name));
         }
-        lines.extend(state.removed_members().map(|gone| format!("server {} `{}`: removed", gone.node, gone.name)));
+        lines.extend(
+            state.cluster().removed_members().map(|gone| format!("server {} `{}`: removed", gone.node, gone.name)),
+        );
         for (ca, name) in [(Ca::Server, "server"), (Ca::Mesh, "mesh")] {
             let phases = state.roots(ca).bundle().iter().map(|root| root.phase.as_str()).collect::<Vec<_>>();
             assert!(state.roots(ca).bundle().iter().filter(|root| root.phase == RootPhase::Active).count() <= 1);

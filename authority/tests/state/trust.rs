@@ -165,7 +165,7 @@ fn bundles_of_other_trust_domains_hold_in_every_datacenter() {
     done(&mut primary, put(0, bundle("other.org", "{1}")));
     let conflict = refused(&mut primary, put(0, bundle("other.org", "{2}")));
     assert!(conflict.contains("other.org"), "{conflict}");
-    let own = primary.cluster().unwrap().trust_domain.to_string();
+    let own = primary.cluster().identity().unwrap().trust_domain.to_string();
     assert!(refused(&mut primary, put(0, bundle(&own, "{}"))).contains("the trust domain is the local one"));
     let long = "x".repeat(BUNDLE_BYTES_MAX + 1);
     assert!(refused(&mut primary, put(0, bundle("long.org", &long))).contains("bytes"));

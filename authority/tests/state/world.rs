@@ -294,7 +294,7 @@ pub(crate) fn raise(state: &mut State) {
 
 pub(crate) fn raise_to(state: &mut State, level: FeatureLevel) {
     let announced = Command::AnnounceServer { node: NodeId(1), addresses: addresses("a"), supports: level };
-    for command in [announced, Command::RaiseFeatureLevel { expected: state.feature_level(), level }] {
+    for command in [announced, Command::RaiseFeatureLevel { expected: state.cluster().feature_level(), level }] {
         assert_eq!(propose(state, START, command), Outcome::Done);
     }
 }
@@ -319,7 +319,7 @@ pub(crate) fn start_rotation(active: &str) -> Command {
 pub(crate) fn publish_rotation_root(state: &State, root: &str) -> Command {
     let rotation = state.rotation().unwrap();
     let recovery = Some("age1recovery".into());
-    let sealed = SealedKey { ciphertext: der("sealed"), slots: state.sealing_slots(), recovery };
+    let sealed = SealedKey { ciphertext: der("sealed"), slots: state.cluster().sealing_slots(), recovery };
     let root = Box::new(new_root(root, START.minus(HOUR), Some(sealed)));
     Command::PublishRotationRoot { rotation: rotation.id, expected: rotation.modified, root }
 }

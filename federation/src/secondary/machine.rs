@@ -269,7 +269,7 @@ impl SecondaryMachine {
     /// Closes all streams after the feature level is raised. They reopen at the cursors that `State::apply` has reset,
     /// and so fetch the records that were omitted at the old level.
     fn check_level_change(&mut self, state: &State) -> Vec<Action> {
-        let level = state.feature_level();
+        let level = state.cluster().feature_level();
         if std::mem::replace(&mut self.level, level) == level {
             return Vec::new();
         }
@@ -505,8 +505,8 @@ impl SecondaryMachine {
         let Some(own) = state.own_datacenter() else { return };
         let to_tell = Announcement {
             facts: DatacenterInfo::from(own),
-            servers: state.own_servers(),
-            reads: state.feature_level(),
+            servers: state.cluster().own_servers(),
+            reads: state.cluster().feature_level(),
             deleted_namespaces: state.namespaces_to_confirm(),
             jwt_keys: state.jwt_keys_to_confirm(),
             refresh_hint: state.longest_refresh_hint(),
@@ -547,17 +547,17 @@ fn wake(verdict: &mut MachineOutput, at: Instant) {
 }
 
 fn primary(state: &State) -> Option<&Datacenter> {
-    state.datacenter(state.primary()?).map(|primary| &**primary)
+    state.datacenter(state.cluster().primary()?).map(|primary| &**primary)
 }
 
 fn verify(state: &State, log_time: Timestamp, request: &SignIssuer, certificate: Der) -> Result<SignedIssuer, String> {
     let wrong = |error: &dyn std::error::Error| format!("the issuer certificate from the primary is refused: {error}");
-    let cluster = state.cluster().ok_or_else(|| "this datacenter is not bootstrapped".to_owned())?;
+    let cluster = state.cluster().identity().ok_or_else(|| "this datacenter is not bootstrapped".to_owned())?;
     let csr = VerifiedIssuerCsr::verify(request.request.csr.as_bytes(), &CsrLimits::default());
     let csr = csr.map_err(|error| format!("the local issuer CSR cannot be read: {error}"))?;
     let root = CertificateFacts::read(request.root.made.certificate.as_bytes()).map_err(|error| wrong(&error))?;
     let check = |at| check_issuer(certificate.as_bytes(), csr.public_key(), &root, &cluster.trust_domain, at);
-    let facts = check(log_time).map_err(|error| match check(state.clock().to_wall_time(log_time)) {
+    let facts = check(log_time).map_err(|error| match check(state.cluster().clock().to_wall_time(log_time)) {
         Ok(_) => format!(
             "{}. The certificate is valid according to the servers' clocks, but cluster time is ahead of them; run \
              `carrack clock set-back` in this datacenter",

@@ -162,7 +162,7 @@ impl Driver {
         self.close(table);
         let Some(known) = known_primary(state) else { return };
         self.next_stream += 1;
-        let (number, reads) = (self.next_stream, state.feature_level());
+        let (number, reads) = (self.next_stream, state.cluster().feature_level());
         let (proceed, proceeds) = mpsc::channel(1);
         let server = Arc::new(OnceLock::new());
         let reader = StreamReader {
@@ -222,7 +222,7 @@ impl Driver {
 }
 
 fn known_primary(state: &State) -> Option<Datacenter> {
-    state.datacenter(state.primary()?).map(|primary| Datacenter::clone(primary))
+    state.datacenter(state.cluster().primary()?).map(|primary| Datacenter::clone(primary))
 }
 
 async fn propose(log: &dyn Log, command: Command) -> Result<(), String> {

@@ -40,7 +40,8 @@ pub async fn fence_lost_servers(port: &dyn FencePort, state: &State) -> FencingR
     let mut attempts = Vec::new();
     for takeover in state.takeovers().filter(|it| must_fence(state, it)) {
         attempts.push(async move {
-            let is_free = |address: &&String| state.members().all(|member| member.addresses.grpc != **address);
+            let is_free =
+                |address: &&String| state.cluster().members().all(|member| member.addresses.grpc != **address);
             let recorded = fence_all(port, &takeover.lost, takeover.addresses.iter().filter(is_free).collect());
             // The lost servers may have moved since their addresses were recorded, for example in an earlier recovery.
             let moved = async {
@@ -59,7 +60,7 @@ pub async fn fence_lost_servers(port: &dyn FencePort, state: &State) -> FencingR
 
 fn must_fence(state: &State, takeover: &Takeover) -> bool {
     // Only the current primary supersedes another one, which may since have been promoted again.
-    let is_primary = state.primary().is_none() && state.superseded_by().is_none();
+    let is_primary = state.cluster().primary().is_none() && state.cluster().superseded_by().is_none();
     let applies = matches!(takeover.lost, LostServers::Own(_)) || is_primary && !state.has_rejoined(&takeover.lost);
     applies && !takeover.is_dismissed
 }
@@ -82,7 +83,7 @@ pub async fn fence_all(port: &dyn FencePort, lost: &LostServers, addresses: BTre
 /// Returns whether `certificate` proves that this datacenter was recovered on servers that are newer than `own`.
 pub fn is_superseded(state: &State, own: NodeId, certificate: &GenerationCertificate) -> bool {
     let key = state.succession_key().and_then(|key| CertificateFacts::read(key.certificate.as_bytes()).ok());
-    let is_signed = key.zip(state.cluster()).is_some_and(|(key, cluster)| {
+    let is_signed = key.zip(state.cluster().identity()).is_some_and(|(key, cluster)| {
         let message = GenerationCertificate::message(&cluster.id, certificate.first_node);
         verify_ecdsa_sha256(&key.public_key, &message, &certificate.signature).is_ok()
     });

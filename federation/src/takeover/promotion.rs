@@ -44,9 +44,9 @@ pub enum PromotionError {
 /// Checks with every reachable datacenter that this one may become the primary. A plan tolerates a running primary.
 pub async fn review(port: &dyn RolePort, state: &State, is_plan: bool) -> Result<Promotion, PromotionError> {
     let root = state.root_after_promotion()?;
-    state.require(TAKEOVER)?;
-    let primary = state.primary().and_then(|name| state.datacenter(name));
-    let (primary, own) = primary.zip(state.cluster()).ok_or(PromotionError::UnknownPrimary)?;
+    state.cluster().require(TAKEOVER)?;
+    let primary = state.cluster().primary().and_then(|name| state.datacenter(name));
+    let (primary, own) = primary.zip(state.cluster().identity()).ok_or(PromotionError::UnknownPrimary)?;
     let (is_primary_reachable, promoted) = join(port.is_reachable(primary), promoted_secondaries(port, state)).await;
     if let Some(other) = promoted.into_iter().next() {
         return Err(PromotionError::OtherPromoted { other, own: own.datacenter.clone() });
@@ -60,7 +60,7 @@ pub async fn review(port: &dyn RolePort, state: &State, is_plan: bool) -> Result
 /// Returns the secondaries in `state` that respond and act as a primary.
 pub async fn promoted_secondaries(port: &dyn RolePort, state: &State) -> Vec<Name> {
     // A primary's secondary that has handed back its records replicates from that primary.
-    let may_be_promoted = |it: &Datacenter| state.primary().is_some() || state.awaits_handback(&it.name);
+    let may_be_promoted = |it: &Datacenter| state.cluster().primary().is_some() || state.awaits_handback(&it.name);
     let mut queries = Vec::new();
     for other in state.datacenters().filter(|it| !it.is_primary && may_be_promoted(it)) {
         queries.push(async move {

@@ -90,8 +90,8 @@ impl Reattachment<'_> {
                 return Ok(Phase::Unconfirmed);
             }
         };
-        let is_superseded = state.cluster().is_some_and(|own| superseded.contains(&own.id));
-        match state.require(TAKEOVER).map(|()| state.check_may_reattach()) {
+        let is_superseded = state.cluster().identity().is_some_and(|own| superseded.contains(&own.id));
+        match state.cluster().require(TAKEOVER).map(|()| state.check_may_reattach()) {
             Ok(Ok(())) => {}
             // The successor has not fenced this former primary yet.
             Ok(Err(_)) if is_superseded => {
@@ -100,7 +100,7 @@ impl Reattachment<'_> {
             Ok(Err(rejection)) | Err(rejection) => return Ok(ignore_token(&rejection.to_string())),
         }
         // An earlier run may have switched already, and then recorded its position in the former primary's log.
-        let current = state.primary().and_then(|name| state.datacenter(name)).map(|current| current.cluster);
+        let current = state.cluster().primary().and_then(|name| state.datacenter(name)).map(|current| current.cluster);
         let is_successor = current.is_some_and(|current| current == primary.cluster || Some(current) == replaced);
         let name = primary.name.clone();
         self.commit(Command::Reattach { primary: Box::new(primary), is_successor }).await?;
@@ -125,10 +125,10 @@ impl Reattachment<'_> {
         let own = own.ok_or_else(|| ReattachError::Failed("the datacenter is not initialized yet".into()))?;
         // Replication shows that the primary admitted this datacenter, and that only the response was lost.
         if state.is_reattaching() {
-            self.port.rejoin(own.into(), state.feature_level()).await?;
+            self.port.rejoin(own.into(), state.cluster().feature_level()).await?;
         }
         tracing::info!(
-            primary = state.primary().map(|it| it.as_str()),
+            primary = state.cluster().primary().map(|it| it.as_str()),
             "this datacenter has reattached to the primary"
         );
         Ok(Phase::Finished)

@@ -20,7 +20,8 @@ pub(crate) fn peer_address<T>(request: &Request<T>) -> Option<IpAddr> {
 /// Starts the audit trail of a request. Its actor is unknown until the handler has authenticated it.
 pub(crate) fn trail<T>(context: &ServerContext, request: &Request<T>, action: AuditAction) -> Arc<RequestTrail> {
     let key = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
-    let via = key.and_then(|key| Some(format!("agent/{}", context.replica.state().state.agent_by_key(&key)?.node)));
+    let via =
+        key.and_then(|key| Some(format!("agent/{}", context.replica.state().state.cluster().agent_by_key(&key)?.node)));
     let source = RequestSource { id: new_request_id(&*context.entropy), address: peer_address(request), via };
     let trail = RequestTrail::new(source, action);
     trail.set_actor(Actor::Unknown);

@@ -141,7 +141,7 @@ impl Reviewer {
     fn holder(&self, reviewed: &ReviewedAccount) -> (Keeper, Option<String>) {
         let BoundPod { pod, pod_uid, .. } = &reviewed.pod;
         let is_uid = (1..=SLOT_BYTES_MAX).contains(&pod_uid.len()) && pod_uid.bytes().all(|it| it.is_ascii_graphic());
-        if is_uid && is_object_name(pod) && self.context.replica.state().state.supports(MESH_TRUST) {
+        if is_uid && is_object_name(pod) && self.context.replica.state().state.cluster().supports(MESH_TRUST) {
             (Keeper::Pod(format!("{}/{pod}", reviewed.account.namespace).into()), Some(pod_uid.clone()))
         } else {
             (Keeper::Server(self.context.identity.node), None)

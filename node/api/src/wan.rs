@@ -224,7 +224,8 @@ impl WanService {
             self.record(update).await?;
         }
         let reader = Reader::Datacenter(peer.datacenter, peer.cluster);
-        if let Some(told) = self.parts.log.state().reader_level_update(reader, level_from_wire(message.reads)) {
+        if let Some(told) = self.parts.log.state().cluster().reader_level_update(reader, level_from_wire(message.reads))
+        {
             self.record(told).await?;
         }
         Ok(Response::new(AnnounceResponse {}))

@@ -82,14 +82,14 @@ impl RootRequest {
     /// within the datacenter.
     pub fn new(state: &State, cluster: &Cluster, now: Timestamp, what: impl fmt::Display) -> Self {
         let config = &state.ca_config().config;
-        let (clocks, _) = state.clock().ca_validity(now, config.root_ttl);
+        let (clocks, _) = state.cluster().clock().ca_validity(now, config.root_ttl);
         Self {
             trust_domain: cluster.trust_domain.clone(),
             key_kind: config.key_kind,
             now,
             ttl: config.root_ttl,
             ahead: now.since(clocks),
-            seal_to: SealRecipients { slots: state.sealing_slots(), recovery: cluster.recovery.clone() },
+            seal_to: SealRecipients { slots: state.cluster().sealing_slots(), recovery: cluster.recovery.clone() },
             name: format!("carrack-{}-{what}", cluster.id.simple()),
             lives_below: (config.leaf_ttl, config.intermediate_ttl),
             bundle: state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect(),

@@ -61,7 +61,8 @@ impl Default for AcmeService {
 pub fn directory_url(context: &ServerContext, state: &State) -> Option<String> {
     let (certificate, address) = context.acme.listener.get()?;
     let bound = Some(address.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
-    let advertised = state.member(context.identity.node).and_then(|it| it.addresses.grpc.parse::<HostPort>().ok());
+    let advertised =
+        state.cluster().member(context.identity.node).and_then(|it| it.addresses.grpc.parse::<HostPort>().ok());
     let mut hosts = bound.into_iter().chain(advertised.map(|it| it.host));
     let host = hosts.find(|host| certificate.is_valid_for(host)).or_else(|| certificate.first_dns_name())?;
     Some(format!("https://{}{PREFIX}directory", HostPort { host, port: address.port() }))
@@ -147,8 +148,9 @@ pub async fn handle(context: &ServerContext, call: AcmeCall<'_>) -> Result<AcmeR
 
 fn check_available(context: &ServerContext) -> Result<(), Problem> {
     let state = &context.replica.state().state;
-    let superseded = state.superseded_by().map(|promoted| format!("the datacenter `{promoted}` has replaced this one"));
-    let too_old = state.require(ACME).err().map(|rejection| format!("ACME is not available: {rejection}"));
+    let superseded =
+        state.cluster().superseded_by().map(|promoted| format!("the datacenter `{promoted}` has replaced this one"));
+    let too_old = state.cluster().require(ACME).err().map(|rejection| format!("ACME is not available: {rejection}"));
     let reason = context.removal_reason().map(str::to_owned).or(superseded).or(too_old);
     reason.map_or(Ok(()), |reason| Err(Problem::unavailable(reason)))
 }

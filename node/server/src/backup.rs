@@ -68,7 +68,7 @@ impl Backups {
 
 /// Returns a signed backup of `state`, as the bytes of its file.
 pub async fn save(context: &Arc<ServerContext>, state: State) -> Result<Vec<u8>, BackupError> {
-    let (Some(cluster), Some(root)) = (state.cluster(), state.roots(Ca::Server).active().cloned()) else {
+    let (Some(cluster), Some(root)) = (state.cluster().identity(), state.roots(Ca::Server).active().cloned()) else {
         return Err(BackupError::Save("this server has not received the datacenter's state yet".into()));
     };
     let head = BackupHead {
@@ -78,7 +78,7 @@ pub async fn save(context: &Arc<ServerContext>, state: State) -> Result<Vec<u8>,
         index: state.index(),
         term: context.replica.status().leadership.term,
         taken_at: context.replica.cluster_time(),
-        feature_level: state.feature_level(),
+        feature_level: state.cluster().feature_level(),
         signer: root.made.certificate.clone(),
     };
     let (builtin, kubernetes) = (context.builtin.clone(), context.kubernetes.clone());

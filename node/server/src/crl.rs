@@ -62,7 +62,7 @@ impl Task for OptInTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            if !observed.state.supports(CRLS) {
+            if !observed.state.cluster().supports(CRLS) {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
             let has_subscribers = observed.state.has_crl_subscribers();

@@ -198,7 +198,11 @@ impl KeyEncryption {
     /// Completes the encryption of a data directory that has an identity file. The keys of an existing server stay in
     /// plaintext while its datacenter can still be downgraded.
     pub fn encrypt_if_supported(&self, state: &State) -> Result<(), KeyStoreError> {
-        if self.store.is_deferred() && !state.supports(KEY_ENCRYPTION) { Ok(()) } else { self.store.encrypt() }
+        if self.store.is_deferred() && !state.cluster().supports(KEY_ENCRYPTION) {
+            Ok(())
+        } else {
+            self.store.encrypt()
+        }
     }
 
     /// Returns the backend of the wrapping key, or `None` while any private key is still stored in plaintext.

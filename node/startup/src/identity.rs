@@ -150,7 +150,7 @@ impl ServerBuilder {
     /// Fetches the primary's record if this secondary is not bootstrapped yet. Every start fetches it again, because
     /// only the token is stored until bootstrap.
     pub(super) async fn fetch_primary(&self, state: &State) -> Result<Option<Datacenter>, StartError> {
-        if state.cluster().is_some() {
+        if state.cluster().identity().is_some() {
             return Ok(None);
         }
         let Some(token) = self.stored_federation_token()? else { return Ok(None) };

@@ -47,7 +47,7 @@ fn recorded(me: &NodeIdentity, replica: &Replica) -> Option<Addresses> {
         }
         _ => None,
     });
-    logged.or_else(|| replica.state().state.member(me.node).map(|member| member.addresses.clone()))
+    logged.or_else(|| replica.state().state.cluster().member(me.node).map(|member| member.addresses.clone()))
 }
 
 fn adopt(key: &'static str, address: &mut HostPort, recorded: &str) -> Result<(), StartError> {

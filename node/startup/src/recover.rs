@@ -138,8 +138,9 @@ async fn ensure_no_server_responds(
     ports: &ServerPorts,
 ) -> Result<(), RecoverError> {
     let wall_clock = ports.wall_clock.clone();
-    let (clock, cluster) = (&TlsClock::new(move || wall_clock.now()), state.cluster().map(|cluster| cluster.id));
-    let addresses = state.members().map(|member| &member.addresses.grpc).chain(&options.other_addresses);
+    let (clock, cluster) =
+        (&TlsClock::new(move || wall_clock.now()), state.cluster().identity().map(|cluster| cluster.id));
+    let addresses = state.cluster().members().map(|member| &member.addresses.grpc).chain(&options.other_addresses);
     let probes = addresses.map(|address| async move {
         let server = probe_unverified_server_id(&*ports.network, clock, address).await.ok()?;
         (Some(server.cluster) == cluster)
@@ -157,7 +158,7 @@ async fn write_store(
     node: NodeId,
     is_drill: bool,
 ) -> Result<(NodeIdentity, Option<TestCertificate>), StepError> {
-    let cluster = backup.state.cluster().ok_or("the backup has no datacenter")?;
+    let cluster = backup.state.cluster().identity().ok_or("the backup has no datacenter")?;
     let store = data.load_or_create_store_id(|| {
         let mut bytes = [0; 16];
         ports.entropy.fill(&mut bytes);

@@ -29,7 +29,8 @@ impl CertificateClock {
         let clock = self.clone();
         TlsClock::new(move || {
             let wall = clock.wall_clock.now();
-            let of_log = |replica: &Replica| replica.state().state.clock().without_wrong_jumps(replica.cluster_time());
+            let of_log =
+                |replica: &Replica| replica.state().state.cluster().clock().without_wrong_jumps(replica.cluster_time());
             clock.replica.get().map_or(wall, |replica| of_log(replica).max(wall))
         })
     }

@@ -9,7 +9,7 @@ use super::envelope::{EncodeError, Kind, Schema, encode_with};
 /// Returns the SHA-256 hash of all state records. Each record is encoded as in a snapshot, with the schema of the
 /// state's feature level.
 pub fn state_digest(state: &State) -> Result<Digest, EncodeError> {
-    let schema = Schema::for_level(state.feature_level());
+    let schema = Schema::for_level(state.cluster().feature_level());
     let (mut hash, mut bytes) = (Sha256::new(), Vec::new());
     for record in state.to_records() {
         bytes.clear();
@@ -25,7 +25,7 @@ pub fn state_digest(state: &State) -> Result<Digest, EncodeError> {
 /// Issuance records are skipped. The head of the issuance log's hash chain covers every recorded certificate, and a
 /// count covers the unexpired ones.
 pub fn summary_digest(state: &State) -> Result<Digest, EncodeError> {
-    let schema = Schema::for_level(state.feature_level());
+    let schema = Schema::for_level(state.cluster().feature_level());
     let (mut sum, mut bytes) = (UnorderedDigest::default(), Vec::new());
     sum.add(&state.issuances().unexpired().to_le_bytes());
     for record in state.to_records_with_issuances_after(u64::MAX) {

@@ -187,7 +187,7 @@ impl ClockTask {
 
     /// Commits an entry that carries the timestamp `stamp` and any clock offset proposals. Returns `true` on success.
     async fn write(&self, leader: LeaderId, stamp: Timestamp, proposals: Vec<Proposal>) -> bool {
-        let level = self.published.current().state.feature_level();
+        let level = self.published.current().state.cluster().feature_level();
         let entry = Entry { stamp, proposals };
         let bytes = stored::encode(Kind::Commands, Schema::for_level(level), &entry)
             .expect("an entry with at most one command is below the size limit");
@@ -204,19 +204,19 @@ impl ClockTask {
     async fn poll_clocks(&self) -> ClockReadings {
         let readings = self.voters.read_clocks().await;
         let applied = self.published.current();
-        readings.map(|clock| applied.state.clock().to_entry_stamp(clock))
+        readings.map(|clock| applied.state.cluster().clock().to_entry_stamp(clock))
     }
 
     /// Returns the cluster time of the applied state, converted to an entry timestamp.
     fn last_applied_stamp(&self) -> Timestamp {
         let state = &self.published.current().state;
-        state.clock().to_entry_stamp(state.now())
+        state.cluster().clock().to_entry_stamp(state.now())
     }
 
     /// Returns a proposal that records how far the log timestamp `stamp` is ahead of `median`, the median of the
     /// voters' clocks. Returns no proposal if the offset in the replicated state is up to date.
     fn offset_proposals(&self, stamp: Timestamp, median: Timestamp) -> Vec<Proposal> {
-        let news = self.published.current().state.clock_skew_update(stamp.since(median));
+        let news = self.published.current().state.cluster().clock_skew_update(stamp.since(median));
         news.map(|command| Proposal { proposer: self.me, command }).into_iter().collect()
     }
 }

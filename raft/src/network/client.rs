@@ -153,7 +153,7 @@ pub(super) fn responder_incarnation<T>(answers: &Response<T>) -> Option<Incarnat
 
 /// Returns the message encoding that every server can read at the current feature level.
 fn current_encoding(published: &StatePublisher) -> WireEncoding {
-    WireEncoding::for_level(published.current().state.feature_level())
+    WireEncoding::for_level(published.current().state.cluster().feature_level())
 }
 
 impl NetBackoff<TypeConfig> for Peer {

@@ -187,7 +187,7 @@ impl DispatchLoop {
             }
             let flight = InFlightBatch::new(BatchRoute::Entry, batch, self.ended.clone());
             self.entries += 1;
-            match encode_entry(stamp, flight.pending(), applied.state.feature_level()) {
+            match encode_entry(stamp, flight.pending(), applied.state.cluster().feature_level()) {
                 Ok(bytes) => write(&self.dispatcher.raft, leader, bytes, flight).await,
                 Err(error) => {
                     // This should not happen: each command's size was checked on arrival, and a batch is far below the
@@ -221,7 +221,7 @@ impl DispatchLoop {
 fn refuse_above_level(applied: &AppliedState, batch: Vec<PendingProposal>) -> Vec<PendingProposal> {
     let mut writable = Vec::with_capacity(batch.len());
     for pending in batch {
-        match applied.state.check_level(&pending.command) {
+        match applied.state.cluster().check_level(&pending.command) {
             Ok(()) => writable.push(pending),
             Err(refused) => {
                 pending.finish(Ok(ProposalResult { index: applied.index, outcome: Outcome::Rejected(refused) }));

@@ -171,7 +171,9 @@ impl Replica {
         let (snapshots, loaded) = snapshots.map_err(advise)?;
         check_snapshot(&log, loaded.as_ref().and_then(|(meta, _)| meta.last_log_id).map(|last| last.index))
             .map_err(advise)?;
-        if let Some(level) = loaded.as_ref().map(|(_, state)| state.feature_level()).filter(|level| *level > supports) {
+        if let Some(level) =
+            loaded.as_ref().map(|(_, state)| state.cluster().feature_level()).filter(|level| *level > supports)
+        {
             return Err(OpenError::TooOld { level, supports });
         }
         let is_alone = ports.survivor.is_some();

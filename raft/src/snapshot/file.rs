@@ -160,7 +160,7 @@ impl Writer {
     }
 
     pub(super) fn write(&mut self, meta: &SnapshotMeta, state: &State) -> Result<(), SnapshotError> {
-        let level = state.feature_level();
+        let level = state.cluster().feature_level();
         self.put(Kind::SnapshotHead, Schema::FIRST, &meta_to_head(meta))?;
         write_in_batches(state, |records| self.put_records(records, level))
     }

@@ -78,7 +78,7 @@ async fn a_directory_of_format_1_opens_whole() {
 async fn a_directory_of_format_2_opens_whole() {
     let place = unpacked(FORMAT_2);
     let (state, _) = replay(&place.path().join("data")).await;
-    assert_eq!(state.feature_level().0, 2);
+    assert_eq!(state.cluster().feature_level().0, 2);
     assert_eq!(
         state.issuances().head().to_string(),
         "3fd5fb80d95fe5f198f9957fb6efe4215bddd0da7de10fed1ad22777dc2a773a"
@@ -95,7 +95,7 @@ async fn a_directory_of_format_2_opens_whole() {
 async fn a_directory_of_format_3_opens_whole() {
     let directory = unpacked(FORMAT_3);
     let (state, last) = replay(&directory.path().join("data")).await;
-    assert_eq!((state.feature_level().0, last), (3, 143));
+    assert_eq!((state.cluster().feature_level().0, last), (3, 143));
     assert_eq!(
         state.issuances().head().to_string(),
         "f985842a8a4f08e46574f0df0eadcf2fdbd125197c58e6a9e148092510bb8052"
@@ -121,7 +121,7 @@ async fn a_directory_of_format_4_opens_completely() {
     let directory = unpacked(FORMAT_4);
     let (state, last_index) = replay(&directory.path().join("data")).await;
 
-    assert_eq!((state.feature_level().0, last_index), (4, 140));
+    assert_eq!((state.cluster().feature_level().0, last_index), (4, 140));
     assert_eq!(
         state.issuances().head().to_string(),
         "31ecae89992f2876918faf9b987346bc8a799ed5bff6395f98f7da2862aa53de"
@@ -139,7 +139,7 @@ async fn a_directory_of_a_secondary_of_format_4_opens_completely() {
     let directory = unpacked(FORMAT_4_SECONDARY);
     let (state, last_index) = replay(&directory.path().join("dc2")).await;
 
-    assert_eq!((state.feature_level().0, last_index), (4, 80));
+    assert_eq!((state.cluster().feature_level().0, last_index), (4, 80));
     assert_eq!(
         state.issuances().head().to_string(),
         "387f35dddf639a5a00378b6829d567bd9bbfc4970e13db2980a77933b4e6a6a4"

@@ -187,7 +187,7 @@ async fn servers_that_were_all_restored_begin_where_the_copies_end() {
     }
     let leader = cluster.leader().await;
     let read = cluster.replica(leader).read_linearizable(crate::cluster::soon()).await.unwrap();
-    assert!(!read.state.cluster().unwrap().is_halted);
+    assert!(!read.state.cluster().identity().unwrap().is_halted);
     let decided = cluster.halt(leader, true).await;
     cluster.all_apply(decided.index).await;
     for node in 1..=3 {

@@ -25,7 +25,7 @@ async fn the_others_go_on_when_the_leader_is_killed_and_it_comes_back() {
         cluster.start(leader).await;
         cluster.all_apply(proposed.index).await;
         let back = cluster.replica(leader).state();
-        assert_eq!(back.state.cluster().unwrap().is_halted, round % 2 == 0);
+        assert_eq!(back.state.cluster().identity().unwrap().is_halted, round % 2 == 0);
     }
 }
 
@@ -42,7 +42,7 @@ async fn what_was_acknowledged_is_there_after_all_servers_were_killed_at_once() 
     cluster.all_apply(proposed.index).await;
     let leader = cluster.leader().await;
     let read = cluster.replica(leader).read_linearizable(soon()).await.unwrap();
-    assert!(read.state.cluster().unwrap().is_halted);
+    assert!(read.state.cluster().identity().unwrap().is_halted);
     assert_eq!(cluster.halt(1, false).await.outcome, Outcome::Done);
 }
 

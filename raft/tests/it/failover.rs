@@ -15,7 +15,7 @@ async fn replace_leader(cluster: &mut Cluster) {
     cluster.kill(leader);
     let successor = cluster.replica(cluster.leader().await).state();
     assert!(successor.index > committed.index);
-    assert!(successor.state.is_halted());
+    assert!(successor.state.cluster().is_halted());
 }
 
 #[tokio::test(flavor = "multi_thread")]

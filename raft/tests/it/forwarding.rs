@@ -24,7 +24,7 @@ async fn three_servers_decide_what_any_of_them_proposes() {
     }
     cluster.all_apply(last).await;
     for node in 1..=3 {
-        assert!(!cluster.replica(node).state().state.cluster().unwrap().is_halted);
+        assert!(!cluster.replica(node).state().state.cluster().identity().unwrap().is_halted);
     }
 }
 
@@ -70,7 +70,7 @@ async fn a_linearizable_read_sees_what_was_acknowledged_elsewhere() {
         let halted = turn % 2 == 0;
         cluster.halt(turn % 3 + 1, halted).await;
         let read = cluster.replica((turn + 1) % 3 + 1).read_linearizable(soon()).await.unwrap();
-        assert_eq!(read.state.cluster().unwrap().is_halted, halted, "turn {turn}");
+        assert_eq!(read.state.cluster().identity().unwrap().is_halted, halted, "turn {turn}");
     }
 }
 
@@ -100,5 +100,5 @@ async fn without_a_majority_nothing_is_decided_and_nothing_read() {
     let refused = alone.propose(Command::SetHalt { halted: true }, deadline()).await.unwrap_err();
     assert!(matches!(refused, ProposeError::NoLeader | ProposeError::OutcomeUnknown), "{refused}");
     assert_eq!(alone.read_linearizable(deadline()).await.err(), Some(ReadError::NoLeader));
-    assert!(!alone.state().state.cluster().unwrap().is_halted);
+    assert!(!alone.state().state.cluster().identity().unwrap().is_halted);
 }

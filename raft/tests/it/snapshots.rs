@@ -71,7 +71,7 @@ async fn a_server_comes_back_from_its_snapshot_and_the_log_behind_it() {
     assert!(snapshot_files(&cluster, 1).len() <= 2);
     cluster.start(1).await;
     cluster.all_apply(proposed.index).await;
-    assert!(cluster.replica(1).read_linearizable(soon()).await.unwrap().state.cluster().unwrap().is_halted);
+    assert!(cluster.replica(1).read_linearizable(soon()).await.unwrap().state.cluster().identity().unwrap().is_halted);
     assert_eq!(before.len(), cluster.replica(1).state().state.to_records().count());
 }
 
@@ -203,7 +203,7 @@ async fn writes_and_reads_go_on_while_a_snapshot_is_written() {
         let written = cluster.halt(1, halted).await.index;
         let read = replica.read_linearizable(soon()).await.unwrap();
         assert!(written > begun && read.index >= written);
-        assert_eq!(read.state.cluster().unwrap().is_halted, halted);
+        assert_eq!(read.state.cluster().identity().unwrap().is_halted, halted);
     }
     assert_eq!((probe.seen().waiting, replica.status().snapshot), (1, None));
     probe.hold_snapshots(false);

@@ -22,7 +22,7 @@ async fn the_last_server_goes_on_with_all_that_it_has_and_others_can_join_it() {
     assert_eq!(cluster.leader().await, 3);
     let replica = cluster.replica(3);
     assert_eq!(replica.subscribe().borrow().membership.voters, BTreeSet::from([NodeId(3)]));
-    assert!(replica.read_linearizable(soon()).await.unwrap().state.is_halted(), "what was decided is lost");
+    assert!(replica.read_linearizable(soon()).await.unwrap().state.cluster().is_halted(), "what was decided is lost");
     replica.propose(announce(1), soon()).await.unwrap();
     // The same order once more changes nothing.
     cluster.stop(3).await;

@@ -127,7 +127,9 @@ impl CoverageObserver {
                 context.shared.book().generations.note_revocation(before, &applied.after);
             }
             (Command::RecordServerCertificate { node, .. }, Outcome::Done) => {
-                let Some(former) = before.member(*node).and_then(|member| member.certificate.as_ref()) else { return };
+                let Some(former) = before.cluster().member(*node).and_then(|member| member.certificate.as_ref()) else {
+                    return;
+                };
                 context.shared.mark(CoveragePoint::ServerCertificateRenewed);
                 if former.not_after < applied.after.now() {
                     context.shared.mark(CoveragePoint::SleptPastCertificates);

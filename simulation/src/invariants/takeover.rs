@@ -137,7 +137,7 @@ impl TakeoverInvariants {
         let (before, after, name) = (&applied.before, &applied.after, datacenter_name(datacenter));
         shared.counts().applied += 1;
         let mut book = shared.book();
-        book.stolen.observe(if after.primary().is_none() { PRIMARY } else { PRIMARY + 1 }, applied);
+        book.stolen.observe(if after.cluster().primary().is_none() { PRIMARY } else { PRIMARY + 1 }, applied);
         let record = &mut book.takeover;
         record.states.insert(datacenter, after.clone());
         record.seen_roots.extend(after.roots(Ca::Mesh).bundle().iter().map(|root| root.made.id));
@@ -154,7 +154,7 @@ impl TakeoverInvariants {
             }
         }
         self.verifiers.observe(after);
-        if after.primary().is_none() {
+        if after.cluster().primary().is_none() {
             self.inherited_roots.extend(after.roots_of_lost_servers().map(|root| root.made.id));
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {

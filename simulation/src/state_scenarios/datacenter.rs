@@ -113,7 +113,7 @@ impl Datacenter {
     }
 
     pub(super) fn cluster(&self) -> &Cluster {
-        self.state.cluster().expect("the datacenter is not bootstrapped")
+        self.state.cluster().identity().expect("the datacenter is not bootstrapped")
     }
 
     pub(super) fn add_issuer(&mut self, random: &mut Stream, now: Timestamp, root: KeyId) -> Result<KeyId, Rejection> {

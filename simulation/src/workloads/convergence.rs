@@ -41,13 +41,14 @@ pub(super) fn not_converged(shared: &RunContext) -> Vec<String> {
 fn replication_difference(primary: &State, secondary: &State) -> Option<String> {
     let is_own_record_current = secondary.own_datacenter().is_some_and(|own| {
         let known = primary.datacenter(&own.name).map(|known| without_local_fields(known));
-        known == Some(without_local_fields(&own)) && primary.servers_of(&own.name) == Some(&secondary.own_servers())
+        known == Some(without_local_fields(&own))
+            && primary.servers_of(&own.name) == Some(&secondary.cluster().own_servers())
     });
     if !is_own_record_current {
         return Some("its own datacenter record or server list".into());
     }
     // A secondary that has not finished its upgrade receives only the records that its feature level supports.
-    let level = secondary.feature_level();
+    let level = secondary.cluster().feature_level();
     Table::ALL.into_iter().find_map(|table| first_difference(primary, secondary, table, level))
 }
 
@@ -77,7 +78,9 @@ pub(crate) fn first_difference(
         Table::Ca if primary.roots(Ca::Mesh).activation() != replicated_activation(secondary) => {
             Some("the number of the last activation".into())
         }
-        Table::Ca if primary.is_halted() != secondary.is_primary_halted() => Some("the halt flag".into()),
+        Table::Ca if primary.cluster().is_halted() != secondary.cluster().is_primary_halted() => {
+            Some("the halt flag".into())
+        }
         Table::Ca => {
             // Until a secondary activates the new root, its roots keep their old phases, so phases are not compared.
             let has_activated = secondary.pending_activation().is_none();
@@ -100,9 +103,11 @@ pub(crate) fn first_difference(
             first_differing_key(&roots(primary), &roots(secondary)).map(|root| format!("root {root}"))
         }
         Table::Datacenters => {
-            let own = secondary.cluster().map(|cluster| cluster.id);
+            let own = secondary.cluster().identity().map(|cluster| cluster.id);
             let others = |state: &State| -> BTreeMap<_, _> {
-                let here = state.own_datacenter().map(|here| (without_local_fields(&here), Some(state.own_servers())));
+                let here = state
+                    .own_datacenter()
+                    .map(|here| (without_local_fields(&here), Some(state.cluster().own_servers())));
                 let all = state
                     .datacenters()
                     .map(|other| (without_local_fields(other), state.servers_of(&other.name).cloned()));
@@ -163,7 +168,7 @@ pub(crate) fn first_difference(
         }
         Table::RevokedIssuers => {
             // A revocation is deleted when its root is no longer trusted, and roots are replicated in another table.
-            let has = |state: &State, root: &KeyId| match state.supports(EXPOSURE) {
+            let has = |state: &State, root: &KeyId| match state.cluster().supports(EXPOSURE) {
                 true => state.trusted_roots().contains(root),
                 false => state.roots(Ca::Mesh).find(root).is_some(),
             };

@@ -123,7 +123,7 @@ fn are_rotations_done(state: &State) -> bool {
     let mut next = state.compromised_servers().map(|server| respond(state, server));
     let has_responded =
         next.all(|it| matches!(it, CompromiseStep::Wait(CompromiseBlocker::Clocks | CompromiseBlocker::BundleFull)));
-    state.is_halted() || (state.rotation().is_none() && state.pending_activation().is_none() && has_responded)
+    state.cluster().is_halted() || (state.rotation().is_none() && state.pending_activation().is_none() && has_responded)
 }
 
 /// Returns whether a server's issuer and server certificate have more than a third of their lifetimes left. Both are
@@ -131,7 +131,7 @@ fn are_rotations_done(state: &State) -> bool {
 fn has_renewed(shared: &RunContext, context: &ServerContext) -> bool {
     let (applied, now) = (context.replica.state(), shared.clock.now());
     let issuer = context.issuance_service.issuer().and_then(|id| applied.state.issuer(&id).cloned());
-    let member = applied.state.member(context.identity.node);
+    let member = applied.state.cluster().member(context.identity.node);
     let certificate = member.and_then(|member| member.certificate.as_ref());
     let has_third_left =
         |valid_from: Timestamp, expires_at: Timestamp| expires_at.since(now) > expires_at.since(valid_from) / 3;

@@ -469,7 +469,7 @@ impl RunContext {
         self.open_jobs() > 0
             || self.servers_of(datacenter).filter_map(|server| server.context()).any(|context| {
                 let is_joint = context.replica.subscribe().borrow().membership.is_joint;
-                is_joint || context.replica.state().state.members().any(|member| member.is_leaving)
+                is_joint || context.replica.state().state.cluster().members().any(|member| member.is_leaving)
             })
     }
 

@@ -47,7 +47,7 @@ impl State {
         )?;
         if let Some(key) = key {
             check_sealed_key(&key.sealed)?;
-            self.check_recipients(&key.sealed)?;
+            self.cluster.check_recipients(&key.sealed)?;
         }
         if former.map(|key| key.id) != key.map(|key| key.id) {
             for (id, annotations) in self.access.acl.annotations.clone() {

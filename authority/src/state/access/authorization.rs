@@ -11,7 +11,10 @@ use crate::{
 impl State {
     /// Resolves a token's permissions in this datacenter.
     pub fn authorizer(&self, token: &Token) -> Authorizer {
-        self.authorizer_in(token, self.cluster().map(|cluster| cluster.datacenter.as_str()).unwrap_or_default())
+        self.authorizer_in(
+            token,
+            self.cluster.identity().map(|cluster| cluster.datacenter.as_str()).unwrap_or_default(),
+        )
     }
 
     /// Resolves the permissions that a global token has in `datacenter`.
@@ -30,7 +33,8 @@ impl State {
         }
         let roles: Vec<_> = of_namespace.roles.iter().filter_map(|id| self.access.acl.role(*id)).collect();
         let defaults = record.policies.iter().chain(roles.iter().flat_map(|role| &role.policies));
-        let defaults = defaults.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT || !self.supports(NAMESPACE_LIMITS));
+        let defaults =
+            defaults.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT || !self.cluster.supports(NAMESPACE_LIMITS));
         own.with_defaults(self.build_authorizer(datacenter, defaults, &roles, &[], &[]))
     }
 
@@ -44,7 +48,7 @@ impl State {
         nodes: &[NodeIdentity],
     ) -> Authorizer {
         let is_management = policies.clone().any(|id| *id == PolicyId::GLOBAL_MANAGEMENT);
-        if is_management && !self.supports(PERMISSIONS) {
+        if is_management && !self.cluster.supports(PERMISSIONS) {
             return Authorizer::management();
         }
         let policies = policies.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT).filter_map(|id| self.policy(*id));

@@ -43,7 +43,7 @@ impl State {
         expected: Revision,
         intention: &Intention,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary(INTENTION_LABEL)?;
+        self.cluster.require_primary(INTENTION_LABEL)?;
         let mut intention = intention.clone();
         // JWT requirements belong to the destination. Copy them so that writing a single intention cannot bypass them.
         if let Some(other) = self.access.intentions.for_destination(&intention.destination).next() {
@@ -67,7 +67,7 @@ impl State {
         destination: &Party,
         source: &Party,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary(INTENTION_LABEL)?;
+        self.cluster.require_primary(INTENTION_LABEL)?;
         if let Some(found) = self.access.intentions.exact(destination, source) {
             let key = found.key();
             self.remove_intention_and_replicate(change, key);
@@ -81,7 +81,7 @@ impl State {
         expected: Option<Revision>,
         (destination, intentions): (&Party, &[Intention]),
     ) -> Result<Outcome, Rejection> {
-        self.require_primary(INTENTION_LABEL)?;
+        self.cluster.require_primary(INTENTION_LABEL)?;
         check_intention_set(destination, intentions)?;
         let sources: BTreeSet<&Party> = intentions.iter().map(|intention| &intention.source).collect();
         let gone = self.access.intentions.for_destination(destination).filter(|found| !sources.contains(&found.source));
@@ -120,7 +120,7 @@ impl State {
         change: &mut ApplyContext,
         saved: &Intention,
     ) -> Result<(), Rejection> {
-        self.require_primary(INTENTION_LABEL)?;
+        self.cluster.require_primary(INTENTION_LABEL)?;
         let Some(restored) = self.with_stored_metadata(change, saved) else { return Ok(()) };
         self.check_source_and_destination(&restored)?;
         self.check_destination_size(&restored)?;
@@ -138,7 +138,7 @@ impl State {
     /// Checks a source that is a full SPIFFE ID. It must name a service account in the local trust domain, or any
     /// identity in a federated trust domain.
     fn check_full_id(&self, source: &Party) -> Result<(), Rejection> {
-        let (Some(id), Some(cluster)) = (source.full_id(), self.cluster()) else { return Ok(()) };
+        let (Some(id), Some(cluster)) = (source.full_id(), self.cluster.identity()) else { return Ok(()) };
         let (theirs, ours) = (id.trust_domain(), &cluster.trust_domain);
         let reason = if theirs == ours {
             if matches!(source, Party::Account(_)) {
@@ -146,7 +146,7 @@ impl State {
             }
             OWN_FULL_ID.to_owned()
         } else if self.federated_bundle(theirs).is_some() {
-            return self.require(FOREIGN_SOURCES);
+            return self.cluster.require(FOREIGN_SOURCES);
         } else {
             format!(
                 "the SPIFFE ID belongs to trust domain {theirs}, which is not federated with the local trust \
@@ -165,7 +165,7 @@ impl State {
         rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
         if as_written == sources(&rows) {
             self.access.source_orders.remove(destination);
-        } else if self.supports(SOURCE_ORDER) {
+        } else if self.cluster.supports(SOURCE_ORDER) {
             self.access.source_orders.insert(destination.clone(), as_written);
         }
     }
@@ -176,7 +176,7 @@ impl State {
         expected: Option<Revision>,
         destination: &Party,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary(INTENTION_LABEL)?;
+        self.cluster.require_primary(INTENTION_LABEL)?;
         self.check_expected(destination, expected)?;
         let gone: Vec<IntentionKey> =
             self.access.intentions.for_destination(destination).map(|found| found.key()).collect();

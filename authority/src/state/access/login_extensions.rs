@@ -55,7 +55,7 @@ impl State {
     /// Returns whether an auth method's unrecorded tokens can end without an interruption. Only agents hold the tokens
     /// of a `unix` method, and they log their programs in again.
     fn agents_log_in_again(&self, method: &AuthMethod) -> bool {
-        method.kind == UNIX && self.supports(LOGIN_ATTRIBUTES)
+        method.kind == UNIX && self.cluster.supports(LOGIN_ATTRIBUTES)
     }
 
     /// Makes agents log their programs in again after a binding rule has changed, if the logins cannot be evaluated.
@@ -75,7 +75,8 @@ impl State {
 
     /// Returns the token's auth method, unless it sets a maximum token TTL.
     fn extending_method(&self, token: &Token) -> Option<&AuthMethod> {
-        let method = self.access.logins.method(token.auth_method.as_ref().filter(|_| self.supports(LOGINS))?)?;
+        let method =
+            self.access.logins.method(token.auth_method.as_ref().filter(|_| self.cluster.supports(LOGINS))?)?;
         (method.max_token_ttl.is_none() && method.owns_token(token)).then_some(method)
     }
 

@@ -60,7 +60,7 @@ impl State {
             check::text("namespace", &rule.namespace, BIND_NAME_BYTES_MAX)?;
         }
         if method.is_global {
-            self.require_primary("an auth method that creates global tokens (TokenLocality `global`)")?;
+            self.cluster.require_primary("an auth method that creates global tokens (TokenLocality `global`)")?;
         }
         method.modified = change.revision();
         // The new settings may name another cluster or signer.
@@ -143,7 +143,7 @@ impl State {
     /// quota is not exhausted.
     pub(super) fn check_login(&self, token: &Token, is_new: bool) -> Result<(), Rejection> {
         let Some(name) = &token.auth_method else { return Ok(()) };
-        let method = self.access.logins.method(name).filter(|_| self.supports(LOGINS));
+        let method = self.access.logins.method(name).filter(|_| self.cluster.supports(LOGINS));
         let method = method.ok_or_else(|| check::not_found(format!("auth method `{name}`")))?;
         if token.expires_at.is_none() || token.is_local == method.is_global {
             let reason = "the token must have an expiration time, and must be local or global as the auth method's \

@@ -58,7 +58,7 @@ impl State {
         }
         // Drop default roles and policies that no longer exist. They would fail link validation and block the
         // namespace's deletion permanently.
-        if wanted.deletion.is_some() && self.supports(NAMESPACE_CLEANUP) {
+        if wanted.deletion.is_some() && self.cluster.supports(NAMESPACE_CLEANUP) {
             wanted.roles.retain(|id| self.access.acl.role(*id).is_some());
             role.policies.retain(|id| self.access.acl.policy(*id).is_some());
         }
@@ -133,12 +133,12 @@ impl State {
         former: Option<&Role>,
     ) {
         let is_unchanged = former.is_some_and(|former| former.is_live_namespace() == role.is_live_namespace());
-        if role.of_namespace.is_none() || is_unchanged || !self.supports(NAMESPACE_CLEANUP) {
+        if role.of_namespace.is_none() || is_unchanged || !self.cluster.supports(NAMESPACE_CLEANUP) {
             return;
         }
         // Do this on creation too, because agents keep reporting the connections that they deny to a deleted
         // namespace's workloads.
-        let ours = self.cluster().map(|cluster| cluster.trust_domain.clone());
+        let ours = self.cluster.identity().map(|cluster| cluster.trust_domain.clone());
         if ours.is_some_and(|ours| self.access.flows.remove_namespace(role.namespace(), &ours)) {
             change.touch(WatchKey::Flows);
         }
@@ -157,7 +157,7 @@ impl State {
     /// Returns the deleted namespaces whose deletion this secondary has yet to confirm. The secondary already issues no
     /// certificates in them.
     pub fn namespaces_to_confirm(&self) -> Vec<Name> {
-        let Some(own) = self.cluster().map(|cluster| &cluster.datacenter) else { return Vec::new() };
+        let Some(own) = self.cluster.identity().map(|cluster| &cluster.datacenter) else { return Vec::new() };
         let waits = |role: &&Arc<Role>| {
             let of_namespace = role.of_namespace.as_ref();
             let deletion = of_namespace.and_then(|of_namespace| of_namespace.deletion.as_ref());

@@ -158,7 +158,7 @@ impl State {
             ));
         }
         // The defaults of a deleted namespace grant nothing, so they must not block its deletion.
-        if of_namespace.deletion.is_some() && self.supports(NAMESPACE_LIMITS) {
+        if of_namespace.deletion.is_some() && self.cluster.supports(NAMESPACE_LIMITS) {
             return Ok(());
         }
         let roles = of_namespace.roles.iter().map(|id| (id, self.acl().role(*id)));
@@ -172,7 +172,7 @@ impl State {
                     ));
                 }
                 // From that level, `check_default_roles` refuses such a link, and a restore may keep it.
-                Some(found) if is_management(found) && !self.supports(NAMESPACE_LIMITS) => {
+                Some(found) if is_management(found) && !self.cluster.supports(NAMESPACE_LIMITS) => {
                     return Err(management_default_rejection(what));
                 }
                 Some(_) => {}

@@ -23,7 +23,7 @@ impl State {
     pub fn policy(&self, id: PolicyId) -> Option<&Policy> {
         match id {
             PolicyId::GLOBAL_MANAGEMENT => Some(global_management()),
-            PolicyId::GLOBAL_READ_ONLY => self.supports(READ_ONLY_POLICY).then(global_read_only),
+            PolicyId::GLOBAL_READ_ONLY => self.cluster.supports(READ_ONLY_POLICY).then(global_read_only),
             _ => self.access.acl.policy(id).map(|policy| &**policy),
         }
     }
@@ -38,7 +38,7 @@ impl State {
         if policy.id.is_reserved() || policy.name == "global-management" {
             return Err(Rejection::BuiltIn { what: what() });
         }
-        self.require_primary("a policy")?;
+        self.cluster.require_primary("a policy")?;
         let former = self.access.acl.policy(policy.id).cloned();
         let mut policy = policy.clone();
         policy.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -81,7 +81,7 @@ impl State {
         if id.is_reserved() {
             return Err(Rejection::BuiltIn { what: format!("policy {id}") });
         }
-        self.require_primary("a policy")?;
+        self.cluster.require_primary("a policy")?;
         if let Some(gone) = self.access.acl.delete_policy(id) {
             change.note_deletion(id.0, gone.modified);
             change.record_for_replication(Table::Policies, id.0);

@@ -209,10 +209,10 @@ impl State {
             ));
         }
         check::text("token description", &token.description, DESCRIPTION_BYTES_MAX)?;
-        if let Some(method) = token.auth_method.as_ref().filter(|_| !self.supports(LOGINS)) {
+        if let Some(method) = token.auth_method.as_ref().filter(|_| !self.cluster.supports(LOGINS)) {
             return Err(check::not_found(format!("auth method `{method}`")));
         }
-        check_links(token, self.supports(ROLES))
+        check_links(token, self.cluster.supports(ROLES))
     }
 
     /// Returns a secondary's copies of the primary's tokens, including the shadowed ones.

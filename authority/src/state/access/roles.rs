@@ -25,7 +25,7 @@ impl State {
         role: &Role,
     ) -> Result<Option<Arc<Role>>, Rejection> {
         let what = || format!("role {}", role.id);
-        self.require_primary("a role")?;
+        self.cluster.require_primary("a role")?;
         let former = self.access.acl.role(role.id).cloned();
         let mut role = role.clone();
         role.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -84,7 +84,7 @@ impl State {
         change: &mut ApplyContext,
         id: RoleId,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("a role")?;
+        self.cluster.require_primary("a role")?;
         self.access.acl.role(id).map_or(Ok(()), |role| self.check_namespace_releasable(role, change.now))?;
         if let Some(gone) = self.access.acl.delete_role(id) {
             change.note_deletion(id.0, gone.modified);

@@ -29,7 +29,7 @@ impl State {
         token: &Token,
         reset: Option<u64>,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the first management token")?;
+        self.cluster.require_primary("the first management token")?;
         let bootstrapped = self.access.acl.bootstrapped();
         if bootstrapped != Revision::default() {
             if self.is_same_token(token) {
@@ -67,7 +67,7 @@ impl State {
         token.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
         if !token.is_local || former.as_ref().is_some_and(|former| !former.is_local) {
             // Reject even a write that matches the local replica, because the token may have changed in the primary.
-            self.require_primary("a global token (one that is not `Local`)")?;
+            self.cluster.require_primary("a global token (one that is not `Local`)")?;
         }
         if former.as_deref() == Some(&token) {
             return Ok(Outcome::Done);
@@ -111,7 +111,7 @@ impl State {
     /// Returns whether a token is writable. Built-in tokens are read-only, except that the anonymous token can be given
     /// policies from feature level 2.
     pub(super) fn is_token_writable(&self, token: &Token) -> bool {
-        !token.accessor.is_reserved() || (token.is_anonymous() && self.supports(PERMISSIONS))
+        !token.accessor.is_reserved() || (token.is_anonymous() && self.cluster.supports(PERMISSIONS))
     }
 
     fn check_token(&self, token: &Token) -> Result<(), Rejection> {
@@ -121,7 +121,7 @@ impl State {
         {
             return Err(Rejection::AlreadyExists { what: "a token with this secret".into() });
         }
-        check_links(token, self.supports(ROLES))?;
+        check_links(token, self.cluster.supports(ROLES))?;
         self.check_roles_of(token)?;
         if token.expires_at.is_some_and(|end| end <= self.now()) {
             return Err(check::invalid("the token's expiration time", "the time is in the past"));
@@ -141,7 +141,7 @@ impl State {
         let (is_known, is_local) = (found.is_some(), found.is_some_and(|token| token.is_local));
         if !is_local {
             // An unknown token may be a global token that the primary has just created.
-            self.require_primary("a global token (one that is not `Local`)")?;
+            self.cluster.require_primary("a global token (one that is not `Local`)")?;
             if is_known {
                 change.record_for_replication(Table::Tokens, accessor.0);
             }

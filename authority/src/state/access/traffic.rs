@@ -28,7 +28,7 @@ impl State {
         })?;
         for seen in seen {
             self.access.flows.add(seen, change.now);
-            if !self.supports(NAMESPACE_LIMITS) {
+            if !self.cluster.supports(NAMESPACE_LIMITS) {
                 self.access.flows.evict_excess();
             }
             change.touch(WatchKey::Flows);

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use super::ClusterState;
 use crate::{
     agent::{AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AGENTS_MAX, Agent, AgentToken, ProvenNode},
     id::Digest,
@@ -16,33 +17,33 @@ use crate::{
 /// Maximum length of a Kubernetes node name, or of a service account with its namespace.
 const KUBERNETES_NAME_BYTES_MAX: usize = 320;
 
-impl State {
+impl ClusterState {
     /// Returns all agents, ordered by name.
     pub fn agents(&self) -> impl Iterator<Item = &Arc<Agent>> {
-        self.cluster.agents.values()
+        self.agents.values()
     }
 
     pub fn agent_count(&self) -> usize {
-        self.cluster.agents.len()
+        self.agents.len()
     }
 
     pub fn agent(&self, node: &Name) -> Option<&Arc<Agent>> {
-        self.cluster.agents.get(node)
+        self.agents.get(node)
     }
 
     /// Returns the agent that is registered with this public key.
     pub fn agent_by_key(&self, public_key: &Digest) -> Option<&Arc<Agent>> {
-        self.cluster.agents.get(self.cluster.agent_keys.get(public_key)?)
+        self.agents.get(self.agent_keys.get(public_key)?)
     }
 
     /// Returns the Kubernetes node that the agent with this key proved at its login.
     pub fn proven_node(&self, agent_key: &Digest) -> Option<&Arc<ProvenNode>> {
-        self.cluster.proven_nodes.get(agent_key)
+        self.proven_nodes.get(agent_key)
     }
 
     /// Returns the agent token whose secret has this digest.
     pub fn agent_token(&self, secret: &Digest) -> Option<&AgentToken> {
-        self.cluster.agent_tokens.get(secret)
+        self.agent_tokens.get(secret)
     }
 
     pub(in crate::state) fn create_agent_token(
@@ -50,7 +51,7 @@ impl State {
         change: &mut ApplyContext,
         token: &AgentToken,
     ) -> Result<Outcome, Rejection> {
-        if let Some(found) = self.cluster.agent_tokens.get(&token.secret) {
+        if let Some(found) = self.agent_tokens.get(&token.secret) {
             let is_duplicate = found.node == token.node && found.expires_at == token.expires_at;
             return if is_duplicate {
                 Ok(Outcome::Done)
@@ -58,7 +59,7 @@ impl State {
                 Err(Rejection::AlreadyExists { what: "an agent token with this secret".into() })
             };
         }
-        let unused = self.cluster.agent_tokens.values().filter(|token| token.consumed.is_none()).count();
+        let unused = self.agent_tokens.values().filter(|token| token.consumed.is_none()).count();
         check::has_capacity("unused agent tokens", unused, AGENT_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(AGENT_TOKEN_TTL_MAX) {
             let days = AGENT_TOKEN_TTL_MAX.as_secs() / 86_400;
@@ -68,39 +69,20 @@ impl State {
         self.evict_used_agent_token();
         let mut token = token.clone();
         (token.consumed, token.created) = (None, change.revision());
-        self.cluster.agent_tokens.insert(token.secret, token);
+        self.agent_tokens.insert(token.secret, token);
         change.touch(WatchKey::AgentTokens);
         Ok(Outcome::Done)
-    }
-
-    pub(in crate::state) fn create_agent_token_for_node(
-        &mut self,
-        change: &mut ApplyContext,
-        token: &AgentToken,
-        proven: &Arc<ProvenNode>,
-    ) -> Result<Outcome, Rejection> {
-        check::text("the agent's Kubernetes node", &proven.node, KUBERNETES_NAME_BYTES_MAX)?;
-        check::text("the agent's service account", &proven.account, KUBERNETES_NAME_BYTES_MAX)?;
-        if self.logins().method(&proven.method).is_none() {
-            return Err(check::not_found(format!("auth method `{}`", proven.method)));
-        }
-        let is_new = !self.cluster.agent_tokens.contains_key(&token.secret);
-        let outcome = self.create_agent_token(change, token)?;
-        if is_new {
-            self.cluster.proven_nodes.insert(token.secret, proven.clone());
-        }
-        Ok(outcome)
     }
 
     /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
     /// are kept so that an agent can retry its join after a lost response.
     fn evict_used_agent_token(&mut self) {
-        if self.cluster.agent_tokens.len() < 2 * AGENT_TOKENS_MAX {
+        if self.agent_tokens.len() < 2 * AGENT_TOKENS_MAX {
             return;
         }
-        let used = self.cluster.agent_tokens.values().filter(|token| token.consumed.is_some());
+        let used = self.agent_tokens.values().filter(|token| token.consumed.is_some());
         if let Some(first) = used.min_by_key(|token| (token.expires_at, token.secret)).map(|token| token.secret) {
-            self.cluster.agent_tokens.remove(&first);
+            self.agent_tokens.remove(&first);
         }
     }
 
@@ -112,7 +94,7 @@ impl State {
         public_key: Digest,
     ) -> Result<Outcome, Rejection> {
         let refused = |reason: String| Rejection::AgentTokenRefused { reason };
-        let token = self.cluster.agent_tokens.get(secret).filter(|token| token.expires_at >= change.now);
+        let token = self.agent_tokens.get(secret).filter(|token| token.expires_at >= change.now);
         let token = token.ok_or_else(|| refused("the token is unknown or has expired".into()))?;
         if token.node != *node {
             return Err(refused(format!("the token was created for agent `{}`, not for `{node}`", token.node)));
@@ -130,27 +112,26 @@ impl State {
             let what = format!("another agent (`{}`) with the same key", other.node);
             return Err(Rejection::AlreadyExists { what });
         }
-        let former = self.cluster.agents.get(node).cloned();
+        let former = self.agents.get(node).cloned();
         if former.is_none() {
-            check::has_capacity("agents", self.cluster.agents.len(), AGENTS_MAX)?;
+            check::has_capacity("agents", self.agents.len(), AGENTS_MAX)?;
         }
         let mut token = token.clone();
         token.consumed = Some(public_key);
-        self.cluster.agent_tokens.insert(*secret, token);
+        self.agent_tokens.insert(*secret, token);
         if let Some(former) = &former {
-            self.cluster.agent_keys.remove(&former.public_key);
-            self.cluster.proven_nodes.remove(&former.public_key);
-            self.cluster.readers.remove(&Reader::Agent(former.public_key));
+            self.agent_keys.remove(&former.public_key);
+            self.proven_nodes.remove(&former.public_key);
+            self.readers.remove(&Reader::Agent(former.public_key));
             change.touch(WatchKey::Agent(former.public_key));
         }
-        if let Some(proven) = self.cluster.proven_nodes.remove(secret) {
-            self.cluster.proven_nodes.insert(public_key, proven);
+        if let Some(proven) = self.proven_nodes.remove(secret) {
+            self.proven_nodes.insert(public_key, proven);
         }
         let created = former.map_or(change.revision(), |former| former.created);
         let (joined_at, modified) = (change.now, change.revision());
-        self.cluster.agent_keys.insert(public_key, node.clone());
-        self.cluster
-            .agents
+        self.agent_keys.insert(public_key, node.clone());
+        self.agents
             .insert(node.clone(), Arc::new(Agent { node: node.clone(), public_key, joined_at, created, modified }));
         change.touch(WatchKey::Agents);
         change.touch(WatchKey::AgentTokens);
@@ -158,27 +139,27 @@ impl State {
     }
 
     pub(in crate::state) fn expire_agent_tokens(&mut self, change: &mut ApplyContext) {
-        let (now, scanned) = (change.ended_by, self.cluster.scanned_agent_tokens.as_ref());
+        let (now, scanned) = (change.ended_by, self.scanned_agent_tokens.as_ref());
         // This runs for every log entry, and a large fleet leaves thousands of used tokens.
-        if scanned.is_some_and(|(tokens, earliest)| tokens.ptr_eq(&self.cluster.agent_tokens) && now <= *earliest) {
+        if scanned.is_some_and(|(tokens, earliest)| tokens.ptr_eq(&self.agent_tokens) && now <= *earliest) {
             return;
         }
-        let ended = self.cluster.agent_tokens.iter().filter(|(_, token)| token.expires_at < now);
+        let ended = self.agent_tokens.iter().filter(|(_, token)| token.expires_at < now);
         let ended: Vec<Digest> = ended.map(|(secret, _)| *secret).collect();
         for secret in ended {
-            self.cluster.agent_tokens.remove(&secret);
-            self.cluster.proven_nodes.remove(&secret);
+            self.agent_tokens.remove(&secret);
+            self.proven_nodes.remove(&secret);
             change.touch(WatchKey::AgentTokens);
         }
-        let earliest = self.cluster.agent_tokens.values().map(|token| token.expires_at).min();
-        self.cluster.scanned_agent_tokens = earliest.map(|earliest| (self.cluster.agent_tokens.clone(), earliest));
+        let earliest = self.agent_tokens.values().map(|token| token.expires_at).min();
+        self.scanned_agent_tokens = earliest.map(|earliest| (self.agent_tokens.clone(), earliest));
     }
 
     pub(in crate::state) fn delete_agent(&mut self, change: &mut ApplyContext, agent: &Agent) {
-        self.cluster.agents.remove(&agent.node);
-        self.cluster.agent_keys.remove(&agent.public_key);
-        self.cluster.proven_nodes.remove(&agent.public_key);
-        self.cluster.readers.remove(&Reader::Agent(agent.public_key));
+        self.agents.remove(&agent.node);
+        self.agent_keys.remove(&agent.public_key);
+        self.proven_nodes.remove(&agent.public_key);
+        self.readers.remove(&Reader::Agent(agent.public_key));
 
         change.touch(WatchKey::Agent(agent.public_key));
         change.touch(WatchKey::Agents);
@@ -187,7 +168,28 @@ impl State {
     /// Forgets the nodes that were proved to a deleted auth method. A new method with its name may belong to another
     /// Kubernetes cluster.
     pub(in crate::state) fn forget_nodes_proved_to(&mut self, method: &Name) {
-        self.cluster.proven_nodes =
-            self.cluster.proven_nodes.clone().into_iter().filter(|(_, proven)| proven.method != *method).collect();
+        self.proven_nodes =
+            self.proven_nodes.clone().into_iter().filter(|(_, proven)| proven.method != *method).collect();
+    }
+}
+
+impl State {
+    pub(in crate::state) fn create_agent_token_for_node(
+        &mut self,
+        change: &mut ApplyContext,
+        token: &AgentToken,
+        proven: &Arc<ProvenNode>,
+    ) -> Result<Outcome, Rejection> {
+        check::text("the agent's Kubernetes node", &proven.node, KUBERNETES_NAME_BYTES_MAX)?;
+        check::text("the agent's service account", &proven.account, KUBERNETES_NAME_BYTES_MAX)?;
+        if self.logins().method(&proven.method).is_none() {
+            return Err(check::not_found(format!("auth method `{}`", proven.method)));
+        }
+        let is_new = !self.cluster.agent_tokens.contains_key(&token.secret);
+        let outcome = self.cluster.create_agent_token(change, token)?;
+        if is_new {
+            self.cluster.proven_nodes.insert(token.secret, proven.clone());
+        }
+        Ok(outcome)
     }
 }

@@ -2,12 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use super::ClusterState;
 use crate::{
     Command,
     clock::{AHEAD_MIN, ClusterClock, matches_recorded_skew},
     levels::CLOCKS,
     outcome::{Outcome, Rejection, WatchKey},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, check},
     time::Timestamp,
 };
 
@@ -15,33 +16,33 @@ use crate::{
 /// that the cluster was down. A jump wakes the tasks that are waiting for a renewal.
 const CLOCK_JUMP: Duration = Duration::from_secs(60);
 
-impl State {
+impl ClusterState {
     /// Returns the time before which expired records are deleted. It is behind cluster time while that is unreliable.
     pub fn expiry_cutoff(&self) -> Timestamp {
-        self.cluster.clock.expiry_cutoff(self.cluster.now)
-    }
-
-    /// Returns the cluster time of the last applied entry.
-    pub const fn now(&self) -> Timestamp {
-        self.cluster.now
+        self.clock.expiry_cutoff(self.now)
     }
 
     /// Returns the recorded clock skew and time jumps.
     pub fn clock(&self) -> &ClusterClock {
-        &self.cluster.clock
+        &self.clock
+    }
+
+    /// Returns the cluster time of the last applied entry.
+    pub(in crate::state) const fn now(&self) -> Timestamp {
+        self.now
     }
 
     /// Returns the command that records how far cluster time is ahead of the servers' clocks. Returns `None` if the
     /// recorded skew is up to date, or if the feature level is too low.
     pub fn clock_skew_update(&self, ahead: Duration) -> Option<Command> {
-        let (ahead, recorded) = (if ahead > AHEAD_MIN { ahead } else { Duration::ZERO }, self.cluster.clock.ahead);
+        let (ahead, recorded) = (if ahead > AHEAD_MIN { ahead } else { Duration::ZERO }, self.clock.ahead);
         let differs = ahead.is_zero() != recorded.is_zero() || ahead.abs_diff(recorded) > AHEAD_MIN;
         (self.supports(CLOCKS) && differs).then_some(Command::RecordClocks { ahead })
     }
 
     pub(in crate::state) fn record_clocks(&mut self, change: &mut ApplyContext, ahead: Duration) -> Outcome {
-        if self.cluster.clock.ahead != ahead {
-            Arc::make_mut(&mut self.cluster.clock).ahead = ahead;
+        if self.clock.ahead != ahead {
+            Arc::make_mut(&mut self.clock).ahead = ahead;
             change.touch(WatchKey::Cluster);
         }
         Outcome::Done
@@ -49,12 +50,12 @@ impl State {
 
     /// Advances cluster time to the timestamp of the log entry `index`, and returns the context for that entry.
     pub(in crate::state) fn advance_time(&mut self, index: u64, stamp: Timestamp) -> ApplyContext {
-        let now = self.cluster.clock.to_cluster_time(stamp).max(self.cluster.now);
-        let has_jumped = self.cluster.identity.is_some() && now.since(self.cluster.now) > CLOCK_JUMP;
+        let now = self.clock.to_cluster_time(stamp).max(self.now);
+        let has_jumped = self.identity.is_some() && now.since(self.now) > CLOCK_JUMP;
         if has_jumped && self.supports(CLOCKS) {
-            Arc::make_mut(&mut self.cluster.clock).record_jump(self.cluster.now, now);
+            Arc::make_mut(&mut self.clock).record_jump(self.now, now);
         }
-        self.cluster.now = now;
+        self.now = now;
 
         let mut change = ApplyContext::new(index, now, self.expiry_cutoff());
         if has_jumped {
@@ -67,17 +68,17 @@ impl State {
     pub(in crate::state) fn set_back_target(&self, clocks: Timestamp) -> Result<Timestamp, Rejection> {
         let refused = |reason: &str| check::invalid(format!("setting cluster time back to {clocks}"), reason);
 
-        if clocks >= self.cluster.now {
+        if clocks >= self.now {
             return Err(refused("cluster time is not ahead of the servers' clocks"));
         }
-        if !matches_recorded_skew(&self.cluster.clock, self.cluster.now, clocks) {
+        if !matches_recorded_skew(&self.clock, self.now, clocks) {
             return Err(refused(
                 "the requested time does not match the servers' clocks as recorded by the leader; try again in a \
                  few seconds",
             ));
         }
 
-        self.cluster.clock.set_back_target(clocks).filter(|target| *target < self.cluster.now).ok_or_else(|| {
+        self.clock.set_back_target(clocks).filter(|target| *target < self.now).ok_or_else(|| {
             refused(
                 "cluster time did not jump ahead of the servers' clocks; cluster time runs slower until the clocks \
                  catch up",
@@ -86,8 +87,8 @@ impl State {
     }
 
     pub(in crate::state) fn rewind_clock(&mut self, change: &mut ApplyContext, target: Timestamp) {
-        Arc::make_mut(&mut self.cluster.clock).set_back(self.cluster.now, target);
-        self.cluster.now = target;
+        Arc::make_mut(&mut self.clock).set_back(self.now, target);
+        self.now = target;
 
         change.now = target;
         change.touch(WatchKey::Cluster);

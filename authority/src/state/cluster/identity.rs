@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::ClusterState;
 use crate::{
     command::Bootstrap,
     federation::Datacenter,
@@ -13,7 +14,7 @@ use crate::{
     member::Member,
     outcome::WatchKey,
     spiffe::{Name, TrustDomain},
-    state::{ApplyContext, State},
+    state::ApplyContext,
     time::Timestamp,
 };
 
@@ -33,26 +34,26 @@ pub struct Cluster {
     pub is_halted: bool,
 }
 
-impl State {
+impl ClusterState {
     /// Returns the datacenter's identity, or `None` before it is bootstrapped.
-    pub const fn cluster(&self) -> Option<&Arc<Cluster>> {
-        self.cluster.identity.as_ref()
+    pub const fn identity(&self) -> Option<&Arc<Cluster>> {
+        self.identity.as_ref()
     }
 
     /// Returns the current feature level, or the lowest level before the datacenter is bootstrapped.
     pub fn feature_level(&self) -> FeatureLevel {
-        self.cluster.identity.as_ref().map_or(FeatureLevel(1), |cluster| cluster.feature_level)
+        self.identity.as_ref().map_or(FeatureLevel(1), |cluster| cluster.feature_level)
     }
 
     pub(super) fn change_cluster(&mut self, change: &mut ApplyContext, edit: impl FnOnce(&mut Cluster)) {
-        if let Some(cluster) = &mut self.cluster.identity {
+        if let Some(cluster) = &mut self.identity {
             edit(Arc::make_mut(cluster));
             change.touch(WatchKey::Cluster);
         }
     }
 
     pub(in crate::state) fn is_own_datacenter(&self, datacenter: &Name) -> bool {
-        self.cluster.identity.as_ref().is_some_and(|cluster| cluster.datacenter == *datacenter)
+        self.identity.as_ref().is_some_and(|cluster| cluster.datacenter == *datacenter)
     }
 
     /// Creates the datacenter with its first server. `primary` is set if the datacenter is a secondary.
@@ -62,7 +63,7 @@ impl State {
         bootstrap: &Bootstrap,
         primary: Option<&Datacenter>,
     ) {
-        self.cluster.identity = Some(Arc::new(Cluster {
+        self.identity = Some(Arc::new(Cluster {
             id: bootstrap.cluster,
             datacenter: bootstrap.datacenter.clone(),
             trust_domain: bootstrap.trust_domain.clone(),
@@ -70,7 +71,7 @@ impl State {
             feature_level: bootstrap.feature_level,
             is_halted: false,
         }));
-        self.cluster.primary = primary.map(|primary| primary.name.clone());
+        self.primary = primary.map(|primary| primary.name.clone());
         change.touch(WatchKey::Cluster);
 
         let revision = change.revision();
@@ -81,12 +82,12 @@ impl State {
             is_leaving: false,
             ..bootstrap.member.clone()
         };
-        self.cluster.next_node = member.node.0 + 1;
-        self.cluster.members.insert(member.node, Arc::new(member));
+        self.next_node = member.node.0 + 1;
+        self.members.insert(member.node, Arc::new(member));
         change.touch(WatchKey::Members);
 
         if self.supports(CLOCKS) {
-            Arc::make_mut(&mut self.cluster.clock).record_jump(Timestamp::EPOCH, change.now);
+            Arc::make_mut(&mut self.clock).record_jump(Timestamp::EPOCH, change.now);
         }
     }
 }

@@ -2,30 +2,31 @@
 
 use std::sync::Arc;
 
+use super::ClusterState;
 use crate::{
     id::Digest,
     join_secret::{JoinSecrets, RETIRED_SECRETS_MAX, Retirement},
     member::AdmitServer,
     outcome::{Outcome, Rejection, WatchKey},
-    state::{ApplyContext, State},
+    state::ApplyContext,
 };
 
-impl State {
+impl ClusterState {
     pub fn join_secrets(&self) -> &JoinSecrets {
-        &self.cluster.join_secrets
+        &self.join_secrets
     }
 
     /// Checks that the join secret with this fingerprint admits servers.
     pub fn check_join_secret(&self, fingerprint: &Digest) -> Result<(), Rejection> {
         self.check_not_retired(fingerprint)?;
-        if self.cluster.join_secrets.active == Some(*fingerprint) {
+        if self.join_secrets.active == Some(*fingerprint) {
             return Ok(());
         }
         Err(refused("the datacenter has not activated this secret yet".into()))
     }
 
     fn check_not_retired(&self, fingerprint: &Digest) -> Result<(), Rejection> {
-        self.cluster.join_secrets.retirement(fingerprint).map_or(Ok(()), |reason| Err(refused(reason.to_string())))
+        self.join_secrets.retirement(fingerprint).map_or(Ok(()), |reason| Err(refused(reason.to_string())))
     }
 
     pub(in crate::state) fn activate_join_secret(
@@ -34,9 +35,9 @@ impl State {
         fingerprint: &Digest,
     ) -> Result<Outcome, Rejection> {
         self.check_not_retired(fingerprint)?;
-        if self.cluster.join_secrets.active != Some(*fingerprint) {
+        if self.join_secrets.active != Some(*fingerprint) {
             self.retire_join_secret(change, Retirement::Replaced);
-            Arc::make_mut(&mut self.cluster.join_secrets).active = Some(*fingerprint);
+            Arc::make_mut(&mut self.join_secrets).active = Some(*fingerprint);
             change.touch(WatchKey::JoinTokens);
         }
         Ok(Outcome::Done)
@@ -44,8 +45,8 @@ impl State {
 
     /// Retires the active secret. Below the feature level of join secrets there is none, so nothing changes.
     pub(in crate::state) fn retire_join_secret(&mut self, change: &mut ApplyContext, reason: Retirement) -> Outcome {
-        if let Some(active) = self.cluster.join_secrets.active {
-            let secrets = Arc::make_mut(&mut self.cluster.join_secrets);
+        if let Some(active) = self.join_secrets.active {
+            let secrets = Arc::make_mut(&mut self.join_secrets);
             secrets.active = None;
             if secrets.retired.len() >= RETIRED_SECRETS_MAX {
                 secrets.retired.remove(0);

@@ -1,22 +1,23 @@
 //! Creates join tokens, and admits the servers that present them.
 
+use super::ClusterState;
 use crate::{
     acl::AccessorId,
     id::{Digest, NodeId},
     member::{AdmitServer, JOIN_TOKEN_TTL_MAX, JOIN_TOKENS_MAX, JoinToken},
     outcome::{Outcome, Rejection, WatchKey},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, check},
 };
 
-impl State {
+impl ClusterState {
     /// Returns the join token with this secret digest.
     pub fn join_token(&self, secret: &Digest) -> Option<&JoinToken> {
-        self.cluster.join_tokens.get(secret)
+        self.join_tokens.get(secret)
     }
 
     /// Returns the accessor of the ACL token that created this server's join token, if that was recorded.
     pub fn admitted_by(&self, node: NodeId) -> Option<AccessorId> {
-        self.cluster.admitted_by.get(&node).copied()
+        self.admitted_by.get(&node).copied()
     }
 
     pub(in crate::state) fn create_join_token(
@@ -24,7 +25,7 @@ impl State {
         change: &mut ApplyContext,
         token: &JoinToken,
     ) -> Result<Outcome, Rejection> {
-        if let Some(found) = self.cluster.join_tokens.get(&token.secret) {
+        if let Some(found) = self.join_tokens.get(&token.secret) {
             let is_duplicate = found.node_name == token.node_name && found.expires_at == token.expires_at;
             return if is_duplicate {
                 Ok(Outcome::Done)
@@ -32,7 +33,7 @@ impl State {
                 Err(Rejection::AlreadyExists { what: "a join token with this secret".into() })
             };
         }
-        let unused = self.cluster.join_tokens.values().filter(|token| token.consumed.is_none()).count();
+        let unused = self.join_tokens.values().filter(|token| token.consumed.is_none()).count();
         check::has_capacity("unused join tokens", unused, JOIN_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(JOIN_TOKEN_TTL_MAX) {
             let reason = format!(
@@ -42,13 +43,13 @@ impl State {
             );
             return Err(check::invalid(format!("the join token's expiration time {}", token.expires_at), reason));
         }
-        if self.cluster.members.values().any(|member| member.name == token.node_name) {
+        if self.members.values().any(|member| member.name == token.node_name) {
             return Err(Rejection::AlreadyExists { what: format!("a server named `{}`", token.node_name) });
         }
         self.evict_used_join_token();
         let mut token = token.clone();
         (token.consumed, token.created) = (None, change.revision());
-        self.cluster.join_tokens.insert(token.secret, token);
+        self.join_tokens.insert(token.secret, token);
         change.touch(WatchKey::JoinTokens);
         Ok(Outcome::Done)
     }
@@ -60,23 +61,23 @@ impl State {
         maker: AccessorId,
     ) -> Result<Outcome, Rejection> {
         let created = self.create_join_token(change, token)?;
-        self.cluster.join_token_makers.entry(token.secret).or_insert(maker);
+        self.join_token_makers.entry(token.secret).or_insert(maker);
         Ok(created)
     }
 
     /// Removes a join token and returns whether it existed.
     pub(super) fn drop_join_token(&mut self, secret: &Digest) -> bool {
-        self.cluster.join_token_makers.remove(secret);
-        self.cluster.join_tokens.remove(secret).is_some()
+        self.join_token_makers.remove(secret);
+        self.join_tokens.remove(secret).is_some()
     }
 
     /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
     /// are kept so that a server can retry its join after a lost response.
     fn evict_used_join_token(&mut self) {
-        if self.cluster.join_tokens.len() < 2 * JOIN_TOKENS_MAX {
+        if self.join_tokens.len() < 2 * JOIN_TOKENS_MAX {
             return;
         }
-        let used = self.cluster.join_tokens.values().filter(|token| token.consumed.is_some());
+        let used = self.join_tokens.values().filter(|token| token.consumed.is_some());
         if let Some(first) = used.min_by_key(|token| (token.expires_at, token.secret)).map(|token| token.secret) {
             self.drop_join_token(&first);
         }
@@ -88,7 +89,7 @@ impl State {
         server: &AdmitServer,
     ) -> Result<Outcome, Rejection> {
         let refused = |reason: String| Rejection::JoinTokenRefused { reason };
-        let token = self.cluster.join_tokens.get(&server.secret).filter(|token| token.expires_at >= change.now);
+        let token = self.join_tokens.get(&server.secret).filter(|token| token.expires_at >= change.now);
         let token = token.ok_or_else(|| refused("it is unknown or has expired".into()))?;
         if token.node_name != server.name {
             return Err(refused(format!(
@@ -106,9 +107,9 @@ impl State {
         let mut token = token.clone();
         let node = self.add_member(change, server)?;
         token.consumed = Some((server.public_key, node));
-        self.cluster.join_tokens.insert(server.secret, token);
-        if let Some(maker) = self.cluster.join_token_makers.get(&server.secret) {
-            self.cluster.admitted_by.insert(node, *maker);
+        self.join_tokens.insert(server.secret, token);
+        if let Some(maker) = self.join_token_makers.get(&server.secret) {
+            self.admitted_by.insert(node, *maker);
         }
         change.touch(WatchKey::JoinTokens);
         Ok(Outcome::Admitted { node })
@@ -125,7 +126,7 @@ impl State {
     }
 
     pub(in crate::state) fn expire_join_tokens(&mut self, change: &mut ApplyContext) {
-        let expired = self.cluster.join_tokens.iter().filter(|(_, token)| token.expires_at < change.ended_by);
+        let expired = self.join_tokens.iter().filter(|(_, token)| token.expires_at < change.ended_by);
 
         for secret in Vec::from_iter(expired.map(|(secret, _)| *secret)) {
             self.drop_join_token(&secret);

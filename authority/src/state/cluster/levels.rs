@@ -1,14 +1,15 @@
 //! Checks and raises the datacenter's feature level.
 
+use super::ClusterState;
 use crate::{
     Command,
     id::{FeatureLevel, Revision},
     levels::UPGRADE_REVISIONS,
     outcome::{Rejection, WatchKey},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, check},
 };
 
-impl State {
+impl ClusterState {
     /// Returns whether the datacenter's feature level is at least `level`.
     pub fn supports(&self, level: FeatureLevel) -> bool {
         self.feature_level() >= level
@@ -17,7 +18,7 @@ impl State {
     /// Rejects a command that some server in this datacenter might not be able to decode. The check runs before the
     /// command enters the log, and again on every replica. It is skipped before the bootstrap, which sets the level.
     pub fn check_level(&self, command: &Command) -> Result<(), Rejection> {
-        if self.cluster().is_none() {
+        if self.identity().is_none() {
             return Ok(());
         }
         self.require(command.level())
@@ -48,7 +49,7 @@ impl State {
             ));
         }
         check::unchanged("feature level", Revision(expected.0.into()), Revision(found.0.into()))?;
-        if let Some(member) = self.cluster.members.values().find(|member| member.supports < level) {
+        if let Some(member) = self.members.values().find(|member| member.supports < level) {
             let who = format!("server {}", member.name);
             return Err(Rejection::TooOld { who, supports: member.supports, level });
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::ClusterState;
 use crate::{
     federation::KnownServers,
     id::{FeatureLevel, NodeId, Revision},
@@ -13,33 +14,33 @@ use crate::{
     },
     outcome::{Outcome, Rejection, WatchKey},
     root::Root,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, check},
     time::Timestamp,
 };
 
-impl State {
+impl ClusterState {
     pub fn member(&self, node: NodeId) -> Option<&Arc<Member>> {
-        self.cluster.members.get(&node)
+        self.members.get(&node)
     }
 
     /// Returns all servers, ordered by node ID.
     pub fn members(&self) -> impl Iterator<Item = &Arc<Member>> {
-        self.cluster.members.values()
+        self.members.values()
     }
 
     /// Returns the tombstone of a removed server.
     pub fn removed_member(&self, node: NodeId) -> Option<&RemovedMember> {
-        self.cluster.removed.get(&node)
+        self.removed.get(&node)
     }
 
     /// Returns the tombstones of all removed servers.
     pub fn removed_members(&self) -> impl Iterator<Item = &RemovedMember> {
-        self.cluster.removed.values()
+        self.removed.values()
     }
 
     /// Returns this datacenter's server list in the form that is reported to other datacenters.
     pub fn own_servers(&self) -> KnownServers {
-        KnownServers { present: self.cluster.members.keys().copied().collect(), next: NodeId(self.cluster.next_node) }
+        KnownServers { present: self.members.keys().copied().collect(), next: NodeId(self.next_node) }
     }
 
     /// Returns whether this server ever had access to the root key, or to the credentials of the provider that holds
@@ -52,40 +53,40 @@ impl State {
     /// Returns whether the server was a cluster member at or after revision `created`. `at` is an upper bound on the
     /// time of that revision, used if only the time of the server's removal is known.
     pub(in crate::state) fn was_member_since(&self, node: NodeId, created: Revision, at: Timestamp) -> bool {
-        match (self.cluster.removed_by.get(&node), self.cluster.removed.get(&node)) {
+        match (self.removed_by.get(&node), self.removed.get(&node)) {
             (Some(removal), _) => created <= *removal,
             // For a removal before the `COMPROMISE` feature level, only the time is recorded. Comparing times is safe
             // because cluster time is never set back to before that level was reached.
             (None, Some(removed)) => at <= removed.removed_at,
-            (None, None) => self.cluster.members.contains_key(&node),
+            (None, None) => self.members.contains_key(&node),
         }
     }
 
     /// Records a new server under the next node ID.
     pub(super) fn add_member(&mut self, change: &mut ApplyContext, server: &AdmitServer) -> Result<NodeId, Rejection> {
         self.check_new_server(server)?;
-        let node = NodeId(self.cluster.next_node);
-        self.cluster.next_node += 1;
-        self.cluster.members.insert(node, Arc::new(new_member(change, node, server)));
+        let node = NodeId(self.next_node);
+        self.next_node += 1;
+        self.members.insert(node, Arc::new(new_member(change, node, server)));
         change.touch(WatchKey::Members);
         Ok(node)
     }
 
     fn check_new_server(&self, server: &AdmitServer) -> Result<(), Rejection> {
-        check::has_capacity("servers", self.cluster.members.len(), MEMBERS_MAX)?;
+        check::has_capacity("servers", self.members.len(), MEMBERS_MAX)?;
         check_server(&server.addresses, &server.sealing_recipient)?;
         check::der("the CSR for a server certificate", &server.csr, REQUEST_BYTES_MAX)?;
         let level = self.feature_level();
         if server.supports < level {
             return Err(Rejection::TooOld { who: format!("server {}", server.name), supports: server.supports, level });
         }
-        if self.cluster.members.values().any(|member| member.name == server.name) {
+        if self.members.values().any(|member| member.name == server.name) {
             return Err(Rejection::AlreadyExists { what: format!("a server named `{}`", server.name) });
         }
-        if self.cluster.members.values().any(|member| member.store == server.store) {
+        if self.members.values().any(|member| member.store == server.store) {
             return Err(Rejection::AlreadyExists { what: format!("a server with Raft store ID {}", server.store) });
         }
-        if let Some(removed) = self.cluster.removed.values().find(|removed| removed.store == server.store) {
+        if let Some(removed) = self.removed.values().find(|removed| removed.store == server.store) {
             return Err(Rejection::Removed { node: removed.node, removed_at: removed.removed_at });
         }
         Ok(())
@@ -120,13 +121,13 @@ impl State {
         change: &mut ApplyContext,
         node: NodeId,
     ) -> Result<Outcome, Rejection> {
-        if self.cluster.removed.contains_key(&node) {
+        if self.removed.contains_key(&node) {
             return Ok(Outcome::Done);
         }
         if self.require_member(node)?.is_leaving {
             return Ok(Outcome::Done);
         }
-        if self.cluster.members.values().filter(|member| !member.is_leaving).count() == 1 {
+        if self.members.values().filter(|member| !member.is_leaving).count() == 1 {
             let reason = "it is the last server, and removing it would destroy the datacenter";
             return Err(check::invalid(format!("the removal of server {node}"), reason));
         }
@@ -136,26 +137,26 @@ impl State {
     /// Replaces a server's record with a tombstone.
     pub(in crate::state) fn delete_member(&mut self, change: &mut ApplyContext, member: &Member) {
         let (node, name, store) = (member.node, member.name.clone(), member.store);
-        self.cluster.members.remove(&node);
-        self.cluster.admitted_by.remove(&node);
-        if self.cluster.removed.len() >= REMOVED_MEMBERS_MAX
-            && let Some(oldest) = self.cluster.removed.get_min().map(|(node, _)| *node)
+        self.members.remove(&node);
+        self.admitted_by.remove(&node);
+        if self.removed.len() >= REMOVED_MEMBERS_MAX
+            && let Some(oldest) = self.removed.get_min().map(|(node, _)| *node)
         {
-            self.cluster.removed.remove(&oldest);
-            self.cluster.removed_by.remove(&oldest);
+            self.removed.remove(&oldest);
+            self.removed_by.remove(&oldest);
         }
-        self.cluster.removed.insert(node, RemovedMember { node, name, store, removed_at: change.now });
+        self.removed.insert(node, RemovedMember { node, name, store, removed_at: change.now });
         if self.supports(COMPROMISE) {
-            self.cluster.removed_by.insert(node, change.revision());
+            self.removed_by.insert(node, change.revision());
         }
         change.touch(WatchKey::Members);
     }
 
     pub(in crate::state) fn require_member(&self, node: NodeId) -> Result<&Arc<Member>, Rejection> {
-        if let Some(removed) = self.cluster.removed.get(&node) {
+        if let Some(removed) = self.removed.get(&node) {
             return Err(Rejection::Removed { node, removed_at: removed.removed_at });
         }
-        self.cluster.members.get(&node).ok_or_else(|| check::not_found(format!("server {node}")))
+        self.members.get(&node).ok_or_else(|| check::not_found(format!("server {node}")))
     }
 
     pub(super) fn change_member(
@@ -167,14 +168,14 @@ impl State {
         let mut member = Member::clone(self.require_member(node)?);
         edit(&mut member);
         member.modified = change.revision();
-        self.cluster.members.insert(node, Arc::new(member));
+        self.members.insert(node, Arc::new(member));
         change.touch(WatchKey::Members);
         Ok(Outcome::Done)
     }
 
     /// Records that a server that is missing from the backup was a member until the takeover at revision `takeover`.
     pub(in crate::state) fn record_lost_server(&mut self, node: NodeId, takeover: Revision) {
-        self.cluster.removed_by.entry(node).or_insert(takeover);
+        self.removed_by.entry(node).or_insert(takeover);
     }
 }
 

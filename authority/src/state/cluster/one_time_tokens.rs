@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use super::ClusterState;
 use crate::{
     agent::AgentToken,
     id::Digest,
     member::JoinToken,
     outcome::WatchKey,
-    state::{ApplyContext, State, one_time_tokens::shift_expiries},
+    state::{ApplyContext, one_time_tokens::shift_expiries},
     time::Timestamp,
 };
 
-impl State {
+impl ClusterState {
     /// Adjusts the expiry of one-time tokens when cluster time is set back by `gap` to undo a jump to `jumped_to`.
     ///
     /// A token created after the jump would otherwise stay valid for `gap` longer. Tokens do not record their creation
@@ -22,20 +23,20 @@ impl State {
         jumped_to: Timestamp,
         gap: Duration,
     ) {
-        if shift_expiries(&mut self.cluster.join_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+        if shift_expiries(&mut self.join_tokens, |token| &mut token.expires_at, jumped_to, gap) {
             change.touch(WatchKey::JoinTokens);
         }
-        if shift_expiries(&mut self.cluster.agent_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+        if shift_expiries(&mut self.agent_tokens, |token| &mut token.expires_at, jumped_to, gap) {
             change.touch(WatchKey::AgentTokens);
         }
     }
 
     pub(in crate::state) fn join_tokens(&self) -> impl Iterator<Item = &JoinToken> {
-        self.cluster.join_tokens.values()
+        self.join_tokens.values()
     }
 
     pub(in crate::state) fn agent_tokens(&self) -> impl Iterator<Item = &AgentToken> {
-        self.cluster.agent_tokens.values()
+        self.agent_tokens.values()
     }
 
     /// Deletes the join token or agent token whose secret has this digest.
@@ -44,8 +45,8 @@ impl State {
             change.touch(WatchKey::JoinTokens);
         }
 
-        if self.cluster.agent_tokens.remove(secret).is_some() {
-            self.cluster.proven_nodes.remove(secret);
+        if self.agent_tokens.remove(secret).is_some() {
+            self.proven_nodes.remove(secret);
             change.touch(WatchKey::AgentTokens);
         }
     }

@@ -1,6 +1,7 @@
 //! Records the feature level that each other datacenter and each agent can read. They report it once, and again when
 //! their release changes.
 
+use super::ClusterState;
 use crate::{
     Command,
     agent::LAGGING_NAMED_MAX,
@@ -12,10 +13,10 @@ use crate::{
     state::{ApplyContext, State, check},
 };
 
-impl State {
+impl ClusterState {
     /// Returns the highest feature level that another datacenter or an agent has reported.
     pub fn level_of(&self, reader: &Reader) -> FeatureLevel {
-        self.cluster.readers.get(reader).copied().unwrap_or(FIRST)
+        self.readers.get(reader).copied().unwrap_or(FIRST)
     }
 
     /// Returns whether this is the primary, and must send `datacenter` a token's digest instead of its secret.
@@ -33,7 +34,9 @@ impl State {
         let may_be_written = self.supports(READERS) && !is_downgrade;
         (may_be_written && recorded != reads).then_some(Command::AnnounceReader { reader, reads })
     }
+}
 
+impl State {
     /// Checks that all other datacenters support the level `needs`. The error names those that do not.
     pub fn require_datacenters(&self, needs: FeatureLevel) -> Result<(), Rejection> {
         match self.require_readers(needs) {
@@ -48,9 +51,10 @@ impl State {
     pub fn require_readers(&self, needs: FeatureLevel) -> Result<(), Rejection> {
         let datacenters = self.datacenters().filter(|other| {
             let reader = Reader::Datacenter(other.name.clone(), other.cluster);
-            self.level_of(&reader) < needs
+            self.cluster.level_of(&reader) < needs
         });
-        let agents = self.agents().filter(|agent| self.level_of(&Reader::Agent(agent.public_key)) < needs);
+        let agents =
+            self.cluster.agents().filter(|agent| self.cluster.level_of(&Reader::Agent(agent.public_key)) < needs);
         let datacenters: Vec<Name> = datacenters.map(|other| other.name.clone()).collect();
         let mut agents = agents.map(|agent| agent.node.clone());
         let named: Vec<Name> = agents.by_ref().take(LAGGING_NAMED_MAX).collect();
@@ -71,10 +75,10 @@ impl State {
                 self.announcing_datacenter(name, cluster)?;
                 WatchKey::Datacenters
             }
-            Reader::Agent(public_key) if self.agent_by_key(public_key).is_some() => WatchKey::Agents,
+            Reader::Agent(public_key) if self.cluster.agent_by_key(public_key).is_some() => WatchKey::Agents,
             Reader::Agent(public_key) => return Err(check::not_found(format!("an agent with the key {public_key}"))),
         };
-        if self.level_of(reader) != reads {
+        if self.cluster.level_of(reader) != reads {
             self.cluster.readers.insert(reader.clone(), reads);
             change.touch(key);
         }
@@ -86,7 +90,7 @@ impl State {
     pub(in crate::state) fn is_known_reader(&self, reader: &Reader) -> bool {
         match reader {
             Reader::Datacenter(name, cluster) => self.datacenter(name).is_some_and(|other| other.cluster == *cluster),
-            Reader::Agent(public_key) => self.agent_by_key(public_key).is_some(),
+            Reader::Agent(public_key) => self.cluster.agent_by_key(public_key).is_some(),
         }
     }
 }

@@ -2,19 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use super::ClusterState;
 use crate::{
     id::NodeId,
     levels::RECOVERY_RECIPIENTS,
     member::RECIPIENT_BYTES_MAX,
     outcome::Rejection,
     root::{RECIPIENT_SEPARATOR, RECOVERY_RECIPIENTS_MAX, SEALED_KEY_BYTES_MAX, SealedKey, recovery_recipients},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, check},
 };
 
-impl State {
+impl ClusterState {
     /// Returns the age recipients of the operator's recovery keys.
     pub fn recovery_recipients(&self) -> impl Iterator<Item = &str> {
-        recovery_recipients(self.cluster.identity.as_ref().and_then(|cluster| cluster.recovery.as_deref()))
+        recovery_recipients(self.identity.as_ref().and_then(|cluster| cluster.recovery.as_deref()))
     }
 
     /// Returns the age recipients that Kubernetes reviewer tokens must be sealed to.
@@ -26,11 +27,11 @@ impl State {
     /// Returns the node ID and encryption recipient of each registered server. A sealed (encrypted) CA key must be
     /// encrypted to exactly these recipients. A leaving server is included until it is removed.
     pub fn sealing_slots(&self) -> Vec<(NodeId, String)> {
-        self.cluster.members.values().map(|member| (member.node, member.sealing_recipient.clone())).collect()
+        self.members.values().map(|member| (member.node, member.sealing_recipient.clone())).collect()
     }
 
     pub(in crate::state) fn check_recipients(&self, sealed: &SealedKey) -> Result<(), Rejection> {
-        let recovery = self.cluster.identity.as_ref().and_then(|cluster| cluster.recovery.as_ref());
+        let recovery = self.identity.as_ref().and_then(|cluster| cluster.recovery.as_ref());
         let is_exact = sealed.slots == self.sealing_slots() && sealed.recovery.as_ref() == recovery;
         if is_exact { Ok(()) } else { Err(Rejection::WrongRecipients) }
     }

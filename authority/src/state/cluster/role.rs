@@ -2,30 +2,31 @@
 
 use uuid::Uuid;
 
+use super::ClusterState;
 use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
     state::{ApplyContext, State},
 };
 
-impl State {
+impl ClusterState {
     /// Returns whether issuance is halted: in this datacenter, by the primary for all datacenters, or because another
     /// primary has superseded this one.
     pub fn is_halted(&self) -> bool {
-        if self.cluster.superseded_by.is_some() {
+        if self.superseded_by.is_some() {
             return true;
         }
-        self.cluster.is_primary_halted || self.cluster.identity.as_ref().is_some_and(|cluster| cluster.is_halted)
+        self.is_primary_halted || self.identity.as_ref().is_some_and(|cluster| cluster.is_halted)
     }
 
     /// Returns whether the primary has halted issuance in all datacenters. Only set in a secondary.
     pub const fn is_primary_halted(&self) -> bool {
-        self.cluster.is_primary_halted
+        self.is_primary_halted
     }
 
     /// Returns the name of the primary datacenter, or `None` if this datacenter is the primary.
     pub const fn primary(&self) -> Option<&Name> {
-        self.cluster.primary.as_ref()
+        self.primary.as_ref()
     }
 
     /// Rejects a write to global data if this datacenter is a secondary.
@@ -38,16 +39,25 @@ impl State {
 
     /// Returns the promoted datacenter that has replaced this one as the primary.
     pub const fn superseded_by(&self) -> Option<&Name> {
-        self.cluster.superseded_by.as_ref()
+        self.superseded_by.as_ref()
     }
 
     pub(in crate::state) fn set_halt(&mut self, change: &mut ApplyContext, halted: bool) -> Outcome {
-        if self.cluster.identity.as_ref().is_some_and(|cluster| cluster.is_halted) != halted {
+        if self.identity.as_ref().is_some_and(|cluster| cluster.is_halted) != halted {
             self.change_cluster(change, |cluster| cluster.is_halted = halted);
         }
         Outcome::Done
     }
 
+    pub(in crate::state) fn replicate_halt(&mut self, change: &mut ApplyContext, is_halted: bool) {
+        if self.is_primary_halted != is_halted {
+            self.is_primary_halted = is_halted;
+            change.touch(WatchKey::Cluster);
+        }
+    }
+}
+
+impl State {
     pub(in crate::state) fn supersede(
         &mut self,
         change: &mut ApplyContext,
@@ -60,12 +70,5 @@ impl State {
             change.touch(WatchKey::Cluster);
         }
         Ok(Outcome::Done)
-    }
-
-    pub(in crate::state) fn replicate_halt(&mut self, change: &mut ApplyContext, is_halted: bool) {
-        if self.cluster.is_primary_halted != is_halted {
-            self.cluster.is_primary_halted = is_halted;
-            change.touch(WatchKey::Cluster);
-        }
     }
 }

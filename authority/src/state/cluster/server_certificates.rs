@@ -1,5 +1,6 @@
 //! Records each server's request for a server certificate, and the certificate that the leader signs.
 
+use super::ClusterState;
 use crate::{
     id::{NodeId, Revision},
     key::REQUEST_BYTES_MAX,
@@ -8,7 +9,7 @@ use crate::{
     state::{ApplyContext, State, check},
 };
 
-impl State {
+impl ClusterState {
     pub(in crate::state) fn request_server_certificate(
         &mut self,
         change: &mut ApplyContext,
@@ -26,7 +27,9 @@ impl State {
         let request = ServerCertificateRequest { revision, ..request.clone() };
         self.change_member(change, node, |member| member.request = Some(request))
     }
+}
 
+impl State {
     pub(in crate::state) fn record_server_certificate(
         &mut self,
         change: &mut ApplyContext,
@@ -34,7 +37,7 @@ impl State {
         expected: Revision,
         certificate: &ServerCertificate,
     ) -> Result<Outcome, Rejection> {
-        let member = self.require_member(node)?;
+        let member = self.cluster.require_member(node)?;
         if member.certificate.as_ref() == Some(certificate) {
             return Ok(Outcome::Done);
         }
@@ -51,7 +54,7 @@ impl State {
         self.check_server_certificate(change, certificate)?;
         let replaced = member.certificate.as_ref().map(|certificate| certificate.public_key);
         let replaced = replaced.filter(|key| *key != certificate.public_key);
-        self.change_member(change, node, |member| {
+        self.cluster.change_member(change, node, |member| {
             member.former_key = replaced.or(member.former_key);
             member.certificate = Some(certificate.clone());
             member.request = None;

@@ -36,7 +36,7 @@ impl State {
 
     pub(super) fn delete_auth_method(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
         if self.logins().method(name).is_some() {
-            self.forget_nodes_proved_to(name);
+            self.cluster.forget_nodes_proved_to(name);
         }
         self.remove_auth_method(change, name)
     }

@@ -24,15 +24,15 @@ impl State {
     /// Sets cluster time back after an erroneous forward jump. `clocks` is the time on the clocks of a majority of all
     /// voters.
     pub(super) fn set_time_back(&mut self, change: &mut ApplyContext, clocks: Timestamp) -> Result<Outcome, Rejection> {
-        let target = self.set_back_target(clocks)?;
+        let target = self.cluster.set_back_target(clocks)?;
 
-        if let Some(jump) = self.clock().jump_past(clocks) {
+        if let Some(jump) = self.cluster.clock().jump_past(clocks) {
             let gap = self.now().since(target);
-            self.shift_token_expiries(change, jump.to, gap);
+            self.cluster.shift_token_expiries(change, jump.to, gap);
             self.shift_federation_token_expiries(change, jump.to, gap);
         }
 
-        self.rewind_clock(change, target);
+        self.cluster.rewind_clock(change, target);
 
         // A timestamp in the future would make a report look fresh until cluster time reached it.
         self.clamp_sync_times(target);
@@ -47,7 +47,7 @@ impl State {
         bootstrap: &Bootstrap,
         primary: Option<&Datacenter>,
     ) -> Result<Outcome, Rejection> {
-        if let Some(cluster) = self.cluster() {
+        if let Some(cluster) = self.cluster.identity() {
             let is_duplicate = cluster.id == bootstrap.cluster;
             return if is_duplicate { Ok(Outcome::Done) } else { Err(Rejection::AlreadyBootstrapped) };
         }
@@ -57,7 +57,7 @@ impl State {
             check_primary(primary, &bootstrap.datacenter, &bootstrap.cluster)?;
         }
 
-        self.create_identity(change, bootstrap, primary);
+        self.cluster.create_identity(change, bootstrap, primary);
         self.create_server_ca(change, bootstrap);
         if let Some(primary) = primary {
             self.add_primary(change, primary);
@@ -71,12 +71,12 @@ impl State {
         expected: FeatureLevel,
         level: FeatureLevel,
     ) -> Result<Outcome, Rejection> {
-        let former = self.feature_level();
+        let former = self.cluster.feature_level();
         if former == level {
             return Ok(Outcome::Done);
         }
 
-        self.set_feature_level(change, expected, level)?;
+        self.cluster.set_feature_level(change, expected, level)?;
 
         self.ban_tainted_roots(change);
         self.share_banned_keys(change);
@@ -96,7 +96,7 @@ impl State {
         change: &mut ApplyContext,
         recipients: &BTreeSet<String>,
     ) -> Result<Outcome, Rejection> {
-        if self.replace_recovery_recipients(change, recipients)? {
+        if self.cluster.replace_recovery_recipients(change, recipients)? {
             self.discard_succession_key(change);
         }
         Ok(Outcome::Done)

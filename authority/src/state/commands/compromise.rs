@@ -21,7 +21,7 @@ impl State {
         node: NodeId,
         reason: &str,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the list of compromised servers")?;
+        self.cluster.require_primary("the list of compromised servers")?;
         check::text("the reason", reason, REASON_BYTES_MAX)?;
         if self.compromised_server(datacenter, node).is_some() {
             return Ok(Outcome::Done);
@@ -34,7 +34,7 @@ impl State {
             self.mark_root_revoked(change, &root);
         }
         self.report_incomplete_histories(change, Timestamp(u64::MAX));
-        let cluster = self.cluster_of(datacenter).filter(|_| self.supports(EXPOSURE));
+        let cluster = self.cluster_of(datacenter).filter(|_| self.cluster.supports(EXPOSURE));
         if let Some(server) = cluster.map(|cluster| RevokedServer { cluster, node }) {
             self.record_revoked_server(change, server);
         }
@@ -49,16 +49,16 @@ impl State {
     ) -> Result<(), Rejection> {
         check::at_most("revoked servers", all.len(), REVOKED_SERVERS_MAX)?;
         for server in all.iter().rev() {
-            let own = self.cluster().filter(|own| own.id == server.cluster).map(|own| &own.datacenter);
+            let own = self.cluster.identity().filter(|own| own.id == server.cluster).map(|own| &own.datacenter);
             let other = self.datacenters().find(|it| it.cluster == server.cluster).map(|it| &it.name);
             let Some(datacenter) = own.or(other).cloned() else { continue };
             if self.revoked_servers().contains(server) || self.check_compromised_capacity().is_err() {
                 continue;
             }
             // A lost server that joined after the backup could decrypt the keys of the inherited roots.
-            let is_unknown = self.is_own_datacenter(&datacenter) && self.member(server.node).is_none();
+            let is_unknown = self.cluster.is_own_datacenter(&datacenter) && self.cluster.member(server.node).is_none();
             if let Some(takeover) = self.takeover().filter(|_| is_unknown) {
-                self.record_lost_server(server.node, takeover.revision);
+                self.cluster.record_lost_server(server.node, takeover.revision);
             }
             self.report_compromise(change, &datacenter, server.node, "revoked before this datacenter took over")?;
         }
@@ -72,8 +72,8 @@ impl State {
         }
 
         self.add_compromised(change, datacenter, node, reason);
-        if self.is_own_datacenter(datacenter) {
-            self.retire_join_secret(change, Retirement::Compromised);
+        if self.cluster.is_own_datacenter(datacenter) {
+            self.cluster.retire_join_secret(change, Retirement::Compromised);
         }
     }
 

@@ -16,7 +16,7 @@ use crate::{
 
 impl State {
     pub(super) fn remove_datacenter(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
-        self.require_primary("the list of datacenters")?;
+        self.cluster.require_primary("the list of datacenters")?;
         self.federation.servers_of.remove(name);
         self.recovery.awaited_handbacks.remove(name);
         if self.cluster.superseded_by.take_if(|promoted| promoted == name).is_some() {
@@ -44,7 +44,7 @@ impl State {
         change: &mut ApplyContext,
         name: &Name,
     ) -> Result<Outcome, Rejection> {
-        let member = self.datacenter(name).filter(|_| self.supports(EXPOSURE));
+        let member = self.datacenter(name).filter(|_| self.cluster.supports(EXPOSURE));
         let removal = member.map(|member| self.describe_removal(name, Some(member.cluster)));
         self.remove_datacenter(change, name)?;
         removal.into_iter().for_each(|removal| self.push_removal(change, removal));
@@ -61,7 +61,7 @@ impl State {
     ) -> Result<(), Rejection> {
         check_shared_removal(removed)?;
         let is_member = self.datacenter(&removed.name).is_some_and(|it| Some(it.cluster) == removed.cluster);
-        let is_own = self.cluster().is_some_and(|own| Some(own.id) == removed.cluster);
+        let is_own = self.cluster.identity().is_some_and(|own| Some(own.id) == removed.cluster);
         if is_own || removed.cluster == Some(*sender) || removed.until < change.ended_by {
             return Ok(());
         }
@@ -87,7 +87,7 @@ impl State {
         includes_member: bool,
         reason: &str,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the list of datacenters")?;
+        self.cluster.require_primary("the list of datacenters")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
         if includes_member && self.datacenter(name).is_some() {
             self.remove_and_record_datacenter(change, name)?;

@@ -11,11 +11,11 @@ impl State {
         }
 
         self.expire_tokens(change);
-        self.expire_join_tokens(change);
+        self.cluster.expire_join_tokens(change);
         self.expire_issuers(change);
         self.expire_federation_tokens(change);
         self.expire_remote_issuers(change);
-        self.expire_agent_tokens(change);
+        self.cluster.expire_agent_tokens(change);
 
         for serial in self.expire_revocations(change) {
             self.note_revocation_expired(&serial);

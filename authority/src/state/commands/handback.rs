@@ -97,7 +97,7 @@ impl State {
             }
         }
         if controls.is_halted {
-            merged.set_halt(&mut merging, true);
+            merged.cluster.set_halt(&mut merging, true);
         }
         if let Some(active) = table.roots.iter().find(|root| merged.is_active(&root.made.id)) {
             merged.rotate_if_key_is_lost(&mut merging, &active.made)?;

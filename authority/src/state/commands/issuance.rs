@@ -47,7 +47,7 @@ impl State {
         takes_over: bool,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("the DNS name list of service `{service}`");
-        self.require_primary("a service's DNS names")?;
+        self.cluster.require_primary("a service's DNS names")?;
         self.require_readers(SERVICE_NAMES)?;
         let former = self.named_services().for_service(service).cloned();
         let has = former.as_ref().map(|former| &former.names);
@@ -89,7 +89,7 @@ impl State {
         service: &Name,
         names: &BTreeSet<LeafName>,
     ) -> Result<(), Rejection> {
-        self.require_primary("a service's DNS names")?;
+        self.cluster.require_primary("a service's DNS names")?;
         self.require_readers(SERVICE_NAMES)?;
         self.check_namespace(service.namespace())?;
         self.check_name_list(service, names)?;

@@ -16,11 +16,11 @@ impl State {
         node: &Name,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
-        let Some(agent) = self.agent(node).cloned() else { return Ok(Outcome::Done) };
+        let Some(agent) = self.cluster.agent(node).cloned() else { return Ok(Outcome::Done) };
         check::unchanged(format!("the agent `{node}`"), expected, agent.modified)?;
 
         self.remove_crl_subscribers_of(change, node);
-        self.delete_agent(change, &agent);
+        self.cluster.delete_agent(change, &agent);
         Ok(Outcome::Done)
     }
 
@@ -30,10 +30,10 @@ impl State {
         node: NodeId,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
-        if self.removed_member(node).is_some() {
+        if self.cluster.removed_member(node).is_some() {
             return Ok(Outcome::Done);
         }
-        let member = self.require_member(node)?;
+        let member = self.cluster.require_member(node)?;
         check::unchanged(format!("server {}", member.name), expected, member.modified)?;
         if !member.is_leaving {
             return Err(check::invalid(
@@ -53,9 +53,9 @@ impl State {
         secret: &Digest,
     ) -> Result<Outcome, Rejection> {
         let used = [
-            self.join_token(secret).is_some_and(|token| token.consumed.is_some()),
+            self.cluster.join_token(secret).is_some_and(|token| token.consumed.is_some()),
             self.federation_token(secret).is_some_and(|token| token.consumed.is_some()),
-            self.agent_token(secret).is_some_and(|token| token.consumed.is_some()),
+            self.cluster.agent_token(secret).is_some_and(|token| token.consumed.is_some()),
         ];
         if used.contains(&true) {
             return Err(check::invalid(
@@ -64,14 +64,14 @@ impl State {
             ));
         }
 
-        self.delete_one_time_token(change, secret);
+        self.cluster.delete_one_time_token(change, secret);
         self.delete_federation_token(change, secret);
         Ok(Outcome::Done)
     }
 
     /// Removes a server, retires its keys, and stops waiting for it.
     pub(super) fn drop_member(&mut self, change: &mut ApplyContext, member: &Member) {
-        self.delete_member(change, member);
+        self.cluster.delete_member(change, member);
 
         self.retire_issuers_of(change, member.node);
         self.retire_own_jwt_keys(change, member.node);

@@ -9,7 +9,7 @@ use crate::{
 impl State {
     /// Deletes the contents of a namespace whose record has just been marked as deleted.
     pub(super) fn delete_namespace(&mut self, change: &mut ApplyContext, record: &Role) -> Result<(), Rejection> {
-        if self.primary().is_some() {
+        if self.cluster.primary().is_some() {
             self.remove_local_tokens_in(change, record);
             return Ok(());
         }

@@ -17,7 +17,7 @@ impl State {
     /// activated.
     pub fn root_after_promotion(&self) -> Result<Arc<Root>, Rejection> {
         let refused = |reason: &str| check::invalid("the promotion", reason);
-        if self.primary().is_none() {
+        if self.cluster.primary().is_none() {
             return Err(refused("this datacenter is already the primary"));
         }
         let pending = self.pending_activation().and_then(|pending| self.mesh().find(&pending.root));
@@ -35,7 +35,7 @@ impl State {
                 return Err(check::invalid(format!("the key of root {id}"), "another root has been activated"));
             }
             check_sealed_key(sealed)?;
-            self.check_recipients(sealed)?;
+            self.cluster.check_recipients(sealed)?;
         }
         let former = self.cluster.primary.as_ref().and_then(|name| self.federation.datacenters.get(name)).cloned();
         let former = former.ok_or_else(|| check::not_found("the primary datacenter"))?;
@@ -58,7 +58,7 @@ impl State {
         }
         self.remove_datacenter(change, &former.name)?;
         if std::mem::take(&mut self.cluster.is_primary_halted) {
-            self.set_halt(change, true);
+            self.cluster.set_halt(change, true);
         }
         for found in self.roots.mesh.bundle() {
             let made = match root_key.filter(|(id, _)| *id == found.made.id) {

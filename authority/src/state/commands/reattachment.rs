@@ -17,7 +17,7 @@ impl State {
     /// Rejects a reattachment of a primary, unless it was promoted or superseded.
     pub fn check_may_reattach(&self) -> Result<(), Rejection> {
         let was_promoted = self.takeovers().any(|it| matches!(it.lost, LostServers::Primary(..)));
-        if self.primary().is_some() || was_promoted || self.superseded_by().is_some() {
+        if self.cluster.primary().is_some() || was_promoted || self.cluster.superseded_by().is_some() {
             return Ok(());
         }
         Err(check::invalid("the reattachment", "this datacenter is a primary that was neither promoted nor superseded"))

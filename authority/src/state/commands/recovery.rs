@@ -31,13 +31,13 @@ impl State {
         self.apply(*index, &Entry { stamp: *now, proposals: Vec::new() });
         let change =
             &mut ApplyContext::new(*index, self.cluster.now, self.cluster.clock.expiry_cutoff(self.cluster.now));
-        let addresses = self.members().map(|lost| lost.addresses.grpc.clone()).collect();
+        let addresses = self.cluster.members().map(|lost| lost.addresses.grpc.clone()).collect();
         self.replace_servers(change, member, server_root)?;
-        self.raise_feature_level(change, self.feature_level(), member.supports)?;
-        self.require(TAKEOVER)?;
+        self.raise_feature_level(change, self.cluster.feature_level(), member.supports)?;
+        self.cluster.require(TAKEOVER)?;
         self.discard_transient_records();
         for root in later_roots {
-            self.require_primary("the mesh CA's roots")?;
+            self.cluster.require_primary("the mesh CA's roots")?;
             // The caller knows this root, but not its cross-signed certificate.
             self.roots
                 .mesh
@@ -48,7 +48,7 @@ impl State {
         }
         if self.cluster.primary.is_none() {
             let can_hand_back =
-                |name: &_, cluster| self.level_of(&Reader::Datacenter(Clone::clone(name), cluster)) >= TAKEOVER;
+                |name: &_, cluster| self.cluster.level_of(&Reader::Datacenter(Clone::clone(name), cluster)) >= TAKEOVER;
             let awaited = self.datacenters().filter(|other| can_hand_back(&other.name, other.cluster));
             // A backup from just after a promotion already awaits secondaries whose level it does not know.
             self.recovery.awaited_handbacks.extend(Vec::from_iter(awaited.map(|other| other.name.clone())));
@@ -60,7 +60,7 @@ impl State {
             let subject = Withdrawn::Revisions { cluster, after, before };
             change.add_tombstone(Tombstone { subject, until: NEVER });
         }
-        self.recovery.has_handback_hold = self.supports(TAKEOVER_REPAIRS);
+        self.recovery.has_handback_hold = self.cluster.supports(TAKEOVER_REPAIRS);
         self.release_hold_if_synced(change);
         self.store_pending(change);
         self.advance_all_revisions(change);

@@ -34,7 +34,7 @@ impl State {
             federation::Change::Ca(ca) => self.replicate_ca(change, ca),
             federation::Change::CaAndSwitches(ca, switches) => {
                 self.replicate_ca(change, ca);
-                self.replicate_halt(change, switches.is_halted);
+                self.cluster.replicate_halt(change, switches.is_halted);
                 self.replicate_taints(change, switches);
             }
             federation::Change::Datacenters(datacenters) => {
@@ -207,9 +207,9 @@ impl State {
         self.replicate_issuer_certificates(change, &all.issuer_certificates);
         self.replicate_revoked_servers(change, &all.servers);
 
-        let Some(own) = self.cluster().cloned() else { return };
+        let Some(own) = self.cluster.identity().cloned() else { return };
         for server in all.servers.iter().filter(|server| server.cluster == own.id) {
-            if self.member(server.node).is_some() || had_server_root(self, server.node) {
+            if self.cluster.member(server.node).is_some() || had_server_root(self, server.node) {
                 self.put_compromised(change, &own.datacenter, server.node, "revoked in the primary datacenter");
             }
         }

@@ -18,7 +18,7 @@ impl State {
 
     /// Returns the tables that a restore writes. Auth methods and binding rules share the watch key of policies.
     const fn restorable_tables(&self) -> &'static [WatchKey] {
-        if self.primary().is_some() {
+        if self.cluster.primary().is_some() {
             &[WatchKey::Policies]
         } else {
             &[WatchKey::Policies, WatchKey::Intentions, WatchKey::ServiceNames]
@@ -68,12 +68,12 @@ impl State {
             }
             RestoreChange::PutIntention(intention) => self.restore_intention(change, intention),
             RestoreChange::DeleteIntention(key) => {
-                self.require_primary("an intention")?;
+                self.cluster.require_primary("an intention")?;
                 self.remove_intention_and_replicate(change, *key);
                 Ok(())
             }
             RestoreChange::SourceOrder(destination, sources) => {
-                self.require_primary("an intention")?;
+                self.cluster.require_primary("an intention")?;
                 self.restore_source_order(destination, sources);
                 Ok(())
             }

@@ -20,7 +20,7 @@ impl State {
         reason: &str,
         is_forced: bool,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the revocation of an issuer")?;
+        self.cluster.require_primary("the revocation of an issuer")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
         if self.revoked_issuers().find(issuer).is_some() {
             return Ok(Outcome::Done);
@@ -42,11 +42,11 @@ impl State {
 
     fn put_revoked(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {
         // Below feature level 4, this is the only report of a compromised server that a secondary receives.
-        if self.primary().is_some() && self.issuer(&revoked.issuer).is_some() {
-            self.retire_join_secret(change, Retirement::Compromised);
+        if self.cluster.primary().is_some() && self.issuer(&revoked.issuer).is_some() {
+            self.cluster.retire_join_secret(change, Retirement::Compromised);
         }
         self.retire_issuer(change, &revoked.issuer);
-        if self.primary().is_none() && self.mesh().find(&revoked.root).is_none() {
+        if self.cluster.primary().is_none() && self.mesh().find(&revoked.root).is_none() {
             self.mark_root_revoked(change, &revoked.root);
         }
         self.add_revoked_issuer(change, revoked);

@@ -19,7 +19,7 @@ impl State {
         id: &KeyId,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the mesh CA's roots")?;
+        self.cluster.require_primary("the mesh CA's roots")?;
         let root = self.require_root(Ca::Mesh, id)?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         if !self.root_dependencies(&root, change.now).is_empty() {
@@ -36,7 +36,7 @@ impl State {
 
         if let Some(root) = self.mesh().find(id).cloned() {
             let is_compromised = self.is_root_compromised(&root);
-            if self.supports(EXPOSURE) {
+            if self.cluster.supports(EXPOSURE) {
                 let has_revoked_issuer = self.revoked_issuers().all().any(|revoked| revoked.root == *id);
                 self.record_departure(change, &root, is_compromised || has_revoked_issuer);
             }
@@ -68,7 +68,7 @@ impl State {
         id: &KeyId,
         reason: &str,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the mesh CA's roots")?;
+        self.cluster.require_primary("the mesh CA's roots")?;
         check::text("the reason for tainting a root", reason, REASON_BYTES_MAX)?;
         let root = self.require_root(Ca::Mesh, id)?;
         let is_compromised = self.is_root_compromised(&root);
@@ -98,15 +98,16 @@ impl State {
         reason: &str,
         is_forced: bool,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the mesh CA's roots")?;
+        self.cluster.require_primary("the mesh CA's roots")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
         // A root that has been pruned may still be trusted through its signer.
-        let is_pruned = self.supports(EXPOSURE) && self.mesh().find(id).is_none() && self.trusted_roots().contains(id);
+        let is_pruned =
+            self.cluster.supports(EXPOSURE) && self.mesh().find(id).is_none() && self.trusted_roots().contains(id);
         if !is_pruned {
             self.check_may_revoke(&*self.require_root(Ca::Mesh, id)?, is_forced)?;
         }
         let is_signer = |root: &&Arc<Root>| {
-            let is_removable = self.supports(EXPOSURE) && self.check_may_revoke(root, true).is_ok();
+            let is_removable = self.cluster.supports(EXPOSURE) && self.check_may_revoke(root, true).is_ok();
             is_forced && is_removable && root.made.id != *id && self.trusted_through(&root.made.id).contains(id)
         };
         let signers = Vec::from_iter(self.mesh().roots.values().filter(is_signer).map(|root| root.made.id));

@@ -29,7 +29,7 @@ impl State {
         self.record_takeover(change, lost, addresses, position);
         self.inherit_all_roots();
 
-        if self.primary().is_none() {
+        if self.cluster.primary().is_none() {
             // The reset also discards the history entries of this command so far.
             self.store_pending(change);
             self.reset_histories(change);

@@ -29,7 +29,7 @@ impl State {
         change: &mut ApplyContext,
         token: &FederationToken,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("a federation token")?;
+        self.cluster.require_primary("a federation token")?;
         if let Some(found) = self.federation.federation_tokens.get(&token.secret) {
             let is_duplicate = found.datacenter == token.datacenter && found.expires_at == token.expires_at;
             return if is_duplicate {
@@ -69,7 +69,7 @@ impl State {
     }
 
     fn check_free_name(&self, name: &Name) -> Result<(), Rejection> {
-        let is_own = self.cluster().is_some_and(|cluster| cluster.datacenter == *name);
+        let is_own = self.cluster.identity().is_some_and(|cluster| cluster.datacenter == *name);
         if is_own || self.federation.datacenters.contains_key(name) {
             return Err(Rejection::AlreadyExists { what: format!("a datacenter named `{name}`") });
         }
@@ -81,7 +81,7 @@ impl State {
         change: &mut ApplyContext,
         admit: &AdmitDatacenter,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("a datacenter")?;
+        self.cluster.require_primary("a datacenter")?;
         let refused = |reason: String| Rejection::FederationTokenRefused { reason };
         let facts = &admit.facts;
         let token = self.federation.federation_tokens.get(&admit.secret).filter(|token| token.expires_at >= change.now);
@@ -91,7 +91,7 @@ impl State {
             return Err(refused(format!("the token was created for datacenter `{wanted}`, not for `{found}`")));
         }
         match token.consumed {
-            Some(cluster) if cluster == facts.cluster && !self.supports(PERMISSIONS) => {
+            Some(cluster) if cluster == facts.cluster && !self.cluster.supports(PERMISSIONS) => {
                 return self.announce_datacenter(change, facts);
             }
             Some(cluster) if cluster == facts.cluster => return self.readmit_datacenter(facts),
@@ -135,7 +135,7 @@ impl State {
     }
 
     fn check_free_cluster(&self, cluster: &Uuid) -> Result<(), Rejection> {
-        let is_own = self.cluster().is_some_and(|own| own.id == *cluster);
+        let is_own = self.cluster.identity().is_some_and(|own| own.id == *cluster);
         if is_own || self.federation.datacenters.values().any(|other| other.cluster == *cluster) {
             return Err(Rejection::AlreadyExists { what: format!("a datacenter with cluster ID {cluster}") });
         }

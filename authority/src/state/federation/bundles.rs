@@ -41,7 +41,7 @@ impl State {
         bundle: &FederatedBundle,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("the bundle of the trust domain `{}`", bundle.trust_domain);
-        self.require_primary("a bundle of another trust domain")?;
+        self.cluster.require_primary("a bundle of another trust domain")?;
         let former = self.federated_bundle(&bundle.trust_domain).cloned();
         let mut bundle = bundle.clone();
         bundle.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -54,7 +54,7 @@ impl State {
         if former.as_ref().is_some_and(|former| former.modified == change.revision()) {
             return Err(change.same_entry_conflict(what()));
         }
-        if self.cluster().is_some_and(|cluster| cluster.trust_domain == bundle.trust_domain) {
+        if self.cluster.identity().is_some_and(|cluster| cluster.trust_domain == bundle.trust_domain) {
             return Err(check::invalid(
                 what(),
                 "the trust domain is the local one, whose bundle is built from this CA's roots",
@@ -89,7 +89,7 @@ impl State {
 
     /// Returns the size limits of one federated bundle and of all of them.
     pub(in crate::state) fn bundle_limits(&self) -> (usize, usize) {
-        if self.supports(POST_QUANTUM) {
+        if self.cluster.supports(POST_QUANTUM) {
             (BUNDLE_BYTES_MAX, ALL_BUNDLES_BYTES_MAX)
         } else {
             (LEVEL_2_BUNDLE_BYTES_MAX, LEVEL_2_ALL_BUNDLES_BYTES_MAX)
@@ -101,7 +101,7 @@ impl State {
         change: &mut ApplyContext,
         trust_domain: &TrustDomain,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("a bundle of another trust domain")?;
+        self.cluster.require_primary("a bundle of another trust domain")?;
         let key = FederatedBundle::key_of(trust_domain);
         if let Some(gone) = self.federation.federated_bundles.remove(&key) {
             change.note_deletion(key, gone.modified);

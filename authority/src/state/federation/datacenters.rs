@@ -81,7 +81,7 @@ impl State {
         name: &Name,
         cluster: &Uuid,
     ) -> Result<Arc<Datacenter>, Rejection> {
-        self.require_primary("a datacenter")?;
+        self.cluster.require_primary("a datacenter")?;
         let found = self.federation.datacenters.get(name).cloned();
         let found =
             found.ok_or_else(|| check::not_found(format!("the datacenter `{}`", Redacted::new(name.as_str()))))?;
@@ -103,7 +103,8 @@ impl State {
         self.announcing_datacenter(name, cluster)?;
         check_servers(name, servers)?;
         let found = self.federation.servers_of.get(name);
-        let is_recovered = self.supports(TAKEOVER) && found.is_some_and(|it| servers.is_recovery_of(it, change.now));
+        let is_recovered =
+            self.cluster.supports(TAKEOVER) && found.is_some_and(|it| servers.is_recovery_of(it, change.now));
         if let Some(found) =
             found.filter(|found| servers.next.0 > found.next.0.saturating_add(NEW_SERVERS_PER_REPORT_MAX))
             && !is_recovered

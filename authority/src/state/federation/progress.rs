@@ -16,7 +16,7 @@ impl State {
     }
 
     fn check_primary_cluster(&self, cluster: &Uuid) -> Result<(), Rejection> {
-        let Some(name) = self.primary() else {
+        let Some(name) = self.cluster.primary() else {
             return Err(check::invalid("the replicated data", "this datacenter is the primary"));
         };
         match self.federation.datacenters.get(name) {

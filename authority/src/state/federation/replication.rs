@@ -12,7 +12,7 @@ use crate::{
 impl State {
     pub(in crate::state) fn check_datacenters(&self, datacenters: &[&Datacenter]) -> Result<(), Rejection> {
         check::at_most("datacenters", datacenters.len(), DATACENTERS_MAX + 1)?;
-        let known = self.primary().and_then(|name| self.federation.datacenters.get(name));
+        let known = self.cluster.primary().and_then(|name| self.federation.datacenters.get(name));
         let is_there = |known: &Arc<Datacenter>| {
             datacenters
                 .iter()
@@ -28,7 +28,7 @@ impl State {
     }
 
     pub(in crate::state) fn replicate_datacenters(&mut self, change: &mut ApplyContext, datacenters: &[&Datacenter]) {
-        let own = self.cluster().map(|cluster| cluster.id);
+        let own = self.cluster.identity().map(|cluster| cluster.id);
         let others = datacenters.iter().copied().filter(|other| Some(other.cluster) != own);
         let others: Vec<&Datacenter> = others.collect();
         let gone: Vec<_> = self

@@ -40,10 +40,10 @@ impl State {
     }
 
     pub(in crate::state) fn current_issuers(&self) -> impl Iterator<Item = IssuerSummary> {
-        let own = self
-            .cluster()
-            .into_iter()
-            .flat_map(|cluster| self.issuers().map(|it| (it.id, it.root, &cluster.datacenter, it.node, it.not_after)));
+        let own =
+            self.cluster.identity().into_iter().flat_map(|cluster| {
+                self.issuers().map(|it| (it.id, it.root, &cluster.datacenter, it.node, it.not_after))
+            });
         let remote = self.remote_issuers().map(|it| (it.id, it.root, &it.datacenter, it.node, it.not_after));
         own.chain(remote).map(|(id, root, datacenter, node, not_after)| IssuerSummary {
             id,
@@ -61,8 +61,11 @@ impl State {
         request: &IssuerRequest,
     ) -> Result<Outcome, Rejection> {
         check::proposed_by_self(request.node, proposer)?;
-        self.require_member(request.node)?;
-        self.cluster().into_iter().try_for_each(|own| self.check_may_have_issuer(&own.datacenter, request.node))?;
+        self.cluster.require_member(request.node)?;
+        self.cluster
+            .identity()
+            .into_iter()
+            .try_for_each(|own| self.check_may_have_issuer(&own.datacenter, request.node))?;
         check::der("the CSR for an issuer", &request.csr, REQUEST_BYTES_MAX)?;
         self.signing_root(&request.root)?;
         if self.issuance.issuer_requests.get(&request.node).is_some_and(|found| found.csr == request.csr) {
@@ -91,7 +94,7 @@ impl State {
         if self.issuance.issuers.values().find(is_duplicate).is_some() {
             return Ok(None);
         }
-        if self.is_halted() {
+        if self.cluster.is_halted() {
             return Err(Rejection::Halted);
         }
         let request = self.issuance.issuer_requests.get(&signed.node).cloned();

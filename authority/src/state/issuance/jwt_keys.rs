@@ -39,7 +39,7 @@ impl State {
     /// Returns the JWT-SVID signing keys that this secondary already publishes but has not yet confirmed to the
     /// primary.
     pub fn jwt_keys_to_confirm(&self) -> Vec<KeyId> {
-        let Some(own) = self.cluster().map(|cluster| &cluster.datacenter) else { return Vec::new() };
+        let Some(own) = self.cluster.identity().map(|cluster| &cluster.datacenter) else { return Vec::new() };
         let waiting = self.jwt_keys().filter(|key| key.unconfirmed.contains(own));
         waiting.map(|key| key.public_key.id).collect()
     }
@@ -61,7 +61,7 @@ impl State {
         proposer: NodeId,
         wanted: &JwtKey,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("a JWT-SVID signing key")?;
+        self.cluster.require_primary("a JWT-SVID signing key")?;
         let (datacenter, node, id) = (&wanted.datacenter, wanted.node, wanted.public_key.id);
         if let Some(found) = self.jwt_key(&id) {
             let is_same = found.datacenter == *datacenter && found.node == node;
@@ -72,15 +72,15 @@ impl State {
         if self.tombstones().contains(&Withdrawn::JwtKey(id)) {
             return Err(check::invalid("the key", format!("the JWT-SVID signing key {id} has been revoked")));
         }
-        if self.cluster().is_some_and(|cluster| cluster.datacenter == *datacenter) {
+        if self.cluster.identity().is_some_and(|cluster| cluster.datacenter == *datacenter) {
             check::proposed_by_self(node, proposer)?;
-            self.require_member(node)?;
+            self.cluster.require_member(node)?;
         } else if !self.has_reported_server(datacenter, node) {
             return Err(check::not_found(format!(
                 "server {node} in the server list reported by datacenter `{datacenter}`"
             )));
         }
-        if self.supports(COMPROMISED_JWT_KEYS) {
+        if self.cluster.supports(COMPROMISED_JWT_KEYS) {
             self.check_may_publish_jwt_key(datacenter, node)?;
         }
         if !can_sign_jwts(wanted.public_key.kind) {
@@ -126,7 +126,7 @@ impl State {
         change: &mut ApplyContext,
         id: &KeyId,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("a JWT-SVID signing key")?;
+        self.cluster.require_primary("a JWT-SVID signing key")?;
         self.remove_jwt_keys(change, |key| key.public_key.id == *id);
         Ok(Outcome::Done)
     }
@@ -164,7 +164,11 @@ impl State {
     /// Retires the JWT-SVID signing keys of a removed local server if this datacenter is the primary. Removals in other
     /// datacenters are handled when those datacenters report their server lists.
     pub(in crate::state) fn retire_own_jwt_keys(&mut self, change: &mut ApplyContext, node: NodeId) {
-        let own = self.cluster().filter(|_| self.primary().is_none()).map(|cluster| cluster.datacenter.clone());
+        let own = self
+            .cluster
+            .identity()
+            .filter(|_| self.cluster.primary().is_none())
+            .map(|cluster| cluster.datacenter.clone());
         if let Some(own) = own {
             self.retire_jwt_keys(change, |key| key.datacenter == own && key.node == node);
         }
@@ -189,7 +193,7 @@ impl State {
 
     /// Deletes expired JWT-SVID signing keys. Only the primary does this, and secondaries replicate each deletion.
     pub(in crate::state) fn expire_jwt_keys(&mut self, change: &mut ApplyContext) {
-        if self.primary().is_none() && !self.issuance.jwt_keys.is_empty() {
+        if self.cluster.primary().is_none() && !self.issuance.jwt_keys.is_empty() {
             let now = change.ended_by;
             self.remove_jwt_keys(change, |key| key.not_after < now);
         }

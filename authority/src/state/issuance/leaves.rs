@@ -48,7 +48,7 @@ impl State {
     }
 
     pub(in crate::state) fn check_quota(&self, grant: &Arc<Grant>) -> Result<(), Rejection> {
-        if self.supports(QUOTAS) {
+        if self.cluster.supports(QUOTAS) {
             check_token_quota(grant, self.issuance.issuances.count_for_grant(grant))
         } else {
             Ok(())
@@ -102,7 +102,7 @@ impl State {
         if issuance.not_after <= change.now {
             return Err(dates_refused(issuance, "the certificate has expired"));
         }
-        let clocks = self.clock().to_wall_time(change.now);
+        let clocks = self.cluster.clock().to_wall_time(change.now);
         if issuance.not_before > clocks {
             return Err(dates_refused(issuance, "the certificate is not valid yet"));
         }
@@ -113,7 +113,7 @@ impl State {
         }
         // The signer's cluster time may be ahead of the entry's timestamp, by as much as `not_before` is behind that
         // timestamp.
-        let signed_at = if self.clock().ahead.is_zero() { issuance.not_before } else { change.now };
+        let signed_at = if self.cluster.clock().ahead.is_zero() { issuance.not_before } else { change.now };
         if issuance.not_after > signed_at.plus(self.leaf_ttl().saturating_add(BACKDATING)) {
             return Err(dates_refused(issuance, "the certificate's lifetime would exceed LeafCertTTL"));
         }
@@ -129,10 +129,10 @@ impl State {
     ) -> Result<(), Rejection> {
         self.check_deadline(change, issuance)?;
 
-        if self.is_halted() {
+        if self.cluster.is_halted() {
             return Err(Rejection::Halted);
         }
-        if self.clock().is_too_far_ahead() {
+        if self.cluster.clock().is_too_far_ahead() {
             return Err(dates_refused(issuance, "cluster time is more than a day ahead of the servers' clocks"));
         }
         self.check_issuance_capacity()?;

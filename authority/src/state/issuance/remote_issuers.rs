@@ -36,7 +36,7 @@ impl State {
         change: &mut ApplyContext,
         issuer: &RemoteIssuer,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("an issuer for another datacenter")?;
+        self.cluster.require_primary("an issuer for another datacenter")?;
         if let Some(found) = self.issuance.remote_issuers.get(&issuer.id) {
             let is_duplicate = found.certificate == issuer.certificate && found.datacenter == issuer.datacenter;
             return if is_duplicate {
@@ -45,7 +45,7 @@ impl State {
                 Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", issuer.id) })
             };
         }
-        if self.is_halted() {
+        if self.cluster.is_halted() {
             return Err(Rejection::Halted);
         }
         if self.datacenter(&issuer.datacenter).is_none() {

@@ -35,7 +35,7 @@ impl State {
         check::at_most("common names of a service", common.len(), 1)?;
         let former = self.issuance.named_services.for_service(service).and_then(|record| record.common_name());
         if common.first().is_some_and(|name| former != Some(*name)) {
-            self.require(COMMON_NAMES)?;
+            self.cluster.require(COMMON_NAMES)?;
             self.require_datacenters(COMMON_NAMES)?;
         }
         Ok(())
@@ -140,7 +140,7 @@ impl State {
 
     /// Returns the latest time at which one of this datacenter's certificates of the service may contain the name.
     fn last_expiry_with_name(&self, service: &Name, name: &LeafName) -> Timestamp {
-        let own = self.cluster().map(|cluster| {
+        let own = self.cluster.identity().map(|cluster| {
             SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), service.clone())
         });
         let own = own.map(|id| Arc::new(Identity::Spiffe(id)));
@@ -187,7 +187,7 @@ impl State {
     /// own certificate. The error is a message for the user.
     pub fn check_names_of(&self, identity: &Identity, grant: &Grant, names: &BTreeSet<LeafName>) -> Result<(), String> {
         if matches!(grant, Grant::Agent(_)) && names.iter().map(LeafName::as_str).eq([LOCALHOST]) {
-            return self.require(AGENT_HTTPS).map_err(|rejection| rejection.to_string());
+            return self.cluster.require(AGENT_HTTPS).map_err(|rejection| rejection.to_string());
         }
         let service = match identity {
             Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => Some(service),

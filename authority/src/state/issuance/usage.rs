@@ -63,8 +63,11 @@ impl State {
 
     /// Returns the number of this datacenter's unexpired leaves under a root that do not delay its pruning.
     pub(in crate::state) fn revoked_leaves_under(&self, root: &KeyId) -> u64 {
-        let issuers =
-            self.issuance.issuers.values().filter(|it| it.root == *root && self.supports(PRUNING_AFTER_REVOCATION));
+        let issuers = self
+            .issuance
+            .issuers
+            .values()
+            .filter(|it| it.root == *root && self.cluster.supports(PRUNING_AFTER_REVOCATION));
         issuers.map(|issuer| self.issuance.issuances.counts(&issuer.id).unexpired_revoked).sum()
     }
 
@@ -110,11 +113,11 @@ impl State {
 
         for issuer in self.issuance.issuers.values().filter(|issuer| issuer.root == *root) {
             let counts = self.issuance.issuances.counts(&issuer.id);
-            let revoked = if self.supports(ROTATIONS) { counts.revoked } else { 0 };
+            let revoked = if self.cluster.supports(ROTATIONS) { counts.revoked } else { 0 };
             usage.in_use += counts.current - revoked;
             usage.unexpired += counts.unexpired;
 
-            if counts.unexpired_revoked < counts.unexpired || !self.supports(PRUNING_AFTER_REVOCATION) {
+            if counts.unexpired_revoked < counts.unexpired || !self.cluster.supports(PRUNING_AFTER_REVOCATION) {
                 usage.last_not_after = usage.last_not_after.max(counts.last_not_after);
             }
         }

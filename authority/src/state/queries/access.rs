@@ -24,7 +24,7 @@ impl State {
             let mut roles = token.roles.iter().filter_map(|id| self.acl().role(*id));
             is_management(&token.policies) || roles.any(|role| is_management(&role.policies))
         };
-        let is_bootstrapped = self.primary().is_none() && self.acl().bootstrapped() != Revision::default();
+        let is_bootstrapped = self.cluster.primary().is_none() && self.acl().bootstrapped() != Revision::default();
         self.takeover().is_some() && is_bootstrapped && !self.acl().tokens().any(manages)
     }
 }

@@ -23,16 +23,16 @@ impl State {
     /// server.
     pub fn requested_root_known_to(&self, node: NodeId) -> Option<KeyId> {
         let requested = self.requested_root().filter(|it| it.sealed_key.is_some());
-        requested.filter(|it| self.was_member_since(node, it.created, it.requested_at)).map(|it| it.key)
+        requested.filter(|it| self.cluster.was_member_since(node, it.created, it.requested_at)).map(|it| it.key)
     }
 
     /// Returns whether a root in the primary's trust bundle has this warning.
     pub fn has_root_warning(&self, root: &Root, warning: RootWarning) -> bool {
-        let is_found = match self.supports(EXPOSURE) {
+        let is_found = match self.cluster.supports(EXPOSURE) {
             true => self.has_recorded_warning(root, warning),
-            false => self.history_warning(root, self.feature_level()) == Some(warning),
+            false => self.history_warning(root, self.cluster.feature_level()) == Some(warning),
         };
-        is_found && self.primary().is_none()
+        is_found && self.cluster.primary().is_none()
     }
 
     /// Returns whether an attacker who controls this server can sign directly under this mesh CA root, with either one
@@ -40,10 +40,10 @@ impl State {
     /// [`Self::revoked_root_behind`] finds the roots that lead to it.
     pub fn is_exposed(&self, root: &Root, datacenter: &Name, node: NodeId) -> bool {
         let id = root.made.id;
-        if !self.is_own_datacenter(datacenter) {
+        if !self.cluster.is_own_datacenter(datacenter) {
             return self.remote_issuers().any(|it| it.datacenter == *datacenter && it.node == node && it.root == id);
         }
-        let had_key = self.primary().is_none() && self.had_root_key(node, root);
+        let had_key = self.cluster.primary().is_none() && self.cluster.had_root_key(node, root);
         had_key || self.issuers().any(|it| it.node == node && it.root == id)
     }
 
@@ -52,7 +52,7 @@ impl State {
     pub fn is_root_compromised(&self, root: &Root) -> bool {
         self.compromised_servers().any(|server| self.is_exposed(root, &server.datacenter, server.node))
             || self.revoked_datacenter_under(&root.made.id).is_some()
-            || (self.primary().is_none() && self.was_root_revoked(&root.made.id))
+            || (self.cluster.primary().is_none() && self.was_root_revoked(&root.made.id))
     }
 
     /// Returns the servers of this or another datacenter that an operator has revoked. Below feature level 4, a
@@ -64,7 +64,7 @@ impl State {
     }
 
     pub(in crate::state) fn cluster_of(&self, datacenter: &Name) -> Option<Uuid> {
-        let own = self.cluster().filter(|own| own.datacenter == *datacenter).map(|own| own.id);
+        let own = self.cluster.identity().filter(|own| own.datacenter == *datacenter).map(|own| own.id);
         own.or_else(|| self.datacenter(datacenter).map(|other| other.cluster))
     }
 

@@ -28,7 +28,7 @@ impl State {
 
     /// Returns the record that a subscriber's report produces, or `None` if the report changes nothing.
     pub fn updated_subscriber(&self, report: &Subscriber) -> Result<Option<Subscriber>, Rejection> {
-        self.require(CRLS)?;
+        self.cluster.require(CRLS)?;
         check_subscriber_id(&report.id)?;
         let mut updated = Subscriber {
             id: report.id.clone(),

@@ -48,12 +48,12 @@ impl State {
     /// Returns this datacenter's rotation status, as it is reported to the primary. `is_absent` identifies the servers
     /// that have not responded to the leader for a while.
     pub fn own_standing(&self, is_absent: impl Fn(NodeId) -> bool) -> Standing {
-        let servers: Vec<NodeId> = self.members().map(|member| member.node).collect();
+        let servers: Vec<NodeId> = self.cluster.members().map(|member| member.node).collect();
         let (absent, there): (Vec<NodeId>, Vec<NodeId>) = servers.into_iter().partition(|node| is_absent(*node));
         let lagging = there.iter().filter_map(|node| self.acknowledgement(*node)).map(|told| told.lagging.count);
         Standing {
             activation: self.mesh().activation,
-            is_halted: self.is_halted(),
+            is_halted: self.cluster.is_halted(),
             roots: self.mesh().bundle().iter().map(|root| self.root_standing(root, &there)).collect(),
             absent: absent.len() as u64,
             lagging: lagging.sum(),
@@ -78,7 +78,7 @@ impl State {
     /// Returns the reasons why a root must stay in the trust bundle, with this datacenter's first. An empty list means
     /// that the root can be pruned.
     pub fn root_dependencies(&self, root: &Root, now: Timestamp) -> Vec<RootDependency> {
-        let (id, now) = (root.made.id, self.clock().expiry_cutoff(now));
+        let (id, now) = (root.made.id, self.cluster.clock().expiry_cutoff(now));
         if root.phase != RootPhase::Retired {
             return vec![RootDependency::NotRetired];
         }
@@ -110,7 +110,7 @@ impl State {
         }
         let own = self.root_standing(root, &[]);
         // The response to a compromise has already cut off the mesh proxies, and carrack cannot make them renew.
-        let skips_proxies = is_compromised && self.supports(MESH_TRUST);
+        let skips_proxies = is_compromised && self.cluster.supports(MESH_TRUST);
         if own.current > if skips_proxies { self.proxies_in_use(&id) } else { 0 } {
             return refused(format!(
                 "the root has {} in use{}",

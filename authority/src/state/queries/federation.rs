@@ -18,15 +18,15 @@ use crate::{
 impl State {
     /// Returns the record that describes this datacenter to the others, or `None` before bootstrap.
     pub fn own_datacenter(&self) -> Option<Datacenter> {
-        let cluster = self.cluster()?;
-        let wan = self.members().filter_map(|member| member.addresses.wan.clone());
+        let cluster = self.cluster.identity()?;
+        let wan = self.cluster.members().filter_map(|member| member.addresses.wan.clone());
         let mut own = Datacenter {
             name: cluster.datacenter.clone(),
             cluster: cluster.id,
             server_roots: self.server_trust_anchors(),
             wan_addresses: wan.collect(),
-            is_primary: self.primary().is_none(),
-            joined_at: self.members().map(|member| member.admitted_at).min().unwrap_or_default(),
+            is_primary: self.cluster.primary().is_none(),
+            joined_at: self.cluster.members().map(|member| member.admitted_at).min().unwrap_or_default(),
             created: Revision::default(),
             modified: Revision::default(),
         };
@@ -37,7 +37,7 @@ impl State {
     /// Returns whether a secondary must reject a global token because its token table was last in sync with the primary
     /// more than `staleness_max` ago. With `None`, tokens never become stale.
     pub fn is_stale(&self, token: &Token, now: Timestamp, staleness_max: Option<Duration>) -> bool {
-        let is_followed = self.primary().is_some() && !token.is_local;
+        let is_followed = self.cluster.primary().is_some() && !token.is_local;
         is_followed
             && staleness_max.is_some_and(|most| now.since(self.replication_progress(Table::Tokens).heard_at) > most)
     }
@@ -45,7 +45,7 @@ impl State {
     /// Returns whether a secondary cannot tell if the primary has halted issuance everywhere, because its CA table was
     /// last in sync more than `staleness_max` ago, or never. With `None`, the secondary keeps issuing indefinitely.
     pub fn is_halt_unknown(&self, now: Timestamp, staleness_max: Option<Duration>) -> bool {
-        let is_followed = self.primary().is_some();
+        let is_followed = self.cluster.primary().is_some();
         is_followed && staleness_max.is_some_and(|most| now.since(self.replication_progress(Table::Ca).heard_at) > most)
     }
 
@@ -53,7 +53,8 @@ impl State {
     /// is up to date or the feature level is too low.
     pub fn refresh_hint_update(&self, host: BundleHost, refresh_hint: Option<Duration>) -> Option<Command> {
         let is_changed = self.partner_polling().refresh_hints.get(&host).copied() != refresh_hint;
-        (is_changed && self.supports(PARTNER_WAIT)).then_some(Command::AnnounceRefreshHint { host, refresh_hint })
+        (is_changed && self.cluster.supports(PARTNER_WAIT))
+            .then_some(Command::AnnounceRefreshHint { host, refresh_hint })
     }
 
     pub(crate) fn withdrawals(&self) -> Withdrawals {

@@ -36,11 +36,11 @@ impl State {
             Grant::Agent(node) => self.check_agent_grant(node, issuance, id),
             // Other trust domains authenticate this datacenter's bundle endpoint by the server's SPIFFE ID.
             Grant::Server(node)
-                if self.supports(TRUST)
+                if self.cluster.supports(TRUST)
                     && matches!(id.path, SpiffePath::Server { .. })
                     && issuance.holder.keeper == Keeper::Server(*node) =>
             {
-                self.require_member(*node).map(drop)
+                self.cluster.require_member(*node).map(drop)
             }
             Grant::Server(node) => {
                 Err(refused(format!("server {node} may only request certificates for server identities")))
@@ -52,10 +52,10 @@ impl State {
     /// through an auth method that still exists. A server may also obtain the identity of the Linkerd service that it
     /// implements.
     fn check_proxy_grant(&self, issuance: &Issuance) -> Result<(), Rejection> {
-        if !self.supports(PROXIES) {
+        if !self.cluster.supports(PROXIES) {
             return Err(refused("auth methods cannot grant a Linkerd identity at the current feature level".into()));
         }
-        let cluster = self.cluster().ok_or(Rejection::NotBootstrapped)?;
+        let cluster = self.cluster.identity().ok_or(Rejection::NotBootstrapped)?;
         let foreign = check_local(&issuance.identity, &cluster.trust_domain, &cluster.datacenter);
         foreign.map_err(|foreign| refused(foreign.to_string()))?;
         let linkerd = match &*issuance.identity {
@@ -85,7 +85,7 @@ impl State {
     }
 
     fn check_local_spiffe_id(&self, id: &SpiffeId) -> Result<(), Rejection> {
-        let cluster = self.cluster().ok_or(Rejection::NotBootstrapped)?;
+        let cluster = self.cluster.identity().ok_or(Rejection::NotBootstrapped)?;
         if id.trust_domain != cluster.trust_domain {
             let (theirs, ours) = (&id.trust_domain, &cluster.trust_domain);
             return Err(refused(format!("SPIFFE ID in CSR from a different trust domain: {theirs}, we are {ours}")));
@@ -100,7 +100,7 @@ impl State {
 
     /// Checks that an agent requests only its own certificate, and only for its registered key.
     fn check_agent_grant(&self, node: &Name, issuance: &Issuance, id: &SpiffeId) -> Result<(), Rejection> {
-        let agent = self.agent(node).ok_or_else(|| refused(format!("the agent `{node}` is not registered")))?;
+        let agent = self.cluster.agent(node).ok_or_else(|| refused(format!("the agent `{node}` is not registered")))?;
         if !matches!(&id.path, SpiffePath::Agent { node: named, .. } if named == node) {
             return Err(refused(format!("the agent `{node}` may only request its own certificate")));
         }

@@ -19,10 +19,12 @@ const TOKENS_PER_PART: usize = 2048;
 impl State {
     /// Returns the parts that this secondary hands back, in the order in which the primary must merge them.
     pub fn handback(&self) -> Vec<HandbackPart> {
-        let (Some(own), Some(cluster)) = (self.own_datacenter(), self.cluster()) else { return Vec::new() };
+        let (Some(own), Some(cluster)) = (self.own_datacenter(), self.cluster.identity()) else { return Vec::new() };
         let position = self.replica_position();
-        let controls =
-            EmergencyControls { is_halted: self.is_primary_halted(), tainted: self.tainted_roots().cloned().collect() };
+        let controls = EmergencyControls {
+            is_halted: self.cluster.is_primary_halted(),
+            tainted: self.tainted_roots().cloned().collect(),
+        };
         let table = Box::new(self.received_ca_table(cluster.trust_domain.clone()));
         let signatures = Some(self.shared_cross_signatures()).filter(|all| !all.is_empty());
         let mut parts = Vec::from_iter(signatures.map(HandbackPart::CrossSignatures));
@@ -71,14 +73,15 @@ impl State {
                 break;
             }
         }
-        parts.push(HandbackPart::Done(Box::new(own.into()), self.own_servers()));
+        parts.push(HandbackPart::Done(Box::new(own.into()), self.cluster.own_servers()));
         parts
     }
 
     /// Returns why this recovered datacenter serves no trust bundle and issues nothing yet, or `None` if it does.
     pub fn handback_hold(&self) -> Option<String> {
         self.has_handback_hold().then(|| {
-            let names = Vec::from_iter(self.primary().into_iter().chain(self.awaited_handbacks()).map(Name::as_str));
+            let names =
+                Vec::from_iter(self.cluster.primary().into_iter().chain(self.awaited_handbacks()).map(Name::as_str));
             format!(
                 "this datacenter was recovered from a backup, and waits for the revocations that {} may have. It \
                  serves no trust bundle and issues no certificates until then, for at most {} s",

@@ -14,13 +14,13 @@ use crate::{
 impl State {
     /// Checks that this datacenter, the other datacenters and all agents support namespaces other than `default`.
     pub fn require_namespaces(&self) -> Result<(), Rejection> {
-        self.require(NAMESPACES)?;
+        self.cluster.require(NAMESPACES)?;
         self.require_readers(NAMESPACES)
     }
 
     /// Counts the records that are withheld from a datacenter at `level`.
     pub fn withheld_at(&self, level: FeatureLevel) -> WithheldRecords {
-        if self.feature_level() <= level {
+        if self.cluster.feature_level() <= level {
             return WithheldRecords::default();
         }
         WithheldRecords {
@@ -36,7 +36,7 @@ impl State {
         if has_usual_identifier && root.serial != Serial([0; 20]) {
             return Ok(());
         }
-        self.require(KEY_IDENTIFIERS)?;
+        self.cluster.require(KEY_IDENTIFIERS)?;
         self.require_readers(KEY_IDENTIFIERS)
     }
 }

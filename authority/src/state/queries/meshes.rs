@@ -35,14 +35,14 @@ impl State {
 
     /// Returns whether resuming the rotation confirms the trust bundle as Linkerd's anchors.
     pub fn resume_confirms_anchors(&self, rotation: &Rotation, now: Timestamp) -> bool {
-        let has_linkerd = self.supports(MESH_TRUST) && self.has_mesh(MeshKind::Linkerd, now);
+        let has_linkerd = self.cluster.supports(MESH_TRUST) && self.has_mesh(MeshKind::Linkerd, now);
         has_linkerd && (rotation.is_paused || self.is_paused_for_linkerd(rotation, now))
     }
 
     /// Returns whether the primary must record a secondary's report, because it differs from the previous one.
     pub fn is_new_proxy_report(&self, datacenter: &Name, report: &ProxyReport) -> bool {
         let previous = self.proxy_report(datacenter).cloned().unwrap_or_default();
-        self.supports(MESH_TRUST) && *previous != *report
+        self.cluster.supports(MESH_TRUST) && *previous != *report
     }
 
     /// Returns the meshes with proxies that trust none of `anchors`.
@@ -50,7 +50,7 @@ impl State {
         let known = self.linkerd_anchors();
         let is_trusted = known.iter().flatten().any(|anchor| anchors.contains(anchor));
         // Below this level, an operator could not confirm new anchors.
-        let is_outdated = !is_trusted && self.supports(MESH_TRUST) && self.has_mesh(MeshKind::Linkerd, now);
+        let is_outdated = !is_trusted && self.cluster.supports(MESH_TRUST) && self.has_mesh(MeshKind::Linkerd, now);
         let linkerd = is_outdated.then_some(OutdatedMesh::Linkerd { are_anchors_known: known.is_some() });
         let istio = Some(self.istio_proxies_without(anchors, now)).filter(|proxies| proxies.count > 0);
         linkerd.into_iter().chain(istio.map(OutdatedMesh::Istio)).collect()
@@ -81,7 +81,7 @@ impl State {
     /// Returns the revoked roots outside the trust bundle that Linkerd proxies still accept, or `None` if there are
     /// none. The set is empty if the anchors are unknown and may include a revoked root.
     pub fn revoked_linkerd_anchors(&self, now: Timestamp) -> Option<BTreeSet<KeyId>> {
-        if !self.supports(MESH_TRUST) || !self.has_mesh(MeshKind::Linkerd, now) {
+        if !self.cluster.supports(MESH_TRUST) || !self.has_mesh(MeshKind::Linkerd, now) {
             return None;
         }
         let Some(anchors) = self.linkerd_anchors() else {

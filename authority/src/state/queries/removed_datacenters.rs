@@ -18,10 +18,10 @@ impl State {
     /// Returns the removed datacenters that may still have unexpired issuers, oldest first. A secondary returns none,
     /// because it keeps its copies only for a takeover.
     pub fn removed_datacenters(&self) -> Vec<RemovedDatacenter> {
-        if self.primary().is_some() {
+        if self.cluster.primary().is_some() {
             return Vec::new();
         }
-        if !self.supports(EXPOSURE) {
+        if !self.cluster.supports(EXPOSURE) {
             return self.unrecorded_removals();
         }
         self.unexpired_removals()
@@ -29,7 +29,7 @@ impl State {
 
     /// Returns the issuers of a removed datacenter that are still trusted and not revoked.
     pub fn accepted_issuers_of<'a>(&self, removed: &'a RemovedDatacenter) -> Vec<&'a IssuerSummary> {
-        let (roots, cutoff) = (self.trusted_roots(), self.expiry_cutoff());
+        let (roots, cutoff) = (self.trusted_roots(), self.cluster.expiry_cutoff());
         let trusted = removed.issuers.iter().filter(|it| roots.contains(&it.root) && it.not_after >= cutoff);
         trusted.filter(|it| self.revoked_issuers().find(&it.id).is_none()).collect()
     }

@@ -14,7 +14,7 @@ impl State {
                 token.map_or_else(|| self.modified(&WatchKey::Tokens), |token| token.modified)
             }
             WatchKey::Agent(public_key) => {
-                let agent = self.agent_by_key(public_key);
+                let agent = self.cluster.agent_by_key(public_key);
                 agent.map_or_else(|| self.modified(&WatchKey::Agents), |agent| agent.modified)
             }
             WatchKey::IntentionsOf(_) => self.modified_in_any_case(key),

@@ -52,13 +52,13 @@ impl State {
     /// records have revisions of the same log. Without a known recovery, the copy descends from every earlier revision.
     pub(in crate::state) fn lineage_of_copy(&self, position: Revision) -> Lineage {
         let is_recovered = self.recovery.takeover.as_ref().is_some_and(|it| matches!(it.lost, LostServers::Own(_)));
-        let cluster = self.cluster().filter(|_| is_recovered).map(|own| own.id);
+        let cluster = self.cluster.identity().filter(|_| is_recovered).map(|own| own.id);
         self.tombstones().lineage(cluster.unwrap_or_default(), position)
     }
 
     /// Ends the hold once every secondary has handed back its records, or this secondary has the primary's roots.
     pub(in crate::state) fn release_hold_if_synced(&mut self, change: &mut ApplyContext) {
-        let is_waiting = |takeover: &Arc<Takeover>| match self.primary() {
+        let is_waiting = |takeover: &Arc<Takeover>| match self.cluster.primary() {
             Some(_) => self.replication_progress(Table::Ca).heard_at < takeover.at,
             None => !self.recovery.awaited_handbacks.is_empty() && matches!(takeover.lost, LostServers::Own(_)),
         };

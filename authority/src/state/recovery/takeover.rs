@@ -36,7 +36,7 @@ impl State {
     }
 
     pub(in crate::state) fn remember_lost_servers(&mut self, takeover: Arc<Takeover>) {
-        if self.supports(TAKEOVER_REPAIRS) {
+        if self.cluster.supports(TAKEOVER_REPAIRS) {
             let all = Arc::make_mut(&mut self.recovery.former_takeovers);
             all.retain(|earlier| earlier.lost != takeover.lost);
             all.insert(0, takeover);

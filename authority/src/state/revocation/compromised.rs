@@ -48,7 +48,7 @@ impl State {
 
     /// Returns whether the response to a compromised server of this datacenter is in progress.
     pub(in crate::state) fn has_own_compromised_server(&self) -> bool {
-        self.revocation.compromised.values().any(|server| self.is_own_datacenter(&server.datacenter))
+        self.revocation.compromised.values().any(|server| self.cluster.is_own_datacenter(&server.datacenter))
     }
 
     pub(in crate::state) fn check_compromised_capacity(&self) -> Result<(), Rejection> {
@@ -62,13 +62,13 @@ impl State {
         node: NodeId,
         reason: &str,
     ) {
-        let member_name = self.member(node).map(|member| &member.name);
-        let name = member_name.or_else(|| self.removed_member(node).map(|removed| &removed.name));
+        let member_name = self.cluster.member(node).map(|member| &member.name);
+        let name = member_name.or_else(|| self.cluster.removed_member(node).map(|removed| &removed.name));
 
         let server = CompromisedServer {
             datacenter: datacenter.clone(),
             node,
-            name: name.filter(|_| self.is_own_datacenter(datacenter)).cloned(),
+            name: name.filter(|_| self.cluster.is_own_datacenter(datacenter)).cloned(),
             reason: reason.to_owned(),
             reported_at: change.now,
             created: change.revision(),

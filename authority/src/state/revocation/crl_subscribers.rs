@@ -19,7 +19,7 @@ impl State {
     /// Returns the reports of the other datacenters that have CRL subscribers.
     pub fn subscribed_datacenters(&self) -> impl Iterator<Item = (&Name, &CrlReport)> {
         let reports = self.revocation.crls.reports.iter().map(|(name, (recorded, _))| (name, &recorded.report));
-        reports.filter(|(name, report)| report.subscribed_since.is_some() && !self.is_own_datacenter(name))
+        reports.filter(|(name, report)| report.subscribed_since.is_some() && !self.cluster.is_own_datacenter(name))
     }
 
     /// Returns whether any datacenter is known to have CRL subscribers.

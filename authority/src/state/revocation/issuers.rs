@@ -39,8 +39,8 @@ impl State {
         dropped: &KeyId,
         was_trusted: &BTreeSet<KeyId>,
     ) {
-        let (trusted, is_primary) = (self.trusted_roots(), self.primary().is_none());
-        let knows_signatures = self.supports(EXPOSURE);
+        let (trusted, is_primary) = (self.trusted_roots(), self.cluster.primary().is_none());
+        let knows_signatures = self.cluster.supports(EXPOSURE);
         // A secondary can receive a revocation before its root, and must keep that one.
         let is_needless = |revoked: &RevokedIssuer| match knows_signatures {
             true => !trusted.contains(&revoked.root) && (is_primary || was_trusted.contains(&revoked.root)),
@@ -59,7 +59,7 @@ impl State {
     }
 
     pub(in crate::state) fn shares_issuer_certificates(&self) -> bool {
-        self.supports(EXPOSURE) && self.revocation.revoked_issuers.count() > 0
+        self.cluster.supports(EXPOSURE) && self.revocation.revoked_issuers.count() > 0
     }
 
     /// Makes agents and secondaries receive the issuers that this log entry has added.
@@ -94,13 +94,16 @@ impl State {
         change: &mut ApplyContext,
         listed: &[RevokedIssuer],
     ) {
-        let trusted =
-            if self.supports(EXPOSURE) { self.trusted_roots() } else { self.mesh().roots.keys().copied().collect() };
+        let trusted = if self.cluster.supports(EXPOSURE) {
+            self.trusted_roots()
+        } else {
+            self.mesh().roots.keys().copied().collect()
+        };
         let is_orphan = |revoked: &RevokedIssuer| {
             !trusted.contains(&revoked.root) && listed.iter().all(|other| other.issuer != revoked.issuer)
         };
 
-        if self.supports(COMPROMISE) && self.revocation.revoked_issuers.remove_where(is_orphan) {
+        if self.cluster.supports(COMPROMISE) && self.revocation.revoked_issuers.remove_where(is_orphan) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }

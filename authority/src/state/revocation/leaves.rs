@@ -41,7 +41,7 @@ impl State {
         until: Timestamp,
         reason: &str,
     ) -> Result<Option<Arc<Revocation>>, Rejection> {
-        self.require_primary("a revocation")?;
+        self.cluster.require_primary("a revocation")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
         let found = self.revocation.revocations.find_by_serial(serial).cloned();
         if found.as_ref().is_some_and(|found| found.until >= until && found.reason == reason) {
@@ -89,7 +89,7 @@ impl State {
                 continue;
             }
             written.push(self.put_revocation(change, serial, until, reason));
-            if self.primary().is_some() {
+            if self.cluster.primary().is_some() {
                 Arc::make_mut(&mut self.revocation.unforwarded_revocations).insert(*serial);
             }
         }
@@ -119,7 +119,7 @@ impl State {
             created: found.as_ref().map_or(revision, |found| found.created),
             modified: revision,
         };
-        if self.primary().is_none() {
+        if self.cluster.primary().is_none() {
             change.record_for_replication(Table::Revocations, revocation.key().0);
         }
         self.store_revocation(change, revocation)

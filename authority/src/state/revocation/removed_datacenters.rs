@@ -19,7 +19,7 @@ impl State {
     /// Returns a revoked datacenter that can sign under this root.
     pub fn revoked_datacenter_under(&self, root: &KeyId) -> Option<&RemovedDatacenter> {
         let is_revoked = |removed: &&RemovedDatacenter| matches!(removed.decision, RemovalDecision::Revoked(_));
-        let all = self.revocation.removed_datacenters.iter().filter(|_| self.primary().is_none());
+        let all = self.revocation.removed_datacenters.iter().filter(|_| self.cluster.primary().is_none());
         all.filter(is_revoked).find(|removed| removed.roots.contains(root))
     }
 
@@ -71,7 +71,7 @@ impl State {
         name: &Name,
         decision: &RemovalDecision,
     ) -> Result<Vec<RemovedDatacenter>, Rejection> {
-        self.require_primary("the list of datacenters")?;
+        self.cluster.require_primary("the list of datacenters")?;
         let found = Vec::from_iter(self.unexpired_removals().into_iter().filter(|removed| removed.name == *name));
         if found.is_empty() {
             return Err(check::not_found(format!("the removed datacenter `{}`", Redacted::new(name.as_str()))));
@@ -90,7 +90,7 @@ impl State {
 
     /// Returns the recorded removals whose issuers may not have expired yet, oldest first.
     pub(in crate::state) fn unexpired_removals(&self) -> Vec<RemovedDatacenter> {
-        let cutoff = self.expiry_cutoff();
+        let cutoff = self.cluster.expiry_cutoff();
         self.revocation.removed_datacenters.iter().filter(|removed| removed.until >= cutoff).cloned().collect()
     }
 

@@ -53,7 +53,7 @@ impl State {
     /// Returns `false` if the tombstone is already stored, has expired, or needs a higher feature level.
     pub(in crate::state) fn insert_tombstone(&mut self, change: &mut ApplyContext, tombstone: Tombstone) -> bool {
         let tombstone = Arc::new(tombstone);
-        if !self.supports(TOMBSTONES)
+        if !self.cluster.supports(TOMBSTONES)
             || tombstone.until < change.ended_by
             || !self.revocation.tombstones.insert(tombstone.clone())
         {
@@ -61,7 +61,7 @@ impl State {
         }
 
         change.touch(WatchKey::Tombstones);
-        if self.primary().is_none() {
+        if self.cluster.primary().is_none() {
             change.record_for_replication(Table::Revocations, tombstone.subject.key());
         }
 

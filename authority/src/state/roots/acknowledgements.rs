@@ -28,7 +28,7 @@ impl State {
         bundle: Revision,
         lagging: &LaggingAgents,
     ) -> Result<Outcome, Rejection> {
-        self.require_member(node)?;
+        self.cluster.require_member(node)?;
         // Include changes by earlier commands in the same log entry.
         let is_changed_here = BUNDLE.iter().any(|key| change.has_touched(key));
         let newest = if is_changed_here { change.revision() } else { self.bundle_revision() };

@@ -127,9 +127,10 @@ impl State {
         }
         // A server CA expires only if the servers are down for years. A time jump is therefore expected just before an
         // operator replaces an expired one.
-        let is_expired =
-            self.supports(EXPIRED_SERVER_CA) && active.made.not_after <= change.now && !self.clock().is_too_far_ahead();
-        if self.clock().is_unreliable(change.now) && !is_expired {
+        let is_expired = self.cluster.supports(EXPIRED_SERVER_CA)
+            && active.made.not_after <= change.now
+            && !self.cluster.clock().is_too_far_ahead();
+        if self.cluster.clock().is_unreliable(change.now) && !is_expired {
             let reason = "cluster time has jumped forward by more than a day, so other datacenters might not trust a root \
                  created now; run `carrack clock status` to see whether the time is wrong and how to set it back, or \
                  wait an hour if it is correct";

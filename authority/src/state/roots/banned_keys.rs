@@ -32,10 +32,10 @@ impl State {
     /// Permanently bans the key of a root that is in the trust bundle. The ban list cannot be full, because
     /// [`Self::check_not_banned`] checked for space when the root was added.
     pub(in crate::state) fn ban_root_key(&mut self, change: &mut ApplyContext, root: &KeyId) {
-        let Some(root) = self.roots.mesh.find(root).filter(|_| self.supports(BANNED_ROOT_KEYS)) else { return };
+        let Some(root) = self.roots.mesh.find(root).filter(|_| self.cluster.supports(BANNED_ROOT_KEYS)) else { return };
         let key = root_key_id(&root.made);
         self.roots.banned_root_keys.insert(key);
-        if self.primary().is_none() {
+        if self.cluster.primary().is_none() {
             change.add_tombstone(Tombstone { subject: Withdrawn::RootKey(key), until: NEVER });
         }
     }
@@ -46,7 +46,8 @@ impl State {
 
     /// Records the tombstone of a root that is leaving the primary's trust bundle, if its key is banned.
     pub(in crate::state) fn record_if_revoked(&self, change: &mut ApplyContext, id: &KeyId) {
-        let root = self.roots.mesh.find(id).filter(|root| self.primary().is_none() && self.has_banned_key(&root.made));
+        let root =
+            self.roots.mesh.find(id).filter(|root| self.cluster.primary().is_none() && self.has_banned_key(&root.made));
         if let Some(until) = root.map(|root| root.made.not_after) {
             change.add_tombstone(Tombstone { subject: Withdrawn::Root(*id), until });
         }
@@ -90,7 +91,7 @@ impl State {
 
     /// Records the tombstones of the keys that were banned below feature level 4, or while this was a secondary.
     pub(in crate::state) fn share_banned_keys(&self, change: &mut ApplyContext) {
-        if self.primary().is_none() {
+        if self.cluster.primary().is_none() {
             for key in self.roots.banned_root_keys.clone() {
                 change.add_tombstone(Tombstone { subject: Withdrawn::RootKey(key), until: NEVER });
             }

@@ -37,7 +37,7 @@ impl State {
         change: &mut ApplyContext,
         period: Option<Duration>,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the CA configuration")?;
+        self.cluster.require_primary("the CA configuration")?;
         check_rotation_period(period, self.roots.config.config.leaf_ttl)?;
         self.put_rotation_period(change, period);
         Ok(Outcome::Done)
@@ -57,7 +57,7 @@ impl State {
         expected: Revision,
         keys: &str,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the CA configuration")?;
+        self.cluster.require_primary("the CA configuration")?;
         check::unchanged("CA configuration", expected, self.roots.config.modified)?;
         check::text("the submitted text of the CA configuration", keys, WRITTEN_BYTES_MAX)?;
         let (config, rotation_period) = (self.roots.config.config, self.roots.rotation_period);
@@ -77,7 +77,7 @@ impl State {
         (config, period): (&CaConfig, Option<Duration>),
         rotation: Option<&RotationRequest>,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the CA configuration")?;
+        self.cluster.require_primary("the CA configuration")?;
         if self.roots.config.config == *config && self.roots.rotation_period == period && rotation.is_none() {
             return Ok(Outcome::Done);
         }

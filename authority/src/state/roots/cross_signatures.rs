@@ -44,7 +44,7 @@ impl State {
         let current = self.roots.mesh.roots.values().filter_map(|root| {
             root.bridge.as_ref().map(|cross_cert| (cross_cert.signed_by, root.made.id, cross_cert.not_after))
         });
-        let cutoff = self.expiry_cutoff();
+        let cutoff = self.cluster.expiry_cutoff();
         let edges = Vec::from_iter(recorded.chain(current).filter(|(.., not_after)| *not_after >= cutoff));
         let (mut trusted, mut expanded, mut next) = (vec![*anchor], BTreeSet::new(), vec![*anchor]);
         let is_present = |id: &KeyId| id == anchor || self.roots.mesh.find(id).is_some();
@@ -99,7 +99,7 @@ impl State {
 
     /// Adds a cross-signature. The merge never shortens a record or undoes a revocation.
     pub(in crate::state) fn merge_cross_signature(&mut self, new: &CrossSignature) {
-        if !self.supports(EXPOSURE) {
+        if !self.cluster.supports(EXPOSURE) {
             return;
         }
         let all = Arc::make_mut(&mut self.roots.cross_signatures);
@@ -109,7 +109,7 @@ impl State {
         if all.len() <= CROSS_SIGNATURES_MAX {
             return;
         }
-        let (trusted, cutoff) = (self.trusted_roots(), self.expiry_cutoff());
+        let (trusted, cutoff) = (self.trusted_roots(), self.cluster.expiry_cutoff());
         let value = |it: &&CrossSignature| {
             (
                 it.not_after >= cutoff && trusted.contains(&it.root),
@@ -148,7 +148,7 @@ impl State {
             self.warn_signers_of(&id, RootWarning::UnknownCrossSignatures);
         }
         Arc::make_mut(&mut self.roots.root_warnings).retain(|(root, _)| *root != id);
-        if self.primary().is_none() && self.cross_signatures().any(|it| it.root == id) {
+        if self.cluster.primary().is_none() && self.cross_signatures().any(|it| it.root == id) {
             let issuers = Vec::from_iter(self.current_issuers().filter(|it| it.root == id));
             let cutoff = change.ended_by;
             for signature in Arc::make_mut(&mut self.roots.cross_signatures).values_mut() {

@@ -41,7 +41,7 @@ impl State {
         id: &KeyId,
         key: &RootKeyLocation,
     ) -> Result<Option<Arc<Rotation>>, Rejection> {
-        self.require_primary("the mesh CA's roots")?;
+        self.cluster.require_primary("the mesh CA's roots")?;
         let root = self.require_root(Ca::Mesh, id)?;
         if !root.made.is_key_lost() {
             return Ok(None);
@@ -49,7 +49,7 @@ impl State {
         let (provider, sealed_key) = match key {
             RootKeyLocation::Sealed(sealed) => {
                 check_sealed_key(sealed)?;
-                self.check_recipients(sealed)?;
+                self.cluster.check_recipients(sealed)?;
                 (BUILTIN.into(), Some(sealed.clone()))
             }
             RootKeyLocation::Provider(provider) if self.roots.outside_providers.contains_key(provider) => {
@@ -68,7 +68,9 @@ impl State {
 
     /// Records that a root may have certificates that are not in the issuance log.
     pub(in crate::state) fn mark_unlogged(&mut self, id: &KeyId) {
-        let Some(root) = self.roots.mesh.find(id).filter(|_| self.supports(UNLOGGED_ROOTS)).cloned() else { return };
+        let Some(root) = self.roots.mesh.find(id).filter(|_| self.cluster.supports(UNLOGGED_ROOTS)).cloned() else {
+            return;
+        };
         self.roots.unlogged_roots.insert(*id);
         if root.phase == RootPhase::Retired {
             self.record_fence(&root, self.roots.mesh.activation);

@@ -81,7 +81,7 @@ impl State {
         change: &mut ApplyContext,
         confirmation: &MeshConfirmation,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the trust anchors of a mesh")?;
+        self.cluster.require_primary("the trust anchors of a mesh")?;
         let bundle = BTreeSet::from_iter(self.roots(Ca::Mesh).roots.keys().copied());
         match confirmation {
             MeshConfirmation::Linkerd(anchors) => {
@@ -100,7 +100,7 @@ impl State {
     /// Records Linkerd's anchors just before an activation. Without Linkerd certificates they become unknown, because a
     /// mesh that is installed later can have any trust bundle.
     pub(super) fn carry_over_linkerd_anchors(&mut self) {
-        if !self.supports(MESH_TRUST) {
+        if !self.cluster.supports(MESH_TRUST) {
             return;
         }
         Arc::make_mut(&mut self.roots.mesh_trust).linkerd = if self.has_mesh(MeshKind::Linkerd, self.now()) {
@@ -112,7 +112,7 @@ impl State {
 
     /// Records that the trust bundles in the earlier responses to Istio proxies can have a revoked root.
     pub(in crate::state) fn note_revoked_root(&mut self, change: &ApplyContext) {
-        if self.supports(MESH_TRUST) {
+        if self.cluster.supports(MESH_TRUST) {
             Arc::make_mut(&mut self.roots.mesh_trust).root_revoked_at = change.revision();
         }
     }

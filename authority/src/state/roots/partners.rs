@@ -44,7 +44,7 @@ impl State {
         let key = match host {
             BundleHost::Server(node) => {
                 check::proposed_by_self(*node, proposer)?;
-                self.require_member(*node)?;
+                self.cluster.require_member(*node)?;
                 WatchKey::Members
             }
             BundleHost::Datacenter(name, cluster) => {
@@ -103,7 +103,7 @@ impl State {
 
     pub(in crate::state) fn update_bundle_sequence(&mut self, change: &ApplyContext) {
         let is_touched = change.has_touched(&WatchKey::Roots(Ca::Mesh)) || change.has_touched(&WatchKey::JwtKeys);
-        if !is_touched || !self.supports(TRUST) {
+        if !is_touched || !self.cluster.supports(TRUST) {
             return;
         }
         let roots = self.roots.mesh.roots.keys().map(|id| id.0);

@@ -40,7 +40,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.announcing_datacenter(name, cluster)?;
         check::at_most("roots in a datacenter's status report", standing.roots.len(), ROOTS_MAX)?;
-        let forgotten_max = if self.supports(FORGOTTEN_ACTIVATIONS) { FORGOTTEN_ACTIVATIONS_MAX } else { 0 };
+        let forgotten_max = if self.cluster.supports(FORGOTTEN_ACTIVATIONS) { FORGOTTEN_ACTIVATIONS_MAX } else { 0 };
         if standing.activation > self.roots.mesh.activation.saturating_add(forgotten_max) {
             let (told, last) = (standing.activation, self.roots.mesh.activation);
             let reason = format!("the primary's latest root activation is number {last}");

@@ -38,7 +38,7 @@ impl State {
         provider: &ExternalProvider,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("the CA provider `{}`", provider.id);
-        self.require_primary("a CA provider")?;
+        self.cluster.require_primary("a CA provider")?;
         let former = self.roots.outside_providers.get(&provider.id).cloned();
         let mut provider = provider.clone();
         provider.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -51,7 +51,7 @@ impl State {
         check::text("CA provider type", &provider.kind, PROVIDER_BYTES_MAX)?;
         check::text("CA provider location", &provider.place, LOCATION_BYTES_MAX)?;
         check_sealed_key(&provider.settings)?;
-        self.check_recipients(&provider.settings)?;
+        self.cluster.check_recipients(&provider.settings)?;
         match former {
             Some(former) if former.kind != provider.kind => {
                 return Err(check::invalid(
@@ -97,7 +97,7 @@ impl State {
         expected: Revision,
         requested: &RequestedRoot,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the mesh CA's roots")?;
+        self.cluster.require_primary("the mesh CA's roots")?;
         let former = self.roots.requested_root.clone();
         let mut requested = requested.clone();
         requested.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -113,7 +113,7 @@ impl State {
         check::der("the root CSR", &requested.csr, REQUEST_BYTES_MAX)?;
         if let Some(sealed) = &requested.sealed_key {
             check_sealed_key(sealed)?;
-            self.check_recipients(sealed)?;
+            self.cluster.check_recipients(sealed)?;
         }
         requested.modified = change.revision();
         self.roots.requested_root = Some(Arc::new(requested));

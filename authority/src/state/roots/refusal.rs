@@ -35,7 +35,8 @@ impl State {
     /// Builds a change that applies only the primary's halt flag and tainted roots. The rejected roots and
     /// configuration are replaced with the local ones.
     pub fn switches_only_change(&self, refused: &CaTable, switches: &EmergencyControls) -> Change {
-        let ca = self.received_ca_table(self.cluster().map_or(&refused.trust_domain, |own| &own.trust_domain).clone());
+        let ca = self
+            .received_ca_table(self.cluster.identity().map_or(&refused.trust_domain, |own| &own.trust_domain).clone());
         // Keep the local taint on any root that the primary does not have, because the primary cannot know that the
         // root is safe.
         let is_known = |tainted: &&TaintedRoot| refused.roots.iter().any(|root| root.made.id == tainted.root);

@@ -12,7 +12,7 @@ use crate::{
 
 impl State {
     pub(in crate::state) fn check_ca(&self, ca: &CaTable) -> Result<(), Rejection> {
-        if let Some(cluster) = self.cluster()
+        if let Some(cluster) = self.cluster.identity()
             && cluster.trust_domain != ca.trust_domain
         {
             let reason = format!("this datacenter's trust domain is `{}` and cannot be changed", cluster.trust_domain);

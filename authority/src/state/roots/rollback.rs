@@ -24,7 +24,7 @@ impl State {
         change: &mut ApplyContext,
         seen: Revision,
     ) -> Result<Option<Arc<Rotation>>, Rejection> {
-        self.require_primary("the root")?;
+        self.cluster.require_primary("the root")?;
         let Some(rotation) = self.roots.rotation.clone() else {
             let last = self.roots.last_rotation.clone().filter(|last| last.rotation.id == seen);
             if last.is_none() && self.was_rolled_back(seen) {
@@ -62,7 +62,7 @@ impl State {
         self.disable_triggering_schedule(change, &rotation);
         // Below the `ROTATIONS` feature level, a repeated rollback request carried the ID of the rollback that the
         // first request had started, so it must not cancel that rollback.
-        let must_abandon = rotation.cause != RotationCause::RollBack || self.supports(ROTATIONS);
+        let must_abandon = rotation.cause != RotationCause::RollBack || self.cluster.supports(ROTATIONS);
         Ok(must_abandon.then_some(rotation))
     }
 
@@ -73,7 +73,7 @@ impl State {
     }
 
     fn record_rolled_back(&mut self, change: &ApplyContext, rotation: &Rotation, end: RotationEnd) {
-        if self.supports(ROTATIONS) {
+        if self.cluster.supports(ROTATIONS) {
             let rotation = rotation.clone();
             self.roots.taken_back = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
         }
@@ -82,7 +82,7 @@ impl State {
     /// Rejects a rollback to a root that is tainted or whose key was compromised. Such a root must never become active
     /// again.
     fn check_can_reactivate(&self, rotation: &Rotation) -> Result<(), Rejection> {
-        if !self.supports(PERMISSIONS) {
+        if !self.cluster.supports(PERMISSIONS) {
             return Ok(());
         }
         let former = rotation.former;
@@ -149,7 +149,7 @@ impl State {
         let Some(former) = self.roots.mesh.find(&rotation.former).cloned() else {
             return refused(format!("the previous root {} has already been pruned", rotation.former));
         };
-        if let Some(revoked) = self.revoked_root_behind(&rotation.former).filter(|_| self.supports(EXPOSURE)) {
+        if let Some(revoked) = self.revoked_root_behind(&rotation.former).filter(|_| self.cluster.supports(EXPOSURE)) {
             return refused(format!("the previous root {} cross-signed the revoked root {revoked}", rotation.former));
         }
         if former.made.is_key_lost() {
@@ -164,11 +164,11 @@ impl State {
                 "the previous root {id} expires at {end}, before the certificates that it would issue"
             ));
         }
-        if self.supports(CLOCKS) && former.made.not_before > change.now {
+        if self.cluster.supports(CLOCKS) && former.made.not_before > change.now {
             let (id, begin) = (rotation.former, former.made.not_before);
             return refused(format!("the previous root {id} is not valid before {begin}"));
         }
-        if self.is_halted() {
+        if self.cluster.is_halted() {
             return Err(Rejection::Halted);
         }
         self.record_rolled_back(change, rotation, RotationEnd::RolledBack);

@@ -141,7 +141,7 @@ impl State {
             check_server_roots_bytes(self.server_trust_anchors().iter().chain([&made.certificate]))?;
         }
         if let Some(sealed) = &made.sealed_key {
-            self.check_recipients(sealed)?;
+            self.cluster.check_recipients(sealed)?;
         }
         self.put_root(change, ca, change.new_root(made, RootPhase::Prepared));
         Ok(())
@@ -182,7 +182,7 @@ impl State {
         }
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         check_sealed_key(sealed)?;
-        self.check_recipients(sealed)?;
+        self.cluster.check_recipients(sealed)?;
         let mut root = Root::clone(&root);
         root.made.sealed_key = Some(sealed.clone());
         self.put_root(change, ca, root);
@@ -192,7 +192,7 @@ impl State {
     /// Rejects changes to mesh CA roots in a secondary. Server CA roots can be changed anywhere, because each
     /// datacenter has its own server CA.
     pub(super) fn require_root_ownership(&self, ca: Ca) -> Result<(), Rejection> {
-        if ca == Ca::Mesh { self.require_primary("the mesh CA's roots") } else { Ok(()) }
+        if ca == Ca::Mesh { self.cluster.require_primary("the mesh CA's roots") } else { Ok(()) }
     }
 
     pub(in crate::state) fn require_root(&self, ca: Ca, id: &KeyId) -> Result<Arc<Root>, Rejection> {

@@ -33,13 +33,13 @@ impl State {
     /// can set cluster time back, so clocks that are briefly behind do not affect the result.
     pub fn is_rotation_to_future_root(&self, now: Timestamp) -> bool {
         let root = self.roots.rotation.as_ref().and_then(|rotation| self.roots.mesh.find(&rotation.root?));
-        self.supports(CLOCKS)
+        self.cluster.supports(CLOCKS)
             && root.is_some_and(|root| root.phase == RootPhase::Prepared && root.made.not_before > now)
     }
 
     /// Checks the preconditions for starting any rotation, regardless of its target root.
     pub fn check_may_rotate(&self) -> Result<(), Rejection> {
-        self.require_primary("the root")?;
+        self.cluster.require_primary("the root")?;
         if let Some(rotation) = &self.roots.rotation {
             let (id, began_at) = (rotation.id, rotation.began_at);
             let what = format!(
@@ -48,7 +48,7 @@ impl State {
             );
             return Err(Rejection::AlreadyExists { what });
         }
-        if self.is_halted() {
+        if self.cluster.is_halted() {
             return Err(Rejection::Halted);
         }
         self.check_retired_root_limit()
@@ -134,7 +134,7 @@ impl State {
         if self.roots.outside_providers.contains_key(&made.provider) {
             self.mark_unlogged(&made.id);
         }
-        if self.supports(EXTERNAL_ROOTS) {
+        if self.cluster.supports(EXTERNAL_ROOTS) {
             // A root that already existed in an external provider determines the key type.
             self.put_key_kind(change, made.key_kind);
         }
@@ -154,7 +154,7 @@ impl State {
         if root.bridge.as_ref() == Some(bridge) {
             return Ok(Outcome::Done);
         }
-        self.require_primary("the mesh CA's roots")?;
+        self.cluster.require_primary("the mesh CA's roots")?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         if root.phase != RootPhase::Prepared {
             let reason = "only a prepared root can be cross-signed".into();
@@ -264,7 +264,7 @@ impl State {
     }
 
     fn require_rotation(&self, id: Revision) -> Result<Arc<Rotation>, Rejection> {
-        self.require_primary("the root")?;
+        self.cluster.require_primary("the root")?;
         let found = self.roots.rotation.clone().filter(|rotation| rotation.id == id);
         found.ok_or_else(|| check::not_found(format!("in-progress rotation {id}")))
     }

@@ -44,7 +44,7 @@ impl State {
         check_root(change, key)?;
         let roots = self.roots.server.roots.values().map(|root| &root.made.certificate);
         check_server_roots_bytes(roots.chain([&key.certificate]))?;
-        let recovery = self.cluster().and_then(|cluster| cluster.recovery.as_ref());
+        let recovery = self.cluster.identity().and_then(|cluster| cluster.recovery.as_ref());
         let sealed = key.sealed_key.as_ref().filter(|sealed| sealed.slots.is_empty());
         if recovery.is_none() || sealed.and_then(|sealed| sealed.recovery.as_ref()) != recovery {
             return Err(Rejection::WrongRecipients);
@@ -63,7 +63,7 @@ impl State {
 
     /// Records the key of a pruned server CA root, so that the backups that it signed can still be restored.
     pub(super) fn remember_server_root(&mut self, key: KeyId) {
-        if self.supports(BACKUPS) && self.roots.former_server_roots.len() < FORMER_SERVER_ROOTS_MAX {
+        if self.cluster.supports(BACKUPS) && self.roots.former_server_roots.len() < FORMER_SERVER_ROOTS_MAX {
             self.roots.former_server_roots.insert(key);
         }
     }

@@ -15,7 +15,7 @@ use crate::{
 
 impl State {
     pub(in crate::state) fn warn(&mut self, root: KeyId, warning: RootWarning) {
-        if self.supports(EXPOSURE) {
+        if self.cluster.supports(EXPOSURE) {
             Arc::make_mut(&mut self.roots.root_warnings).insert((root, warning));
         }
     }
@@ -81,7 +81,7 @@ impl State {
         change: &mut ApplyContext,
         id: &KeyId,
     ) -> Result<Outcome, Rejection> {
-        self.require_primary("the mesh CA's roots")?;
+        self.cluster.require_primary("the mesh CA's roots")?;
         self.require_root(Ca::Mesh, id)?;
         if let Some(revoked) = self.revoked_root_behind(id) {
             let reason = format!("verifiers accept the revoked root {revoked} through it; run `carrack status`");

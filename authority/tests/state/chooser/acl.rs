@@ -36,7 +36,7 @@ impl Chooser<'_> {
         let mut token = token(self.below(6) as u128);
         let found = state.acl().token(token.accessor, self.now).cloned();
         let expected = self.expected(found.as_ref().map(|found| found.modified));
-        token.is_local = state.primary().is_some() != self.once_in(8);
+        token.is_local = state.cluster().primary().is_some() != self.once_in(8);
 
         if self.once_in(3) {
             token.policies = vec![PolicyId::GLOBAL_MANAGEMENT];

@@ -34,7 +34,10 @@ impl Chooser<'_> {
                 Command::CreateAgentTokenForNode(token, Arc::new(proven))
             }
             3..6 => Command::AdmitAgent { secret, node, public_key },
-            6 => Command::RemoveAgent { expected: self.expected(state.agent(&node).map(|agent| agent.modified)), node },
+            6 => Command::RemoveAgent {
+                expected: self.expected(state.cluster().agent(&node).map(|agent| agent.modified)),
+                node,
+            },
             7 => Command::AnnounceReader { reader: Reader::Agent(public_key), reads: self.level_max },
             _ => self.acknowledgement(state),
         }

@@ -14,8 +14,8 @@ use crate::world::*;
 
 impl Chooser<'_> {
     pub(super) fn cluster_command(&mut self, state: &State) -> Command {
-        if !state.clock().ahead.is_zero() && self.once_in(2) {
-            let mut clocks = state.clock().to_wall_time(self.now);
+        if !state.cluster().clock().ahead.is_zero() && self.once_in(2) {
+            let mut clocks = state.cluster().clock().to_wall_time(self.now);
             self.spoil(&mut clocks, &[Timestamp(0), self.now]);
             return Command::SetTimeBack { clocks };
         }
@@ -47,11 +47,13 @@ impl Chooser<'_> {
     }
 
     fn upgrade(&mut self, state: &State) -> Command {
-        if state.member(self.leader).is_some_and(|leader| leader.supports < self.level_max) && !self.once_in(4) {
+        if state.cluster().member(self.leader).is_some_and(|leader| leader.supports < self.level_max)
+            && !self.once_in(4)
+        {
             return Command::AnnounceServer { node: self.leader, addresses: addresses("a"), supports: self.level_max };
         }
 
-        let mut expected = state.feature_level();
+        let mut expected = state.cluster().feature_level();
         let mut level = FeatureLevel(expected.0.saturating_add(1)).min(self.level_max);
         self.spoil(&mut expected, &[FeatureLevel(0)]);
         self.spoil(&mut level, &[FeatureLevel(0), self.level_max]);

@@ -21,7 +21,7 @@ use crate::{
 
 impl Chooser<'_> {
     pub(super) fn federation_command(&mut self, state: &State, peers: &[&State]) -> Command {
-        let primary = peers.iter().find(|peer| state.primary() == Some(&datacenter_name(peer)));
+        let primary = peers.iter().find(|peer| state.cluster().primary() == Some(&datacenter_name(peer)));
         if let Some(primary) = primary
             && !self.once_in(12)
         {
@@ -93,11 +93,12 @@ impl Chooser<'_> {
         let cluster = info.cluster;
         match self.below(10) {
             0 => Command::AnnounceDatacenter(Box::new(info)),
-            1..3 => Command::AnnounceServersOf { datacenter, cluster, servers: peer.own_servers() },
+            1..3 => Command::AnnounceServersOf { datacenter, cluster, servers: peer.cluster().own_servers() },
             3..5 => Command::AnnounceStanding { datacenter, cluster, standing: Box::new(peer.own_standing(|_| false)) },
-            5 => {
-                Command::AnnounceReader { reader: Reader::Datacenter(datacenter, cluster), reads: peer.feature_level() }
-            }
+            5 => Command::AnnounceReader {
+                reader: Reader::Datacenter(datacenter, cluster),
+                reads: peer.cluster().feature_level(),
+            },
             6 => Command::AnnounceProxies(Box::new(ProxyAnnouncement {
                 datacenter,
                 cluster,

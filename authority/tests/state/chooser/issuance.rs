@@ -25,10 +25,10 @@ impl Chooser<'_> {
     pub(super) fn issuance_command(&mut self, state: &State) -> Command {
         // Remove the obstacles to issuance, or most leaves of a long scenario would be rejected.
         if !self.once_in(4) {
-            if state.cluster().unwrap().is_halted {
+            if state.cluster().identity().unwrap().is_halted {
                 return Command::SetHalt { halted: false };
             }
-            if !state.clock().ahead.is_zero() {
+            if !state.cluster().clock().ahead.is_zero() {
                 return Command::RecordClocks { ahead: Duration::ZERO };
             }
             if !state.issuers().any(|issuer| self.can_sign(state, issuer)) {
@@ -115,10 +115,10 @@ impl Chooser<'_> {
     fn issuance_without_token(&mut self, state: &State) -> Issuance {
         let mut leaf = self.issuance(state, "web");
 
-        if let Some(agent) = self.pick(state.agents())
+        if let Some(agent) = self.pick(state.cluster().agents())
             && self.once_in(4)
         {
-            let trust_domain = state.cluster().unwrap().trust_domain.clone();
+            let trust_domain = state.cluster().identity().unwrap().trust_domain.clone();
             let path = SpiffePath::Agent { datacenter: datacenter_name(state), node: agent.node.clone() };
             leaf.identity = Arc::new(Identity::Spiffe(SpiffeId { trust_domain, path }));
             leaf.grant = Arc::new(Grant::Agent(agent.node.clone()));

@@ -49,7 +49,7 @@ impl Chooser<'_> {
 
         match self.below(8) {
             0 => {
-                let is_local = state.primary().is_some();
+                let is_local = state.cluster().primary().is_some();
                 let token = token(number + u128::from(is_local));
                 Command::PutToken {
                     expected,

@@ -15,7 +15,7 @@ const SERVERS: [&str; 4] = ["a", "b", "c", "d"];
 
 impl Chooser<'_> {
     pub(super) fn server_command(&mut self, state: &State) -> Command {
-        if state.members().count() > 1 && self.once_in(4) {
+        if state.cluster().members().count() > 1 && self.once_in(4) {
             return self.removal(state);
         }
 
@@ -37,7 +37,7 @@ impl Chooser<'_> {
             12 => Command::ActivateJoinSecret { fingerprint: digest(&format!("secret {}", self.below(12))) },
             13 => Command::DisableJoinSecret,
             _ => {
-                let secret = state.join_secrets().active.unwrap_or(digest("x"));
+                let secret = state.cluster().join_secrets().active.unwrap_or(digest("x"));
                 Command::AdmitServerWithSecret(Box::new(AdmitServer { secret, ..self.admission(state) }))
             }
         }
@@ -52,12 +52,12 @@ impl Chooser<'_> {
     }
 
     fn admission(&mut self, state: &State) -> AdmitServer {
-        let has_token = |server: &&str| state.join_token(&admit(server).secret).is_some();
+        let has_token = |server: &&str| state.cluster().join_token(&admit(server).secret).is_some();
         let candidate = self.pick(SERVERS.into_iter().filter(has_token)).unwrap_or("b");
         let mut server = AdmitServer { supports: self.level_max, ..admit(candidate) };
 
         // A removed server tries to rejoin with its old data directory.
-        if let Some(removed) = state.removed_members().next()
+        if let Some(removed) = state.cluster().removed_members().next()
             && self.once_in(4)
         {
             server.store = removed.store;
@@ -72,7 +72,7 @@ impl Chooser<'_> {
     }
 
     fn server_certificate(&mut self, state: &State) -> Command {
-        let members: Vec<_> = state.members().cloned().collect();
+        let members: Vec<_> = state.cluster().members().cloned().collect();
         let member = self.of(&members);
         let server = self.of(&SERVERS);
 
@@ -99,14 +99,14 @@ impl Chooser<'_> {
     }
 
     fn removal(&mut self, state: &State) -> Command {
-        let leaving = state.members().find(|member| member.is_leaving).map(|member| member.node);
+        let leaving = state.cluster().members().find(|member| member.is_leaving).map(|member| member.node);
         let any = self.any_node(state);
         if leaving.is_none() && !self.once_in(4) {
             return Command::RequestRemoval { node: any };
         }
 
         let node = leaving.unwrap_or(any);
-        let expected = self.expected(state.member(node).map(|member| member.modified));
+        let expected = self.expected(state.cluster().member(node).map(|member| member.modified));
         Command::RemoveServer { node, expected }
     }
 }

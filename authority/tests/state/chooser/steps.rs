@@ -74,7 +74,8 @@ impl Generator {
     pub(crate) fn step(&mut self, scenario: &Scenario, numbers: &[u16]) -> Step {
         let mut chooser = Chooser::new(numbers, self.level_max);
         if chooser.once_in(6) {
-            let primary = scenario.sites.iter().position(|site| site.state.primary().is_none()).unwrap_or_default();
+            let primary =
+                scenario.sites.iter().position(|site| site.state.cluster().primary().is_none()).unwrap_or_default();
             self.site = chooser.of(&[primary, primary, primary, 0, 1, 1, 2]);
             self.subject = chooser.subject(&scenario.sites[self.site].state);
         }
@@ -82,10 +83,10 @@ impl Generator {
         let site = &scenario.sites[self.site];
         let peers = scenario.peers_of(self.site);
         let stamp = chooser.stamp(&site.state);
-        chooser.leader = site.state.members().next().map_or(NodeId(1), |member| member.node);
+        chooser.leader = site.state.cluster().members().next().map_or(NodeId(1), |member| member.node);
 
         let operation = match chooser.below(200) {
-            199 if site.backup.cluster().is_some() => site.recovery(self.level_max),
+            199 if site.backup.cluster().identity().is_some() => site.recovery(self.level_max),
             190.. => Operation::Backup,
             _ => {
                 let mut proposals = vec![chooser.proposal(self.subject, site, &peers)];
@@ -129,13 +130,13 @@ impl Chooser<'_> {
         };
 
         self.now = state.now().max(time);
-        state.clock().to_entry_stamp(time)
+        state.cluster().clock().to_entry_stamp(time)
     }
 
     fn proposal(&mut self, subject: Subject, site: &Site, peers: &[&State]) -> Proposal {
         let state = &site.state;
         let proposer = if self.once_in(12) { self.any_node(state) } else { self.leader };
-        if state.cluster().is_none() {
+        if state.cluster().identity().is_none() {
             // The first entry arrives too early, and must be rejected.
             let command = if state.index() == 0 { Command::SetHalt { halted: true } } else { self.bootstrap() };
             return Proposal { proposer, command };
@@ -165,12 +166,12 @@ impl Chooser<'_> {
     }
 
     fn subject(&mut self, state: &State) -> Subject {
-        if state.primary().is_some() && self.once_in(3) {
+        if state.cluster().primary().is_some() && self.once_in(3) {
             return Subject::Federation;
         }
 
         // The commands of a later feature level are always rejected, so a few of them are enough.
-        let level = if self.once_in(10) { u32::MAX } else { state.feature_level().0 };
+        let level = if self.once_in(10) { u32::MAX } else { state.cluster().feature_level().0 };
         let available = SUBJECTS.iter().filter(|(_, first_level, _)| *first_level <= level);
         self.pick(available.flat_map(|(subject, _, weight)| std::iter::repeat_n(*subject, *weight))).unwrap()
     }

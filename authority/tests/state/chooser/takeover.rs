@@ -33,7 +33,7 @@ impl Chooser<'_> {
     fn reunification(&mut self, state: &State, peer: &State) -> Command {
         let DatacenterInfo { name: datacenter, cluster, .. } = datacenter_info(peer);
 
-        if peer.primary().is_none() && state.primary() != Some(&datacenter) {
+        if peer.cluster().primary().is_none() && state.cluster().primary() != Some(&datacenter) {
             if state.check_may_reattach().is_err() {
                 return Command::Supersede { datacenter, cluster };
             }

@@ -40,13 +40,13 @@ impl History {
         match (outcome, &proposal.command) {
             (Outcome::Recorded { sequence }, _) => self.record_leaf(before, proposal, *sequence),
             (Outcome::Admitted { node }, Command::AdmitServer(_) | Command::AdmitServerWithSecret(_)) => {
-                if before.member(*node).is_none() {
+                if before.cluster().member(*node).is_none() {
                     self.record_server(*node);
                 }
             }
             (Outcome::Admitted { .. }, command) => panic!("{command:?} resulted in {outcome:?}"),
             (Outcome::Done, Command::Bootstrap(bootstrap) | Command::BootstrapSecondary { bootstrap, .. })
-                if before.cluster().is_none() =>
+                if before.cluster().identity().is_none() =>
             {
                 self.record_server(bootstrap.member.node)
             }
@@ -71,7 +71,7 @@ impl History {
 
         let issuer = before.issuer(&issuance.issuer).unwrap();
         assert_eq!((issuer.node, issuer.phase), (proposal.proposer, IssuerPhase::Live));
-        assert!(!before.is_halted());
+        assert!(!before.cluster().is_halted());
         check_dates(before, issuance);
         check_grant(before, issuance, &names);
 
@@ -86,11 +86,11 @@ impl History {
             assert_eq!(log.names_of(record.sequence).unwrap_or(&BTreeSet::new()), &self.names[&record.sequence]);
         }
 
-        assert!(state.members().all(|member| self.nodes.contains(&member.node)));
+        assert!(state.cluster().members().all(|member| self.nodes.contains(&member.node)));
 
         // Known fault: a recovered or promoted primary may lack recent name assignments, and a handback does not return
         // them. Replication then deletes them in the secondaries, although leaves with those names are still valid.
-        if state.primary().is_some() {
+        if state.cluster().primary().is_some() {
             self.length_as_secondary = Some(self.length);
         }
         check_name_reservations(state, self.length_as_secondary.unwrap_or_default());
@@ -111,7 +111,7 @@ fn check_dates(before: &State, issuance: &Issuance) {
     assert!(issuance.not_before <= before.now() && before.now() < issuance.not_after);
 
     // While cluster time is ahead of the clocks, a leaf is valid for one TTL of cluster time.
-    let signed_at = if before.clock().ahead.is_zero() { issuance.not_before } else { before.now() };
+    let signed_at = if before.cluster().clock().ahead.is_zero() { issuance.not_before } else { before.now() };
     let ttl = before.ca_config().config.leaf_ttl + BACKDATING;
     assert!(issuance.not_after <= signed_at.plus(ttl));
     assert!(before.now() <= issuance.deadline);
@@ -119,7 +119,7 @@ fn check_dates(before: &State, issuance: &Issuance) {
 
 /// Checks that the leaf's credential authorizes its identity and its names.
 fn check_grant(before: &State, issuance: &Issuance, names: &BTreeSet<LeafName>) {
-    let cluster = before.cluster().unwrap();
+    let cluster = before.cluster().identity().unwrap();
     let path = match &*issuance.identity {
         Identity::Spiffe(id) => {
             assert_eq!(id.trust_domain, cluster.trust_domain);
@@ -138,7 +138,7 @@ fn check_grant(before: &State, issuance: &Issuance, names: &BTreeSet<LeafName>) 
             before.pod_bundle_has_active_root(&account.method)
         }
         (Grant::Agent(grantee), Some(SpiffePath::Agent { node, .. })) => {
-            grantee == node && before.agent(node).is_some_and(|agent| agent.public_key == issuance.public_key)
+            grantee == node && before.cluster().agent(node).is_some_and(|agent| agent.public_key == issuance.public_key)
         }
         (Grant::Review(review), None | Some(SpiffePath::Account { .. })) => {
             before.logins().method(&review.method).is_some_and(|method| method.kind == KUBERNETES)

@@ -18,7 +18,7 @@ use carrack_authority::{
 use crate::world::name;
 
 pub(super) fn check_state(state: &State) {
-    let too_new = state.to_records().find(|record| !state.supports(record.level()));
+    let too_new = state.to_records().find(|record| !state.cluster().supports(record.level()));
     assert_eq!(too_new, None, "a server at the datacenter's feature level cannot read this record");
 
     for ca in [Ca::Mesh, Ca::Server] {
@@ -27,8 +27,8 @@ pub(super) fn check_state(state: &State) {
     for request in state.issuer_requests() {
         assert!(state.issuer(&request.key).is_none(), "the request of a signed issuer is still pending");
     }
-    for member in state.members() {
-        assert!(state.removed_member(member.node).is_none(), "a removed server is still a member");
+    for member in state.cluster().members() {
+        assert!(state.cluster().removed_member(member.node).is_none(), "a removed server is still a member");
     }
 
     let records: Vec<_> = state.issuances().after(0).collect();

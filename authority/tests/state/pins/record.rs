@@ -79,7 +79,8 @@ impl Recorder {
         let applied = site.perform(&step.operation);
         let after = &site.state;
 
-        let is_takeover = before.primary() != after.primary() || before.takeover() != after.takeover();
+        let is_takeover =
+            before.cluster().primary() != after.cluster().primary() || before.takeover() != after.takeover();
         let is_long_jump = after.now().since(before.now()) > HOUR;
         if (is_takeover && !allows_takeover) || is_long_jump || encode(&step).bytes.len() > STEP_BYTES_MAX {
             return;
@@ -91,11 +92,12 @@ impl Recorder {
         }
 
         // The effect of a batch or of a jump in time is nearly always new, so only that of a single command counts.
-        if applied.outcomes.len() == 1 && after.clock().jumps == before.clock().jumps {
+        if applied.outcomes.len() == 1 && after.cluster().clock().jumps == before.cluster().clock().jumps {
             let command = step.operation.proposals().first().map(|proposal| command_kind(&proposal.command));
             let changed = changed_tables(&before, after);
             let is_backup = matches!(step.operation, Operation::Backup);
-            let context = (is_backup || !changed.is_empty()).then(|| (before.primary().is_some(), allows_takeover));
+            let context =
+                (is_backup || !changed.is_empty()).then(|| (before.cluster().primary().is_some(), allows_takeover));
             behaviors.push(hash((command, changed, context)));
         }
 
@@ -113,7 +115,7 @@ impl Recorder {
     /// Tries each operation that spans many tables, and keeps it if it meets or changes a table for the first time.
     fn add_trials(&mut self, position: usize) {
         let site = self.scenario.sites[position].fork();
-        let is_secondary = site.state.primary().is_some();
+        let is_secondary = site.state.cluster().primary().is_some();
 
         for (label, operation) in trial_operations(&site) {
             let mut copy = site.clone();
@@ -132,7 +134,7 @@ impl Recorder {
     /// Tries to replicate a halt, with and without a promotion afterward. Generated halts are too brief for that.
     fn add_halt_trials(&mut self, position: usize) {
         let secondary = &self.scenario.sites[position].state;
-        if secondary.primary() != Some(&name("dc1")) {
+        if secondary.cluster().primary() != Some(&name("dc1")) {
             return;
         }
 
@@ -140,7 +142,7 @@ impl Recorder {
         propose(&mut primary, START, Command::SetHalt { halted: true });
         let halt = Command::ReplicateFromPrimary(Box::new(replication_update(&primary, secondary, Table::Ca)));
 
-        let context = (secondary.feature_level().0, secondary.pending_activation().is_some());
+        let context = (secondary.cluster().feature_level().0, secondary.pending_activation().is_some());
         for commands in [vec![halt.clone()], vec![halt, Command::Promote { root_key: None }]] {
             let behavior = hash(("halt", context, commands.len()));
             self.keep_trial_if_new(position, Operation::from_commands(START, commands), [behavior]);
@@ -162,7 +164,7 @@ impl Recorder {
 
     fn upgrade(&mut self, level: FeatureLevel) {
         for (site, Site { state, .. }) in self.scenario.sites.clone().into_iter().enumerate() {
-            let announcements = state.members().map(|member| Proposal {
+            let announcements = state.cluster().members().map(|member| Proposal {
                 proposer: member.node,
                 command: Command::AnnounceServer {
                     node: member.node,
@@ -170,7 +172,7 @@ impl Recorder {
                     supports: level,
                 },
             });
-            let raise = Command::RaiseFeatureLevel { expected: state.feature_level(), level };
+            let raise = Command::RaiseFeatureLevel { expected: state.cluster().feature_level(), level };
             let proposals = announcements.chain([Proposal { proposer: NodeId(1), command: raise }]).collect();
 
             self.keep(Step { site, operation: Operation::Apply(Entry { stamp: START, proposals }) });
@@ -181,13 +183,13 @@ impl Recorder {
     fn expire_everything(&mut self) {
         for site in [0, 1] {
             let state = &self.scenario.sites[site].state;
-            let mut stamp = state.clock().to_entry_stamp(state.now().plus(DAY * 400));
+            let mut stamp = state.cluster().clock().to_entry_stamp(state.now().plus(DAY * 400));
             self.keep(Step {
                 site,
                 operation: Operation::from_commands(stamp, [Command::RecordClocks { ahead: Duration::ZERO }]),
             });
 
-            while self.scenario.sites[site].state.expiry_cutoff() == Timestamp::EPOCH {
+            while self.scenario.sites[site].state.cluster().expiry_cutoff() == Timestamp::EPOCH {
                 stamp = stamp.plus(Duration::from_secs(60));
                 self.keep(Step { site, operation: Operation::from_commands(stamp, []) });
             }
@@ -202,8 +204,8 @@ fn is_progress(before: &State, after: &State) -> bool {
         let has_issuer = state.issuers().any(|issuer| Some(issuer.root) == active && issuer.phase == IssuerPhase::Live);
         let has_all_peers = state.datacenters().count() == 2;
         [
-            state.is_halted(),
-            !state.clock().ahead.is_zero(),
+            state.cluster().is_halted(),
+            !state.cluster().clock().ahead.is_zero(),
             !has_issuer,
             !has_issuer && state.issuer_requests().next().is_none(),
             !has_all_peers,
@@ -227,7 +229,7 @@ fn trial_operations(site: &Site) -> Vec<(&'static str, Operation)> {
     let state = &site.state;
     let entry = |commands: Vec<Command>| Operation::from_commands(START, commands);
     let mut trials = vec![
-        ("recover", site.recovery(state.feature_level())),
+        ("recover", site.recovery(state.cluster().feature_level())),
         ("promote", entry(vec![Command::Promote { root_key: None }])),
     ];
 
@@ -236,6 +238,7 @@ fn trial_operations(site: &Site) -> Vec<(&'static str, Operation)> {
 
         // A primary can reattach only after it has been superseded.
         let supersede = state
+            .cluster()
             .primary()
             .is_none()
             .then(|| Command::Supersede { datacenter: peer.name.clone(), cluster: peer.cluster });

@@ -12,7 +12,7 @@ fn a_secondary_flips_when_its_own_agents_and_servers_can_and_not_before() {
     hear(&mut secondary, &primary);
     assert_eq!(phases(&secondary), [("active", 1), ("prepared", 0)]);
     assert_eq!(ready_activation(&secondary, &nobody()), None);
-    let servers: Vec<_> = secondary.members().map(|member| member.name.clone()).collect();
+    let servers: Vec<_> = secondary.cluster().members().map(|member| member.name.clone()).collect();
     let agents = LocalPrerequisite::Agents { servers: servers.clone(), lagging: 0, named: Vec::new() };
     assert_eq!(activation_blockers(&secondary, &nobody()), [agents, LocalPrerequisite::Issuers { servers }]);
     let restored = State::from_records(secondary.to_records()).unwrap();
@@ -69,12 +69,12 @@ fn a_secondary_is_halted_with_the_primary_and_by_itself() {
     hear(&mut secondary, &primary);
     done(&mut primary, Command::SetHalt { halted: true });
     hear(&mut secondary, &primary);
-    assert!(secondary.is_halted() && secondary.is_primary_halted());
+    assert!(secondary.cluster().is_halted() && secondary.cluster().is_primary_halted());
     done(&mut secondary, Command::SetHalt { halted: true });
     done(&mut primary, Command::SetHalt { halted: false });
     hear(&mut secondary, &primary);
-    assert!(secondary.is_halted(), "its own switch is still set");
+    assert!(secondary.cluster().is_halted(), "its own switch is still set");
     done(&mut secondary, Command::SetHalt { halted: false });
-    assert!(!secondary.is_halted());
+    assert!(!secondary.cluster().is_halted());
     assert!(matches!(next_update(&primary, Table::Ca, &Cursor::default()).unwrap().change, Change::CaAndSwitches(..)));
 }

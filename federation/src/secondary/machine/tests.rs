@@ -329,7 +329,7 @@ async fn a_removed_server_is_told_of_at_once() {
     assert_eq!(servers_told(&state), Some(servers(&[1, 2], 3)));
     propose(&mut state, Command::RequestRemoval { node });
     assert_eq!(servers_told(&state), None, "it is there until it is out of the membership");
-    let expected = state.member(node).expect("it is leaving").modified;
+    let expected = state.cluster().member(node).expect("it is leaving").modified;
     propose(&mut state, Command::RemoveServer { node, expected });
     assert_eq!(servers_told(&state), Some(servers(&[1], 3)));
 }

@@ -86,7 +86,7 @@ impl AgentsService {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let read = self.context.replica.read_linearizable(deadline).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
-        match read.state.agent_token(&agent_secret_digest(secret)) {
+        match read.state.cluster().agent_token(&agent_secret_digest(secret)) {
             Some(_) => Ok(()),
             None => {
                 Err(rejection_status(&Rejection::AgentTokenRefused { reason: "it is unknown or has expired".into() }))
@@ -119,7 +119,8 @@ impl AgentsService {
     /// Records the highest feature level that an agent supports. This commits once after each upgrade of the agent.
     /// After a failure, the agent's next stream tries again.
     async fn record_level(&self, agent: &Agent, reads: FeatureLevel) {
-        let news = self.context.replica.state().state.reader_level_update(Reader::Agent(agent.public_key), reads);
+        let news =
+            self.context.replica.state().state.cluster().reader_level_update(Reader::Agent(agent.public_key), reads);
         let Some(command) = news else { return };
         let proposed = self.context.replica.propose(command, Instant::now() + RECORD_LEVEL_TIMEOUT).await;
         let outcome = proposed
@@ -173,12 +174,12 @@ pub(super) fn authenticate_agent<T>(request: &Request<T>, context: &ServerContex
     let shown = shown.ok_or_else(|| Status::unauthenticated("the client did not present an agent certificate"))?;
     context.check_not_excluded()?;
     let state = &context.replica.state().state;
-    let agent = state.agent_by_key(&shown);
+    let agent = state.cluster().agent_by_key(&shown);
     peer.filter(|_| agent.is_some()).into_iter().for_each(|peer| peer.place.mark_authenticated());
     agent.cloned().ok_or_else(|| {
         let said = request.metadata().get(NODE_KEY).and_then(|value| value.to_str().ok());
         let node = said.and_then(|said| Name::parse("node name", said).ok());
-        let other = node.and_then(|node| state.agent(&node));
+        let other = node.and_then(|node| state.cluster().agent(&node));
         Status::permission_denied(
             other.map_or_else(|| NOT_AN_AGENT.to_owned(), |other| name_taken_message(other, context)),
         )
@@ -246,7 +247,7 @@ impl AgentsService {
             return Err(Status::invalid_argument(format!("the CSR is for `{}`, not for `{own}`", verified.identity())));
         }
         let (secret, public_key) = (agent_secret_digest(&secret), verified.public_key().digest());
-        let former = self.context.replica.state().state.agent(&node).cloned();
+        let former = self.context.replica.state().state.cluster().agent(&node).cloned();
         let former = former.filter(|former| former.public_key != public_key);
         let connected = former.and_then(|former| connected_address(&former, &self.context));
         trail.set_actor(Actor::Agent(node.clone()));
@@ -354,7 +355,7 @@ impl AgentsService {
         let limits = (self.look_ups.clone(), self.large_updates.clone());
         let follower = stream::AgentStream::new(self.context.clone(), limits, (agent, presence), reads);
         let applied = self.context.replica.state();
-        let time = applied.state.clock().to_wall_time(applied.cluster_time());
+        let time = applied.state.cluster().clock().to_wall_time(applied.cluster_time());
         let stream: RpcStream<FollowResponse> = Box::pin(follower.run(request.into_inner()));
         let mut response = Response::new(stream);
         // Send the time that the servers agree on, because this server's own clock may be wrong.

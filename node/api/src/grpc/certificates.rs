@@ -79,7 +79,7 @@ impl CertificatesService {
     /// Returns the agent if the caller is an agent that requests a leaf for a workload on its host.
     fn calling_agent<T>(&self, request: &Request<T>) -> Option<Arc<Agent>> {
         let shown = request.extensions().get::<PeerIdentity>()?.agent_key?;
-        self.context.replica.state().state.agent_by_key(&shown).cloned()
+        self.context.replica.state().state.cluster().agent_by_key(&shown).cloned()
     }
 
     /// Returns a leaf's slot: the label that distinguishes one holder's leaves for the same identity. If cloned agents

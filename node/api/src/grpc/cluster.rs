@@ -45,7 +45,8 @@ pub(super) const SERVER_JOIN: AuditAction = AuditAction::Always("server.join");
 pub(super) fn authenticate_member<T>(context: &ServerContext, request: &Request<T>, node: u64) -> Result<(), Status> {
     let key = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
     let applied = context.replica.state();
-    if !applied.state.member(NodeId(node)).zip(key).is_some_and(|(member, key)| has_recorded_key(member, key)) {
+    if !applied.state.cluster().member(NodeId(node)).zip(key).is_some_and(|(member, key)| has_recorded_key(member, key))
+    {
         return Err(Status::permission_denied("only the servers of this datacenter may send this request"));
     }
     Ok(())
@@ -66,7 +67,7 @@ impl ClusterService {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let read = self.context.replica.read_linearizable(deadline).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
-        match read.state.join_token(&join_secret_digest(secret)) {
+        match read.state.cluster().join_token(&join_secret_digest(secret)) {
             Some(_) => Ok(()),
             None => {
                 Err(rejection_status(&Rejection::JoinTokenRefused { reason: "it is unknown or has expired".into() }))
@@ -196,8 +197,8 @@ pub(super) fn verify_join_request(request: &JoinRequest) -> Result<AdmitServer, 
 
 /// Returns the join response, or `None` until the server's certificate is in the state.
 fn join_response(state: &State, node: NodeId) -> Option<JoinResponse> {
-    let cluster = state.cluster()?;
-    let certificate = &state.member(node)?.certificate.as_ref()?.certificate;
+    let cluster = state.cluster().identity()?;
+    let certificate = &state.cluster().member(node)?.certificate.as_ref()?.certificate;
     let peer = |member: &Arc<carrack_authority::member::Member>| Peer {
         node_id: member.node.0,
         node_name: member.name.to_string(),
@@ -212,7 +213,7 @@ fn join_response(state: &State, node: NodeId) -> Option<JoinResponse> {
         trust_domain: cluster.trust_domain.to_string(),
         certificate: certificate.as_bytes().to_vec().into(),
         server_roots: roots.iter().map(|root| root.made.certificate.as_bytes().to_vec().into()).collect(),
-        peers: state.members().map(peer).collect(),
+        peers: state.cluster().members().map(peer).collect(),
     })
 }
 

@@ -133,7 +133,7 @@ impl FederationService {
         let name = admit.facts.name.clone();
         trail.set_actor(Actor::Datacenter(name.clone()));
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
-        let command = match request.is_reattachment && state.supports(TAKEOVER) {
+        let command = match request.is_reattachment && state.cluster().supports(TAKEOVER) {
             true => Command::ReattachDatacenter(Box::new(admit)),
             false => Command::AdmitDatacenter(Box::new(admit)),
         };

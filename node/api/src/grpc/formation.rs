@@ -108,10 +108,12 @@ impl FormationService {
     ) -> Result<JoinResponse, Status> {
         let read = context.replica.read_linearizable(Instant::now() + PROPOSE_TIMEOUT).await;
         let state = &read.map_err(|error| Status::unavailable(error.to_string()))?.state;
-        let allowed = state.require(JOIN_SECRETS).and_then(|()| state.check_join_secret(&server.secret));
+        let allowed =
+            state.cluster().require(JOIN_SECRETS).and_then(|()| state.cluster().check_join_secret(&server.secret));
         allowed.map_err(|rejection| rejection_status(&rejection))?;
         trail.admit(context).await.map_err(|error| Status::unavailable(error.to_string()))?;
-        if let Some(former) = state.members().find(|member| member.name == server.name && member.store != server.store)
+        if let Some(former) =
+            state.cluster().members().find(|member| member.name == server.name && member.store != server.store)
         {
             let removed = remove_former_member(&context.replica, former).await;
             removed.map_err(|error| Status::failed_precondition(describe(&*error)))?;

@@ -235,7 +235,7 @@ fn other_server(
     let is_forwardable = route.is_per_server && listener != Listener::Peers;
     let Some(name) = parameters.text("server").filter(|_| is_forwardable) else { return Ok(None) };
     let applied = api_state.context.replica.state();
-    let server = applied.state.members().find(|member| member.name.as_str() == name).ok_or_else(|| {
+    let server = applied.state.cluster().members().find(|member| member.name.as_str() == name).ok_or_else(|| {
         let name = Redacted::new(name);
         HttpError::BadRequest(format!("this datacenter has no server `{name}`; `carrack members list` lists them"))
     })?;
@@ -291,7 +291,7 @@ async fn check_head(
         // The primary relays these reads between secondaries.
         Some(_)
             if route.server_read == ServerRead::ByPrimary
-                && api_state.context.replica.state().state.primary().is_none() => {}
+                && api_state.context.replica.state().state.cluster().primary().is_none() => {}
         Some(datacenter) => refuse_hops(listener, datacenter)?,
         None => {
             variable = admit_locally(api_state, route, &mut parameters, text.as_deref()).await?;
@@ -362,7 +362,7 @@ async fn handle_or_forward(
 fn primary_to_forward_to(api_state: &ApiState, answered: &Result<Response, HttpError>) -> Option<Name> {
     match answered {
         Err(HttpError::Rejected(Rejection::InSecondary { primary, .. })) => Some(primary.clone()),
-        Err(HttpError::NotFound(_)) => api_state.context.replica.state().state.primary().cloned(),
+        Err(HttpError::NotFound(_)) => api_state.context.replica.state().state.cluster().primary().cloned(),
         _ => None,
     }
 }

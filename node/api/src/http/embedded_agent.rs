@@ -137,17 +137,17 @@ pub(crate) async fn agent_self(request: RequestContext) -> Reply<AgentSelf> {
         return request.json(&datacenter_only(&own.datacenter));
     }
     let (state, summary) = (view.state(), ReplicaSummary::capture(&request.api_state.context.replica));
-    let member = match state.member(own.node) {
+    let member = match state.cluster().member(own.node) {
         Some(member) => raft::gossip_member(member, state, &summary, own.node),
         None => gossip_member(&own.name, "", "consul", own.datacenter.as_str(), MemberStatus::Leaving),
     };
-    let primary = state.primary().unwrap_or(&own.datacenter).to_string();
+    let primary = state.cluster().primary().unwrap_or(&own.datacenter).to_string();
     let stats = [("consul", server_stats(&summary, state)), ("raft", raft_stats(&summary))];
     request.json(&describe(&own.datacenter, primary, Some(own.node), member, stats))
 }
 
 fn server_stats(summary: &ReplicaSummary, state: &State) -> BTreeMap<&'static str, String> {
-    let leader = summary.leader.and_then(|leader| state.member(leader));
+    let leader = summary.leader.and_then(|leader| state.cluster().member(leader));
     BTreeMap::from([
         ("server", true.to_string()),
         ("leader", summary.is_leader().to_string()),

@@ -59,7 +59,7 @@ pub(crate) async fn create(request: RequestContext, body: NamespaceRequest) -> R
         draft.name.clone().ok_or_else(|| HttpError::BadRequest("Must specify a Name for the Namespace".into()))?;
     let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::NamespaceWrite(&name), view.state())?;
-    view.state().require_primary("a namespace")?;
+    view.state().cluster().require_primary("a namespace")?;
     view.state().require_namespaces()?;
     if name.is_default() || view.state().namespace(name.as_str()).is_some() {
         return Err(name_unavailable_error(&view, &name));
@@ -82,7 +82,7 @@ pub(crate) async fn update(request: RequestContext, body: NamespaceRequest) -> R
         return Err(HttpError::BadRequest("Namespace name in URL and payload do not match".into()));
     }
     let view = request.committed_view().await?;
-    view.state().require_primary("a namespace")?;
+    view.state().cluster().require_primary("a namespace")?;
     if name.is_default() {
         let text =
             "Cannot change the `default` namespace: it is built in, and has no editable description or ACL defaults";
@@ -101,7 +101,7 @@ pub(crate) async fn update(request: RequestContext, body: NamespaceRequest) -> R
 pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     let name = request.named_namespace()?;
     let view = request.committed_view().await?;
-    view.state().require_primary("a namespace")?;
+    view.state().cluster().require_primary("a namespace")?;
     if name.is_default() {
         return Err(HttpError::BadRequest("Cannot delete the `default` namespace: it is built in".into()));
     }

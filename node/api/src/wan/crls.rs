@@ -32,7 +32,7 @@ impl WanService {
         self.parts.shares.for_datacenter(&peer.datacenter).admit_crl_request()?;
         let state = self.parts.log.confirmed_state(READ_TIMEOUT).await;
         let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
-        let is_served = state.require_primary("the set of CRLs").and_then(|()| state.require(CRLS));
+        let is_served = state.cluster().require_primary("the set of CRLs").and_then(|()| state.cluster().require(CRLS));
         is_served.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
         Ok(state)
     }

@@ -84,7 +84,7 @@ impl ForwardedRequestService {
     async fn report_role(&self, _: Request<ReportRoleRequest>) -> Result<Response<ReportRoleResponse>, Status> {
         self.api_state.context.check_not_excluded()?;
         let state = &self.api_state.context.replica.state().state;
-        let is_primary = state.primary().is_none() && state.superseded_by().is_none();
+        let is_primary = state.cluster().primary().is_none() && state.cluster().superseded_by().is_none();
         Ok(Response::new(ReportRoleResponse { is_primary }))
     }
 

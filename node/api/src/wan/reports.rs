@@ -62,7 +62,7 @@ impl Reports {
         self.shares.for_datacenter(&peer.datacenter).admit_report()?;
         self.context.check_not_excluded()?;
         let (context, applied) = (&self.context, self.context.replica.state());
-        let is_primary = applied.state.require_primary("a datacenter's report");
+        let is_primary = applied.state.cluster().require_primary("a datacenter's report");
         is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
         context.reports().receive(
             &applied.state,
@@ -93,7 +93,7 @@ impl Reports {
     async fn supersede(&self, request: Request<SupersedeRequest>) -> Result<Response<SupersedeResponse>, Status> {
         let peer = peer(&request)?;
         self.shares.for_datacenter(&peer.datacenter).admit_report()?;
-        if self.context.replica.state().state.superseded_by().is_none() {
+        if self.context.replica.state().state.cluster().superseded_by().is_none() {
             record(&self.log, Command::Supersede { datacenter: peer.datacenter.clone(), cluster: peer.cluster })
                 .await?;
             log::error!(promoted = %peer.datacenter, "another datacenter was promoted to primary; this datacenter is \

@@ -39,7 +39,7 @@ impl WanService {
         let all = request.into_inner().revocations.into_iter().map(revocation_from_wire);
         let all = all.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
         let state = self.parts.log.state();
-        let is_primary = state.require_primary("a forwarded revocation");
+        let is_primary = state.cluster().require_primary("a forwarded revocation");
         is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
         refuse_revoked(&state, &peer)?;
         if all.iter().any(|revocation| state.issuances().find(&revocation.serial).is_some()) {
@@ -53,7 +53,7 @@ impl WanService {
         }
         log::warn!(datacenter = %peer.datacenter, server = %peer.node, count = all.len(), "a secondary has forwarded \
             its revocations");
-        if state.supports(LEAF_REVOCATIONS) {
+        if state.cluster().supports(LEAF_REVOCATIONS) {
             self.record(Command::RevokeLeaves(all)).await?;
         } else {
             for Revocation { serial, until, reason, .. } in all.into_iter().filter(|it| it.until > state.now()) {
@@ -74,7 +74,7 @@ impl WanService {
         let state = self.parts.log.confirmed_state(READ_TIMEOUT).await;
         let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
         refuse_revoked(&state, &peer)?;
-        if state.primary() != Some(&peer.datacenter) {
+        if state.cluster().primary() != Some(&peer.datacenter) {
             return Err(Status::permission_denied("only the primary may search this datacenter's issuance log"));
         }
         find_leaves(request.into_inner(), &state, self.parts.log.cluster_time()).map(Response::new).map_err(malformed)

@@ -55,7 +55,7 @@ impl SelectorCache {
     /// date from feature level 2, when backslashes in double quotes were not escapes.
     pub fn problems(&self, state: &State) -> Vec<String> {
         let upgraded_at = state.modified(&WatchKey::FeatureLevel(SELECTOR_ESCAPES));
-        let may_be_old = |written_at: Revision| !state.supports(SELECTOR_ESCAPES) || written_at < upgraded_at;
+        let may_be_old = |written_at: Revision| !state.cluster().supports(SELECTOR_ESCAPES) || written_at < upgraded_at;
         let mut problems = stored(state).filter_map(|stored| match self.get(stored.text, state) {
             Ok(expression) if expression.has_changed_meaning() && may_be_old(stored.written_at) => Some(format!(
                 "{} has a selector whose meaning changed with the upgrade: backslashes in double quotes used to \

@@ -61,7 +61,7 @@ impl RootHistory {
         let id = root_id(ca);
         let rolled_back = self.state.last_rolled_back().filter(|last| last.end == RotationEnd::RolledBack);
         // Without the list of banned keys, a pruned root is indistinguishable from a revoked one.
-        let unknown_fate = self.state.last_rotation().filter(|_| !self.state.supports(BANNED_ROOT_KEYS));
+        let unknown_fate = self.state.last_rotation().filter(|_| !self.state.cluster().supports(BANNED_ROOT_KEYS));
         self.is_banned(ca)
             || rolled_back.is_some_and(|last| last.rotation.root == Some(id))
             || unknown_fate.is_some_and(|last| last.rotation.former == id)

@@ -70,7 +70,7 @@ async fn issue_on_any_server(context: &ServerContext, state: &State, job: &Final
         return local;
     }
     let has_issuer = |node| state.issuers().any(|issuer| issuer.node == node && issuer.phase == IssuerPhase::Live);
-    for peer in state.members().filter(|peer| peer.node != context.identity.node && has_issuer(peer.node)) {
+    for peer in state.cluster().members().filter(|peer| peer.node != context.identity.node && has_issuer(peer.node)) {
         let response = peer_calls::call(context, peer, peer_request(PEER_FINALIZE_PATH, json!(job).to_string())).await;
         let result = response.ok().and_then(|it| serde_json::from_slice::<Result<u64, Problem>>(&it.body).ok());
         // If no other server can issue either, the client gets this server's reason.

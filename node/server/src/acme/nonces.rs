@@ -83,7 +83,7 @@ impl Nonces {
 
 /// Redeems a nonce on the server that created it.
 pub(super) async fn redeem(context: &ServerContext, state: &State, nonce: &str) -> Result<(), Problem> {
-    let is_redeemed = match decode(nonce).and_then(|(node, _)| state.member(node)) {
+    let is_redeemed = match decode(nonce).and_then(|(node, _)| state.cluster().member(node)) {
         None => false,
         Some(creator) if creator.node == context.identity.node => context.acme.nonces.redeem(nonce),
         Some(creator) => match peer_calls::call(context, creator, peer_request(PEER_NONCE_PATH, nonce.into())).await {

@@ -89,7 +89,7 @@ async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) ->
     let is_waiting = is_owed && (awaits_all || Instant::now() < memory.unknown_until);
     let missing = if is_waiting { agents_without_bundle(context, &state, memory).await } else { Vec::new() };
     let is_held = is_waiting && missing.is_empty();
-    let (agents, left) = context.agents.live(|key| state.agent_by_key(key).is_some());
+    let (agents, left) = context.agents.live(|key| state.cluster().agent_by_key(key).is_some());
     let agents = agents.into_iter().map(|agent| {
         let (has, known_for) = (agent.has_bundle, agent.since.elapsed());
         ObservedAgent { node: agent.node, has, known_for }
@@ -144,8 +144,8 @@ async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) ->
 async fn agents_without_bundle(context: &ServerContext, state: &State, memory: &mut AckTimers) -> Vec<Name> {
     let bundle = memory.newest.0;
     let is_unknown = |key: &Digest| !memory.holders.contains(key) && !context.agents.has_bundle(key, bundle);
-    let mut unknown = Vec::from_iter(state.agents().filter(|agent| is_unknown(&agent.public_key)));
-    if state.supports(AGENT_BUNDLE_QUERIES) && Instant::now() >= memory.query_at {
+    let mut unknown = Vec::from_iter(state.cluster().agents().filter(|agent| is_unknown(&agent.public_key)));
+    if state.cluster().supports(AGENT_BUNDLE_QUERIES) && Instant::now() >= memory.query_at {
         for agents in unknown.chunks(ANNOUNCED_MAX) {
             let bundle_holders = agents.iter().map(|agent| agent.public_key.0.to_vec().into()).collect();
             let query = AgentsHere { agents: Vec::new(), bundle_holders, bundle: bundle.0 };

@@ -33,14 +33,15 @@ pub struct OverdueAgents(Mutex<BTreeMap<Name, (Timestamp, Option<Timestamp>)>>);
 impl OverdueAgents {
     /// Checks every agent's certificate, and updates the set of overdue agents.
     pub fn check(&self, state: &State, now: Timestamp) {
-        let overdue = state.agents().filter(|agent| now.since(agent.joined_at) >= JOIN_GRACE).filter_map(|agent| {
-            let own = state.issuances().for_grant(&Grant::Agent(agent.node.clone())).last();
-            let dates = own.map(|record| Validity {
-                not_before: record.issuance.not_before,
-                not_after: record.issuance.not_after,
+        let overdue =
+            state.cluster().agents().filter(|agent| now.since(agent.joined_at) >= JOIN_GRACE).filter_map(|agent| {
+                let own = state.issuances().for_grant(&Grant::Agent(agent.node.clone())).last();
+                let dates = own.map(|record| Validity {
+                    not_before: record.issuance.not_before,
+                    not_after: record.issuance.not_after,
+                });
+                is_late(dates, now).then(|| (agent.node.clone(), dates.map(|dates| dates.not_after)))
             });
-            is_late(dates, now).then(|| (agent.node.clone(), dates.map(|dates| dates.not_after)))
-        });
         self.note(overdue, now);
     }
 

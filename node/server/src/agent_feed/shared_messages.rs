@@ -83,7 +83,7 @@ fn publish(told: &watch::Sender<Arc<SharedMessages>>, state: &State, context: &S
     let bundle = bundle(state, context).map(|bundle| Arc::new(bundle_to_wire(&bundle)));
     let revision = WATCHED.iter().map(|key| state.modified(key)).max().unwrap_or_default();
     let bundle = bundle.map(|bundle| (revision, bundle));
-    let is_leaving = state.member(context.identity.node).is_some_and(|member| member.is_leaving);
+    let is_leaving = state.cluster().member(context.identity.node).is_some_and(|member| member.is_leaving);
     told.send_if_modified(|told| {
         // The revision comes from the tables, so every server reports the same revision for the same bundle. An agent
         // that switches servers uses it to detect a lagging server.
@@ -105,7 +105,7 @@ fn publish(told: &watch::Sender<Arc<SharedMessages>>, state: &State, context: &S
 /// Builds the bundle message: the data that verifiers trust, and the addresses of this datacenter's servers. Returns
 /// `None` until the datacenter is initialized.
 pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
-    let cluster = state.cluster()?;
+    let cluster = state.cluster().identity()?;
     let stays = |member: &&Arc<Member>| !member.is_leaving;
     let bare = |root: &Arc<Root>| {
         let mut root = Root::clone(root);
@@ -116,10 +116,10 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
         default_policy: context.default_policy,
         cluster: cluster.id,
         trust_domain: cluster.trust_domain.clone(),
-        primary: state.primary().unwrap_or(&cluster.datacenter).clone(),
+        primary: state.cluster().primary().unwrap_or(&cluster.datacenter).clone(),
         roots: state.roots(Ca::Mesh).bundle().iter().map(bare).collect(),
         server_roots: state.server_trust_anchors(),
-        servers: state.members().filter(stays).map(|member| member.addresses.grpc.clone()).collect(),
+        servers: state.cluster().members().filter(stays).map(|member| member.addresses.grpc.clone()).collect(),
         revoked_issuers: state.revoked_issuers().clone(),
         issuers: state.shared_issuer_certificates(),
         leaving: early_renewal_windows(state, context.renewals_per_second),
@@ -138,6 +138,6 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
             .collect(),
         sequence: state.bundle_sequence(),
         revoked_keys: state.revoked_keys().collect(),
-        expiry_cutoff: Some(state.expiry_cutoff()),
+        expiry_cutoff: Some(state.cluster().expiry_cutoff()),
     })
 }

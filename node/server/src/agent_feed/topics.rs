@@ -188,7 +188,7 @@ impl Topics {
     /// Computes the message for a topic from the given state.
     fn evaluate(&self, state: &State, topic: &Topic) -> Told {
         match topic {
-            Topic::Agent(key) if state.agent_by_key(key).is_some() => Told::Alive(Nothing {}),
+            Topic::Agent(key) if state.cluster().agent_by_key(key).is_some() => Told::Alive(Nothing {}),
             Topic::Agent(_) => Told::NoToken(Nothing {}),
             Topic::Token(secret) => self.evaluate_token(state, secret),
             Topic::Destination(name) => {
@@ -199,7 +199,7 @@ impl Topics {
                 let intentions = state.intentions().matching_destination(name).map(|intention| &**intention);
                 Told::Intentions(intentions_to_wire(intentions.filter(|intention| is_readable(*intention, *level))))
             }
-            Topic::Revoked => Told::Revoked(revoked_to_wire(state.revocations(), state.expiry_cutoff())),
+            Topic::Revoked => Told::Revoked(revoked_to_wire(state.revocations(), state.cluster().expiry_cutoff())),
         }
     }
 

@@ -44,7 +44,7 @@ pub async fn record_flows(context: Arc<ServerContext>, mut stopped: watch::Recei
 
 async fn record(context: &ServerContext) {
     let (state, now) = (context.replica.state().state.clone(), context.replica.cluster_time());
-    if !state.supports(FLOWS) {
+    if !state.cluster().supports(FLOWS) {
         return;
     }
     let due = context.traffic.take(FLOWS_PER_REPORT_MAX, |seen| is_due(&state, seen, now));

@@ -36,7 +36,8 @@ pub type Describe = fn(&StateRecord, &State) -> Option<Description>;
 pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Record> {
     let CommittedChange { proposal, origin, transition } = change;
     let Transition { position, before, after } = transition;
-    let proposer = [after, before].into_iter().find_map(|state| state.member(proposal.proposer)).map(|it| &it.name);
+    let proposer =
+        [after, before].into_iter().find_map(|state| state.cluster().member(proposal.proposer)).map(|it| &it.name);
     let complete = |record: Record, differences: &[RecordChange]| {
         let (changes, changes_omitted) = describe_changes(differences, transition, describe);
         let target = main_target(&changes, &record.action, &proposal.command, after).unwrap_or(record.target);
@@ -54,7 +55,7 @@ pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Recor
         return vec![complete(record, &differences)];
     }
     // Below the audit feature level, a command from a request looks like one from a background task.
-    let is_own = before.supports(AUDIT) || !proposal.command.is_forwardable();
+    let is_own = before.cluster().supports(AUDIT) || !proposal.command.is_forwardable();
     let actor = proposer.filter(|_| is_own).map_or(Actor::Unknown, |name| Actor::Server(name.clone()));
     let (logins, others): (Vec<_>, Vec<_>) = differences.into_iter().partition(is_login_or_logout);
     let records = [(LogName::Changes, others), (LogName::Logins, logins)].map(|(log, differences)| {

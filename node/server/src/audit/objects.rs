@@ -138,7 +138,8 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
             (format!("provider/{}", it.id), value)
         }
         StateRecord::Issuer(it) => {
-            let server = state.member(it.node).map_or_else(|| it.node.to_string(), |member| member.name.to_string());
+            let server =
+                state.cluster().member(it.node).map_or_else(|| it.node.to_string(), |member| member.name.to_string());
             let value = json!({ "Server": server, "Root": it.root.to_string(), "NotAfter": it.not_after.to_string() });
             (format!("issuer/{}", it.id), value)
         }

@@ -127,7 +127,7 @@ impl Writer {
             Job::Opened { snapshot, state, log_end } => {
                 self.logs[..LogName::Archive as usize].iter_mut().for_each(|(segments, _)| segments.log_end = log_end);
                 *lock(&self.health.deleted) = self.stored(DELETED);
-                self.has_archive = state.supports(AUDIT_ACTORS);
+                self.has_archive = state.cluster().supports(AUDIT_ACTORS);
                 let (complete, time): (u64, _) = (self.stored(CHECKPOINT), state.now());
                 let recovery = state.takeover().filter(|it| matches!(it.lost, LostServers::Own(_)));
                 if let Some(recovery) = recovery.filter(|it| complete < it.revision.0) {
@@ -146,7 +146,7 @@ impl Writer {
             Job::Change(change) => self.add_change(&change),
             Job::Records(records) => records.into_iter().for_each(|record| self.add(record)),
             Job::Installed(skipped, state) => {
-                self.has_archive = state.supports(AUDIT_ACTORS);
+                self.has_archive = state.cluster().supports(AUDIT_ACTORS);
                 self.skip(skipped, state.now(), "this server received them in a snapshot");
             }
             Job::Recovered(cause, time) => {
@@ -181,7 +181,7 @@ impl Writer {
 
     fn add_change(&mut self, change: &CommittedChange) {
         let (after, position) = (&change.transition.after, change.transition.position);
-        self.has_archive = after.supports(AUDIT_ACTORS);
+        self.has_archive = after.cluster().supports(AUDIT_ACTORS);
         let log = change.origin.as_ref().map(|origin| LogName::for_action(&origin.action));
         // A restart replays many logins, which need not be described again.
         if !log.is_some_and(|log| self.logs[log as usize].0.has_change(after.index(), position, after.now())) {

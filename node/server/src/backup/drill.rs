@@ -39,11 +39,11 @@ pub async fn issue_test_certificate(
     key_factory: &dyn KeyFactory,
 ) -> Result<TestCertificate, StepError> {
     let mesh_root = state.roots(Ca::Mesh).active().filter(|root| root.made.provider == BUILTIN);
-    if let Some(root) = mesh_root.filter(|_| state.primary().is_none()) {
+    if let Some(root) = mesh_root.filter(|_| state.cluster().primary().is_none()) {
         return issue_leaf(server, state, root, key_factory).await;
     }
     let root = state.roots(Ca::Server).active().ok_or("the server CA has no root")?;
-    let own = state.member(server.identity.node).and_then(|member| member.certificate.as_ref());
+    let own = state.cluster().member(server.identity.node).and_then(|member| member.certificate.as_ref());
     let own = &own.ok_or("the recovered server has no certificate")?.certificate;
     let id = verify_server_chain(own.as_bytes(), &[], &[root.made.certificate.as_bytes()], server.now, Usage::Server)?;
     Ok(TestCertificate { identity: id.to_string(), chain: vec![own.clone()], is_leaf: false })

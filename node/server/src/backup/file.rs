@@ -79,7 +79,7 @@ impl<'a> Backup<'a> {
         archive::unpack(self.archive, |state| read_content(state, &mut decode))?;
         let (state, head) = (State::from_records(records)?, &self.head);
         let is_same_cluster =
-            state.cluster().is_some_and(|it| it.id == head.cluster && it.datacenter == head.datacenter);
+            state.cluster().identity().is_some_and(|it| it.id == head.cluster && it.datacenter == head.datacenter);
         let is_same_signer = state.roots(Ca::Server).active().is_some_and(|root| root.made.certificate == head.signer);
         if !is_same_cluster || !is_same_signer || state.index() != head.index {
             return Err(BackupError::Damaged("its header does not match its records".into()));

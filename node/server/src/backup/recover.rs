@@ -36,7 +36,7 @@ const ENTRIES_PER_MILLISECOND: u64 = 100;
 pub fn first_node_and_index(backup: &State, now: Timestamp) -> (NodeId, u64) {
     let now = now.max(backup.now());
     let index = now.0.saturating_mul(ENTRIES_PER_MILLISECOND).max(backup.index() + 1);
-    (NodeId(now.seconds()).max(backup.own_servers().next), index)
+    (NodeId(now.seconds()).max(backup.cluster().own_servers().next), index)
 }
 
 /// A backup whose secrets a recovery key has decrypted and authenticated.
@@ -77,7 +77,7 @@ impl RecoveredServer<'_> {
     /// Writes this server's keys and returns its state. `later_roots` stay trusted in addition to the backup's roots.
     pub fn recover(&self, backup: &UnlockedBackup, later_roots: Vec<NewRoot>) -> Result<State, StepError> {
         let Self { identity, addresses, builtin, keys, entropy, now, .. } = *self;
-        let cluster = backup.state.cluster().ok_or("the backup has no datacenter")?;
+        let cluster = backup.state.cluster().identity().ok_or("the backup has no datacenter")?;
         let slots = vec![(identity.node, keys.sealing()?.recipient().to_string())];
         let seal_to = SealRecipients { slots, recovery: cluster.recovery.clone() };
         let mut server_root = builtin.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?;
@@ -135,7 +135,7 @@ impl RecoveredServer<'_> {
         for (method, token) in &secrets.reviewer_tokens {
             // An unrecoverable token stays as it is, and `status` reports it until an operator replaces it.
             let (Some(settings), Some(token)) = (settings_with_token(method), token) else { continue };
-            let token = Some(self.keys.seal_text(token, state.reviewer_token_recipients())?);
+            let token = Some(self.keys.seal_text(token, state.cluster().reviewer_token_recipients())?);
             let config = serde_json::to_string(&Settings { token, ..settings })?;
             let (expected, method) = (method.modified, Box::new(AuthMethod { config, ..method.clone() }));
             commands.push(Command::PutAuthMethod { expected, method });

@@ -22,7 +22,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Verifies that `archive` is a backup of the datacenter whose state is `current`, and decodes it.
 pub fn load(archive: &[u8], current: &State) -> Result<(BackupHead, State), BackupError> {
     let backup = Backup::verify(archive)?;
-    let (head, expected) = (&backup.head, current.cluster().map(|cluster| cluster.id).unwrap_or_default());
+    let (head, expected) = (&backup.head, current.cluster().identity().map(|cluster| cluster.id).unwrap_or_default());
     if head.cluster != expected {
         return Err(BackupError::OtherCluster { datacenter: head.datacenter.clone(), found: head.cluster, expected });
     }
@@ -52,7 +52,7 @@ fn with_usable_reviewer_token(
     let token = match (unseal(&settings), found) {
         // Encryption is randomized, so an unchanged token keeps its ciphertext and does not count as a difference.
         (Some(token), Some(found)) if unseal(&found).as_ref() == Some(&token) => found.token,
-        (Some(token), _) => Some(kubernetes.seal(&token, current.reviewer_token_recipients())?),
+        (Some(token), _) => Some(kubernetes.seal(&token, current.cluster().reviewer_token_recipients())?),
         // This server joined after the backup. The current token may be sent only to the API server that it is for.
         (None, Some(found)) if (&found.host, &found.ca) == (&settings.host, &settings.ca) => found.token,
         (None, _) => {

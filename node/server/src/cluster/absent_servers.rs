@@ -41,7 +41,7 @@ impl ServerPresence {
             return BTreeSet::new();
         }
         let state = &replica.state().state;
-        let others = state.members().map(|member| member.node).filter(|node| *node != leadership.node);
+        let others = state.cluster().members().map(|member| member.node).filter(|node| *node != leadership.node);
         let answered = |node: &NodeId| status.replication.get(node).and_then(|replication| replication.answered);
         let absent: BTreeSet<_> = others.filter(|node| answered(node).is_none_or(|ago| ago >= ABSENT_AFTER)).collect();
         let voters = &leadership.membership.voters;

@@ -8,7 +8,7 @@ use carrack_raft::Status;
 
 /// Returns the reason why clock skew has stopped issuance, if it has.
 pub(crate) fn issuance_blocker(state: &State) -> Option<String> {
-    let clock = state.clock();
+    let clock = state.cluster().clock();
     clock.is_too_far_ahead().then(|| {
         format!(
             "cluster time is {} ahead of the servers' clocks, which were wrong for a while, so issuance and \
@@ -24,7 +24,7 @@ pub fn not_yet_valid_problem(state: &State, now: Timestamp, status: &Status) -> 
         return Some(reason);
     }
     let ahead = cluster_time_skew(state, status);
-    if !state.supports(CLOCKS) && ahead > BACKDATING {
+    if !state.cluster().supports(CLOCKS) && ahead > BACKDATING {
         return Some(format!(
             "cluster time is {} ahead of the servers' clocks, which were wrong for a while; the start of each new \
              certificate's validity is delayed by that amount until `carrack upgrade finish` has raised the \
@@ -71,5 +71,5 @@ pub fn server_clock_problem(server: &str, ahead_ms: i64) -> String {
 /// own measurement, which is the only source at feature levels that do not record the skew.
 pub(crate) fn cluster_time_skew(state: &State, status: &Status) -> Duration {
     let behind = u64::try_from(status.leadership.clock.median_ahead_ms.saturating_neg()).unwrap_or_default();
-    state.clock().ahead.max(Duration::from_millis(behind))
+    state.cluster().clock().ahead.max(Duration::from_millis(behind))
 }

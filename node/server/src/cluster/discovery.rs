@@ -80,7 +80,7 @@ impl PeerDiscovery {
             Command::AnnounceServer { addresses, .. } => Some(addresses.grpc),
             _ => None,
         });
-        let recorded = state.members().map(|member| member.addresses.grpc.clone());
+        let recorded = state.cluster().members().map(|member| member.addresses.grpc.clone());
         let said = self
             .peers
             .learned_peers()
@@ -188,8 +188,8 @@ impl PeerDiscovery {
             return self.handle_other_datacenter(state, &request.cluster_id);
         }
         let node = NodeId(request.node_id);
-        let removed = state.removed_member(node).filter(|removed| removed.store.0[..] == *request.store_id);
-        let keys = state.member(node).map(recorded_keys).unwrap_or_default();
+        let removed = state.cluster().removed_member(node).filter(|removed| removed.store.0[..] == *request.store_id);
+        let keys = state.cluster().member(node).map(recorded_keys).unwrap_or_default();
         if shown.is_some_and(|key| keys.contains(&key)) {
             let place = PeerAddresses {
                 raft: validate_address(request.raft_address)?,
@@ -199,7 +199,7 @@ impl PeerDiscovery {
         }
         Ok(FindResponse {
             removed_at_ms: removed.map(|removed| removed.removed_at.0),
-            servers: state.members().map(|member| self.peer(member)).collect(),
+            servers: state.cluster().members().map(|member| self.peer(member)).collect(),
             wan_addresses: Vec::new(),
         })
     }

@@ -55,7 +55,7 @@ impl Task for LeaderlessTask {
             if self.search.peers.removal().is_some() || self.replica.exclusion_reason().is_some() {
                 return Ok(Step::Idle(CHECK_INTERVAL));
             }
-            if since.elapsed() < SEARCH_AFTER || observed.state.member(self.search.own.node).is_none() {
+            if since.elapsed() < SEARCH_AFTER || observed.state.cluster().member(self.search.own.node).is_none() {
                 return Ok(Step::Idle(CHECK_INTERVAL));
             }
             let asked = self.search.discover(&observed.state, self.replica.unapplied()).await;
@@ -100,14 +100,14 @@ fn removal_message(state: &State, search: &PeerDiscovery, asked: &DiscoveryResul
 /// Describes where each server was found, and what the operator should do. The advice must never be to discard a
 /// server's data, because restoring the quorum may need it.
 fn report(state: &State, search: &PeerDiscovery, voters: usize, asked: &DiscoveryResults) -> String {
-    let own = state.member(search.own.node).map(|member| &member.addresses);
+    let own = state.cluster().member(search.own.node).map(|member| &member.addresses);
     let moved = own.filter(|recorded| **recorded != search.addresses).map_or_else(String::new, |recorded| {
         let configured = &search.addresses.raft;
         format!(" This server is recorded at {}, and configured to be at {configured}.", recorded.raft)
     });
-    let others = state.members().filter(|member| member.node != search.own.node);
+    let others = state.cluster().members().filter(|member| member.node != search.own.node);
     let others: Vec<String> = others.map(|member| describe_member(member, asked)).collect();
-    let is_recorded = |address: &str| state.members().any(|member| member.addresses.grpc == address);
+    let is_recorded = |address: &str| state.cluster().members().any(|member| member.addresses.grpc == address);
     let configured = search.configured.iter().filter(|address| !is_recorded(address));
     let configured: Vec<String> =
         configured.filter_map(|address| Some(describe_configured_address(address, asked.get(address)?))).collect();

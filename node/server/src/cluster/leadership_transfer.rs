@@ -34,7 +34,7 @@ pub async fn transfer_before_shutdown(replica: &Replica) {
 /// `FailedPrecondition` if no suitable voter exists.
 pub async fn transfer(context: &ServerContext, target: Option<NodeId>) -> Result<NodeId, Status> {
     let (leader, applied) = (context.replica.subscribe().borrow().leader, context.replica.state());
-    let leader = leader.and_then(|leader| applied.state.member(leader));
+    let leader = leader.and_then(|leader| applied.state.cluster().member(leader));
     let leader = leader.ok_or_else(|| Status::unavailable("no leader is known"))?;
     if leader.node == context.identity.node {
         return transfer_as_leader(&context.replica, target).await;
@@ -58,7 +58,7 @@ pub async fn transfer_as_leader(replica: &Replica, target: Option<NodeId>) -> Re
     }
     // The leader accepts no writes during a transfer, so the target must be able to take over immediately.
     let suitable = reachable.into_iter().filter_map(|node| {
-        let stays = applied.state.member(node).is_some_and(|member| !member.is_leaving);
+        let stays = applied.state.cluster().member(node).is_some_and(|member| !member.is_leaving);
         let lag = status.replication.get(&node)?.lag().filter(|lag| *lag <= PROMOTION_LAG_MAX)?;
         (stays && node != replica.node() && target.is_none_or(|target| target == node)).then_some((lag, node))
     });

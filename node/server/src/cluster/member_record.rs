@@ -66,7 +66,7 @@ impl Task for MemberRecordTask {
     }
 
     fn persistent_errors(&self) -> Option<String> {
-        let unsupported = self.replica.state().state.require(SERVER_NAMES).err();
+        let unsupported = self.replica.state().state.cluster().require(SERVER_NAMES).err();
         let unsupported = unsupported.filter(|_| self.names != HostNames::default());
         unsupported.map(|rejection| format!("the server certificate lacks the names in https.names: {rejection}"))
     }
@@ -84,7 +84,7 @@ impl MemberRecordTask {
             OwnRecordStep::UpToDate { .. } if is_key_gone => self.request_certificate(state, false).await,
             OwnRecordStep::UpToDate { .. } if self.has_outdated_names(state)? => {
                 let step = self.request_certificate(state, true).await?;
-                *lock(&self.renamed_at) = Some(state.feature_level());
+                *lock(&self.renamed_at) = Some(state.cluster().feature_level());
                 Ok(step)
             }
             OwnRecordStep::UpToDate { renew_at } => Ok(Step::Idle(renew_at.since(now).min(RECHECK_INTERVAL))),
@@ -102,14 +102,16 @@ impl MemberRecordTask {
 
     /// Returns the configured names, or none while an older leader could reject a CSR that has them.
     fn added_names(&self, state: &State) -> HostNames {
-        if state.supports(SERVER_NAMES) { self.names.clone() } else { HostNames::default() }
+        if state.cluster().supports(SERVER_NAMES) { self.names.clone() } else { HostNames::default() }
     }
 
     /// Returns whether the certificate's names differ from this server's current addresses and configured names.
     fn has_outdated_names(&self, state: &State) -> Result<bool, StepError> {
-        let Some((cluster, member)) = state.cluster().zip(state.member(self.node)) else { return Ok(false) };
+        let Some((cluster, member)) = state.cluster().identity().zip(state.cluster().member(self.node)) else {
+            return Ok(false);
+        };
         let Some(recorded) = &member.certificate else { return Ok(false) };
-        if *lock(&self.renamed_at) == Some(state.feature_level()) {
+        if *lock(&self.renamed_at) == Some(state.cluster().feature_level()) {
             return Ok(false);
         }
         let facts = CertificateFacts::read(recorded.certificate.as_bytes())?;
@@ -134,7 +136,7 @@ impl MemberRecordTask {
     /// certificate's key is missing. A new certificate must then be requested while this server still has the previous
     /// one.
     fn install_certificate(&self, state: &State) -> Result<bool, StepError> {
-        let Some(member) = state.member(self.node) else { return Ok(true) };
+        let Some(member) = state.cluster().member(self.node) else { return Ok(true) };
         let Some(recorded) = &member.certificate else { return Ok(true) };
         let chain = chain_pem(&recorded.certificate, &served_ca_chain(state.roots(Ca::Server)));
         if self.transport.is_presenting(&chain) {

@@ -140,7 +140,7 @@ impl Peers {
 
     fn recorded(&self, node: NodeId) -> Option<PeerAddresses> {
         let state = self.state.load();
-        let addresses = &state.member(node)?.addresses;
+        let addresses = &state.cluster().member(node)?.addresses;
         Some(PeerAddresses { raft: addresses.raft.clone(), grpc: addresses.grpc.clone() })
     }
 }
@@ -154,12 +154,12 @@ impl PeerDirectory for Peers {
             return Err(PeerRejection::OtherCluster { found: cluster, expected: self.cluster });
         }
         let state = self.state.load();
-        if let Some(removed) = state.removed_member(node) {
+        if let Some(removed) = state.cluster().removed_member(node) {
             let reason =
                 format!("the server was removed at {}, and its node ID is never used again", removed.removed_at);
             return Err(PeerRejection::NotMember { node, reason });
         }
-        match state.member(node) {
+        match state.cluster().member(node) {
             Some(member) if member.store != store => {
                 Err(PeerRejection::OtherStore { node, found: store, expected: member.store })
             }
@@ -168,7 +168,7 @@ impl PeerDirectory for Peers {
     }
 
     fn address(&self, node: NodeId) -> Option<String> {
-        self.state.load().member(node).map(|member| member.addresses.raft.clone())
+        self.state.load().cluster().member(node).map(|member| member.addresses.raft.clone())
     }
 }
 

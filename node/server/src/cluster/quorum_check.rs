@@ -40,7 +40,7 @@ impl RemainingVoters {
 
 /// Returns the name of a server, or its ID if it has no membership record.
 pub fn name(state: &State, node: NodeId) -> String {
-    state.member(node).map_or_else(|| node.to_string(), |member| member.name.to_string())
+    state.cluster().member(node).map_or_else(|| node.to_string(), |member| member.name.to_string())
 }
 
 #[cfg(test)]

@@ -133,12 +133,17 @@ impl Transport {
             cluster: self.own.cluster,
             datacenter: self.own.datacenter.clone(),
             roots,
-            keys: state.members().map(|member| (member.node, recorded_keys(member))).collect::<BTreeMap<_, _>>(),
+            keys: state
+                .cluster()
+                .members()
+                .map(|member| (member.node, recorded_keys(member)))
+                .collect::<BTreeMap<_, _>>(),
             certified_from: state
+                .cluster()
                 .members()
                 .filter_map(|member| Some((member.node, member.certificate.as_ref()?.not_before)))
                 .collect(),
-            removed: state.removed_members().map(|removed| removed.node).collect(),
+            removed: state.cluster().removed_members().map(|removed| removed.node).collect(),
         }
     }
 }

@@ -71,7 +71,7 @@ impl IssuerCrlTask {
     /// Returns the CRLs to sign. `carrack status` reports the revocations of an issuer whose key is missing.
     fn due(&self, state: &State) -> Result<Vec<(Arc<Issuer>, CrlContents)>, StepError> {
         let (node, mut unlisted, mut due) = (self.context.identity.node, unlisted_revocations(state), Vec::new());
-        for issuer in state.issuers().filter(|issuer| issuer.node == node && state.member(node).is_some()) {
+        for issuer in state.issuers().filter(|issuer| issuer.node == node && state.cluster().member(node).is_some()) {
             let serials = unlisted.remove(&issuer.id).unwrap_or_default();
             if let Some(contents) = next_issuer_crl(state, issuer, serials, self.context.now())?
                 && self.keys.held_issuer(issuer.id)?.is_some()
@@ -110,7 +110,7 @@ impl Task for RootCrlTask {
         async move {
             let (state, mut failures) = (&observed.state, ItemFailures::default());
             for root in state.roots(Ca::Mesh).bundle() {
-                let has_key = state.primary().is_none() && !root.made.is_key_lost();
+                let has_key = state.cluster().primary().is_none() && !root.made.is_key_lost();
                 if let Some(contents) = next_root_crl(state, &root, self.0.now()).filter(|_| has_key) {
                     failures.check(format!("root {}", root.made.id), self.sign(state, &root, contents).await);
                 }

@@ -74,7 +74,7 @@ impl Task for BootstrapTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            if observed.state.cluster().is_some() {
+            if observed.state.cluster().identity().is_some() {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
             let bootstrap = Box::new(self.bootstrap()?);

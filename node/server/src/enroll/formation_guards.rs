@@ -91,7 +91,7 @@ pub struct UnlistedMembersTask {
 impl UnlistedMembersTask {
     /// Returns `None` if the listed servers cannot form a datacenter without finding a surviving member.
     async fn find(&self, state: &State) -> Option<Vec<Name>> {
-        let (members, mut listed) = (state.members().count(), BTreeSet::new());
+        let (members, mut listed) = (state.cluster().members().count(), BTreeSet::new());
         if members <= self.expected {
             return None;
         }
@@ -105,7 +105,9 @@ impl UnlistedMembersTask {
             return None;
         }
         let mut unlisted = Vec::new();
-        for member in state.members().filter(|member| !omits_self || member.node != self.context.identity.node) {
+        for member in
+            state.cluster().members().filter(|member| !omits_self || member.node != self.context.identity.node)
+        {
             let addresses = resolve(&*self.network, self.listen, &member.addresses.grpc).await;
             if !addresses.is_ok_and(|addresses| addresses.iter().any(|address| listed.contains(address))) {
                 unlisted.push(member.name.clone());

@@ -223,7 +223,7 @@ impl Task for JoinPrimaryTask {
             }
             let token = text.parse::<FederationTokenText>()?;
             let contact = PrimaryContact { token, network: self.network.clone(), clock: self.clock.clone() };
-            contact.join(&own.into(), observed.state.feature_level(), false).await?;
+            contact.join(&own.into(), observed.state.cluster().feature_level(), false).await?;
             self.keys.delete_federation_token()?;
             log::info!(primary = %contact.token.primary, "this datacenter has joined the primary");
             Ok(Step::Acted)

@@ -133,13 +133,13 @@ impl JoinSecretTask {
     }
 
     async fn reconcile(&self, state: &State) -> Result<(), StepError> {
-        let (fingerprint, secrets) = (JoinSecret::read(&self.file)?.fingerprint(), state.join_secrets());
+        let (fingerprint, secrets) = (JoinSecret::read(&self.file)?.fingerprint(), state.cluster().join_secrets());
         match secrets.retirement(&fingerprint) {
             Some(Retirement::Disabled) => Ok(()),
             Some(reason) => Err(reason.into()),
-            None if secrets.active == Some(fingerprint) || state.cluster().is_none() => Ok(()),
+            None if secrets.active == Some(fingerprint) || state.cluster().identity().is_none() => Ok(()),
             None => {
-                state.require(JOIN_SECRETS)?;
+                state.cluster().require(JOIN_SECRETS)?;
                 propose(&self.replica, Command::ActivateJoinSecret { fingerprint }).await?;
                 log::info!(file = %self.file.display(), "activated the join secret; no earlier secret admits servers");
                 Ok(())

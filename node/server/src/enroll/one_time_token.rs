@@ -66,7 +66,7 @@ impl NewToken {
         Ok(Self {
             secret,
             pin: root.made.certificate.digest(),
-            addresses: state.members().map(|member| member.addresses.grpc.clone()).collect(),
+            addresses: state.cluster().members().map(|member| member.addresses.grpc.clone()).collect(),
             expires_at: context.replica.cluster_time().plus(ttl),
         })
     }

@@ -35,7 +35,7 @@ pub async fn remove_former_member(replica: &Replica, former: &Member) -> Result<
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
     while Instant::now() < deadline {
         let applied = replica.state();
-        if applied.state.member(node).is_none() {
+        if applied.state.cluster().member(node).is_none() {
             return Ok(());
         }
         replica.wait_for(WatchKey::Members, applied.state.modified(&WatchKey::Members), deadline).await?;

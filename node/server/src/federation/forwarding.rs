@@ -239,7 +239,7 @@ impl WanForwarder {
 }
 
 fn known_datacenters(state: &State) -> Vec<String> {
-    let own = state.cluster().map(|cluster| cluster.datacenter.to_string());
+    let own = state.cluster().identity().map(|cluster| cluster.datacenter.to_string());
     own.into_iter().chain(state.datacenters().map(|other| other.name.to_string())).collect()
 }
 

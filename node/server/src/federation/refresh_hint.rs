@@ -35,7 +35,7 @@ impl Task for RefreshHintTask {
         async move {
             let state = &observed.state;
             let update = state.refresh_hint_update(BundleHost::Server(self.node), self.refresh_hint);
-            let Some(update) = update.filter(|_| state.member(self.node).is_some()) else {
+            let Some(update) = update.filter(|_| state.cluster().member(self.node).is_some()) else {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             };
             let proposed = self.replica.propose(update, Instant::now() + PROPOSE_TIMEOUT).await?;

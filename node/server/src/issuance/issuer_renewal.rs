@@ -139,13 +139,13 @@ impl PendingRequestTimer {
     fn timed_out_key(&self, state: &State, node: NodeId, now: Timestamp) -> Option<KeyId> {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let request = state.issuer_requests().find(|request| request.node == node);
-        let Some(request) = request.filter(|_| !state.is_halted()) else {
+        let Some(request) = request.filter(|_| !state.cluster().is_halted()) else {
             *waiting = None;
             return None;
         };
         let wait = KeyBackoff::after(*waiting, request.key, now);
         *waiting = Some(wait);
-        let was_reachable = state.primary().is_none()
+        let was_reachable = state.cluster().primary().is_none()
             || state.replication_progress(Table::Ca).heard_at > wait.since.plus(wait.patience / 2);
         (was_reachable && now >= wait.since.plus(wait.patience)).then_some(wait.key)
     }
@@ -166,7 +166,7 @@ fn choose_root(
 ) -> Option<KeyId> {
     let stalled = state.issuer_requests().find(|request| Some(request.key) == timed_out).map(|request| request.root);
     let other = next_root_to_request(own, |root| deferred.contains_key(root) || Some(*root) == stalled);
-    other.or_else(|| state.primary().and(next_root_to_request(own, |root| deferred.contains_key(root))))
+    other.or_else(|| state.cluster().primary().and(next_root_to_request(own, |root| deferred.contains_key(root))))
 }
 
 /// The task that keeps a valid issuer active on this server.
@@ -212,7 +212,7 @@ impl OwnIssuerTask {
     }
 
     async fn reconcile_issuers(&self, state: &State) -> Result<Step, StepError> {
-        if state.member(self.node).is_none() {
+        if state.cluster().member(self.node).is_none() {
             self.issuance_service.clear_issuer();
             return Ok(Step::Idle(RECHECK_INTERVAL));
         }
@@ -256,8 +256,8 @@ impl OwnIssuerTask {
     fn deferred_until(&self, state: &State, now: Timestamp, held: &BTreeSet<KeyId>) -> BTreeMap<KeyId, Timestamp> {
         let signs = |issuer: &Issuer| self.is_own(issuer) && held.contains(&issuer.id);
         let mut rests = self.fresh.deferred_until(state, now, signs);
-        if state.primary().is_some() {
-            let clocks = state.clock().to_wall_time(now);
+        if state.cluster().primary().is_some() {
+            let clocks = state.cluster().clock().to_wall_time(now);
             let early = state.issuers().filter(|it| signs(it) && it.not_before > clocks && self.fresh.has(&it.id));
             rests.extend(self.early.deferred_until(early.map(|issuer| &**issuer), now));
         }
@@ -289,7 +289,7 @@ impl OwnIssuerTask {
         if choose_root(state, &own, &rests, in_vain) != Some(root) {
             return Ok(());
         }
-        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let key = self.keys.new_issuer_key(state.issuer_key_kind(&root))?;
         let signer = self.keys.signer(&key)?;
         let csr = build_csr(&*signer, &RequestedName::Issuer(&cluster.trust_domain))?;
@@ -333,7 +333,7 @@ impl OwnIssuerTask {
         }
         let key = self.keys.activate_issuer(issuer.id)?;
         let signer = self.keys.signer(&key)?;
-        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let (trust_domain, datacenter) = (cluster.trust_domain.clone(), cluster.datacenter.clone());
         let root_facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
         let certificate = issuer.certificate.as_bytes();
@@ -361,8 +361,9 @@ impl OwnIssuerTask {
     /// restarted server may not have applied the entry that makes an issuer live yet.
     async fn delete_retired_keys(&self, state: &State) -> Result<(), StepError> {
         let is_needed = |state: &State, id: &KeyId| {
-            let signs_crls =
-                state.supports(CRLS) && !is_withdrawn(state, id) && state.issuances().counts(id).unexpired > 0;
+            let signs_crls = state.cluster().supports(CRLS)
+                && !is_withdrawn(state, id)
+                && state.issuances().counts(id).unexpired > 0;
             signs_crls || state.issuer(id).is_some_and(|issuer| self.is_own(issuer))
         };
         let held = self.keys.issuers()?;

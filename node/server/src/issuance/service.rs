@@ -307,7 +307,7 @@ impl IssuanceService {
     fn check_issuing_enabled(&self, state: &State, now: Timestamp) -> Result<(), IssueError> {
         let unavailable = self.replica.exclusion_reason().or_else(|| state.handback_hold());
         unavailable.map_or(Ok(()), |reason| Err(IssueError::Unavailable(reason)))?;
-        let refusal = if state.is_halted() {
+        let refusal = if state.cluster().is_halted() {
             Some((Rejection::Halted.code(), IssueError::Halted))
         } else {
             halt_unknown_reason(state, now, self.halt_staleness_max)
@@ -335,7 +335,7 @@ impl IssuanceService {
     }
 
     fn no_issuer_error(&self, state: &State) -> IssueError {
-        let member = state.member(self.node);
+        let member = state.cluster().member(self.node);
         IssueError::Unavailable(match member {
             None => format!("server {} is not a member of this datacenter", self.node),
             Some(member) if member.is_leaving => format!("server {} is leaving this datacenter", member.name),
@@ -347,7 +347,7 @@ impl IssuanceService {
 
     fn admit(&self, state: &State) -> Result<IssuancePermit<'_>, IssueError> {
         let config = &state.ca_config().config;
-        let servers = u32::try_from(state.members().count()).unwrap_or(u32::MAX).max(1);
+        let servers = u32::try_from(state.cluster().members().count()).unwrap_or(u32::MAX).max(1);
         self.admission.try_acquire(config.csr_max_per_second, servers, Instant::now()).map_err(|retry_after| {
             let reason = format!(
                 "this datacenter's signing rate limit (CSRMaxPerSecond) is {} per second",
@@ -404,7 +404,7 @@ impl IssuanceService {
 /// Returns the error message for a secondary that must stop issuing because it cannot know whether the primary has
 /// halted issuing. Returns `None` if its last contact with the primary is recent enough.
 pub fn halt_unknown_reason(state: &State, now: Timestamp, staleness_max: Option<Duration>) -> Option<String> {
-    let (primary, most) = (state.primary()?, staleness_max?);
+    let (primary, most) = (state.cluster().primary()?, staleness_max?);
     state.is_halt_unknown(now, staleness_max).then(|| {
         format!(
             "this datacenter has had no contact with the primary `{primary}` for longer than ca.halt_staleness_max \
@@ -423,7 +423,7 @@ pub fn missing_issuer_reason(state: &State, node: NodeId) -> String {
     }
     let what = "no valid issuer under the active root";
     let has_ended = state.roots(Ca::Mesh).active().is_some_and(|root| root.made.not_after <= state.now());
-    match (has_ended, state.primary()) {
+    match (has_ended, state.cluster().primary()) {
         (true, None) => format!("{what}, which has expired: replace it with `carrack ca rotate`"),
         (true, Some(primary)) => {
             format!("{what}, which has expired: replace it with `carrack ca rotate` in the primary `{primary}`")

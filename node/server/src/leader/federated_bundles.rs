@@ -78,7 +78,7 @@ impl Task for FederatedBundlesTask {
                 self.troubles.forget_deleted(state);
                 let (has_leader, is_leader) = self.leadership();
                 let mut pause = RECHECK_INTERVAL;
-                for bundle in state.federated_bundles().filter(|_| state.primary().is_none()) {
+                for bundle in state.federated_bundles().filter(|_| state.cluster().primary().is_none()) {
                     let Some(endpoint) = &bundle.endpoint else { continue };
                     pause = pause.min(CHECK_INTERVAL);
                     let due_in = self.troubles.due_in(bundle, is_leader);
@@ -196,7 +196,7 @@ impl FederatedBundlesTask {
 /// Returns the latest roots of the endpoint's own trust domain, which may differ from the domain whose bundle it serves
 /// (SPIFFE Federation section 5.2.2.4).
 fn endpoint_roots(state: &State, domain: &TrustDomain) -> Result<Vec<Der>, String> {
-    if state.cluster().is_some_and(|cluster| cluster.trust_domain == *domain) {
+    if state.cluster().identity().is_some_and(|cluster| cluster.trust_domain == *domain) {
         return Ok(state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect());
     }
     let bundle = state.federated_bundle(domain).and_then(|bundle| document::read(&bundle.document).ok());

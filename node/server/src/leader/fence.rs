@@ -166,7 +166,7 @@ pub async fn handle_fence_request(context: &ServerContext, request: FenceRequest
          stop this server and delete its data directory (docs/operations/recovery.md)"
     );
     context.replica.exclude(reason).await;
-    let peers = applied.state.members().filter(|member| member.node != context.identity.node);
+    let peers = applied.state.cluster().members().filter(|member| member.node != context.identity.node);
     let lost = LostServers::Own(Some(certificate));
     fence_all(context, &lost, peers.map(|member| &member.addresses.grpc).collect()).await;
     Ok(())

@@ -59,7 +59,7 @@ impl Task for InitializeTask {
 
 impl InitializeTask {
     async fn create_root(&self, state: &State) -> Result<Step, StepError> {
-        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let request = RootRequest::new(state, cluster, self.replica.cluster_time(), "first");
         let root = self.providers.by_name(state, BUILTIN)?.create_root(request).await?;
         propose(&self.replica, Command::PublishRoot { ca: Ca::Mesh, root }).await?;

@@ -116,7 +116,7 @@ impl ProviderHealthTask {
 
     async fn rotate_to_new_root(&self, state: &State, active: &Root, root: KeyId) -> Result<Step, StepError> {
         let provider = self.providers.for_root(state, active)?;
-        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let mut next = RootRequest::new(state, cluster, self.replica.cluster_time(), format!("next-{}", state.index()));
         next.history.adoption = Adoption::Required;
         // A rotation that cannot finish would block all others, and would start again after each rollback.
@@ -171,6 +171,6 @@ fn issues_until(state: &State, active: &Root) -> Timestamp {
 fn should_rotate_to(state: &State, active: &Root, root: &KeyId) -> bool {
     let is_known = state.roots(Ca::Mesh).find(root).is_some();
     let was_taken_back = state.last_rolled_back().is_some_and(|taken| taken.rotation.root == Some(*root));
-    let is_free = state.check_may_rotate().is_ok() && !state.clock().is_unreliable(state.now());
-    state.supports(EXTERNAL_ROOTS) && is_free && !is_known && !was_taken_back && *root != active.made.id
+    let is_free = state.check_may_rotate().is_ok() && !state.cluster().clock().is_unreliable(state.now());
+    state.cluster().supports(EXTERNAL_ROOTS) && is_free && !is_known && !was_taken_back && *root != active.made.id
 }

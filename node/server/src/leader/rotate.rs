@@ -169,7 +169,7 @@ impl RotateTask {
                  cancel the rotation"
             )
         })?;
-        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let active = state.roots(Ca::Mesh).active().map(|active| self.providers.for_root(state, active)).transpose();
         // If the previous provider is unavailable, cross-signing is impossible, but the root can still be created.
         let is_named_by_sha1 = active.ok().flatten().is_some_and(|active| active.needs_cross_sign_csr());
@@ -195,7 +195,7 @@ impl RotateTask {
         let roots = state.roots(Ca::Mesh);
         let gone = "a root was removed from the trust bundle after this step was planned";
         let (former, new) = (roots.find(&signed_by).ok_or(gone)?, roots.find(&root).ok_or(gone)?);
-        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let provider = self.providers.for_root(state, former)?;
         let request = match provider.needs_cross_sign_csr() {
             true => self.providers.for_root(state, new)?.create_cross_sign_csr(new, &cluster.trust_domain).await?,

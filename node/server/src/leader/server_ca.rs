@@ -33,7 +33,7 @@ pub struct ServerCaTask {
 
 impl ServerCaTask {
     fn new_succession_key(&self, state: &State, now: Timestamp) -> Result<Command, StepError> {
-        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let seal_to = SealRecipients { slots: Vec::new(), recovery: cluster.recovery.clone() };
         let key = self.builtin.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?;
         Ok(Command::SetSuccessionKey(Some(Box::new(key))))
@@ -95,9 +95,9 @@ pub fn replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> 
 /// Generates a new server CA root on this server, and returns the command that replaces the active root with it. The
 /// new root is cross-signed unless the active one has expired.
 pub fn operator_replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> Result<Command, StepError> {
-    let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+    let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
     let former = state.roots(Ca::Server).active().ok_or("the server CA has no root")?;
-    let seal_to = SealRecipients { slots: state.sealing_slots(), recovery: cluster.recovery.clone() };
+    let seal_to = SealRecipients { slots: state.cluster().sealing_slots(), recovery: cluster.recovery.clone() };
     let root = if expired_at(state, now).is_some() {
         builtin.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?
     } else {

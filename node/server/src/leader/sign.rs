@@ -72,7 +72,7 @@ impl SignTask {
     }
 
     async fn sign_server(&self, state: &State, wanted: SignServerCertificate) -> Result<(), StepError> {
-        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let csr = VerifiedServerCsr::verify_with_names(wanted.request.csr.as_bytes(), &CsrLimits::default())?;
         let to_sign = ServerToSign {
             csr,
@@ -96,7 +96,7 @@ impl SignTask {
     }
 
     async fn sign_issuer(&self, state: &State, wanted: SignIssuer) -> Result<(), StepError> {
-        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let csr = VerifiedIssuerCsr::verify(wanted.request.csr.as_bytes(), &CsrLimits::default())?;
         if *csr.trust_domain() != cluster.trust_domain {
             let (theirs, ours) = (csr.trust_domain(), &cluster.trust_domain);
@@ -106,7 +106,7 @@ impl SignTask {
             .into());
         }
         let ttl = state.ca_config().config.intermediate_ttl;
-        let (now, ttl) = state.clock().ca_validity(self.replica.cluster_time(), ttl);
+        let (now, ttl) = state.cluster().clock().ca_validity(self.replica.cluster_time(), ttl);
         let to_sign = IssuerToSign {
             csr,
             datacenter: cluster.datacenter.clone(),

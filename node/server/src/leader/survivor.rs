@@ -39,7 +39,7 @@ impl Task for SurvivorTask {
             if !self.data.is_recovery_requested()? {
                 return Ok(Step::Idle(IDLE_INTERVAL));
             }
-            let mut others = observed.state.members().filter(|member| member.node != self.me && !member.is_leaving);
+            let mut others = observed.state.cluster().members().filter(|member| member.node != self.me && !member.is_leaving);
             let Some(other) = others.next() else {
                 // New servers may join from now on, and must not be mistaken for lost ones after a restart.
                 self.data.clear_recovery_request()?;

@@ -41,7 +41,7 @@ pub struct RootAlert {
 }
 
 fn primary(state: &State) -> Option<&Datacenter> {
-    state.datacenter(state.primary()?).map(|primary| &**primary)
+    state.datacenter(state.cluster().primary()?).map(|primary| &**primary)
 }
 
 /// Returns the compromised and tainted roots in this datacenter's trust bundle.
@@ -51,7 +51,7 @@ pub fn compromised_roots(context: &ServerContext, state: &State) -> Vec<RootAler
     let bundle = state.roots(Ca::Mesh).bundle();
     let alerts = bundle.iter().filter_map(|root| {
         let id = root.made.id;
-        let problem = match state.primary() {
+        let problem = match state.cluster().primary() {
             None => root_problem(state, root)?,
             Some(primary) => {
                 let reported = report.iter().flat_map(|it| &it.compromised_roots).find(|it| *it.id == id.0[..]);
@@ -116,7 +116,7 @@ fn cross_signer_problem(state: &State, root: &Root, revoked: KeyId) -> String {
             "The leader removes it once its certificates are renewed (`carrack ca status` lists them). To remove it \
              now, run {revoke}"
         ),
-        _ if state.rotation().is_some() || state.is_halted() || state.primary().is_some() => {
+        _ if state.rotation().is_some() || state.cluster().is_halted() || state.cluster().primary().is_some() => {
             format!("{}; the leader then removes the root", replacement_step(state, None, None))
         }
         _ if replaces_cross_signer(state, root) => "The leader rotates the root, and then removes it".into(),
@@ -137,7 +137,7 @@ fn cross_signer_problem(state: &State, root: &Root, revoked: KeyId) -> String {
 /// Returns the operator's next step towards replacing the active root. `step` is the leader's next step in the response
 /// to the compromised `server`, or to a revoked datacenter.
 fn replacement_step(state: &State, server: Option<NodeId>, step: Option<CompromiseStep>) -> String {
-    if state.primary().is_some() {
+    if state.cluster().primary().is_some() {
         return "Run `carrack ca status` in this datacenter to see why the datacenter has not switched to the new root"
             .into();
     }
@@ -171,7 +171,9 @@ fn replacement_step(state: &State, server: Option<NodeId>, step: Option<Compromi
         _ => {}
     }
     match state.rotation() {
-        _ if state.is_halted() => "Resume issuing with `carrack ca unhalt`, so that the root can be rotated".into(),
+        _ if state.cluster().is_halted() => {
+            "Resume issuing with `carrack ca unhalt`, so that the root can be rotated".into()
+        }
         Some(rotation) if state.is_paused_for_linkerd(rotation, state.now()) => {
             format!("Rotation {} waits for new Linkerd trust anchors (`carrack ca status` has the steps)", rotation.id)
         }

@@ -88,7 +88,7 @@ pub fn rotation_warnings(
         if mesh.rejects(key_kind) {
             warnings.push(format!("{mesh} proxies are in use, and they fail under a root with an {key_kind} key."));
         }
-        if mesh == MeshKind::Linkerd && !state.supports(MESH_TRUST) {
+        if mesh == MeshKind::Linkerd && !state.cluster().supports(MESH_TRUST) {
             warnings.push(format!(
                 "Linkerd proxies are in use, and below feature level 4 a rotation does not pause for them. Pause it \
                  before activation, {UPDATE_LINKERD}, and then resume it."
@@ -162,7 +162,7 @@ pub(super) fn revoked_root_problems(state: &State, now: Timestamp) -> Vec<String
 /// Returns the problems with the trust of mesh proxies. A secondary uses the primary's latest report.
 pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     let now = context.replica.cluster_time();
-    let (cut_off, revoked) = match state.primary().map(|name| (name, state.datacenter(name))) {
+    let (cut_off, revoked) = match state.cluster().primary().map(|name| (name, state.datacenter(name))) {
         None => (cut_off_problems(state, now), revoked_root_problems(state, now)),
         Some((name, primary)) => {
             let report = primary.and_then(|primary| context.reports().latest(primary, now)).unwrap_or_default();

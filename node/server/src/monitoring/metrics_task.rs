@@ -41,7 +41,7 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
             .metrics
             .set_cluster_time_ahead(clock_problems::cluster_time_skew(&context.replica.state().state, &status));
         context.metrics.set_federation_status(&federation_reading(&context));
-        context.halt_seen.observe(context.replica.state().state.is_halted(), context.replica.cluster_time());
+        context.halt_seen.observe(context.replica.state().state.cluster().is_halted(), context.replica.cluster_time());
         alerts::observe_rotation(&context, &context.replica.state().state);
         let mut watched = watched_certificates(&context.replica.state().state);
         for (certificate, alarm) in alarms.observe(&watched, context.replica.cluster_time()) {
@@ -86,7 +86,7 @@ fn raft_reading(status: &Status) -> RaftReading {
 /// Returns the metrics of replication from the primary. They are empty in the primary itself.
 fn federation_reading(context: &ServerContext) -> FederationReading {
     let applied = context.replica.state();
-    if applied.state.primary().is_none() {
+    if applied.state.cluster().primary().is_none() {
         return FederationReading::default();
     }
     let (now, known) = (context.replica.cluster_time(), context.secondary.borrow());
@@ -126,11 +126,11 @@ pub fn watched_certificates(state: &State) -> Vec<WatchedCertificate> {
     watched.extend(signing.map(|issuer| WatchedCertificate {
         kind: CertificateKind::Issuer,
         id: issuer.id.to_string(),
-        server: state.member(issuer.node).map(|member| member.name.to_string()),
+        server: state.cluster().member(issuer.node).map(|member| member.name.to_string()),
         not_before: issuer.not_before,
         not_after: issuer.not_after,
     }));
-    watched.extend(state.members().filter_map(|member| {
+    watched.extend(state.cluster().members().filter_map(|member| {
         let certificate = member.certificate.as_ref()?;
         let (not_before, not_after) = (certificate.not_before, certificate.not_after);
         let (kind, id) = (CertificateKind::Server, member.name.to_string());

@@ -128,7 +128,7 @@ impl Reports {
 fn local_servers(context: &ServerContext, state: &State, scope: Scope) -> Vec<ServerSettings> {
     let reports = context.reports();
     let peers = lock(&reports.peers);
-    let servers = state.members().map(|member| {
+    let servers = state.cluster().members().map(|member| {
         let values = if member.node == context.identity.node {
             reports.own_settings.get()
         } else {
@@ -199,8 +199,10 @@ pub fn wrapping_key_problems(context: &ServerContext, state: &State) -> Vec<Stri
 /// Returns the problems with plaintext keys in a datacenter that uses key encryption.
 pub fn plaintext_keys_problems(context: &ServerContext, state: &State) -> Vec<String> {
     let mut problems = server_problems(context, state, |report| report.plaintext_keys_problem.clone());
-    let responding =
-        state.members().filter_map(|member| Some((member.name.as_str(), key_encryption(context, member.node)?)));
+    let responding = state
+        .cluster()
+        .members()
+        .filter_map(|member| Some((member.name.as_str(), key_encryption(context, member.node)?)));
     let (plaintext, encrypted): (Vec<_>, Vec<_>) = responding.partition(|(_, backend)| backend == OFF);
     if !plaintext.is_empty() && !encrypted.is_empty() {
         problems.push(format!(
@@ -216,7 +218,7 @@ fn issuing_problem(context: &ServerContext) -> Option<String> {
     let (state, leader) = (&context.replica.state().state, context.replica.subscribe().borrow().leader);
     let unreachable = context.silence.unreachable_servers(context.replica.cluster_time());
     let leader = leader.filter(|leader| unreachable.iter().any(|(node, _)| node == leader));
-    let problem = match leader.and_then(|leader| state.member(leader)) {
+    let problem = match leader.and_then(|leader| state.cluster().member(leader)) {
         Some(leader) => Some(format!(
             "issuance fails, because the leader {} is unreachable at its advertised address {}; check the network, and \
              the leader's advertise.address",
@@ -239,7 +241,7 @@ pub fn issuing_problems(context: &ServerContext, state: &State) -> Vec<String> {
     let problem = |member: &Arc<Member>| {
         Some(format!("on server {}, {}", member.name, peers.get(&member.node)?.1.issuing_problem.as_ref()?))
     };
-    state.members().filter(|member| !member.is_leaving).filter_map(problem).collect()
+    state.cluster().members().filter(|member| !member.is_leaving).filter_map(problem).collect()
 }
 
 /// Returns one problem for each server of this datacenter with a certificate file that is about to expire.
@@ -299,7 +301,7 @@ fn server_problems(
     state: &State,
     select: fn(&ReportResponse) -> Option<String>,
 ) -> Vec<String> {
-    let problems = state.members().filter_map(|member| {
+    let problems = state.cluster().members().filter_map(|member| {
         let problem = if member.node == context.identity.node {
             select(&server_report(context))
         } else {
@@ -321,10 +323,10 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
         ca_revision: revision(Table::Ca),
         revocations_revision: revision(Table::Revocations),
         revoked_issuers_revision: revision(Table::RevokedIssuers),
-        is_halted: state.is_halted(),
+        is_halted: state.cluster().is_halted(),
         ..DatacenterReport::default()
     };
-    if state.primary().is_none() {
+    if state.cluster().primary().is_none() {
         let roots = alerts::compromised_roots(context, state).into_iter();
         report.compromised_roots =
             roots.map(|root| CompromisedRoot { id: root.id.0.to_vec().into(), problem: root.problem }).collect();

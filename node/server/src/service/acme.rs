@@ -46,7 +46,7 @@ pub async fn create(
 ) -> Result<NewAcmeCredential, ServiceError> {
     let (server, view) = (session.server(), session.committed_view().await?);
     let (state, namespace) = (view.state(), parse_namespace(service.namespace())?);
-    state.require(ACME)?;
+    state.cluster().require(ACME)?;
     let draft = TokenDraft::new(TokenRequest {
         description: description.unwrap_or_else(|| format!("ACME credential of {service}")),
         service_identities: vec![ServiceIdentityEntry {
@@ -78,8 +78,8 @@ pub async fn create(
 fn generate_key(server: &ServerContext, state: &State) -> Result<SealedKey, ServiceError> {
     let mut key = Zeroizing::new([0; 32]);
     server.entropy.fill(&mut *key);
-    let recovery = state.cluster().and_then(|cluster| cluster.recovery.clone());
-    let sealed = server.builtin.seal_bytes(&*key, &SealRecipients { slots: state.sealing_slots(), recovery });
+    let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
+    let sealed = server.builtin.seal_bytes(&*key, &SealRecipients { slots: state.cluster().sealing_slots(), recovery });
     sealed.map_err(|error| ServiceError::Internal(format_chain(&error)))
 }
 

@@ -101,7 +101,7 @@ pub async fn write_update(
     let (began, is_plan) = (Instant::now(), mode == Mode::Plan);
     let mut view = session.committed_view().await?;
     check_index_is_of_primary(wanted, view.state())?;
-    view.state().require_primary("the CA configuration")?;
+    view.state().cluster().require_primary("the CA configuration")?;
     wanted.config.validate().map_err(|error| ServiceError::Invalid(error.to_string()))?;
     if let Some(commands) = restore_lost_key(session, view.state(), wanted).await? {
         if is_plan {
@@ -188,7 +188,8 @@ async fn restore_lost_key(
     state: &State,
     wanted: &CaConfigUpdate,
 ) -> Result<Option<Vec<Command>>, ServiceError> {
-    let root = state.roots(Ca::Mesh).active().filter(|it| it.made.is_key_lost() && state.supports(TAKEOVER_REPAIRS));
+    let root =
+        state.roots(Ca::Mesh).active().filter(|it| it.made.is_key_lost() && state.cluster().supports(TAKEOVER_REPAIRS));
     let key = wanted.supplied.as_ref().map(|(key, _)| KeySource::PrivateKey(key));
     let Some((root, source)) = root.zip(key.or(wanted.outside.as_ref().map(KeySource::Provider))) else {
         return Ok(None);
@@ -210,7 +211,7 @@ async fn restore_lost_key(
 /// effective without it.
 pub async fn store_written_config(session: &dyn Session, expected: Revision, wanted: &CaConfigUpdate) {
     let applied = session.server().replica.state();
-    if !applied.state.supports(WRITTEN_CONFIG) || applied.state.written_ca_config() == Some(&wanted.keys) {
+    if !applied.state.cluster().supports(WRITTEN_CONFIG) || applied.state.written_ca_config() == Some(&wanted.keys) {
         return;
     }
     let keys = wanted.keys.clone();
@@ -221,7 +222,7 @@ pub async fn store_written_config(session: &dyn Session, expected: Revision, wan
 
 /// Returns the parameters for generating the next root, for use if the new CA configuration causes a rotation.
 fn next_root(session: &dyn Session, state: &State, wanted: &CaConfigUpdate) -> Result<RootRequest, ServiceError> {
-    let cluster = state.cluster().ok_or_else(ServiceError::uninitialized)?;
+    let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     Ok(RootRequest {
         key_kind: wanted.key(state.ca_config().config.key_kind)?.kind(),
         ttl: wanted.config.root_ttl,
@@ -276,7 +277,7 @@ fn import(
     wanted: &CaConfigUpdate,
     (private_key, root_cert): &(Zeroizing<String>, String),
 ) -> Result<ImportedRoot, ServiceError> {
-    let cluster = state.cluster().ok_or_else(ServiceError::uninitialized)?;
+    let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     let supplied = SuppliedRoot {
         private_key: private_key.clone(),
         root_cert: root_cert.clone(),
@@ -421,7 +422,7 @@ fn rolled_back_error(id: Revision) -> ServiceError {
 /// Rejects a `ModifyIndex` in a secondary. A secondary returns indexes of its own log, but the write is compared with
 /// the primary's log, so any match would be a coincidence.
 fn check_index_is_of_primary(wanted: &CaConfigUpdate, state: &State) -> Result<(), ServiceError> {
-    let (Some(index), Some(primary)) = (wanted.modify_index, state.primary()) else { return Ok(()) };
+    let (Some(index), Some(primary)) = (wanted.modify_index, state.cluster().primary()) else { return Ok(()) };
     Err(ServiceError::Invalid(format!(
         "ModifyIndex {index} cannot be compared: the CA configuration is written in the primary datacenter \
          `{primary}`, whose indexes differ from this datacenter's; read and write it with `?dc={primary}`, or omit \

@@ -72,7 +72,7 @@ pub fn read(server: &ServerContext, state: &State) -> Result<CaStatus, ServiceEr
 /// Returns the leader's name, unless this server is the leader.
 pub fn remote_leader_name(server: &ServerContext, state: &State) -> Option<String> {
     let leader = server.replica.subscribe().borrow().leader.filter(|leader| *leader != server.identity.node)?;
-    Some(state.member(leader).map_or_else(|| leader.to_string(), |member| member.name.to_string()))
+    Some(state.cluster().member(leader).map_or_else(|| leader.to_string(), |member| member.name.to_string()))
 }
 
 fn status(
@@ -81,7 +81,7 @@ fn status(
     absent: &BTreeSet<NodeId>,
     own_hint: Option<Duration>,
 ) -> Result<CaStatus, ServiceError> {
-    let cluster = state.cluster().ok_or_else(ServiceError::uninitialized)?;
+    let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     let own = (cluster.datacenter.clone(), state.own_standing(|node| absent.contains(&node)));
     let others = state
         .datacenters()
@@ -89,8 +89,8 @@ fn status(
     let reports: Vec<(Name, Standing)> = std::iter::once(own).chain(others).collect();
     Ok(CaStatus {
         datacenter: cluster.datacenter.to_string(),
-        primary: state.primary().unwrap_or(&cluster.datacenter).to_string(),
-        halted: state.is_halted(),
+        primary: state.cluster().primary().unwrap_or(&cluster.datacenter).to_string(),
+        halted: state.cluster().is_halted(),
         halt_unknown: None,
         activation: state.roots(Ca::Mesh).activation(),
         rotation: state.rotation().map(|rotation| current_rotation_entry(state, rotation, now, absent, own_hint)),
@@ -108,7 +108,7 @@ fn status(
             .collect(),
         trust_problems: None,
         compromise_warning: company_root_warning(state),
-        linkerd_anchors: (state.primary().is_none() && state.has_mesh(MeshKind::Linkerd, now))
+        linkerd_anchors: (state.cluster().primary().is_none() && state.has_mesh(MeshKind::Linkerd, now))
             .then(|| Some(state.linkerd_anchors()?.iter().map(KeyId::to_string).collect()))
             .flatten(),
         server_roots: state.roots(Ca::Server).bundle().iter().map(|root| server_root(state, root)).collect(),
@@ -133,7 +133,7 @@ fn server_root(state: &State, root: &Root) -> ServerRootEntry {
         id: root.made.id.to_string(),
         phase: root.phase.as_str().into(),
         not_after: root.made.not_after.to_string(),
-        servers: state.members().filter(shows).map(|member| member.name.to_string()).collect(),
+        servers: state.cluster().members().filter(shows).map(|member| member.name.to_string()).collect(),
     }
 }
 
@@ -213,7 +213,7 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, reports: &[(Name, Stan
         })
     });
     // Only the primary datacenter knows why a retired root cannot be pruned yet.
-    let knows_dependencies = root.phase == RootPhase::Retired && state.primary().is_none();
+    let knows_dependencies = root.phase == RootPhase::Retired && state.cluster().primary().is_none();
     let depends = if knows_dependencies { state.root_dependencies(root, now) } else { Vec::new() };
     let (pod_certificates, last_pod_refresh_at) = pod_certificates(state, root);
     let [linkerd_certificates, istio_certificates] =
@@ -268,8 +268,8 @@ fn remaining_leaves(state: &State, root: &Root, pods: u64) -> RemainingLeaves {
     for IssuanceRecord { issuance, .. } in state.in_use_under(root.made.id) {
         let abandoned = matches!(&*issuance.grant, Grant::Token(token) if replaced.contains(token));
         let removed_holder = match &issuance.holder.keeper {
-            Keeper::Agent(node) if state.agent(node).is_none() => Some(format!("agent {node}")),
-            Keeper::Server(node) if state.member(*node).is_none() => Some(format!("server {node}")),
+            Keeper::Agent(node) if state.cluster().agent(node).is_none() => Some(format!("agent {node}")),
+            Keeper::Server(node) if state.cluster().member(*node).is_none() => Some(format!("server {node}")),
             _ => None,
         };
         match &issuance.holder.keeper {
@@ -285,7 +285,9 @@ fn remaining_leaves(state: &State, root: &Root, pods: u64) -> RemainingLeaves {
                 });
             }
             Keeper::Agent(node) => drop(awaited.insert(format!("agent {node}"))),
-            Keeper::Server(node) => awaited.extend(state.member(*node).map(|it| format!("server {}", it.name))),
+            Keeper::Server(node) => {
+                awaited.extend(state.cluster().member(*node).map(|it| format!("server {}", it.name)))
+            }
             Keeper::Login(_) | Keeper::Pod(_) => {}
         }
     }
@@ -313,7 +315,8 @@ fn datacenters(state: &State, reports: &[(Name, Standing)], now: Timestamp) -> V
         lagging_agents: report.lagging,
         reported_at: Some(state.standing_of(name).map_or(now, |last| last.heard_at).to_string()),
     });
-    let has_no_report = |name: &Name| state.primary().is_none() && reports.iter().all(|(other, _)| other != name);
+    let has_no_report =
+        |name: &Name| state.cluster().primary().is_none() && reports.iter().all(|(other, _)| other != name);
     let unreported = state.datacenters().filter(|other| has_no_report(&other.name));
     reported
         .chain(

@@ -38,8 +38,9 @@ pub async fn revoke_server(
     let ServerRevocationRequest { datacenter, node, node_name: name, reason } = request;
     let view = session.committed_view().await?;
     let state = view.state();
-    state.require_primary("the revocation status of a server's issuers")?;
-    let other = datacenter.as_deref().filter(|it| state.cluster().is_none_or(|own| own.datacenter.as_str() != *it));
+    state.cluster().require_primary("the revocation status of a server's issuers")?;
+    let other =
+        datacenter.as_deref().filter(|it| state.cluster().identity().is_none_or(|own| own.datacenter.as_str() != *it));
     let named = match (other, name.as_deref()) {
         (Some(other), Some(name)) => find_remote_server(session, state, find_datacenter(state, other)?, name),
         (None, Some(name)) => find_local_server(state, name),
@@ -58,7 +59,7 @@ pub async fn revoke_server(
     })?;
     let server = RevocationTarget::find(state, datacenter.as_deref(), node)?;
     let is_left = |id: &KeyId| state.revoked_issuers().find(id).is_none();
-    let (is_recorded, its_datacenter) = (state.supports(COMPROMISE), server.datacenter(state)?);
+    let (is_recorded, its_datacenter) = (state.cluster().supports(COMPROMISE), server.datacenter(state)?);
     if is_recorded {
         let (datacenter, reason) = (its_datacenter.clone(), reason.clone());
         session.propose(Command::ReportCompromise { datacenter, node, reason }).await?;
@@ -100,8 +101,9 @@ pub async fn revoke_server(
 /// Returns the id of the server with this name in this datacenter. If no member has the name, returns the most recently
 /// added of the removed servers that had it.
 fn find_local_server(state: &State, name: &str) -> Option<NodeId> {
-    let member = state.members().find(|member| member.name.as_str() == name).map(|member| member.node);
-    let removed = state.removed_members().filter(|removed| removed.name.as_str() == name).map(|removed| removed.node);
+    let member = state.cluster().members().find(|member| member.name.as_str() == name).map(|member| member.node);
+    let removed =
+        state.cluster().removed_members().filter(|removed| removed.name.as_str() == name).map(|removed| removed.node);
     member.or_else(|| removed.max())
 }
 
@@ -208,20 +210,20 @@ enum RevocationTarget {
 impl RevocationTarget {
     fn datacenter(&self, state: &State) -> Result<Name, ServiceError> {
         match self {
-            Self::Own(_) => Ok(state.cluster().ok_or_else(ServiceError::uninitialized)?.datacenter.clone()),
+            Self::Own(_) => Ok(state.cluster().identity().ok_or_else(ServiceError::uninitialized)?.datacenter.clone()),
             Self::Other(datacenter, _) => Ok(datacenter.clone()),
         }
     }
 
     fn find(state: &State, datacenter: Option<&str>, node: NodeId) -> Result<Self, ServiceError> {
-        let own = state.cluster().map(|cluster| cluster.datacenter.clone());
+        let own = state.cluster().identity().map(|cluster| cluster.datacenter.clone());
         let unknown = || {
             ServiceError::NotFound(format!(
                 "there is no server {node} in the specified datacenter: run `carrack members list` there to see the ids"
             ))
         };
         let Some(datacenter) = datacenter.filter(|name| own.as_ref().is_none_or(|own| own.as_str() != *name)) else {
-            let is_known = state.member(node).is_some() || state.removed_member(node).is_some();
+            let is_known = state.cluster().member(node).is_some() || state.cluster().removed_member(node).is_some();
             return if is_known { Ok(Self::Own(node)) } else { Err(unknown()) };
         };
         let name = find_datacenter(state, datacenter)?.name.clone();
@@ -232,7 +234,7 @@ impl RevocationTarget {
 
     fn is_member(&self, state: &State) -> bool {
         match self {
-            Self::Own(node) => state.member(*node).is_some(),
+            Self::Own(node) => state.cluster().member(*node).is_some(),
             Self::Other(datacenter, node) => state.has_reported_server(datacenter, *node),
         }
     }

@@ -106,7 +106,7 @@ pub fn enforcement(server: &ServerContext, state: &State, serials: &[Serial]) ->
 
 /// Explains why the CRL of a local issuer lacks a revoked certificate.
 fn unlisted_reason(state: &State, issuer: &KeyId) -> String {
-    let cause = match state.issuer(issuer).and_then(|issuer| state.member(issuer.node)) {
+    let cause = match state.issuer(issuer).and_then(|issuer| state.cluster().member(issuer.node)) {
         None => "the issuer's server has been removed".into(),
         Some(_) if state.crls().find(issuer).is_some_and(|crl| crl.serials.len() >= CRL_ENTRIES_MAX) => {
             format!("the CRL is full at {CRL_ENTRIES_MAX} entries")

@@ -75,7 +75,7 @@ pub async fn apply(session: &dyn Session, export: Bytes) -> Result<ImportReport,
 async fn prepare(session: &dyn Session, body: Bytes) -> Result<ImportPlan, ServiceError> {
     session.server().replica.state().state.check_may_import()?;
     let view = session.committed_view().await?;
-    view.state().require(IMPORT)?;
+    view.state().cluster().require(IMPORT)?;
     let (context, state) = (session.server().clone(), view.state().clone());
     let plan = move || {
         // The parser's own message can quote a secret.

@@ -33,8 +33,8 @@ pub async fn revoke(
     reason: &str,
 ) -> Result<CommittedRevocation, ServiceError> {
     let recorded_expiry = state.issuances().find(&serial).map(|record| record.issuance.not_after);
-    let is_primary = state.primary().is_none();
-    let commits_in_secondary = !is_primary && recorded_expiry.is_some() && state.supports(LEAF_REVOCATIONS);
+    let is_primary = state.cluster().primary().is_none();
+    let commits_in_secondary = !is_primary && recorded_expiry.is_some() && state.cluster().supports(LEAF_REVOCATIONS);
 
     let not_after = match (requested_expiry, recorded_expiry) {
         (Some(requested), Some(recorded)) => requested.max(recorded),
@@ -73,15 +73,15 @@ pub async fn revoke_all(
     selector: &LeafSelector,
     reason: &str,
 ) -> Result<LeafRevocations, ServiceError> {
-    if !state.supports(LEAF_REVOCATIONS) {
-        state.require_primary("a revocation")?;
-        state.require(LEAF_REVOCATIONS)?;
+    if !state.cluster().supports(LEAF_REVOCATIONS) {
+        state.cluster().require_primary("a revocation")?;
+        state.cluster().require(LEAF_REVOCATIONS)?;
     }
 
     let mut report = LeafRevocations::default();
     let own_leaves = selector.search(state, session.now());
     commit_revocations(session, own_leaves, reason, &mut report).await?;
-    if state.primary().is_some() {
+    if state.cluster().primary().is_some() {
         return Ok(report);
     }
 

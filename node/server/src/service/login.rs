@@ -188,9 +188,9 @@ async fn create_token(
     };
     // A token with a maximum TTL is never extended, so its attributes are needed only to watch its pod.
     let is_needed = method.max_token_ttl.is_none() || proof.fields[node_pods::ATTESTED] == true;
-    let is_recorded = view.state().supports(LOGIN_ATTRIBUTES) && is_needed;
+    let is_recorded = view.state().cluster().supports(LOGIN_ATTRIBUTES) && is_needed;
     let attributes = Some(proof.fields.to_string()).filter(|text| is_recorded && text.len() <= ATTRIBUTES_BYTES_MAX);
-    let index = match view.state().supports(AUDIT) {
+    let index = match view.state().cluster().supports(AUDIT) {
         true if let Some(attributes) = attributes => {
             let mut grants = extension::grants(&evaluated);
             grants.retain(|grant| extension::has_grant(&token, grant));

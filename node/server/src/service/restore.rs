@@ -36,7 +36,7 @@ impl VerifiedBackup {
     /// Verifies and decodes the content of a backup file.
     pub async fn load(session: &dyn Session, archive: Bytes) -> Result<Self, ServiceError> {
         let current = session.committed_view().await?.state().clone();
-        current.require(BACKUPS)?;
+        current.cluster().require(BACKUPS)?;
 
         let decode = move || backup::restore::load(&archive, &current);
         let (head, state) = session.server().backups.exclusively(decode).await?;
@@ -113,7 +113,7 @@ fn summarize(head: &BackupHead, current: &State, mut differences: Vec<Difference
     RestoreResponse {
         datacenter: head.datacenter.to_string(),
         taken_at: head.taken_at.floor_to_second().to_string(),
-        secondary: current.primary().is_some(),
+        secondary: current.cluster().primary().is_some(),
         index: None,
         created: count(RestoreAction::Create),
         updated: count(RestoreAction::Update),

@@ -75,7 +75,7 @@ pub async fn start(
         }
         error => error,
     })?;
-    if skips_wait && view.state().supports(PARTNER_WAIT) {
+    if skips_wait && view.state().cluster().supports(PARTNER_WAIT) {
         skip_partner_wait(session, Revision(proposed.index)).await?;
     }
     Ok(RotationStartResponse { id: proposed.index, partner_wait, warnings })
@@ -118,7 +118,7 @@ async fn skip_partner_wait(session: &dyn Session, rotation: Revision) -> Result<
 }
 
 fn require_skippable_wait(state: &State) -> Result<(), ServiceError> {
-    state.require(PARTNER_WAIT).map_err(|rejection| {
+    state.cluster().require(PARTNER_WAIT).map_err(|rejection| {
         ServiceError::Invalid(format!(
             "the partner wait (for federated trust domains to fetch the new root) cannot be skipped: {rejection}. \
              At this feature level, `carrack ca rotate --force-activate` skips that wait in a running rotation, \
@@ -176,7 +176,7 @@ async fn check_providers(
     allows_self_signed: bool,
 ) -> Result<Option<String>, ServiceError> {
     let RootSource::Generated { provider, key_kind } = &request.wanted else { return Ok(None) };
-    let cluster = state.cluster().ok_or_else(ServiceError::uninitialized)?;
+    let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     let name = format!("next-{}", state.index());
     let mut next = RootRequest { key_kind: *key_kind, ..RootRequest::new(state, cluster, session.now(), name) };
     next.history.allows_self_signed = allows_self_signed;
@@ -313,7 +313,7 @@ pub async fn roll_back(session: &dyn Session, request: RollbackRequest) -> Resul
         if !request.cancels_rollback {
             return Ok(());
         }
-        view.state().require(ROTATIONS)?;
+        view.state().cluster().require(ROTATIONS)?;
     }
     log::warn!(%rotation, accessor = view.accessor.map(log::display), "an operator is rolling back a rotation of the root");
     session.propose(Command::RollBack { rotation }).await?;

@@ -51,11 +51,11 @@ pub fn read(context: &ServerContext, state: &State) -> StatusResponse {
         applied_index: summary.applied,
         snapshot_index: summary.snapshot,
         snapshot_transfers: snapshot_transfers::entries(state, &summary),
-        feature_level: state.feature_level().0,
+        feature_level: state.cluster().feature_level().0,
         upgrade: Some(upgrade(state)).filter(UpgradeProgress::is_in_progress).as_ref().map(upgrade_status),
         log_time: context.now().to_string(),
         clock_ready: summary.is_clock_ready,
-        halted: state.is_halted(),
+        halted: state.cluster().is_halted(),
         issuance_count: issuances.length(),
         issuance_head: issuances.head().to_string(),
         issuance_live: issuances.unexpired(),
@@ -85,7 +85,7 @@ fn bundle(state: &State) -> BundleStatus {
                 .unwrap_or_default(),
         }
     };
-    BundleStatus { revision: state.bundle_revision().0, servers: state.members().map(entry).collect() }
+    BundleStatus { revision: state.bundle_revision().0, servers: state.cluster().members().map(entry).collect() }
 }
 
 fn ca(state: &State, last_error: Option<String>) -> CaSummary {
@@ -134,7 +134,7 @@ pub fn upgrade_status(upgrade: &UpgradeProgress) -> UpgradeStatus {
 
 /// Returns the servers, ordered by node ID.
 pub fn members(context: &ServerContext, state: &State, summary: &ReplicaSummary) -> Vec<MemberEntry> {
-    state.members().map(|member| member_entry(context, state, member, summary)).collect()
+    state.cluster().members().map(|member| member_entry(context, state, member, summary)).collect()
 }
 
 fn member_entry(context: &ServerContext, state: &State, member: &Member, summary: &ReplicaSummary) -> MemberEntry {
@@ -150,7 +150,7 @@ fn member_entry(context: &ServerContext, state: &State, member: &Member, summary
         certificate_expiry: member.certificate.as_ref().map(|certificate| certificate.not_after.to_string()),
         reachable: summary.is_reachable(member.node),
         replication_lag: summary.lag_of(member.node),
-        admitted_by: state.admitted_by(member.node).map(|creator| creator.to_string()),
+        admitted_by: state.cluster().admitted_by(member.node).map(|creator| creator.to_string()),
         key_encryption: reports::key_encryption(context, member.node),
     }
 }

@@ -100,8 +100,9 @@ impl Dev {
             let is_settled = |server: &Server| {
                 let context = server.context();
                 let (status, state) = (context.replica.status(), &context.replica.state().state);
-                let can_issue = context.issuance_service.issuer().is_some() || state.is_halted();
+                let can_issue = context.issuance_service.issuer().is_some() || state.cluster().is_halted();
                 let is_current = state
+                    .cluster()
                     .member(context.identity.node)
                     .is_some_and(|member| member.addresses == advertised_addresses(server.config()));
                 context.removal_reason().is_some() || (status.heard_leader.is_some() && can_issue && is_current)
@@ -219,7 +220,7 @@ fn is_ready(server: &Server, count: usize) -> bool {
     context.replica.status().leadership.membership.voters.len() == count
         && issuers >= count
         && context.issuance_service.issuer().is_some()
-        && issuing.state.member(context.identity.node).is_some_and(|member| member.certificate.is_some())
+        && issuing.state.cluster().member(context.identity.node).is_some_and(|member| member.certificate.is_some())
 }
 
 /// Describes the servers that are not ready yet.

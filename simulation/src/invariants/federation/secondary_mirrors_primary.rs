@@ -124,7 +124,7 @@ impl SecondaryMirrorsPrimary {
                 .check_issuer_unexpired(
                     context.datacenter,
                     issuance,
-                    applied.before.clock().to_cluster_time(applied.commands.stamp),
+                    applied.before.cluster().clock().to_cluster_time(applied.commands.stamp),
                 ),
             _ => Ok(()),
         }

@@ -49,7 +49,8 @@ impl Default for IssuanceLogComplete {
 
 impl Invariant for IssuanceLogComplete {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let mut now = applied.before.clock().to_cluster_time(applied.commands.stamp).max(applied.before.now());
+        let mut now =
+            applied.before.cluster().clock().to_cluster_time(applied.commands.stamp).max(applied.before.now());
         self.latest = self.latest.max(now);
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             if let (Command::SetTimeBack { .. }, Outcome::Done) = (&proposal.command, outcome) {

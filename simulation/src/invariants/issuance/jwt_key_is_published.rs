@@ -27,7 +27,7 @@ pub(crate) struct JwtKeyIsPublished {
 impl Invariant for JwtKeyIsPublished {
     fn on_first_apply(&mut self, _context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let after = &applied.after;
-        let Some(own) = after.cluster().map(|cluster| &cluster.datacenter) else { return };
+        let Some(own) = after.cluster().identity().map(|cluster| &cluster.datacenter) else { return };
         if after.modified(&WatchKey::JwtKeys).0 != applied.index {
             return;
         }

@@ -68,16 +68,16 @@ impl Invariant for NoIssuanceWhileHalted {
                 context.shared.violate(NAME, format!("{name}, entry {}: {text}", applied.index));
             }
         }
-        let Some(cluster) = applied.after.cluster() else { return };
+        let Some(cluster) = applied.after.cluster().identity() else { return };
         let expected = self.datacenters.entry(context.datacenter).or_default();
-        let is_mismatch =
-            cluster.is_halted != expected.is_halted || applied.after.is_primary_halted() != expected.is_primary_halted;
+        let is_mismatch = cluster.is_halted != expected.is_halted
+            || applied.after.cluster().is_primary_halted() != expected.is_primary_halted;
         if is_mismatch {
             let text = format!(
                 "after entry {}, the state has (halted, primary halted) {:?}, expected {:?} from the committed \
                  commands",
                 applied.index,
-                (cluster.is_halted, applied.after.is_primary_halted()),
+                (cluster.is_halted, applied.after.cluster().is_primary_halted()),
                 (expected.is_halted, expected.is_primary_halted)
             );
             context.shared.violate(NAME, text);

@@ -20,7 +20,7 @@ pub(crate) struct TrustDomainConstant {
 
 impl Invariant for TrustDomainConstant {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
-        if let Some(cluster) = applied.after.cluster() {
+        if let Some(cluster) = applied.after.cluster().identity() {
             self.compare(context, &cluster.trust_domain, &format!("entry {}", applied.index));
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
@@ -33,7 +33,7 @@ impl Invariant for TrustDomainConstant {
     }
 
     fn on_snapshot_install(&mut self, context: &InvariantContext<'_>, installed: &InstalledSnapshot) {
-        if let Some(cluster) = installed.state.cluster() {
+        if let Some(cluster) = installed.state.cluster().identity() {
             self.compare(context, &cluster.trust_domain, &format!("a snapshot of {}", installed.host));
         }
     }

@@ -63,7 +63,7 @@ fn derived_from(command: &Command) -> Option<(Revision, RevisionReader)> {
     };
     let rotation: RevisionReader = |_, state| state.rotation().map(|rotation| rotation.modified);
     let removed: RevisionReader = |command, state| match command {
-        Command::RemoveServer { node, .. } => state.member(*node).map(|member| member.modified),
+        Command::RemoveServer { node, .. } => state.cluster().member(*node).map(|member| member.modified),
         _ => None,
     };
     Some(match command {

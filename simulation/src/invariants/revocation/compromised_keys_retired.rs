@@ -32,7 +32,8 @@ impl Invariant for CompromisedKeysRetired {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {
                 (Command::RemoveServer { node, .. }, Outcome::Done)
-                    if applied.before.supports(COMPROMISE) && applied.before.member(*node).is_some() =>
+                    if applied.before.cluster().supports(COMPROMISE)
+                        && applied.before.cluster().member(*node).is_some() =>
                 {
                     self.exposed_keys.insert(*node, keys_in_use(&applied.before));
                 }
@@ -63,7 +64,7 @@ fn keys_in_use(state: &State) -> BTreeSet<KeyId> {
         root.phase != RootPhase::Retired || !state.tainted(&root.made.id).is_some_and(|it| it.is_compromised)
     });
     // The servers of a secondary datacenter hold no private keys of mesh roots.
-    mesh.retain(|_| state.primary().is_none());
+    mesh.retain(|_| state.cluster().primary().is_none());
     let roots = mesh.iter().map(|root| root.made.id).chain(state.roots(Ca::Server).active().map(|root| root.made.id));
     roots.chain(state.requested_root().filter(|it| it.sealed_key.is_some()).map(|it| it.key)).collect()
 }

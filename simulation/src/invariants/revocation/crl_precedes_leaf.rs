@@ -67,7 +67,7 @@ pub(in crate::invariants) fn record_exemptions(
     let (before, after) = (&applied.before, &applied.after);
     let [was_active, active] = [before, after].map(|state| state.roots(Ca::Mesh).active().map(|root| root.made.id));
     let is_enforced = model.verifiers.values().any(Verifier::is_protected);
-    let activated = active.filter(|_| active != was_active && after.primary().is_none());
+    let activated = active.filter(|_| active != was_active && after.cluster().primary().is_none());
     if let Some(root) = activated.and_then(|id| before.roots(Ca::Mesh).find(&id)) {
         let must_wait = must_rotation_wait(before, root, after.now());
         if is_enforced && must_wait {

@@ -26,7 +26,7 @@ impl Invariant for RevokedRootStaysRevoked {
         if context.datacenter != PRIMARY {
             return;
         }
-        if applied.before.supports(BANNED_ROOT_KEYS) {
+        if applied.before.cluster().supports(BANNED_ROOT_KEYS) {
             self.0.extend(applied.after.tainted_roots().map(|tainted| tainted.root));
             for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
                 if let (Command::RevokeRoot { root, .. }, Outcome::Done) = (&proposal.command, outcome) {

@@ -27,7 +27,7 @@ impl Invariant for AcknowledgementCoversAgents {
             self.connections = agents().filter_map(|agent| Some((agent.host.clone(), agent.connection()?))).collect();
             return;
         }
-        for member in applied.after.members() {
+        for member in applied.after.cluster().members() {
             let has_acknowledged =
                 |state: &State| state.acknowledgement(member.node).is_some_and(|it| it.bundle == bundle);
             if has_acknowledged(&applied.before) || !has_acknowledged(&applied.after) {
@@ -39,7 +39,7 @@ impl Invariant for AcknowledgementCoversAgents {
                 let silence = Duration::from_micros(shared.clock.micros() - before.heard_at);
                 let is_live = agent.connection().is_some_and(|current| current.since == before.since)
                     && silence < Parameters::current().disconnected_agent_grace
-                    && applied.after.agents().any(|known| known.node.as_str() == agent.name);
+                    && applied.after.cluster().agents().any(|known| known.node.as_str() == agent.name);
                 let cached = agent.knows().and_then(|caches| caches.followed.bundle());
                 let revision = cached.map_or(Revision(0), |cached| cached.revision);
                 if is_live && revision < bundle {

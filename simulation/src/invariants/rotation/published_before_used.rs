@@ -20,7 +20,7 @@ impl Invariant for PublishedBeforeUsed {
         if applied.after.roots(Ca::Mesh).find(&former).is_none() {
             return;
         }
-        for member in applied.before.members() {
+        for member in applied.before.cluster().members() {
             // A server that has not applied the new root yet counts as unreachable and is exempt. It fetches the trust
             // bundle before it serves requests again.
             let mut views = context.views.values();

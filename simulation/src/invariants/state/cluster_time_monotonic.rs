@@ -49,7 +49,7 @@ impl Invariant for ClusterTimeMonotonic {
         // A single server can start with a wrong clock, become the leader and commit within one step.
         self.on_step_end(context);
         let (before, after) = (applied.before.now(), applied.after.now());
-        let stamp = applied.before.clock().to_cluster_time(applied.commands.stamp);
+        let stamp = applied.before.cluster().clock().to_cluster_time(applied.commands.stamp);
         let clock: &SimulationClock = &context.shared.clock;
         // A leader's first entry contains no commands other than `RecordClocks`.
         let has_commands =

@@ -28,7 +28,7 @@ impl Invariant for NoPrematureExpiry {
                     | Command::ReplicateFromPrimary(_)
             )
         };
-        if !applied.before.supports(CLOCKS)
+        if !applied.before.cluster().supports(CLOCKS)
             || ahead < AHEAD_MIN
             || applied.commands.proposals.iter().any(|proposal| deletes(&proposal.command))
         {

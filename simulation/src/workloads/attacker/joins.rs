@@ -103,10 +103,9 @@ impl Attacker {
         let host = self.worker.any_server();
         let store = request.store_id.clone();
         let response = timeout(GRPC_TIMEOUT, self.send_join(&host, request)).await;
-        let is_member =
-            self.worker.shared.servers.values().filter_map(|server| server.context()).any(|context| {
-                context.replica.state().state.members().any(|member| member.store.0.as_slice() == &*store)
-            });
+        let is_member = self.worker.shared.servers.values().filter_map(|server| server.context()).any(|context| {
+            context.replica.state().state.cluster().members().any(|member| member.store.0.as_slice() == &*store)
+        });
         let response = match response {
             Ok(Ok(joined)) => format!("admitted as server {}", joined.node_id),
             Ok(Err(status)) => {

@@ -84,11 +84,11 @@ impl Attacker {
             return None;
         }
         let key_holder = self.worker.shared.servers[&stolen.host].context()?;
-        let (root, key, member) = (stolen.root.clone(), self.new_key(), state.members().next()?.clone());
+        let (root, key, member) = (stolen.root.clone(), self.new_key(), state.cluster().members().next()?.clone());
         let now = self.worker.shared.clock.now();
         let to_sign = ServerToSign {
             csr: VerifiedServerCsr::for_local_key(&*key),
-            cluster: state.cluster()?,
+            cluster: state.cluster().identity()?,
             member: &member,
             now,
             ttl: FORGED_TTL,

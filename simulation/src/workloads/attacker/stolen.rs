@@ -111,7 +111,8 @@ impl StolenMaterial {
         if is_changed(WatchKey::Revocations) {
             state.revocations().all().for_each(|it| self.steal(Credential::Leaf(it.serial), index));
         }
-        let Some(own) = state.cluster().filter(|_| datacenter == PRIMARY).map(|it| it.datacenter.clone()) else {
+        let Some(own) = state.cluster().identity().filter(|_| datacenter == PRIMARY).map(|it| it.datacenter.clone())
+        else {
             return;
         };
         let tables = [WatchKey::Roots(Ca::Mesh), WatchKey::Members, WatchKey::Issuers, WatchKey::RemoteIssuers];
@@ -119,7 +120,7 @@ impl StolenMaterial {
             self.collect_certificates(state, &own);
         }
         // Older feature levels do not record cross-signatures (docs/reference/advisories.md).
-        if !applied.before.supports(levels::EXPOSURE) {
+        if !applied.before.cluster().supports(levels::EXPOSURE) {
             return;
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
@@ -161,7 +162,7 @@ impl StolenMaterial {
                 }
                 self.valid_from = self.valid_from.max(cross_cert.not_before);
             }
-            for member in state.members() {
+            for member in state.cluster().members() {
                 self.roots_of_servers.entry(member.node).or_default().insert(id);
             }
         }

@@ -106,10 +106,16 @@ impl LivenessChecker {
             self.shared.mark(CoveragePoint::RefusedWithoutPrimary);
             return true;
         }
-        if response.status == 503 && state.clock().is_too_far_ahead() && response.text().contains("clock set-back") {
+        if response.status == 503
+            && state.cluster().clock().is_too_far_ahead()
+            && response.text().contains("clock set-back")
+        {
             return true;
         }
-        if response.status == 503 && state.is_halted() && matches!(response.code.as_str(), "halted" | "halt_unknown") {
+        if response.status == 503
+            && state.cluster().is_halted()
+            && matches!(response.code.as_str(), "halted" | "halt_unknown")
+        {
             return true;
         }
         let Some(staleness_max) = self.shared.scenario.federation.token_staleness_max else { return false };

@@ -24,7 +24,7 @@ pub(crate) async fn propose(
     let applied = request.api_state.context.replica.state();
     let is_annotated =
         object.annotations != Annotations::default() || applied.state.acl().annotations(&object.object.id()).is_some();
-    if !is_annotated || !applied.state.supports(ANNOTATIONS) {
+    if !is_annotated || !applied.state.cluster().supports(ANNOTATIONS) {
         return request.propose(object.object.into_command(expected)).await;
     }
     let proposed = request.propose(Command::PutAnnotated { expected, object: Box::new(object) }).await?;

@@ -31,7 +31,7 @@ use crate::http::{
 pub(crate) async fn bootstrap(request: RequestContext, body: BootstrapRequest) -> Reply<TokenEntry> {
     let secret = chosen_uuid("BootstrapSecret", body.bootstrap_secret.as_ref().map(Secret::expose), None)?;
     let applied = request.api_state.context.replica.state();
-    applied.state.require_primary("the first management token")?;
+    applied.state.cluster().require_primary("the first management token")?;
     require_operator(&request)?;
     // If the local state shows that ACLs are already bootstrapped, reject without proposing a command.
     let reset = match applied.state.acl().bootstrapped() {

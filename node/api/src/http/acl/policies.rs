@@ -91,7 +91,7 @@ pub(crate) async fn create(request: RequestContext, body: PolicyRequest) -> Repl
     }
     let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::AclWrite(&draft.namespace), view.state())?;
-    view.state().require_primary("a policy")?;
+    view.state().cluster().require_primary("a policy")?;
     check_policy_name(&draft.policy.name, None, view.state())?;
     let id = PolicyId(random_uuid(&request.api_state.context));
     put(&request, id, None, draft).await
@@ -109,7 +109,7 @@ pub(crate) async fn update(request: RequestContext, body: PolicyRequest) -> Repl
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("Policy ID in URL and payload do not match".into()));
     }
-    view.state().require_primary("a policy")?;
+    view.state().cluster().require_primary("a policy")?;
     check_policy_name(&draft.policy.name, Some(former), view.state())?;
     put(&request, id, Some(former), draft).await
 }

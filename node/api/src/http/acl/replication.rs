@@ -12,7 +12,7 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 pub(crate) async fn read(request: RequestContext) -> Reply<AclReplicationStatus> {
     let view = request.local_view()?;
     let state = view.state();
-    let primary = state.primary();
+    let primary = state.cluster().primary();
     let [policies, tokens] = [Table::Policies, Table::Tokens].map(|table| state.replication_progress(table));
     let contact = policies.heard_at.min(tokens.heard_at);
     let replication = AclReplicationStatus {

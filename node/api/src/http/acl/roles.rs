@@ -75,10 +75,10 @@ pub(crate) async fn create(request: RequestContext, body: RoleRequest) -> Reply<
         return Err(HttpError::BadRequest("Cannot specify the ID when creating a new role".into()));
     }
     let view = request.committed_view().await?;
-    view.state().require(ROLES)?;
+    view.state().cluster().require(ROLES)?;
     let namespace = draft.namespace.clone().map_or_else(|| request.namespace(), Ok)?;
     view.caller.require(RequiredPermission::AclWrite(&namespace), view.state())?;
-    view.state().require_primary("a role")?;
+    view.state().cluster().require_primary("a role")?;
     let id = RoleId(random_uuid(&request.api_state.context));
     let (created, modified) = (Revision::default(), Revision::default());
     let form = draft.form.clone();
@@ -95,7 +95,7 @@ pub(crate) async fn update(request: RequestContext, body: RoleRequest) -> Reply<
     }
     let view = request.committed_view().await?;
     let former = find_role(&view, id, true)?;
-    view.state().require_primary("a role")?;
+    view.state().cluster().require_primary("a role")?;
     let namespace = parse_namespace(former.namespace())?;
     if draft.namespace.as_ref().is_some_and(|named| *named != namespace) {
         return Err(HttpError::BadRequest(format!("Cannot change the Namespace of a role, which is `{namespace}`")));
@@ -112,12 +112,12 @@ pub(crate) async fn update(request: RequestContext, body: RoleRequest) -> Reply<
 pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     let role = id(&request)?;
     let view = request.committed_view().await?;
-    view.state().require_primary("a role")?;
+    view.state().cluster().require_primary("a role")?;
     if view.state().acl().role(role).is_some() {
         find_role(&view, role, true)?;
     }
     // Roles cannot exist below this feature level, so there is nothing to delete.
-    if view.state().supports(ROLES) {
+    if view.state().cluster().supports(ROLES) {
         request.propose(Command::DeleteRole { role }).await?;
     }
     request.respond_true()

@@ -32,7 +32,7 @@ pub(crate) async fn write_setting(request: RequestContext, body: TokenSecretsSet
     let view = request.committed_view().await?;
     let current = view.state().acl().secret_key();
     if is_readable != current.is_some() {
-        view.state().require(ANNOTATIONS)?;
+        view.state().cluster().require(ANNOTATIONS)?;
         let key = is_readable.then(|| generate_key(&request, view.state())).transpose()?;
         let expected = current.map(|key| key.modified).unwrap_or_default();
         request.propose(Command::SetTokenSecretKey { expected, key }).await?;
@@ -43,8 +43,9 @@ pub(crate) async fn write_setting(request: RequestContext, body: TokenSecretsSet
 fn generate_key(request: &RequestContext, state: &State) -> Result<Box<TokenSecretKey>, HttpError> {
     let (context, mut key) = (&request.api_state.context, Zeroizing::new([0; KEY_BYTES]));
     context.entropy.fill(&mut *key);
-    let recovery = state.cluster().and_then(|cluster| cluster.recovery.clone());
-    let sealed = context.builtin.seal_bytes(&*key, &SealRecipients { slots: state.sealing_slots(), recovery });
+    let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
+    let sealed =
+        context.builtin.seal_bytes(&*key, &SealRecipients { slots: state.cluster().sealing_slots(), recovery });
     let sealed = sealed.map_err(|error| HttpError::Internal(format_chain(&error)))?;
     Ok(Box::new(TokenSecretKey { id: random_uuid(&request.api_state.context), sealed, modified: Default::default() }))
 }

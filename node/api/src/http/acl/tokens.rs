@@ -140,7 +140,7 @@ pub(crate) async fn create(request: RequestContext, body: TokenRequest) -> Reply
     let view = request.committed_view().await?;
     if draft.is_local != Some(true) {
         // Check this before resolving links, because they may exist in the primary and not be replicated here yet.
-        view.state().require_primary(GLOBAL_TOKEN)?;
+        view.state().cluster().require_primary(GLOBAL_TOKEN)?;
     }
     let (accessor, secret) = (draft.accessor, draft.secret);
     let (accessor, secret) = (
@@ -187,10 +187,10 @@ pub(crate) async fn update(request: RequestContext, body: TokenRequest) -> Reply
     let view = request.committed_view().await?;
     let former = find_token(&view, accessor(&request)?, request.now(), true)?;
     if !former.is_local {
-        view.state().require_primary(GLOBAL_TOKEN)?;
+        view.state().cluster().require_primary(GLOBAL_TOKEN)?;
     }
     if former.is_anonymous() {
-        view.state().require(PERMISSIONS)?;
+        view.state().cluster().require(PERMISSIONS)?;
     }
     let (expected, form) = (former.modified, draft.form.clone());
     let token = draft.into_updated(view.state(), former)?;

@@ -41,7 +41,7 @@ const COMPLETION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// `GET /v1/carrack/crl`
 pub(crate) async fn read(request: RequestContext) -> Reply<Text> {
     let (mut view, _) = request.watched(WatchKey::Crls).await?;
-    view.state().require(CRLS)?;
+    view.state().cluster().require(CRLS)?;
     check_not_on_hold(view.state())?;
     let deadline = Instant::now() + COMPLETION_WAIT;
     while let Some(gap) = gap(view.state()) {
@@ -61,7 +61,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<Text> {
 pub(crate) async fn changes(request: RequestContext) -> Reply<CrlChanges> {
     let changes = request.read(WatchKey::Crls, |view| {
         let (state, trusted) = (view.state(), view.state().trusted_signers());
-        state.require(CRLS)?;
+        state.cluster().require(CRLS)?;
         check_not_on_hold(state)?;
         // A later index comes from log entries that a restore has lost.
         let known = Some(Revision(request.parameters.index)).filter(|known| *known <= state.crl_revision());

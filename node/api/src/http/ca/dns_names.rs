@@ -116,7 +116,7 @@ pub(crate) async fn change(request: RequestContext, body: ServiceNamesRequest) -
     let mut tries = 0;
     loop {
         let view = request.committed_view().await?;
-        view.state().require_primary("a service's DNS names")?;
+        view.state().cluster().require_primary("a service's DNS names")?;
         let allowed = wanted.add.iter().try_for_each(|name| check_name_under_roots(view.state(), name));
         allowed.map_err(HttpError::BadRequest)?;
         tries += 1;

@@ -77,7 +77,7 @@ pub(crate) async fn revoke(request: RequestContext) -> Reply<bool> {
         HttpError::BadRequest("a key id must have 40 hexadecimal digits: run `carrack jwt keys` to list the ids".into())
     })?;
     let view = request.committed_view().await?;
-    view.state().require_primary("a JWT signing key")?;
+    view.state().cluster().require_primary("a JWT signing key")?;
     if view.state().jwt_key(&key).is_none() {
         return Err(HttpError::NotFound(format!("there is no JWT signing key {}", jwk::key_id(&key))));
     }

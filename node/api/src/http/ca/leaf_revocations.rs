@@ -75,7 +75,8 @@ const fn is_from_primary(request: &RequestContext) -> bool {
 
 /// Sends the request on to the primary, with another body.
 async fn send_to_primary(request: &RequestContext, view: &StateView, body: Bytes) -> Result<Response, HttpError> {
-    let Some(primary) = view.state().primary().filter(|_| view.token().is_ok_and(|token| !token.is_local)) else {
+    let Some(primary) = view.state().cluster().primary().filter(|_| view.token().is_ok_and(|token| !token.is_local))
+    else {
         return Err(HttpError::PermissionDenied("the token is local to this datacenter".into()));
     };
     let head = Request::put(request.route.path).body(()).map_err(|error| HttpError::Internal(error.to_string()))?;
@@ -92,11 +93,11 @@ pub(crate) async fn revoke_all(request: RequestContext, body: BulkRevocationRequ
 
     // This request cannot be sent back, so only the primary can complete it for a global token.
     if is_from_primary(&request) && view.token().is_ok_and(|token| !token.is_local) {
-        state.require_primary("a revocation")?;
+        state.cluster().require_primary("a revocation")?;
     }
 
     let mut result = leaf_revocation::revoke_all(&request, state, &selector, &reason).await?;
-    if state.primary().is_none() {
+    if state.cluster().primary().is_none() {
         return request.json(&result);
     }
 

@@ -45,16 +45,16 @@ pub(crate) async fn replace(request: RequestContext, body: RecoveryKeyRequest) -
 }
 
 fn describe(state: &State) -> RecoveryKeyResponse {
-    let wanted = state.cluster().and_then(|cluster| cluster.recovery.as_ref());
+    let wanted = state.cluster().identity().and_then(|cluster| cluster.recovery.as_ref());
     let keys = sealed_records(state).filter(|record| record.key().is_some_and(|key| key.recovery.as_ref() != wanted));
-    let recipients = state.reviewer_token_recipients();
+    let recipients = state.cluster().reviewer_token_recipients();
     let tokens = state.logins().methods().filter(|method| method.kind == KUBERNETES).filter(|method| {
         Settings::from_stored(&method.config).is_ok_and(|it| it.token.is_some_and(|token| !token.is_for(&recipients)))
     });
     let tokens = tokens.map(|method| format!("the reviewer token of the auth method `{}`", method.name));
     let succession_key = lacks_succession_key(state).then(|| "the succession key".to_owned());
     RecoveryKeyResponse {
-        recipients: state.recovery_recipients().map(str::to_owned).collect(),
+        recipients: state.cluster().recovery_recipients().map(str::to_owned).collect(),
         pending: keys.map(|record| record.to_string()).chain(tokens).chain(succession_key).collect(),
     }
 }

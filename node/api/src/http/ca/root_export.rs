@@ -15,7 +15,7 @@ use crate::http::{error::HttpError, request::context::RequestContext, response::
 pub(crate) async fn read(request: RequestContext) -> Reply<SealedRoot> {
     let view = request.committed_view().await?;
     let state = view.state();
-    state.require_primary("the root key")?;
+    state.cluster().require_primary("the root key")?;
     let active = state.roots(Ca::Mesh).active();
     let stored = &active.ok_or_else(|| HttpError::Unavailable("there is no active root yet".into()))?.made;
     let Some(sealed) = &stored.sealed_key else {

@@ -121,7 +121,7 @@ fn roots(state: &State) -> Result<RootsResponse, HttpError> {
 
 /// Returns the trust domain and the cluster id.
 fn cluster_names(state: &State) -> (String, String) {
-    let cluster = state.cluster();
+    let cluster = state.cluster().identity();
     let trust_domain = cluster.map(|cluster| cluster.trust_domain.to_string());
     (trust_domain.unwrap_or_default(), cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default())
 }

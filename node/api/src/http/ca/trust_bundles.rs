@@ -131,7 +131,7 @@ fn endpoint_id(text: &str) -> Result<SpiffeUri, HttpError> {
 /// configured first.
 fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Result<(), HttpError> {
     let domain = id.trust_domain();
-    let is_own = state.cluster().is_some_and(|cluster| cluster.trust_domain == *domain);
+    let is_own = state.cluster().identity().is_some_and(|cluster| cluster.trust_domain == *domain);
     let advice = if domain == served {
         "also set Bundle (--bundle FILE)".to_owned()
     } else if is_own || state.federated_bundle(domain).is_some() {
@@ -150,7 +150,7 @@ pub(crate) async fn put(request: RequestContext, body: BundleRequest) -> Reply<F
     let trust_domain = trust_domain(&request)?;
     let wanted = BundleUpdate::new(body)?;
     let view = request.committed_view().await?;
-    view.state().require_primary("a bundle of another trust domain")?;
+    view.state().cluster().require_primary("a bundle of another trust domain")?;
     let former = view.state().federated_bundle(&trust_domain);
     let document = wanted.document.or_else(|| former.map(|former| former.document.clone())).unwrap_or_default();
     let endpoint = wanted.endpoint.or_else(|| former.and_then(|former| former.endpoint.clone()));
@@ -179,7 +179,7 @@ pub(crate) async fn put(request: RequestContext, body: BundleRequest) -> Reply<F
 pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     let trust_domain = trust_domain(&request)?;
     let view = request.committed_view().await?;
-    view.state().require_primary("a bundle of another trust domain")?;
+    view.state().cluster().require_primary("a bundle of another trust domain")?;
     if view.state().federated_bundle(&trust_domain).is_none() {
         return Err(HttpError::NotFound("no bundle is configured for this trust domain".into()));
     }

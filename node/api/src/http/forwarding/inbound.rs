@@ -52,9 +52,9 @@ fn check_forwarder(state: &State, forwarder: &Forwarder, request: &ForwardedRequ
         return Err(format!("an operator has revoked {server}, so it cannot forward requests; use another server"));
     }
     let Some(caller) = request.caller else { return Ok(()) };
-    let is_allowed = server.zip(state.primary()).is_some_and(|(server, primary)| {
+    let is_allowed = server.zip(state.cluster().primary()).is_some_and(|(server, primary)| {
         // Another server of this datacenter passes on a request that it has admitted in the same way.
-        let is_own = state.cluster().is_some_and(|own| own.id == server.cluster);
+        let is_own = state.cluster().identity().is_some_and(|own| own.id == server.cluster);
         let is_trusted = server.datacenter == *primary || is_own;
         match (caller, server_read(&request.method, path)) {
             (AttestedCaller::TokenDigest(_), _) | (AttestedCaller::Server, ServerRead::ByPrimary) => is_trusted,
@@ -100,7 +100,7 @@ pub(crate) async fn handle_forwarded(
     // The forwarding server waits until its datacenter has replicated this revision, so it must be a revision of the
     // primary's log.
     let state = &api_state.context.replica.state().state;
-    let index = table.map_or(0, |table| match state.primary() {
+    let index = table.map_or(0, |table| match state.cluster().primary() {
         Some(_) => state.replication_progress(table).cursor.revision.0,
         None => state.table_revision(table).0,
     });

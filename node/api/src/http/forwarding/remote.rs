@@ -90,7 +90,7 @@ async fn read_as_server(
     }
     RequiredPermission::OperatorRead.check(token.accessor, &state.authorizer_in(token, datacenter))?;
     let is_for_primary = |name: &&str| *name == datacenter || route.server_read == ServerRead::ByPrimary;
-    let response = match state.primary().map(|primary| primary.as_str()).filter(is_for_primary) {
+    let response = match state.cluster().primary().map(|primary| primary.as_str()).filter(is_for_primary) {
         // The primary trusts no secondary, so it checks the token itself.
         Some(primary) => request.forward_via(api_state, route, parameters, primary, datacenter).await?,
         None => {

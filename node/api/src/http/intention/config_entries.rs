@@ -106,7 +106,7 @@ async fn propose_cas(
 /// Rejects check-and-set in a secondary datacenter. Reads there return indexes from the secondary's log, but the write
 /// is compared with the primary's log, so the indexes would match only by chance.
 fn refuse_cas_in_secondary(state: &State, expected: Option<Revision>) -> Result<(), HttpError> {
-    let (Some(index), Some(primary)) = (expected, state.primary()) else { return Ok(()) };
+    let (Some(index), Some(primary)) = (expected, state.cluster().primary()) else { return Ok(()) };
     Err(HttpError::BadRequest(format!(
         "cannot use cas={index} in a secondary datacenter: intentions are written in the primary datacenter \
          `{primary}`, which has different indexes; read and write the entry with `?dc={primary}`, or omit cas"

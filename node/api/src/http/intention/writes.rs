@@ -85,7 +85,7 @@ pub(crate) async fn update(request: RequestContext, body: IntentionRequest) -> R
     }
     let view = request.committed_view().await?;
     let former = find_writable_by_id(&request, &view, id)?;
-    view.state().require_primary(AN_INTENTION)?;
+    view.state().cluster().require_primary(AN_INTENTION)?;
     draft.check_same(&former.source, &former.destination)?;
     draft.row.legacy_id = Some(id);
     let verified = verified_with_meta(&mut draft, Some(former))?;
@@ -112,7 +112,7 @@ pub(crate) async fn check_writable(
 ) -> Result<(StateView, Party), HttpError> {
     let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::IntentionWrite(destination), view.state())?;
-    view.state().require_primary(AN_INTENTION)?;
+    view.state().cluster().require_primary(AN_INTENTION)?;
     let known = view.state().intentions().stored_spelling(destination);
     Ok((view, known))
 }

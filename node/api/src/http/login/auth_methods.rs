@@ -65,7 +65,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
 
 async fn write(request: &RequestContext, draft: MethodDraft) -> Reply<MethodEntry> {
     let view = request.committed_view().await?;
-    view.state().require(LOGINS)?;
+    view.state().cluster().require(LOGINS)?;
     let form = draft.form.clone();
     let (method, warning) = draft.into_method(&request.api_state.context, view.state()).await?;
     let expected = view.state().logins().method(&method.name).map(|former| former.modified).unwrap_or_default();

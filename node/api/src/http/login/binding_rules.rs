@@ -77,7 +77,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
 
 async fn write(request: &RequestContext, expected: Revision, id: Uuid, draft: RuleDraft) -> Reply<RuleEntry> {
     let view = request.committed_view().await?;
-    view.state().require(LOGINS)?;
+    view.state().cluster().require(LOGINS)?;
     if let Some(name) = &draft.method {
         unix::ensure_built_in(request, view.state(), name).await?;
     }

@@ -34,7 +34,7 @@ pub(crate) async fn agent_token(
     ttl: Duration,
 ) -> Reply<JoinToken> {
     let view = request.committed_view().await?;
-    let warning = view.state().agent(&name).map(|agent| {
+    let warning = view.state().cluster().agent(&name).map(|agent| {
         format!(
             "an agent named `{name}` already joined at {}. A new agent that joins with this token replaces the \
              existing agent, which then stops serving. Give each host a unique name",
@@ -71,17 +71,23 @@ fn entries(state: &State, connected: &BTreeMap<Digest, ConnectedAgent>, after: &
             joined_at: agent.joined_at.to_string(),
             connected_here: here.is_some(),
             bundle_revision: here.map(|here| here.has_bundle.0),
-            feature_level: state.level_of(&Reader::Agent(agent.public_key)).0,
+            feature_level: state.cluster().level_of(&Reader::Agent(agent.public_key)).0,
         }
     };
-    state.agents().skip_while(|agent| agent.node.as_str() <= after).take(AGENTS_LISTED_MAX).map(entry).collect()
+    state
+        .cluster()
+        .agents()
+        .skip_while(|agent| agent.node.as_str() <= after)
+        .take(AGENTS_LISTED_MAX)
+        .map(entry)
+        .collect()
 }
 
 /// `DELETE /v1/carrack/agents/<node>`
 pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
     let view = request.committed_view().await?;
     let node = request.name("node name")?;
-    let agent = view.state().agent(&node);
+    let agent = view.state().cluster().agent(&node);
     let agent = agent.ok_or_else(|| {
         HttpError::NotFound(format!(
             "no agent is named `{}`; run `carrack agent list` to see the known agents",

@@ -12,8 +12,9 @@ use crate::http::{error::HttpError, request::context::RequestContext, response::
 /// `GET /v1/carrack/audit`
 pub(crate) async fn servers(request: RequestContext) -> Reply<AuditServers> {
     let view = request.local_view()?;
-    let servers = view.state().members().map(|member| member.name.to_string()).collect();
-    let node_ids = Some(view.state().members().map(|member| (member.name.to_string(), member.node.0)).collect());
+    let servers = view.state().cluster().members().map(|member| member.name.to_string()).collect();
+    let node_ids =
+        Some(view.state().cluster().members().map(|member| (member.name.to_string(), member.node.0)).collect());
     let datacenter = request.api_state.context.identity.datacenter.to_string();
     request.json(&AuditServers { datacenter, servers, node_ids })
 }
@@ -34,7 +35,13 @@ pub(crate) async fn read(request: RequestContext) -> Reply<AuditPage> {
     let newest = request.parameters.parsed("newest", |text| text.parse().map_err(|_| "expected a positive number"))?;
     let start = if newest.is_some() { Cursor::END } else { Cursor::default() };
     let cursor = request.parameters.parsed("cursor", str::parse)?.unwrap_or(start);
-    let server = request.local_view()?.state().members().find(|member| member.name.as_str() == request.text()).cloned();
+    let server = request
+        .local_view()?
+        .state()
+        .cluster()
+        .members()
+        .find(|member| member.name.as_str() == request.text())
+        .cloned();
     let server = server.ok_or_else(|| {
         let name = Redacted::new(request.text());
         HttpError::NotFound(format!(
@@ -42,7 +49,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<AuditPage> {
         ))
     })?;
     // Below that level, no server has an archive, and an older one would reject its name.
-    if log == LogName::Archive && !request.local_view()?.state().supports(AUDIT_ACTORS) {
+    if log == LogName::Archive && !request.local_view()?.state().cluster().supports(AUDIT_ACTORS) {
         let empty = AuditPage { lines: Vec::new(), cursor: cursor.to_string(), has_more: false };
         return request.json(&empty);
     }

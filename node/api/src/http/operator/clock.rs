@@ -32,11 +32,11 @@ fn entry(state: &State, now: Timestamp, clocks: &VoterClocks) -> ClockStatus {
     ClockStatus {
         log_time: now.to_string(),
         servers_time: clocks.agreed.map(|agreed| agreed.to_string()),
-        ahead_seconds: state.clock().ahead.as_secs(),
+        ahead_seconds: state.cluster().clock().ahead.as_secs(),
         measured_ahead_seconds: measured.map(|ahead| if ahead > AHEAD_MIN { ahead.as_secs() } else { 0 }),
         voters: clocks.voters,
         responding: clocks.answered,
-        is_issuing_stopped: state.clock().is_too_far_ahead(),
+        is_issuing_stopped: state.cluster().clock().is_too_far_ahead(),
         servers: clocks.read.iter().map(|(node, clock)| server(state, clocks, *node, *clock)).collect(),
     }
 }
@@ -64,7 +64,7 @@ pub(crate) async fn set_back(request: RequestContext, _: EmptyRequest) -> Reply<
     let until = Instant::now() + RECORD_TIMEOUT;
     loop {
         let state = &request.api_state.context.replica.state().state;
-        if matches_recorded_skew(state.clock(), request.now(), agreed) || Instant::now() >= until {
+        if matches_recorded_skew(state.cluster().clock(), request.now(), agreed) || Instant::now() >= until {
             break;
         }
         sleep(POLL_INTERVAL).await;

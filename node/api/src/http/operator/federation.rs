@@ -24,7 +24,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<FederationResponse> {
     let own = view.state().own_datacenter().ok_or(HttpError::NoLeader)?;
     let entry = FederationResponse {
         datacenter: own.name.to_string(),
-        primary: view.state().primary().unwrap_or(&own.name).to_string(),
+        primary: view.state().cluster().primary().unwrap_or(&own.name).to_string(),
         trust_domain: request.api_state.context.identity.trust_domain.to_string(),
         cluster_id: own.cluster.to_string(),
         wan_addresses: own.wan_addresses,

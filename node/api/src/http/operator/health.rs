@@ -89,7 +89,7 @@ fn update_gauges(request: &RequestContext) {
     metrics.set_agent_streams(agents.stream_count(), agents.topic_count());
     metrics.set_queue_depth(Queue::Signing, context.issuance_service.pool.waiting());
     let applied = context.replica.state();
-    metrics.set_halted(applied.state.is_halted());
+    metrics.set_halted(applied.state.cluster().is_halted());
     let ages = time_since_last_reports(&applied.state, context.replica.cluster_time());
     metrics.set_datacenter_report_ages(ages.map(|(name, age)| (name.to_string(), age)));
     let compromised = alerts::compromised_roots(context, &applied.state);

@@ -40,7 +40,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<MemberEntry>> {
 pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
     let view = request.committed_view().await?;
     let node = resolve_server(&view, request.text())?;
-    let is_requested = view.state().member(node).is_none_or(|member| member.is_leaving);
+    let is_requested = view.state().cluster().member(node).is_none_or(|member| member.is_leaving);
     if !is_requested && let Some(reason) = removal_block_reason(&request, node).await {
         let name = raft::name(view.state(), node);
         return Err(HttpError::Conflict(format!("cannot remove {name}; keep it running: {reason}")));
@@ -75,13 +75,15 @@ async fn removal_block_reason(request: &RequestContext, node: NodeId) -> Option<
 /// Finds a server by name, or else by node ID. The ID of a removed server is also accepted, so removal is idempotent.
 fn resolve_server(view: &StateView, text: &str) -> Result<NodeId, HttpError> {
     let state = view.state();
-    if let Some(member) = state.members().find(|member| member.name.as_str() == text) {
+    if let Some(member) = state.cluster().members().find(|member| member.name.as_str() == text) {
         return Ok(member.node);
     }
     let by_id = text.parse().ok().map(NodeId);
-    let by_id = by_id.filter(|node| state.member(*node).is_some() || state.removed_member(*node).is_some());
+    let by_id =
+        by_id.filter(|node| state.cluster().member(*node).is_some() || state.cluster().removed_member(*node).is_some());
     // The leader removes a revoked server automatically, and may be faster than the operator.
-    let revoked = state.removed_members().filter(|it| it.name.as_str() == text && state.has_revoked_issuer(it.node));
+    let revoked =
+        state.cluster().removed_members().filter(|it| it.name.as_str() == text && state.has_revoked_issuer(it.node));
     by_id.or_else(|| revoked.map(|removed| removed.node).max()).ok_or_else(|| {
         HttpError::NotFound("no server has this name or id; run `carrack members list` to see the servers".into())
     })
@@ -94,7 +96,7 @@ async fn wait_for_removal(request: &RequestContext, node: NodeId) -> Result<bool
         let applied = replica.state();
         // A server does not receive the entry that removes it, and learns of its removal from its peers.
         let is_own_removal = node == replica.node() && request.api_state.context.removal_reason().is_some();
-        if is_own_removal || applied.state.member(node).is_none() {
+        if is_own_removal || applied.state.cluster().member(node).is_none() {
             return Ok(true);
         }
         if Instant::now() >= deadline {

@@ -35,7 +35,7 @@ pub(crate) async fn peers(request: RequestContext) -> Reply<Vec<String>> {
 /// `GET /v1/catalog/datacenters`: returns the datacenter names, with the local one first.
 pub(crate) async fn datacenters(request: RequestContext) -> Reply<Vec<String>> {
     let view = request.local_view()?;
-    let own = view.state().cluster().map(|cluster| cluster.datacenter.to_string());
+    let own = view.state().cluster().identity().map(|cluster| cluster.datacenter.to_string());
     let others = view.state().datacenters().map(|other| other.name.to_string());
     let names: Vec<String> = own.into_iter().chain(others).collect();
     request.json(&names)
@@ -48,7 +48,7 @@ pub(crate) async fn gossip_members(request: RequestContext) -> Reply<Vec<GossipM
     let (state, summary) = (view.state(), ReplicaSummary::capture(&request.api_state.context.replica));
     let permissions = state.authorizer(view.token()?);
     let own = request.api_state.context.identity.node;
-    let readable = state.members().filter(|member| permissions.node_read(&member.name));
+    let readable = state.cluster().members().filter(|member| permissions.node_read(&member.name));
     let members: Vec<_> = readable.map(|member| gossip_member(member, state, &summary, own)).collect();
     request.json(&members)
 }
@@ -56,7 +56,7 @@ pub(crate) async fn gossip_members(request: RequestContext) -> Reply<Vec<GossipM
 /// Converts a server to a Consul gossip member. Only the local server (`own`) gets a `build` tag, because the versions
 /// of other servers are unknown.
 pub(crate) fn gossip_member(member: &Member, state: &State, summary: &ReplicaSummary, own: NodeId) -> GossipMember {
-    let datacenter = state.cluster().map(|cluster| cluster.datacenter.to_string()).unwrap_or_default();
+    let datacenter = state.cluster().identity().map(|cluster| cluster.datacenter.to_string()).unwrap_or_default();
     let status = match summary.is_reachable(member.node) {
         Some(false) => MemberStatus::Failed,
         _ if member.is_leaving => MemberStatus::Leaving,
@@ -86,6 +86,6 @@ pub(crate) async fn raft_configuration(request: RequestContext) -> Reply<RaftCon
 }
 
 fn address(summary: &ReplicaSummary, state: &State, node: NodeId) -> String {
-    let recorded = state.member(node).map(|member| member.addresses.raft.clone());
+    let recorded = state.cluster().member(node).map(|member| member.addresses.raft.clone());
     recorded.or_else(|| summary.addresses.get(&node).cloned()).unwrap_or_default()
 }

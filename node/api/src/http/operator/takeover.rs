@@ -67,7 +67,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
 
 /// Describes the promotion of this datacenter, or returns `None` if it was not promoted.
 fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse> {
-    let latest = state.takeovers().next().filter(|_| state.primary().is_none())?;
+    let latest = state.takeovers().next().filter(|_| state.cluster().primary().is_none())?;
     let LostServers::Primary(former_primary, cluster) = &latest.lost else { return None };
     let root = &state.roots(Ca::Mesh).active()?.made;
     Some(PromotionResponse {

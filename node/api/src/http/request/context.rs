@@ -425,7 +425,8 @@ impl RequestContext {
         if view.token().is_ok_and(|token| !view.state().is_operator(token)) {
             view.state().check_reserve(&command)?;
         }
-        if let Some(promoted) = view.state().superseded_by().filter(|_| !is_allowed_when_superseded(&command)) {
+        if let Some(promoted) = view.state().cluster().superseded_by().filter(|_| !is_allowed_when_superseded(&command))
+        {
             return Err(HttpError::Conflict(superseded_problem(promoted)));
         }
         drop(view);

@@ -153,7 +153,7 @@ fn has_same_defaults(namespace: &Role, stored: Option<&Role>, state: &State) -> 
 /// Handles the deletion of an object that does not exist locally. A secondary may not have replicated the object yet,
 /// so it defers to the primary.
 fn nothing_to_delete(state: &State, what: &str) -> Result<Verdict, HttpError> {
-    state.require_primary(what)?;
+    state.cluster().require_primary(what)?;
     Ok(Verdict::NothingToDelete)
 }
 

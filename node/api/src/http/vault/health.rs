@@ -43,7 +43,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<VaultHealth> {
     let context = &request.api_state.context;
     let applied = context.replica.state();
     let state = &applied.state;
-    let condition = match state.cluster() {
+    let condition = match state.cluster().identity() {
         Some(_) if state.roots(Ca::Mesh).active().is_some() => {
             let is_leader = ReplicaSummary::capture(&context.replica).is_leader();
             let can_issue = not_ready_reasons(context, state).is_empty();
@@ -65,7 +65,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<VaultHealth> {
         server_time_utc: request.now().seconds(),
         version: env!("CARGO_PKG_VERSION").into(),
         cluster_name: context.identity.datacenter.to_string(),
-        cluster_id: state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
+        cluster_id: state.cluster().identity().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
     };
     Ok(ResponseBuilder::json(&health, request.parameters.is_pretty)?.with_status(status(&request, condition)?))
 }

@@ -38,7 +38,7 @@ impl TableHasher {
         expiring_after: Option<Timestamp>,
     ) -> Option<Digest> {
         // A secondary checks for changes that its revisions do not show, so it must not rely on them.
-        let is_cacheable = expiring_after.is_none() && state.primary().is_none();
+        let is_cacheable = expiring_after.is_none() && state.cluster().primary().is_none();
         let version = match table {
             Table::Tokens if is_cacheable => (reads, state.modified(&WatchKey::Tokens)),
             Table::Intentions if is_cacheable => (reads, state.modified(&WatchKey::Intentions)),

@@ -80,8 +80,10 @@ impl IssuanceService {
         if let Some(reason) = clock_problems::issuance_blocker(state) {
             return Err(IssueError::Unavailable(reason));
         }
-        let cluster =
-            state.cluster().ok_or_else(|| IssueError::Unavailable("this datacenter is not initialized yet".into()))?;
+        let cluster = state
+            .cluster()
+            .identity()
+            .ok_or_else(|| IssueError::Unavailable("this datacenter is not initialized yet".into()))?;
         let token: &Arc<Token> = state
             .acl()
             .token(request.accessor, now)
@@ -103,6 +105,6 @@ impl IssuanceService {
                 None => IssueError::namespace_not_found(within),
             });
         }
-        Ok((subject, state.clock().to_wall_time(now)))
+        Ok((subject, state.cluster().clock().to_wall_time(now)))
     }
 }

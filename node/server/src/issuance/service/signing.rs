@@ -92,7 +92,7 @@ pub(super) fn sign_leaf(
         |error: &dyn std::error::Error| IssueError::InvalidRequest(carrack_ports::error_chain::format_chain(error));
     let (csr, key) = request.subject.verify_or_generate()?;
     let grant = check_grant(state, node, &request.granted, csr.identity())?;
-    let clocks = state.clock().to_wall_time(now);
+    let clocks = state.cluster().clock().to_wall_time(now);
     let ttl = match request.subject {
         LeafSubject::PodKey { lifetime_max, .. } => {
             let backdating = active.leaf_issuer.backdating(clocks, now, ttl);

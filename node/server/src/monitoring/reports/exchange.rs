@@ -60,8 +60,8 @@ pub async fn run(context: Arc<ServerContext>, channels: Arc<WanChannels>) {
 /// may be cancelled.
 pub async fn poll_peers(context: &ServerContext) {
     let (applied, peers) = (context.replica.state(), &context.reports().peers);
-    lock(peers).retain(|node, _| applied.state.member(*node).is_some());
-    let others = applied.state.members().filter(|member| member.node != context.identity.node);
+    lock(peers).retain(|node, _| applied.state.cluster().member(*node).is_some());
+    let others = applied.state.cluster().members().filter(|member| member.node != context.identity.node);
     let polls = others.map(|member| async move {
         let polled = timeout(RESPONSE_TIMEOUT, poll(context, member)).await;
         match polled.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
@@ -115,7 +115,7 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
     loop {
         let applied = context.replica.state();
         let state = &applied.state;
-        let Some(primary) = state.primary().and_then(|name| state.datacenter(name)) else {
+        let Some(primary) = state.cluster().primary().and_then(|name| state.datacenter(name)) else {
             *lock(&context.reports().removal) = None;
             sleep(INTERVAL).await;
             continue;

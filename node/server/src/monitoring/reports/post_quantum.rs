@@ -38,7 +38,10 @@ pub fn readiness(context: &ServerContext, state: &State, records_max: usize) -> 
     if log.unexpired() > records_max {
         consumers.push(format!("possibly others, because only the latest {records_max} certificates were examined"));
     }
-    let outdated = state.agents().filter(|agent| state.level_of(&Reader::Agent(agent.public_key)) < POST_QUANTUM);
+    let outdated = state
+        .cluster()
+        .agents()
+        .filter(|agent| state.cluster().level_of(&Reader::Agent(agent.public_key)) < POST_QUANTUM);
     PostQuantumReadiness { outdated_agents: list(outdated.map(|agent| agent.node.as_str())), consumers }
 }
 

@@ -144,7 +144,7 @@ pub fn mismatches(context: &ServerContext, state: &State) -> Vec<String> {
                 .map(|server| ServerSettings { node_name: format!("{}/{}", other.name, server.node_name), ..server }),
         );
     }
-    let is_secondary = state.primary().is_some();
+    let is_secondary = state.cluster().primary().is_some();
     let effective = SHARED.iter().filter(|it| is_secondary || ![TOKEN_STALENESS, HALT_STALENESS].contains(&it.key));
     effective.filter_map(|setting| mismatch(setting, &servers)).collect()
 }

@@ -81,7 +81,7 @@ pub fn policy_list_entry(policy: &Policy, state: &State) -> PolicyEntry {
 /// Returns the links to existing policies. A link to a deleted policy is omitted, because it grants nothing and a
 /// client could not write it back. A secondary shows all links, because it may not have replicated a new policy yet.
 pub fn policy_links(policies: &[PolicyId], state: &State) -> Vec<Link> {
-    let shown = policies.iter().filter(|id| state.primary().is_some() || policy_exists(**id, state));
+    let shown = policies.iter().filter(|id| state.cluster().primary().is_some() || policy_exists(**id, state));
     shown.map(|id| link(*id, state)).collect()
 }
 
@@ -89,7 +89,7 @@ pub fn policy_links(policies: &[PolicyId], state: &State) -> Vec<Link> {
 pub fn role_links(roles: &[RoleId], state: &State) -> Vec<Link> {
     let shown = roles.iter().map(|id| (id, state.acl().role(*id)));
     let shown = shown.filter(|(_, role)| role.is_none_or(|role| role.of_namespace.is_none()));
-    let shown = shown.filter(|(_, role)| state.primary().is_some() || role.is_some());
+    let shown = shown.filter(|(_, role)| state.cluster().primary().is_some() || role.is_some());
     shown
         .map(|(id, role)| Link {
             id: id.to_string(),

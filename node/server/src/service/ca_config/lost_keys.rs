@@ -42,13 +42,13 @@ pub async fn restore(session: &dyn Session, request: RootKeyRequest) -> Result<(
     };
     let view = session.committed_view().await?;
     let state = view.state();
-    if state.primary().is_some() {
+    if state.cluster().primary().is_some() {
         return Err(bad(NOT_FORWARDED));
     }
     let root = state.roots(Ca::Mesh).find(&id);
     let root = root.ok_or_else(|| ServiceError::NotFound(format!("root {id} is not in the trust bundle")))?;
     if root.made.is_key_lost() {
-        state.require(TAKEOVER_REPAIRS)?;
+        state.cluster().require(TAKEOVER_REPAIRS)?;
         commit(session, commands(session, state, root, source).await?).await?;
     }
     Ok(())
@@ -68,7 +68,7 @@ pub async fn commands(
         }
         KeySource::Provider(settings) => settings,
     };
-    let cluster = state.cluster().ok_or_else(ServiceError::uninitialized)?;
+    let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     let request = RootRequest::new(state, cluster, session.now(), "restored");
     let (record, settings) = ProviderChoice::prepare_record(session, state, &request, settings)?;
     let provider = session.server().providers.with_settings(settings.kind(), &settings);
@@ -97,7 +97,8 @@ pub fn seal_key(session: &dyn Session, state: &State, root: &Root, pem: &str) ->
     builtin.signer_from_pem(&root.made, pem.as_bytes()).map_err(|error| {
         ServiceError::Invalid(format!("PrivateKey is not the key of root {id}: {}", format_chain(&error)))
     })?;
-    let recovery = state.cluster().and_then(|cluster| cluster.recovery.clone());
-    let sealed = builtin.seal_bytes(pem.as_bytes(), &SealRecipients { slots: state.sealing_slots(), recovery });
+    let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
+    let sealed =
+        builtin.seal_bytes(pem.as_bytes(), &SealRecipients { slots: state.cluster().sealing_slots(), recovery });
     sealed.map_err(|error| ServiceError::Internal(format_chain(&error)))
 }

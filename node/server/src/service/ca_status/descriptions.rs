@@ -28,7 +28,7 @@ pub(super) fn phase(state: &State, rotation: &Rotation, is_paused: bool, next: &
         (Some(RotationStep::Activate { .. }), _) => "activating",
         (Some(RotationStep::Abandon { .. }), _) => PHASE_ABANDONING,
         (_, Some(_)) => PHASE_ACTIVATED,
-        _ if state.is_halted() => "halted",
+        _ if state.cluster().is_halted() => "halted",
         _ if is_paused => "paused",
         _ => "waiting",
     }

@@ -69,7 +69,7 @@ pub fn problems(state: &State) -> Vec<Problem> {
 }
 
 fn needs_upgrade(state: &State) -> &'static str {
-    if state.supports(EXPOSURE) { "" } else { " (after `carrack upgrade finish`)" }
+    if state.cluster().supports(EXPOSURE) { "" } else { " (after `carrack upgrade finish`)" }
 }
 
 fn unknown_cross_signatures(state: &State, root: &Root) -> String {
@@ -118,7 +118,7 @@ pub async fn revoke_datacenter(
     let name = datacenter_name(&name.ok_or_else(|| ServiceError::Invalid("Datacenter is missing".into()))?)?;
     let view = session.committed_view().await?;
     let state = view.state();
-    state.require_primary("the list of datacenters")?;
+    state.cluster().require_primary("the list of datacenters")?;
     if name == session.server().identity.datacenter {
         return Err(ServiceError::Invalid(format!(
             "`{name}` is the primary datacenter: revoke its servers with `carrack ca revoke --server`, or promote a \
@@ -169,7 +169,7 @@ pub async fn dismiss(session: &dyn Session, request: DismissalRequest) -> Result
         (None, Some(name)) => Dismissal::Datacenter(datacenter_name(&name)?),
         _ => return Err(ServiceError::Invalid("the dismissal must have either RootID or Datacenter".into())),
     };
-    session.committed_view().await?.state().require_primary("a dismissal")?;
+    session.committed_view().await?.state().cluster().require_primary("a dismissal")?;
     session.propose(Command::Dismiss(dismissal)).await?;
     Ok(())
 }
@@ -204,8 +204,9 @@ pub fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
         }
         RootPhase::Retired => format!("The root is retired, so run {revoke}"),
     };
-    let location = state.primary().map(|primary| format!(" in the primary datacenter {primary}")).unwrap_or_default();
-    let envoy = if state.supports(EXPOSURE) { "" } else { ", as does Envoy in TCP mode" };
+    let location =
+        state.cluster().primary().map(|primary| format!(" in the primary datacenter {primary}")).unwrap_or_default();
+    let envoy = if state.cluster().supports(EXPOSURE) { "" } else { ", as does Envoy in TCP mode" };
     Some(format!(
         "an issuer under root {id} is revoked. While that root is in the trust bundle, verifiers that neither \
          enforce CRLs nor query carrack still accept the issuer's certificates, and `authorize` denies every request \

@@ -161,7 +161,7 @@ impl Planner<'_> {
     /// Returns whether carrack will have the policy or role with the ID of `object`.
     pub(super) fn is_available(&self, object: &Value) -> bool {
         let Ok(id) = id(object, "ID") else { return false };
-        let is_kept = |id: AclObjectId| match self.current.primary() {
+        let is_kept = |id: AclObjectId| match self.current.cluster().primary() {
             Some(_) => self.state.acl_object_revision(&id).is_some(),
             None => self.kept.contains(&ImportKey::Acl(id)),
         };

@@ -32,7 +32,7 @@ pub fn status(state: &State) -> MigrationStatus {
 /// Finishes the migration. It can be repeated, to include a secondary that was unreachable.
 pub async fn finish(session: &dyn Session, _: EmptyRequest) -> Result<FinishedImport, ServiceError> {
     let view = session.committed_view().await?;
-    if let Some(primary) = view.state().primary() {
+    if let Some(primary) = view.state().cluster().primary() {
         return Err(ServiceError::Conflict(format!(
             "only the primary removes roots, so run `carrack import finish` in `{primary}`"
         )));

@@ -106,7 +106,7 @@ impl Planner<'_> {
         let rules = export.binding_rules.iter().filter(|rule| is_default(rule, "Namespace"));
         let tokens = export.tokens.iter().filter(|token| is_default(token, "AuthMethodNamespace"));
         // A secondary's global tokens come from the primary's auth methods.
-        let tokens = tokens.filter(|token| self.current.primary().is_none() || token["Local"] == true);
+        let tokens = tokens.filter(|token| self.current.cluster().primary().is_none() || token["Local"] == true);
         let users = rules.chain(tokens).filter(|it| is_default(it, "Partition"));
         let mut missing = BTreeSet::from_iter(users.map(|object| text(object, "AuthMethod")));
         missing.retain(|name| export.auth_methods.iter().all(|method| text(method, "Name") != *name));

@@ -119,7 +119,7 @@ impl<'a> Planner<'a> {
         planner.delete_where(
             |key| matches!(key, ImportKey::Acl(AclObjectId::Token(id)) if !accessors.contains(&id.to_string())),
         )?;
-        if current.primary().is_none() {
+        if current.cluster().primary().is_none() {
             planner.policies_roles_and_namespaces();
             planner.intentions();
         } else {

@@ -92,7 +92,7 @@ impl RootPlan {
             }
         }
         let is_trusted = state.root_with_key(&key).is_some();
-        if state.primary().is_some() {
+        if state.cluster().primary().is_some() {
             report.losses.extend((!is_trusted).then(|| skip("import into the primary datacenter first")));
             return Ok(());
         }

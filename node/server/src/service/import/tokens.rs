@@ -27,7 +27,7 @@ use crate::{
 impl Planner<'_> {
     pub(super) fn tokens(&mut self) -> Result<(), ServiceError> {
         let (cipher, is_primary) =
-            (token_secrets::cipher(self.context, self.current)?, self.current.primary().is_none());
+            (token_secrets::cipher(self.context, self.current)?, self.current.cluster().primary().is_none());
         let tokens = self.export.tokens.iter().filter(|token| is_primary || token["Local"] == true);
         let logins = tokens
             .clone()

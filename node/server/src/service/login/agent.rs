@@ -44,7 +44,7 @@ pub async fn bound_node(
                 node = node.as_str(),
                 "authorized an agent to join with its platform credential"
             );
-            Ok((node.clone(), proven_node(&name, &proof).filter(|_| view.state().supports(SOCKET_WORKLOADS))))
+            Ok((node.clone(), proven_node(&name, &proof).filter(|_| view.state().cluster().supports(SOCKET_WORKLOADS))))
         }
         [] => Err(ServiceError::PermissionDenied(format!(
             "no binding rule of the auth method `{name}` grants a node name to the agent's token; {}",

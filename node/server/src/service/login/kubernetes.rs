@@ -198,11 +198,11 @@ impl SettingsDraft {
         }
         check_signer(state, &method.name, &settings)?;
         if !settings.node_agent_accounts.is_empty() {
-            state.require(SOCKET_WORKLOADS)?;
+            state.cluster().require(SOCKET_WORKLOADS)?;
         }
         let former = state.logins().method(&method.name).filter(|former| former.kind == KUBERNETES);
         let former = former.and_then(|former| Settings::from_stored(&former.config).ok());
-        let recipients = state.reviewer_token_recipients();
+        let recipients = state.cluster().reviewer_token_recipients();
         settings.token = match token {
             TokenDraft::None => None,
             TokenDraft::Unchanged => {
@@ -250,7 +250,7 @@ fn check_node_agent_accounts(accounts: &[String]) -> Result<(), ServiceError> {
 /// Refuses a second auth method for the same signer and API server, because each would deny the other's pods.
 fn check_signer(state: &State, name: &Name, settings: &Settings) -> Result<(), ServiceError> {
     let Some(signer) = &settings.signer else { return Ok(()) };
-    state.require(POD_CERTIFICATES)?;
+    state.cluster().require(POD_CERTIFICATES)?;
     let api_server = |settings: &Settings| settings.host.as_deref().map(base_url);
     for other in state.logins().methods().filter(|other| other.kind == KUBERNETES && other.name != *name) {
         let theirs = stored_settings(other)?;

@@ -61,7 +61,7 @@ fn authorize_agent<'a>(
     agent: &Agent,
     method: &AuthMethod,
 ) -> Result<(Settings, &'a ProvenNode), ServiceError> {
-    state.require(SOCKET_WORKLOADS)?;
+    state.cluster().require(SOCKET_WORKLOADS)?;
     let (name, agent_name) = (&method.name, &agent.node);
     if method.kind != KUBERNETES {
         return Err(ServiceError::Invalid(format!(
@@ -69,7 +69,7 @@ fn authorize_agent<'a>(
             method.kind
         )));
     }
-    let Some(proven) = state.proven_node(&agent.public_key).filter(|proven| proven.method == *name) else {
+    let Some(proven) = state.cluster().proven_node(&agent.public_key).filter(|proven| proven.method == *name) else {
         return Err(ServiceError::PermissionDenied(format!(
             "the agent `{agent_name}` has not proved its Kubernetes node to the auth method `{name}`; start it with an \
              empty data directory, `--login {name}` and its pod's own token. In a DaemonSet, delete the agent's pod"

@@ -62,7 +62,7 @@ pub(super) fn check_level(state: &State, selector: &str, name: &str) -> Result<(
     let selects_unit = Expression::parse(selector)
         .is_ok_and(|selector| selector.comparisons().iter().any(|(names, _)| names.join(".") == SYSTEMD_UNIT));
     if selects_unit || variables(name).is_ok_and(|found| found.contains(&SYSTEMD_UNIT)) {
-        state.require(SOCKET_WORKLOADS)?;
+        state.cluster().require(SOCKET_WORKLOADS)?;
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ pub async fn confirm(
     let MeshConfirmationRequest { mesh, anchors } = request;
     let view = session.committed_view().await?;
     let state = view.state();
-    state.require_primary("the trust anchors of a mesh")?;
+    state.cluster().require_primary("the trust anchors of a mesh")?;
     let anchors = anchors.map(|text| root_ids(state, &text)).transpose()?;
     let confirmation = match (mesh.as_deref(), &anchors) {
         (Some("linkerd"), _) => MeshConfirmation::Linkerd(anchors.clone()),

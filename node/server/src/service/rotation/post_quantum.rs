@@ -74,8 +74,8 @@ pub(super) fn review(
     if !is_post_quantum || has_ml_dsa(active) {
         return Ok(Vec::from_iter(cross_signing_warning(active, next, is_cross_signed)));
     }
-    state.require_primary("the mesh CA's roots")?;
-    state.require(POST_QUANTUM)?;
+    state.cluster().require_primary("the mesh CA's roots")?;
+    state.cluster().require(POST_QUANTUM)?;
     state.require_readers(POST_QUANTUM)?;
     let mut warnings = Vec::from(COMPATIBILITY.map(String::from));
     warnings.extend(consumers(session, state)?);

@@ -37,7 +37,7 @@ fn csr_response(requested: &RequestedRoot, state: &State) -> RootCsrResponse {
         key_type: requested.key_kind.to_string(),
         provider: requested.provider.clone(),
         csr: pem::encode(pem::CERTIFICATE_REQUEST, &requested.csr),
-        trust_domain: state.cluster().map(|cluster| cluster.trust_domain.to_string()).unwrap_or_default(),
+        trust_domain: state.cluster().identity().map(|cluster| cluster.trust_domain.to_string()).unwrap_or_default(),
         needed_until: state.now().plus(config.intermediate_ttl.saturating_add(config.leaf_ttl)).to_string(),
         requested_at: requested.requested_at.to_string(),
     }
@@ -69,8 +69,8 @@ pub async fn create(session: &dyn Session, request: RootCsrRequest) -> Result<Ro
     config.finish()?;
     let view = session.committed_view().await?;
     let state = view.state();
-    state.require_primary("the mesh CA's roots")?;
-    state.require(EXTERNAL_ROOTS)?;
+    state.cluster().require_primary("the mesh CA's roots")?;
+    state.cluster().require(EXTERNAL_ROOTS)?;
     if let Some(waiting) = state.requested_root().filter(|waiting| !is_in_bundle(state, waiting)) {
         let other_key = key_kind.filter(|kind| *kind != waiting.key_kind).map(|kind| kind.to_string());
         let waits_in = key_location(state, waiting);
@@ -209,6 +209,6 @@ fn import_error_message(error: &ProviderError) -> String {
 }
 
 fn next_root(session: &dyn Session, view: &SessionView, what: &str) -> Result<RootRequest, ServiceError> {
-    let cluster = view.state().cluster().ok_or_else(ServiceError::uninitialized)?;
+    let cluster = view.state().cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     Ok(RootRequest::new(view.state(), cluster, session.now(), format!("{what}-{}", view.state().index())))
 }

@@ -33,7 +33,7 @@ pub async fn rotate(
     let removed = (request.removed_node > 0).then_some(NodeId(request.removed_node));
     let view = session.committed_view().await?;
     let state = view.state();
-    state.require(SERVER_CA)?;
+    state.cluster().require(SERVER_CA)?;
     let is_new =
         removed.map_or_else(|| Ok(!is_just_replaced(state, session.now())), |node| had_root_key_access(state, node))?;
     let mut root = active_root_id(state)?;
@@ -76,14 +76,14 @@ fn active_root_id(state: &State) -> Result<String, ServiceError> {
 
 /// Returns whether a removed server could have decrypted the key of the current server CA root.
 fn had_root_key_access(state: &State, node: NodeId) -> Result<bool, ServiceError> {
-    if let Some(member) = state.member(node) {
+    if let Some(member) = state.cluster().member(node) {
         let name = &member.name;
         return Err(ServiceError::Conflict(format!(
             "{name} is still a server of this datacenter and could also decrypt the key of the next root; run \
              `carrack members remove {name}` first"
         )));
     }
-    let removed = state.removed_member(node).ok_or_else(|| {
+    let removed = state.cluster().removed_member(node).ok_or_else(|| {
         ServiceError::NotFound(format!("this datacenter has no current or removed server with node ID {node}"))
     })?;
     Ok(had_server_root(state, removed.node))

@@ -45,7 +45,7 @@ pub fn last_contact(context: &ServerContext, state: &State, other: &Datacenter) 
             .max()
             .filter(|at| *at != Timestamp::EPOCH)
     } else {
-        state.primary().is_none().then(|| last_report_at(state, other))
+        state.cluster().primary().is_none().then(|| last_report_at(state, other))
     };
     let report = context.reports().latest(other, context.now());
     recorded.max(report.map(|report| Timestamp(report.received_at_ms)))
@@ -55,8 +55,8 @@ pub fn datacenter(context: &ServerContext, state: &State, other: &Datacenter) ->
     let last_contact = last_contact(context, state, other);
     let issuers = state.remote_issuers().filter(|issuer| issuer.datacenter == other.name);
     let expiries: Vec<Timestamp> = issuers.map(|issuer| issuer.not_after).collect();
-    let is_primary_here = state.primary().is_none();
-    let reads = state.level_of(&Reader::Datacenter(other.name.clone(), other.cluster));
+    let is_primary_here = state.cluster().primary().is_none();
+    let reads = state.cluster().level_of(&Reader::Datacenter(other.name.clone(), other.cluster));
     let WithheldRecords { policies, tokens, intentions } = state.withheld_at(reads);
     let is_all_sent = policies + tokens + intentions == 0;
     DatacenterEntry {
@@ -76,7 +76,7 @@ pub fn datacenter(context: &ServerContext, state: &State, other: &Datacenter) ->
 
 /// Returns this secondary's replication status. Returns `None` in the primary.
 pub fn secondary(context: &ServerContext, state: &State) -> Option<SecondaryEntry> {
-    let primary = state.primary()?.to_string();
+    let primary = state.cluster().primary()?.to_string();
     let is_live = |issuer: &&Arc<Issuer>| issuer.phase == IssuerPhase::Live && issuer.not_after >= context.now();
     let live = state.issuers().filter(is_live);
     let expiry = live.map(|issuer| issuer.not_after).max();
@@ -210,7 +210,7 @@ const PRIMARY_MOVED_ADVICE: &str = "If all of the primary's servers have moved o
 /// Returns, in the primary, one problem for each secondary that has stopped sending its status, which is due every 20
 /// s.
 fn secondary_contact_problems(state: &State, now: Timestamp) -> Vec<String> {
-    let Some(here) = state.members().next().map(|member| &member.addresses.grpc) else { return Vec::new() };
+    let Some(here) = state.cluster().members().next().map(|member| &member.addresses.grpc) else { return Vec::new() };
     let others = state.datacenters();
     others.filter_map(|other| secondary_contact_problem(now, last_report_at(state, other), &other.name, here)).collect()
 }
@@ -222,7 +222,7 @@ fn last_report_at(state: &State, other: &Datacenter) -> Timestamp {
 
 /// Returns, in the primary, each secondary and the time since its last status report.
 pub fn time_since_last_reports(state: &State, now: Timestamp) -> impl Iterator<Item = (&Name, Duration)> {
-    let others = state.datacenters().filter(move |_| state.primary().is_none());
+    let others = state.datacenters().filter(move |_| state.cluster().primary().is_none());
     others.map(move |other| (&other.name, now.since(last_report_at(state, other))))
 }
 

@@ -54,7 +54,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     let summary = ReplicaSummary::capture(&context.replica);
     let mut problems = readiness::not_ready_reasons(context, state);
     // A removed server's or superseded primary's knowledge of the others is out of date.
-    if context.removal_reason().is_some() || state.superseded_by().is_some() {
+    if context.removal_reason().is_some() || state.cluster().superseded_by().is_some() {
         return problems;
     }
     let compromised = alerts::compromised_roots(context, state).into_iter().map(|root| root.problem);
@@ -107,15 +107,17 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     if awaits_every_agent(state) {
         problems.extend(Code::AgentsLagging.each(takeover::missing_agents_problem(state)));
     } else {
-        let lagging = state.members().filter_map(|member| lagging_agents_problem(state, member, context.now()));
+        let lagging =
+            state.cluster().members().filter_map(|member| lagging_agents_problem(state, member, context.now()));
         problems.extend(Code::AgentsLagging.each(lagging));
     }
     problems.extend(Code::AgentCloned.each(cloned_agent_problems(context, state)));
     problems.extend(Code::AgentOverdue.each(overdue_agents(context)));
     problems.extend(integration_problems::list(context, state));
     // In the primary, `stalled_rotation` has already reported the rotation task's error.
-    let errors =
-        task_errors(context, &summary).into_iter().filter(|(task, _)| *task != ROTATE || state.primary().is_some());
+    let errors = task_errors(context, &summary)
+        .into_iter()
+        .filter(|(task, _)| *task != ROTATE || state.cluster().primary().is_some());
     problems.extend(Code::TaskFailing.each(errors.map(|(task, text)| format!("{task}: {text}"))));
     problems
 }
@@ -153,7 +155,7 @@ fn privileged_anonymous_token(state: &State) -> Option<String> {
 fn unreachable_servers(context: &ServerContext, state: &State, has_leader: bool) -> Vec<String> {
     let unreachable = context.silence.unreachable_servers(context.now()).into_iter();
     let describe = |(node, since)| {
-        let name = &state.member(node)?.name;
+        let name = &state.cluster().member(node)?.name;
         if let Some(not_after) = context.outdated_certificate_expiry(node) {
             return Some(format!(
                 "server {name} presents a certificate that expired at {not_after}, although a newer one has been \
@@ -181,7 +183,7 @@ fn unreachable_servers(context: &ServerContext, state: &State, has_leader: bool)
 fn cloned_agent_problems(context: &ServerContext, state: &State) -> Vec<String> {
     let cloned = context.agents.cloned_agents().into_iter();
     let describe = |cloned: ClonedAgent| {
-        let node = &state.agent_by_key(&cloned.public_key)?.node;
+        let node = &state.cluster().agent_by_key(&cloned.public_key)?.node;
         let (one, other) = cloned.addresses;
         Some(format!(
             "two processes run with the key of the agent `{node}`, at {one} and {other}, so one of them has a copy \
@@ -218,7 +220,7 @@ fn pending_removals(summary: &ReplicaSummary, state: &State) -> Vec<String> {
     let leader = summary.leader.filter(|leader| *leader != summary.node);
     let leader = leader
         .map_or_else(|| "the leader".into(), |leader| format!("the leader, server {},", server_name(state, leader)));
-    let leaving = state.members().filter(|member| member.is_leaving && !summary.is_leader());
+    let leaving = state.cluster().members().filter(|member| member.is_leaving && !summary.is_leader());
     let describe = |member: &Arc<Member>| {
         format!(
             "the removal of server {} is still pending, so keep that server running; {leader} can report what \
@@ -232,7 +234,7 @@ fn pending_removals(summary: &ReplicaSummary, state: &State) -> Vec<String> {
 /// Returns one problem for each server that this server refuses as a Raft peer.
 fn refused_servers(context: &ServerContext, state: &State) -> Vec<String> {
     let refused = context.replica.excluded_peers().into_iter();
-    refused.filter_map(|(node, why)| Some(format!("{}: {why}", state.member(node)?.name))).collect()
+    refused.filter_map(|(node, why)| Some(format!("{}: {why}", state.cluster().member(node)?.name))).collect()
 }
 
 /// Returns one problem for each server that is low on disk space while the cluster can still accept writes. If so many
@@ -242,7 +244,8 @@ fn low_disk_servers(context: &ServerContext, state: &State) -> Vec<String> {
     if replica.disk_shortage_error().is_some() {
         return Vec::new();
     }
-    let lacking = replica.disk_shortages().into_iter().filter_map(|(node, lack)| Some((state.member(node)?, lack)));
+    let lacking =
+        replica.disk_shortages().into_iter().filter_map(|(node, lack)| Some((state.cluster().member(node)?, lack)));
     let unreachable = context.silence.unreachable_servers(context.now());
     let describe = |(member, lack): (&Arc<Member>, String)| {
         if let Some((_, since)) = unreachable.iter().find(|(node, _)| *node == member.node) {
@@ -273,7 +276,7 @@ fn overdue_certificates(state: &State, now: Timestamp) -> Vec<String> {
         let WatchedCertificate { kind, id, server, not_after, .. } = certificate;
         let of_server = server.map(|server| format!(" of server {server}")).unwrap_or_default();
         let next = match kind {
-            CertificateKind::Issuer if state.primary().is_some() => {
+            CertificateKind::Issuer if state.cluster().primary().is_some() => {
                 "the primary should have renewed this issuer certificate at half its lifetime; run `carrack \
                  federation show` to see why it did not"
             }

@@ -24,7 +24,7 @@ const SHARED_CONDITIONS: [Code; 6] = [
 pub fn is_shared(code: Code, state: &State) -> bool {
     let active = state.roots(Ca::Mesh).active();
     let has_issuer = |node| active.is_some_and(|root| state.has_issuer(node, &root.made.id));
-    let can_any_server_sign = state.members().any(|member| has_issuer(member.node));
+    let can_any_server_sign = state.cluster().members().any(|member| has_issuer(member.node));
     SHARED_CONDITIONS.contains(&code) || (code == Code::NoIssuer && !can_any_server_sign)
 }
 
@@ -38,23 +38,23 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
     if let Some(removal) = context.removal_reason() {
         return vec![Code::ServerRemoved.with(removal)];
     }
-    if let Some(promoted) = state.superseded_by() {
+    if let Some(promoted) = state.cluster().superseded_by() {
         return vec![Code::PrimarySuperseded.with(superseded_problem(promoted))];
     }
     let mut reasons = Vec::new();
-    if state.cluster().is_none() {
+    if state.cluster().identity().is_none() {
         reasons.push(Code::NotInitialized.with("the datacenter is not initialized yet: this server has no state"));
     }
     if summary.leader.is_none() {
         reasons.push(Code::NoLeader.with("no leader is known: a majority of the servers must be reachable"));
     }
-    if state.cluster().is_some() && state.member(context.identity.node).is_none() {
+    if state.cluster().identity().is_some() && state.cluster().member(context.identity.node).is_none() {
         reasons.push(Code::NotInitialized.with("this server is not a member of the datacenter"));
     }
     reasons.extend(Code::RecoveryHold.each(state.handback_hold()));
     let (now, most) = (context.replica.cluster_time(), context.halt_staleness_max);
-    if let Some(since) = context.halt_seen.observe(state.is_halted(), now) {
-        let primary = state.primary().filter(|_| state.is_primary_halted());
+    if let Some(since) = context.halt_seen.observe(state.cluster().is_halted(), now) {
+        let primary = state.cluster().primary().filter(|_| state.cluster().is_primary_halted());
         let there = primary.map_or_else(String::new, |primary| {
             format!(" in the primary datacenter, {primary}, where issuance was halted")
         });
@@ -63,8 +63,10 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
         )));
     }
     reasons.extend(
-        Code::HaltUnknown
-            .each(halt_unknown_reason(state, now, most).filter(|_| state.cluster().is_some() && !state.is_halted())),
+        Code::HaltUnknown.each(
+            halt_unknown_reason(state, now, most)
+                .filter(|_| state.cluster().identity().is_some() && !state.cluster().is_halted()),
+        ),
     );
     reasons.extend(Code::NotYetValid.each(clock_problems::not_yet_valid_problem(
         state,

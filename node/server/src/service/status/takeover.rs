@@ -30,7 +30,7 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
         )
     });
     let keyless = state.roots(Ca::Mesh).active().filter(|root| root.made.is_key_lost());
-    let keyless = keyless.filter(|_| state.primary().is_none() && state.rotation().is_none()).map(|root| {
+    let keyless = keyless.filter(|_| state.cluster().primary().is_none() && state.rotation().is_none()).map(|root| {
         format!(
             "the key of the active root {} is lost, so no server can get a new issuer. If a backup or a CA \
              provider has the key, run `carrack ca restore-key` or configure that provider. Otherwise run `carrack ca \
@@ -45,7 +45,7 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
 
 /// Returns a problem if a rotation away from a lost key waits for agents.
 pub(super) fn missing_agents_problem(state: &State) -> Option<String> {
-    let reports = state.members().filter_map(|member| state.acknowledgement(member.node));
+    let reports = state.cluster().members().filter_map(|member| state.acknowledgement(member.node));
     let missing = &reports.max_by_key(|it| it.lagging.count).filter(|it| it.lagging.count > 0)?.lagging;
     let more = missing.count.saturating_sub(missing.named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };

@@ -91,7 +91,7 @@ pub(super) fn read_recovery_key(path: &Path) -> Result<Vec<SealingIdentity>, Cli
 
 /// Returns a warning if the backup has recovery recipients but no succession key.
 pub(super) fn succession_warning(state: &State) -> Option<String> {
-    (state.succession_key().is_none() && state.recovery_recipients().next().is_some()).then(|| {
+    (state.succession_key().is_none() && state.cluster().recovery_recipients().next().is_some()).then(|| {
         "the backup has no succession key, which needs feature level 3. After a recovery, returning servers are not \
          fenced, and peers need new tokens if the server CA was rotated after the backup"
             .into()
@@ -107,8 +107,8 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
         not_after: root.made.not_after.to_string(),
     });
     let counts = [
-        ("Servers", state.members().count()),
-        ("Agents", state.agents().count()),
+        ("Servers", state.cluster().members().count()),
+        ("Agents", state.cluster().agents().count()),
         ("Datacenters", state.datacenters().count() + 1),
         ("Certificates", state.issuances().after(0).count()),
         ("Revocations", state.revocations().all().count()),
@@ -128,7 +128,7 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
     let mut warnings: Vec<String> = lost_tokens
         .map(|(method, _)| format!("the reviewer token of the auth method `{}` cannot be recovered", method.name))
         .collect();
-    if state.recovery_recipients().next().is_none() {
+    if state.cluster().recovery_recipients().next().is_none() {
         warnings.push(
             "the datacenter has no recovery key, so the CA keys in this backup are unusable once its servers are \
              lost; add one with `carrack ca recovery-key`, and save a new backup"
@@ -138,8 +138,8 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
     warnings.extend(succession_warning(state));
     Summary {
         datacenter: head.datacenter.to_string(),
-        primary_datacenter: state.primary().map(ToString::to_string),
-        trust_domain: state.cluster().map(|cluster| cluster.trust_domain.to_string()).unwrap_or_default(),
+        primary_datacenter: state.cluster().primary().map(ToString::to_string),
+        trust_domain: state.cluster().identity().map(|cluster| cluster.trust_domain.to_string()).unwrap_or_default(),
         cluster_id: head.cluster.to_string(),
         server: head.server.to_string(),
         taken_at: head.taken_at.floor_to_second().to_string(),
@@ -149,7 +149,7 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
         server_ca_root_id: backup.signer.to_string(),
         roots: roots.collect(),
         counts: counts.into(),
-        recovery_recipients: state.recovery_recipients().map(str::to_owned).collect(),
+        recovery_recipients: state.cluster().recovery_recipients().map(str::to_owned).collect(),
         recovery_key_verified: recovered.is_some(),
         warnings,
     }

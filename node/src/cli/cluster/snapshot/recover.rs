@@ -138,7 +138,7 @@ fn failed(error: RecoverError) -> CliError {
 }
 
 fn read_roots(path: &Path, backup: &UnlockedBackup) -> Result<Vec<NewRoot>, CliError> {
-    if let Some(primary) = backup.state.primary() {
+    if let Some(primary) = backup.state.cluster().primary() {
         let what = format!("--trust-root does not apply to a secondary, which replicates its roots from `{primary}`");
         return Err(CliError::usage(what, "remove the flag"));
     }
@@ -256,7 +256,7 @@ fn print_recovery(
 fn losses(backup: &UnlockedBackup) -> Vec<String> {
     let state = &backup.state;
     let secondaries = Vec::from_iter(state.datacenters().map(|other| other.name.as_str())).join(", ");
-    let global = match state.primary() {
+    let global = match state.cluster().primary() {
         Some(primary) => format!("Global data is not lost: the datacenter replicates it again from `{primary}`."),
         None if secondaries.is_empty() => {
             "Deleted tokens and revoked certificates are valid again, and a later root is no longer trusted unless you \
@@ -268,7 +268,7 @@ fn losses(backup: &UnlockedBackup) -> Vec<String> {
              ({secondaries}) connects."
         ),
     };
-    let records = match state.primary() {
+    let records = match state.cluster().primary() {
         Some(_) => "Changes to local tokens, auth methods and binding rules are lost.",
         None => {
             "New tokens are lost, and so are changes to policies, roles, intentions, auth methods and local tokens."

@@ -25,8 +25,8 @@ const INITIAL_CA_SETTINGS: [&str; 7] = [
 pub(super) async fn warn(loaded: LoadedConfig, context: Arc<ServerContext>, creates_datacenter: bool) {
     loop {
         let applied = context.replica.state();
-        if let Some(cluster) = applied.state.cluster() {
-            let is_secondary = applied.state.primary().is_some();
+        if let Some(cluster) = applied.state.cluster().identity() {
+            let is_secondary = applied.state.cluster().primary().is_some();
             for warning in warnings(&loaded, cluster, is_secondary, creates_datacenter) {
                 tracing::warn!("{warning}");
             }

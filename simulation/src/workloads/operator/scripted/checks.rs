@@ -46,7 +46,9 @@ impl ScriptedOperator {
         let running = |_: &_| members[0].context().ok_or("the recovered server is not running".into());
         let state = self.wait(COMPLETES, running).await?.replica.state().state.clone();
         let revision = state.takeover().map_or(state.index(), |takeover| takeover.revision.0);
-        if revision <= lost.index() || state.members().any(|member| member.node < lost.own_servers().next) {
+        if revision <= lost.index()
+            || state.cluster().members().any(|member| member.node < lost.cluster().own_servers().next)
+        {
             let text =
                 format!("the lost servers reached index {}, and the recovery has index {revision}", lost.index());
             return Err(violation("indexes_grow_across_recovery", text));
@@ -71,7 +73,7 @@ impl ScriptedOperator {
             let is_fenced = |server: &&Arc<Server>| {
                 server.context().is_some_and(|context| {
                     context.replica.exclusion_reason().is_some()
-                        || context.replica.state().state.superseded_by().is_some()
+                        || context.replica.state().state.cluster().superseded_by().is_some()
                 })
             };
             lost.iter().find(|server| !is_fenced(server)).map_or(Ok(()), |it| Err(format!("{} is not fenced", it.host)))

@@ -47,7 +47,7 @@ impl ScriptedOperator {
     async fn recover(&mut self, datacenter: usize) -> Outcome {
         // A secondary's backup from before a promotion names the former primary, and would need another reattachment.
         let (primary, usable) = (datacenter_name(self.primary), self.backups.entry(datacenter).or_default());
-        usable.retain(|backup| backup.state.primary().is_none_or(|name| name.as_str() == primary));
+        usable.retain(|backup| backup.state.cluster().primary().is_none_or(|name| name.as_str() == primary));
         if usable.is_empty() {
             self.back_up(datacenter).await?;
         }
@@ -171,7 +171,7 @@ impl ScriptedOperator {
         let began_at = self.formed_at.elapsed();
         let response = self.attempt(other, "PUT", PROMOTION, Some(json!({}))).await?;
         self.start(&stopped);
-        if state_of(&self.shared, other)?.primary().is_some() && !response.is_success() {
+        if state_of(&self.shared, other)?.cluster().primary().is_some() && !response.is_success() {
             return Ok(());
         }
         let (name, now) = (datacenter_name(other), self.formed_at.elapsed());
@@ -207,7 +207,8 @@ impl ScriptedOperator {
         sleep(Duration::from_secs(1)).await;
         let is_attached = |shared: &_| {
             let state = state_of(shared, datacenter)?;
-            let is_attached = state.primary().is_some_and(|it| it.as_str() == primary) && !state.is_reattaching();
+            let is_attached =
+                state.cluster().primary().is_some_and(|it| it.as_str() == primary) && !state.is_reattaching();
             let has_root = state.roots(Ca::Mesh).active().is_some();
             (is_attached && has_root).then_some(()).ok_or(format!("{name} has not reattached to {primary}"))
         };

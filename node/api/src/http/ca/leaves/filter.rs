@@ -98,7 +98,8 @@ impl LeafFilter {
         let is = |wanted: &Option<String>, id: KeyId| wanted.as_ref().is_none_or(|wanted| *wanted == id.to_string());
         let issuers = state.issuers().filter(|it| is(&self.issuer, it.id) && is(&self.root, it.root)).map(|it| it.id);
         let issuers = (self.issuer.is_some() || self.root.is_some()).then(|| BTreeSet::from_iter(issuers));
-        let server = state.members().find(|it| Some(it.name.as_str()) == self.node.as_deref()).map(|it| it.node);
+        let server =
+            state.cluster().members().find(|it| Some(it.name.as_str()) == self.node.as_deref()).map(|it| it.node);
         self.candidates(state).filter(move |record| {
             record.issuance.not_after >= now
                 && issuers.as_ref().is_none_or(|issuers| issuers.contains(&record.issuance.issuer))
@@ -114,7 +115,9 @@ impl LeafFilter {
             return Box::new(log.find(serial).into_iter());
         }
         let service = self.service.as_ref().and_then(|text| Name::parse_service("service", text).ok());
-        let Some((service, cluster)) = service.zip(state.cluster()) else { return Box::new(log.before(self.before)) };
+        let Some((service, cluster)) = service.zip(state.cluster().identity()) else {
+            return Box::new(log.before(self.before));
+        };
         let id = SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), service);
         Box::new(log.for_identity(&Arc::new(Identity::Spiffe(id))).rev().skip_while(|it| it.sequence >= self.before))
     }

@@ -54,7 +54,7 @@ pub(crate) async fn wait(request: RequestContext) -> Reply<ConfirmationResponse>
         }
         sleep(POLL_INTERVAL).await;
     }
-    view.state().require_primary("the confirmation of a change")?;
+    view.state().cluster().require_primary("the confirmation of a change")?;
     loop {
         let confirmation = check(&request, view.state(), subject);
         if confirmation.unconfirmed.is_empty() || Instant::now() >= deadline {
@@ -97,7 +97,7 @@ fn confirmed_halt_state(
         let status =
             status.filter(|status| request.now().since(status.heard_at) <= STANDING_REPORT_INTERVAL + WAIT_MAX)?;
         let is_halted = status.standing.is_halted;
-        return (subject == Subject::Halt && is_halted == target.is_halted()).then_some(is_halted);
+        return (subject == Subject::Halt && is_halted == target.cluster().is_halted()).then_some(is_halted);
     };
     let (table, revision) = match subject {
         Subject::Halt | Subject::Roots => (Table::Ca, report.ca_revision),
