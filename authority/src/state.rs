@@ -109,7 +109,7 @@ impl State {
         self.update_bundle_sequence(change);
 
         self.store_pending(change);
-        self.record_touched(change);
+        self.revisions.record_touched(change, &self.cluster);
     }
 
     /// Stores the tombstones and revisions that the rules have added to `change`. This runs after every command. A
@@ -119,7 +119,7 @@ impl State {
             self.put_tombstone(change, tombstone);
         }
 
-        self.store_changed_records(change);
+        self.revisions.store_changed_records(change);
     }
 
     /// Returns the cluster time of the last applied entry.
@@ -129,5 +129,9 @@ impl State {
 
     pub const fn cluster(&self) -> &ClusterState {
         &self.cluster
+    }
+
+    pub const fn revisions(&self) -> &Revisions {
+        &self.revisions
     }
 }

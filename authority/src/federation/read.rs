@@ -278,7 +278,7 @@ enum PolicyRecord {
 
 impl Record for PolicyRecord {
     fn history(state: &State) -> &ChangeHistory {
-        &state.histories().policies
+        &state.revisions().histories().policies
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
@@ -378,7 +378,7 @@ fn is_replicated(token: &Token) -> bool {
 
 impl Record for Token {
     fn history(state: &State) -> &ChangeHistory {
-        &state.histories().tokens
+        &state.revisions().histories().tokens
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
@@ -403,7 +403,7 @@ impl Record for Token {
 
 impl Record for Intention {
     fn history(state: &State) -> &ChangeHistory {
-        &state.histories().intentions
+        &state.revisions().histories().intentions
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
@@ -433,7 +433,7 @@ enum RevocationRecord {
 
 impl Record for RevocationRecord {
     fn history(state: &State) -> &ChangeHistory {
-        &state.histories().revocations
+        &state.revisions().histories().revocations
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {

@@ -70,7 +70,7 @@ pub fn acknowledge(state: &State, node: NodeId, seen: &AgentsView) -> Acknowledg
     if state.cluster().member(node).is_none() {
         return AcknowledgeStep::Wait(None);
     }
-    let (newest, told) = (state.bundle_revision(), state.acknowledgement(node));
+    let (newest, told) = (state.revisions().bundle_revision(), state.acknowledgement(node));
     let told_bundle = told.map(|told| told.bundle).unwrap_or_default();
     let behind: Vec<&ObservedAgent> = seen.agents.iter().filter(|agent| agent.has < newest).collect();
     // Agents that were connected before the restart may be lagging and may not have reconnected yet. That cannot happen

@@ -3,7 +3,7 @@
 
 use imbl::OrdMap;
 
-use super::{ApplyContext, State, apply_context::ChangedDestination};
+use super::{ApplyContext, ClusterState, State, apply_context::ChangedDestination};
 use crate::{
     federation::{ChangeHistory, Table, table_keys},
     id::Revision,
@@ -55,7 +55,7 @@ impl Histories {
 pub(super) const BUNDLE: [WatchKey; 3] =
     [WatchKey::Roots(Ca::Mesh), WatchKey::Roots(Ca::Server), WatchKey::RevokedIssuers];
 
-impl State {
+impl Revisions {
     /// Returns the revision of the trust bundle: the last change to a mesh CA root, a server CA root or a revoked
     /// issuer.
     pub fn bundle_revision(&self) -> Revision {
@@ -68,16 +68,16 @@ impl State {
     }
 
     pub(crate) const fn histories(&self) -> &Histories {
-        &self.revisions.histories
+        &self.histories
     }
 
     /// Returns the revision of the last change to a table that is replicated to other datacenters.
     pub fn table_revision(&self, table: Table) -> Revision {
         match table {
-            Table::Policies => self.revisions.histories.policies.last(),
-            Table::Tokens => self.revisions.histories.tokens.last(),
-            Table::Intentions => self.revisions.histories.intentions.last(),
-            Table::Revocations => self.revisions.histories.revocations.last(),
+            Table::Policies => self.histories.policies.last(),
+            Table::Tokens => self.histories.tokens.last(),
+            Table::Intentions => self.histories.intentions.last(),
+            Table::Revocations => self.histories.revocations.last(),
             Table::Ca | Table::Datacenters | Table::RevokedIssuers => self.last_change_of_any(table_keys(table)),
         }
     }
@@ -85,22 +85,13 @@ impl State {
     /// Returns the revision of the last change to the intentions of the one destination that the watch key names. If it
     /// has none, returns the revision at which any destination last lost all of its intentions.
     pub(super) fn modified_under_name(&self, key: &WatchKey) -> Revision {
-        let own = self.revisions.modified.get(key).copied();
-        own.unwrap_or_else(|| self.revisions.modified.get(&WatchKey::IntentionsGone).copied().unwrap_or_default())
-    }
-
-    /// Rebuilds the revisions of destinations whose names contain uppercase letters. Snapshots do not store them.
-    pub(super) fn rebuild_uppercase_revisions(&mut self) {
-        for destination in self.intentions().clone().with_capitals() {
-            let modified = self.modified_under_name(&WatchKey::for_exact_destination(destination));
-            let noted = self.revisions.modified_in_capitals.entry(WatchKey::for_destination(destination)).or_default();
-            *noted = modified.max(*noted);
-        }
+        let own = self.modified.get(key).copied();
+        own.unwrap_or_else(|| self.modified.get(&WatchKey::IntentionsGone).copied().unwrap_or_default())
     }
 
     /// Returns the revision of the last log entry that changed a table, or `None` if no entry has changed it.
     pub(super) fn last_change(&self, key: &WatchKey) -> Option<Revision> {
-        self.revisions.modified.get(key).copied()
+        self.modified.get(key).copied()
     }
 
     /// Returns the revision of the last log entry that changed any of these tables.
@@ -110,17 +101,17 @@ impl State {
 
     /// Returns the revision of a destination's intentions, including those of names that differ from it only in case.
     pub(super) fn modified_in_any_case(&self, key: &WatchKey) -> Revision {
-        let in_capitals = self.revisions.modified_in_capitals.get(key).copied().unwrap_or_default();
+        let in_capitals = self.modified_in_capitals.get(key).copied().unwrap_or_default();
         self.modified_under_name(key).max(in_capitals)
     }
 
     /// Records the revision of each table that a log entry has changed.
-    pub(super) fn record_touched(&mut self, change: &ApplyContext) {
+    pub(super) fn record_touched(&mut self, change: &ApplyContext, cluster: &ClusterState) {
         for key in &change.touched {
             // The revision of a destination was already set or removed when its intentions changed.
             let has_own = matches!(key, WatchKey::Token(_) | WatchKey::Agent(_) | WatchKey::IntentionsOf(_));
-            if !has_own && self.cluster.supports(key.level()) {
-                self.revisions.modified.insert(*key, change.revision());
+            if !has_own && cluster.supports(key.level()) {
+                self.modified.insert(*key, change.revision());
             }
         }
     }
@@ -128,7 +119,7 @@ impl State {
     /// Stores the revisions of the replicated records and the destinations that a command has changed.
     pub(super) fn store_changed_records(&mut self, change: &mut ApplyContext) {
         for (table, key) in change.take_replicated_records() {
-            if let Some(history) = self.revisions.histories.for_table_mut(table) {
+            if let Some(history) = self.histories.for_table_mut(table) {
                 history.record(change.revision(), key);
             }
         }
@@ -141,26 +132,37 @@ impl State {
     /// A revision is kept only while the destination has intentions, so short-lived names do not leak memory.
     fn record_destination(&mut self, revision: Revision, destination: &ChangedDestination) {
         if destination.has_intentions {
-            self.revisions.modified.insert(destination.exact_key, revision);
+            self.modified.insert(destination.exact_key, revision);
         } else if destination.exact_key != WatchKey::IntentionsOfAny {
-            self.revisions.modified.remove(&destination.exact_key);
+            self.modified.remove(&destination.exact_key);
         }
 
         if !destination.has_intentions_in_any_case {
-            self.revisions.modified_in_capitals.remove(&destination.any_case_key);
+            self.modified_in_capitals.remove(&destination.any_case_key);
         } else if destination.any_case_key != destination.exact_key {
-            self.revisions.modified_in_capitals.insert(destination.any_case_key, revision);
+            self.modified_in_capitals.insert(destination.any_case_key, revision);
         }
     }
 
     /// Discards the change histories, which makes every secondary resynchronize its tables.
     pub(super) fn reset_histories(&mut self, change: &ApplyContext) {
-        self.revisions.histories = Histories::default();
+        self.histories = Histories::default();
 
         for table in Table::ALL {
-            if let Some(history) = self.revisions.histories.for_table_mut(table) {
+            if let Some(history) = self.histories.for_table_mut(table) {
                 history.set_forgotten(change.revision());
             }
+        }
+    }
+}
+
+impl State {
+    /// Rebuilds the revisions of destinations whose names contain uppercase letters. Snapshots do not store them.
+    pub(super) fn rebuild_uppercase_revisions(&mut self) {
+        for destination in self.intentions().clone().with_capitals() {
+            let modified = self.revisions.modified_under_name(&WatchKey::for_exact_destination(destination));
+            let noted = self.revisions.modified_in_capitals.entry(WatchKey::for_destination(destination)).or_default();
+            *noted = modified.max(*noted);
         }
     }
 }

@@ -38,7 +38,7 @@ fn told(bundle: Revision, names: &[&str]) -> AcknowledgeStep {
 #[test]
 fn a_server_speaks_of_its_own_agents_of_known_bundles_and_takes_nothing_back() {
     let mut state = issuing();
-    let newest = state.bundle_revision();
+    let newest = state.revisions().bundle_revision();
     assert_eq!(newest, state.modified(&WatchKey::Roots(Ca::Mesh)));
     let other = tell(&mut state, NodeId(2), newest, lagging(&[])).unwrap_err();
     assert!(matches!(other, Rejection::WrongProposer { .. }), "{other}");
@@ -72,7 +72,7 @@ fn a_server_speaks_of_its_own_agents_of_known_bundles_and_takes_nothing_back() {
 #[test]
 fn a_server_tells_at_once_when_all_have_it_and_after_a_while_who_has_not() {
     let mut state = issuing();
-    let (newest, old) = (state.bundle_revision(), Revision(1));
+    let (newest, old) = (state.revisions().bundle_revision(), Revision(1));
     let plan = |state: &State, seen: &AgentsView| acknowledge(state, NODE, seen);
     assert_eq!(acknowledge(&state, NodeId(7), &seen(vec![])), AcknowledgeStep::Wait(None), "it was removed");
     assert_eq!(plan(&state, &seen(vec![])), told(newest, &[]), "nobody is behind");

@@ -42,7 +42,7 @@ fn publish(state: &mut State, root: &str, signer: &str, number: u64) {
 /// Returns the report of a verifier that has loaded the current CRLs.
 fn loaded(state: &State, verifier: &str) -> CrlCommand {
     let id = SubscriberId::for_agent(&name("host"), verifier);
-    CrlCommand::Subscribe(Subscriber::new(id, state.crl_revision(), state.now().plus(DAY * 2)))
+    CrlCommand::Subscribe(Subscriber::new(id, state.revisions().crl_revision(), state.now().plus(DAY * 2)))
 }
 
 fn load(state: &mut State) {

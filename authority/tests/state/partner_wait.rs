@@ -83,7 +83,7 @@ fn the_wait_counts_from_when_a_polled_server_received_the_root() {
     assert_eq!(propose(&mut state, START.plus(HOUR), Command::SetHalt { halted: false }), Outcome::Done);
     acknowledge(&mut state);
     assert_eq!(wait_until(&state), Some(START.plus(HOUR + WAIT)));
-    let (node, bundle) = (NodeId(1), state.bundle_revision());
+    let (node, bundle) = (NodeId(1), state.revisions().bundle_revision());
     let lagging = carrack_authority::agent::LaggingAgents { count: 1, named: Vec::new() };
     let later = Command::AcknowledgeBundle { node, bundle, lagging };
     assert_eq!(propose(&mut state, START.plus(HOUR + HINT), later), Outcome::Done);

@@ -30,9 +30,9 @@ fn an_issuer_in_use_is_revoked_by_force_alone_and_signs_nothing_more() {
     assert!(used.contains("has 1 certificate in use") && used.contains("/svc/web"), "{used}");
     assert_eq!(state.revoked_issuers().count(), 0);
 
-    let bundle = state.bundle_revision();
+    let bundle = state.revisions().bundle_revision();
     assert_eq!(revoke(&mut state, issuer, true), Ok(Outcome::Done));
-    assert!(state.bundle_revision() > bundle, "agents are told");
+    assert!(state.revisions().bundle_revision() > bundle, "agents are told");
     assert_eq!(state.issuer(&issuer).unwrap().phase, IssuerPhase::Retired);
     let refused = propose(&mut state, START, Command::RecordIssuance(issuance(2, "web", START))).into_result();
     assert!(matches!(refused, Err(Rejection::IssuerRefused { .. })), "{refused:?}");

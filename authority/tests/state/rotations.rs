@@ -48,7 +48,7 @@ pub(crate) fn refused(state: &mut State, command: Command) -> String {
 }
 
 pub(crate) fn acknowledge(state: &mut State) {
-    let bundle = state.bundle_revision();
+    let bundle = state.revisions().bundle_revision();
     done(state, Command::AcknowledgeBundle { node: NodeId(1), bundle, lagging: LaggingAgents::default() });
 }
 

@@ -184,7 +184,7 @@ impl CrlModel {
         if is_detached || (new.is_none() && old.is_some_and(|old| old.expires_at <= after.now())) {
             verifier.has_lapsed = true;
         } else if verifier.has_lapsed && new.is_some() && after.crls().is_started() {
-            (verifier.has_lapsed, verifier.resumes_at) = (false, after.crl_revision());
+            (verifier.has_lapsed, verifier.resumes_at) = (false, after.revisions().crl_revision());
         }
     }
 }

@@ -26,7 +26,7 @@ impl State {
     /// Returns the revision of the last change to the intentions of exactly this destination, or zero if it has none.
     pub fn destination_revision(&self, destination: &Party) -> Revision {
         match self.access.intentions.has_destination(destination) {
-            true => self.modified_under_name(&WatchKey::for_exact_destination(destination)),
+            true => self.revisions.modified_under_name(&WatchKey::for_exact_destination(destination)),
             false => Revision::default(),
         }
     }

@@ -103,7 +103,8 @@ impl State {
 
     /// Auth methods, binding rules, roles and policies share one watch key.
     fn have_rules_changed(&self, change: &ApplyContext, since: Revision) -> bool {
-        change.has_touched(&WatchKey::Policies) || self.last_change(&WatchKey::Policies).unwrap_or_default() > since
+        change.has_touched(&WatchKey::Policies)
+            || self.revisions.last_change(&WatchKey::Policies).unwrap_or_default() > since
     }
 
     /// Extends the due tokens that keep at least one of their grants, and removes their other grants.

@@ -25,8 +25,10 @@ impl State {
             return Err(check::invalid("the recovery", "its Raft index or server ID is out of range"));
         }
         check_server(&member.addresses, &member.sealing_recipient)?;
-        let position =
-            ReplicaPosition { ca: self.table_revision(Table::Ca), tokens: self.table_revision(Table::Tokens) };
+        let position = ReplicaPosition {
+            ca: self.revisions.table_revision(Table::Ca),
+            tokens: self.revisions.table_revision(Table::Tokens),
+        };
         let (after, before) = (Revision(self.index), Revision(*index));
         self.apply(*index, &Entry { stamp: *now, proposals: Vec::new() });
         let change =

@@ -32,7 +32,7 @@ impl State {
         if self.cluster.primary().is_none() {
             // The reset also discards the history entries of this command so far.
             self.store_pending(change);
-            self.reset_histories(change);
+            self.revisions.reset_histories(change);
         }
     }
 

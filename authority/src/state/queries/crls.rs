@@ -33,7 +33,9 @@ impl State {
         let mut updated = Subscriber {
             id: report.id.clone(),
             // A later revision comes from log entries that a restore has lost.
-            acknowledged: Some(report.acknowledged).filter(|it| *it <= self.crl_revision()).unwrap_or_default(),
+            acknowledged: Some(report.acknowledged)
+                .filter(|it| *it <= self.revisions.crl_revision())
+                .unwrap_or_default(),
             expires_at: report.expires_at.min(self.now().plus(self.leaf_ttl())),
             subscribed_at: self.now(),
         };

@@ -17,8 +17,8 @@ impl State {
                 let agent = self.cluster.agent_by_key(public_key);
                 agent.map_or_else(|| self.modified(&WatchKey::Agents), |agent| agent.modified)
             }
-            WatchKey::IntentionsOf(_) => self.modified_in_any_case(key),
-            key => self.last_change(key).unwrap_or_default(),
+            WatchKey::IntentionsOf(_) => self.revisions.modified_in_any_case(key),
+            key => self.revisions.last_change(key).unwrap_or_default(),
         }
     }
 }

@@ -31,7 +31,7 @@ impl State {
         self.cluster.require_member(node)?;
         // Include changes by earlier commands in the same log entry.
         let is_changed_here = BUNDLE.iter().any(|key| change.has_touched(key));
-        let newest = if is_changed_here { change.revision() } else { self.bundle_revision() };
+        let newest = if is_changed_here { change.revision() } else { self.revisions.bundle_revision() };
         if bundle > newest {
             let reason = format!("the latest revision is only {newest}");
             return Err(check::invalid(format!("trust bundle revision {bundle}"), reason));

@@ -69,10 +69,10 @@ impl State {
         }
         // Below feature level 3, the revocation of a root left no trace.
         let predates_bans = level < BANNED_ROOT_KEYS
-            || root.created < self.last_change(&WatchKey::FeatureLevel(BANNED_ROOT_KEYS)).unwrap_or_default();
+            || root.created < self.revisions.last_change(&WatchKey::FeatureLevel(BANNED_ROOT_KEYS)).unwrap_or_default();
         let may_have_revoked = predates_bans
             || self.has_banned_key_outside_bundle()
-            || self.last_change(&WatchKey::RevokedIssuers).is_some();
+            || self.revisions.last_change(&WatchKey::RevokedIssuers).is_some();
         Some(if may_have_revoked { RootWarning::UnknownCrossSignatures } else { RootWarning::IncompleteHistory })
     }
 

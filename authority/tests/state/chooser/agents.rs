@@ -45,7 +45,7 @@ impl Chooser<'_> {
 
     pub(super) fn acknowledgement(&mut self, state: &State) -> Command {
         let node = self.any_node(state);
-        let bundle = self.expected(Some(state.bundle_revision()));
+        let bundle = self.expected(Some(state.revisions().bundle_revision()));
 
         let count = self.below(3) as u64;
         let named = (0..count).map(|number| name(&format!("n{number}"))).collect();

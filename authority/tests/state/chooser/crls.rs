@@ -35,7 +35,7 @@ impl Chooser<'_> {
             1..3 => self.crl_report(state, peer),
             3..6 => CrlCommand::Subscribe(Subscriber::new(
                 id,
-                self.expected(Some(state.crl_revision())),
+                self.expected(Some(state.revisions().crl_revision())),
                 self.now.plus(DAY),
             )),
             6 => {

@@ -80,7 +80,7 @@ pub async fn acknowledge_bundles(context: Arc<ServerContext>, is_first: bool) {
 async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) -> Result<(), StepError> {
     let (replica, node) = (&context.replica, context.identity.node);
     let state = replica.state().state.clone();
-    let newest = state.bundle_revision();
+    let newest = state.revisions().bundle_revision();
     if memory.newest.0 != newest {
         (memory.newest, memory.holders) = ((newest, Instant::now()), BTreeSet::new());
     }

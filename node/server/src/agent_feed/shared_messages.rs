@@ -89,13 +89,14 @@ fn publish(told: &watch::Sender<Arc<SharedMessages>>, state: &State, context: &S
         // that switches servers uses it to detect a lagging server.
         let revision_of =
             |bundle: &Option<(Revision, Arc<agent::Bundle>)>| bundle.as_ref().map(|(revision, _)| *revision);
-        let is_news = revision_of(&told.bundle) != revision_of(&bundle) || told.crl_revision != state.crl_revision();
+        let is_news =
+            revision_of(&told.bundle) != revision_of(&bundle) || told.crl_revision != state.revisions().crl_revision();
         if is_news {
             *told = Arc::new(SharedMessages {
                 bundle,
                 is_leaving,
                 crls: state.crls().clone(),
-                crl_revision: state.crl_revision(),
+                crl_revision: state.revisions().crl_revision(),
             });
         }
         is_news

@@ -56,7 +56,7 @@ pub async fn subscribe<F: Future<Output = Result<u64, ServiceError>>>(
         let (key, seen) = (WatchKey::CrlSubscribers, Revision(applied.state.index()));
         applied = server.replica.wait_for(key, seen, deadline).await.map_err(|_| ServiceError::Busy)?;
     }
-    Ok(applied.state.crl_revision())
+    Ok(applied.state.revisions().crl_revision())
 }
 
 /// Returns one page of this datacenter's subscribers.
@@ -64,7 +64,7 @@ pub fn subscribers(state: &State, after: Option<&str>) -> Vec<CrlSubscriberEntry
     let page = state.crls().subscribers().after(after.map(|id| SubscriberId(id.into()))).take(SUBSCRIBERS_PER_PAGE);
     let entry = |subscriber: &Subscriber| CrlSubscriberEntry {
         id: subscriber.id.to_string(),
-        is_current: subscriber.acknowledged >= state.crl_revision(),
+        is_current: subscriber.acknowledged >= state.revisions().crl_revision(),
         acknowledged: subscriber.acknowledged.0,
         subscribed_at: subscriber.subscribed_at.floor_to_second().to_string(),
         expires_at: subscriber.expires_at.floor_to_second().to_string(),
@@ -76,12 +76,12 @@ pub fn subscribers(state: &State, after: Option<&str>) -> Vec<CrlSubscriberEntry
 /// set of CRLs.
 pub fn enforcement(server: &ServerContext, state: &State, serials: &[Serial]) -> CrlEnforcement {
     let mut result = CrlEnforcement { datacenter: server.identity.datacenter.to_string(), ..CrlEnforcement::default() };
-    let mut needed = if serials.is_empty() { state.crl_revision() } else { Revision::default() };
+    let mut needed = if serials.is_empty() { state.revisions().crl_revision() } else { Revision::default() };
     for serial in serials {
         let issuer = state.issuances().find(serial).map(|record| record.issuance.issuer);
         if issuer.is_some_and(|issuer| is_withdrawn(state, &issuer)) {
             result.withdrawn.push(serial.to_string());
-            needed = needed.max(state.crl_revision());
+            needed = needed.max(state.revisions().crl_revision());
         } else if let Some(revision) = state.crls().listed_since(serial) {
             needed = needed.max(revision);
         } else {

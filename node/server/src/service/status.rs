@@ -85,7 +85,10 @@ fn bundle(state: &State) -> BundleStatus {
                 .unwrap_or_default(),
         }
     };
-    BundleStatus { revision: state.bundle_revision().0, servers: state.cluster().members().map(entry).collect() }
+    BundleStatus {
+        revision: state.revisions().bundle_revision().0,
+        servers: state.cluster().members().map(entry).collect(),
+    }
 }
 
 fn ca(state: &State, last_error: Option<String>) -> CaSummary {

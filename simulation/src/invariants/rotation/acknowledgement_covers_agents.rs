@@ -21,9 +21,9 @@ pub(crate) struct AcknowledgementCoversAgents {
 
 impl Invariant for AcknowledgementCoversAgents {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let (shared, bundle) = (context.shared, applied.after.bundle_revision());
+        let (shared, bundle) = (context.shared, applied.after.revisions().bundle_revision());
         let agents = || shared.agents.values().filter(|agent| agent.datacenter == context.datacenter);
-        if applied.before.bundle_revision() != bundle {
+        if applied.before.revisions().bundle_revision() != bundle {
             self.connections = agents().filter_map(|agent| Some((agent.host.clone(), agent.connection()?))).collect();
             return;
         }

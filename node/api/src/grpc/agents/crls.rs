@@ -40,7 +40,7 @@ impl CrlCursor {
         if self.sent.is_none() {
             let applied = server.replica.read_linearizable(Instant::now() + HEARTBEAT_INTERVAL).await;
             let applied = applied.map_err(|error| Status::unavailable(format!("cannot read the CRLs: {error}")))?;
-            *self = Self { sent: Some(Revision::default()), earliest: applied.state.crl_revision() };
+            *self = Self { sent: Some(Revision::default()), earliest: applied.state.revisions().crl_revision() };
         }
         Ok(())
     }

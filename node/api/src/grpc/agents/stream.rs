@@ -98,7 +98,7 @@ impl AgentStream {
                         }
                         Some(Ok(FollowRequest { ask: None })) => {}
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::HasBundle(revision)) })) => {
-                            let newest = self.context.replica.state().state.bundle_revision();
+                            let newest = self.context.replica.state().state.revisions().bundle_revision();
                             self.presence.record_bundle(Revision(revision), newest);
                         }
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::DisputedRoots(disputed)) })) => {

@@ -53,7 +53,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<Text> {
     }
     let body = encode_crls(view.state().crls().modified_after(Revision::default()));
     Ok(ResponseBuilder::new("text/plain", body)
-        .with_index(view.state().crl_revision().0)
+        .with_index(view.state().revisions().crl_revision().0)
         .with_freshness(view.freshness))
 }
 
@@ -64,9 +64,9 @@ pub(crate) async fn changes(request: RequestContext) -> Reply<CrlChanges> {
         state.cluster().require(CRLS)?;
         check_not_on_hold(state)?;
         // A later index comes from log entries that a restore has lost.
-        let known = Some(Revision(request.parameters.index)).filter(|known| *known <= state.crl_revision());
+        let known = Some(Revision(request.parameters.index)).filter(|known| *known <= state.revisions().crl_revision());
         Ok(CrlChanges {
-            revision: state.crl_revision().0,
+            revision: state.revisions().crl_revision().0,
             changed: state.crls().modified_after(known.unwrap_or_default()).map(entry).collect(),
             roots: trusted.roots.iter().map(ToString::to_string).collect(),
             revoked_issuers: trusted.revoked_issuers.iter().map(ToString::to_string).collect(),

@@ -310,7 +310,7 @@ fn lagging_agents_problem(state: &State, member: &Member, now: Timestamp) -> Opt
         "some agents connected to server {} have not applied trust bundle revision {} (reported {} ago): \
          {}{more}; check their logs, and run `carrack agent cache` on their hosts",
         member.name,
-        state.bundle_revision(),
+        state.revisions().bundle_revision(),
         format_short_duration(now.since(report.told_at)),
         named.join(", "),
     ))
