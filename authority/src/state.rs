@@ -131,6 +131,10 @@ impl State {
         &self.cluster
     }
 
+    pub const fn federation(&self) -> &FederationState {
+        &self.federation
+    }
+
     pub const fn revisions(&self) -> &Revisions {
         &self.revisions
     }

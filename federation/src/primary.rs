@@ -180,7 +180,7 @@ pub async fn sign_issuer(
     asked: IssuerSigningRequest,
 ) -> Result<Der, PrimaryError> {
     let state = confirmed_primary_state(log).await?;
-    if state.datacenter(datacenter).is_none() {
+    if state.federation().datacenter(datacenter).is_none() {
         return Err(refused(format!("the datacenter `{datacenter}` is not a member of this federation")));
     }
     let csr = VerifiedIssuerCsr::verify(asked.csr.as_bytes(), &CsrLimits::default());
@@ -198,9 +198,9 @@ pub async fn sign_issuer(
     if let Some(answer) = existing_issuer_response(&state, datacenter, &asked, &csr) {
         return answer;
     }
-    if !state.has_reported_server(datacenter, asked.node) {
+    if !state.federation().has_reported_server(datacenter, asked.node) {
         let (name, node) = (&asked.node_name, asked.node);
-        return Err(match state.servers_of(datacenter) {
+        return Err(match state.federation().servers_of(datacenter) {
             Some(servers) if servers.is_removed(node) => {
                 refused(format!("server {name} ({node}) has been removed from datacenter `{datacenter}`"))
             }

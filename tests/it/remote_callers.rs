@@ -37,8 +37,8 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
     let state = |datacenter: &Datacenter| datacenter.nodes[0].running().context().replica.state().state.clone();
     until("every datacenter to know the token and the others", || {
         let states = [&dc1, &dc2, &dc3].map(state);
-        states.iter().all(|it| it.acl().token_count() == 1 && it.datacenters().count() == 2)
-            && states[0].datacenters().all(|it| states[0].cluster().forwards_digests_to(it))
+        states.iter().all(|it| it.acl().token_count() == 1 && it.federation().datacenters().count() == 2)
+            && states[0].federation().datacenters().all(|it| states[0].cluster().forwards_digests_to(it))
     })
     .await?;
 
@@ -69,8 +69,11 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
     }
 
     let primary = state(&dc1);
-    let secondary =
-        primary.datacenters().find(|it| it.name.as_str() == "dc2").expect("dc2 is missing from the federation");
+    let secondary = primary
+        .federation()
+        .datacenters()
+        .find(|it| it.name.as_str() == "dc2")
+        .expect("dc2 is missing from the federation");
     let reader = Reader::Datacenter(secondary.name.clone(), secondary.cluster);
     assert!(
         primary.cluster().reader_level_update(reader, FeatureLevel(3)).is_none(),

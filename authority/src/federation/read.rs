@@ -70,8 +70,10 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
         }),
         Table::Datacenters => whole_table_update(state, table, from, || {
             let own = state.own_datacenter().map(|datacenter| (datacenter, Some(state.cluster().own_servers())));
-            let others =
-                state.datacenters().map(|other| (Datacenter::clone(other), state.servers_of(&other.name).cloned()));
+            let others = state
+                .federation()
+                .datacenters()
+                .map(|other| (Datacenter::clone(other), state.federation().servers_of(&other.name).cloned()));
             let all = own.into_iter().chain(others);
             Change::DatacentersAndServers(
                 all.map(|(datacenter, servers)| KnownDatacenter { datacenter, servers }).collect(),
@@ -287,7 +289,9 @@ impl Record for PolicyRecord {
         let names =
             || state.named_services().find_by_key(ServiceNamesKey(key)).map(|it| Self::Names(AssignedNames::clone(it)));
         let key_of_jwts = || state.jwt_keys_by_key().get(&key).map(|it| Self::Key(JwtKey::clone(it)));
-        let bundle = || state.federated_bundles_by_key().get(&key).map(|it| Self::Bundle(FederatedBundle::clone(it)));
+        let bundle = || {
+            state.federation().federated_bundles_by_key().get(&key).map(|it| Self::Bundle(FederatedBundle::clone(it)))
+        };
         policy.or_else(role).or_else(names).or_else(key_of_jwts).or_else(bundle)
     }
 
@@ -300,7 +304,7 @@ impl Record for PolicyRecord {
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
         let keys = state.jwt_keys_by_key().range((start, Bound::Unbounded));
         let keys = keys.map(|(key, it)| (*key, Self::Key(JwtKey::clone(it))));
-        let bundles = state.federated_bundles_by_key().range((start, Bound::Unbounded));
+        let bundles = state.federation().federated_bundles_by_key().range((start, Bound::Unbounded));
         let bundles = bundles.map(|(key, it)| (*key, Self::Bundle(FederatedBundle::clone(it))));
         merge_sorted(merge_sorted(merge_sorted(policies, roles), names), merge_sorted(keys, bundles))
     }

@@ -72,7 +72,7 @@ pub fn respond(state: &State, server: &CompromisedServer) -> CompromiseStep {
         }
         (true, Some(_)) => return CompromiseStep::Remove(server.node),
         (true, None) => {}
-        (false, _) if state.has_reported_server(&server.datacenter, server.node) => {
+        (false, _) if state.federation().has_reported_server(&server.datacenter, server.node) => {
             return CompromiseStep::Wait(CompromiseBlocker::RemovalElsewhere(server.datacenter.clone()));
         }
         (false, _) => {}

@@ -25,7 +25,8 @@ pub const RENEWED_ISSUER_WAIT: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns whether the list of datacenters is complete. A new or reattached secondary knows only the primary.
 pub(crate) fn knows_datacenters(state: &State) -> bool {
-    state.cluster().primary().is_none() || state.replication_progress(Table::Datacenters).heard_at != Timestamp::EPOCH
+    state.cluster().primary().is_none()
+        || state.federation().replication_progress(Table::Datacenters).heard_at != Timestamp::EPOCH
 }
 
 /// Returns a reason why a verifier with this datacenter's CRLs could reject a valid certificate.
@@ -34,11 +35,12 @@ pub fn gap(state: &State) -> Option<CrlGap> {
     let Some(own) = state.cluster().identity().filter(|_| !roots.is_empty() && knows_datacenters(state)) else {
         return Some(CrlGap::NotInitialized);
     };
-    if let Some(other) = state.datacenters().find(|other| state.crls().report_of(&other.name).is_none()) {
+    if let Some(other) = state.federation().datacenters().find(|other| state.crls().report_of(&other.name).is_none()) {
         return Some(CrlGap::NoReport(other.name.clone()));
     }
-    let reports =
-        Vec::from_iter(state.datacenters().filter_map(|it| Some((&it.name, state.crls().report_of(&it.name)?))));
+    let reports = Vec::from_iter(
+        state.federation().datacenters().filter_map(|it| Some((&it.name, state.crls().report_of(&it.name)?))),
+    );
     if has_consul_certificates(state) || reports.iter().any(|(_, report)| report.has_consul_certificates) {
         return Some(CrlGap::Consul);
     }
@@ -67,7 +69,8 @@ pub fn start_gap(state: &State) -> Option<CrlGap> {
     first_subscription_gap(state).or_else(|| {
         let confirmed = |name| state.crls().report_of(name)?.confirmed.get(&own.datacenter).copied();
         let since = state.crls().delivery.subscribed_since;
-        let unconfirmed = state.datacenters().find(|other| since.is_none() || confirmed(&other.name) != since);
+        let unconfirmed =
+            state.federation().datacenters().find(|other| since.is_none() || confirmed(&other.name) != since);
         unconfirmed.map(|other| CrlGap::Unconfirmed(other.name.clone()))
     })
 }
@@ -197,7 +200,7 @@ impl MissingDeliveries {
     /// datacenter appear once it has reported them as late.
     pub fn of_signing_issuers(state: &State) -> Self {
         let Some(active) = state.roots(Ca::Mesh).active() else { return Self::default() };
-        let remote = state.datacenters().filter_map(|other| state.crls().report_of(&other.name));
+        let remote = state.federation().datacenters().filter_map(|other| state.crls().report_of(&other.name));
         let issuers = issuers_in_use(state).map(|it| it.id).chain(remote.flat_map(|it| it.issuers.keys().copied()));
         let crls =
             Vec::from_iter(issuers.filter_map(|id| state.crls().find(&id)).filter(|it| it.crl.root == active.made.id));
@@ -269,7 +272,7 @@ pub(super) fn rotation_wait(
     let (id, until) = (&root.made.id, root.phase_since.plus(rotation.ack_timeout.min(wait)));
     let is_ready_in = |name| state.crls().report_of(name).is_some_and(|report| report.ready_roots.contains(id));
     // A datacenter that is ahead of this restored primary accepts no new root before its activation.
-    let mut others = state.datacenters().filter(|other| state.forgotten_activation(&other.name).is_none());
+    let mut others = state.federation().datacenters().filter(|other| state.forgotten_activation(&other.name).is_none());
     let is_ready = is_ready(state, id, absent) && others.all(|other| is_ready_in(&other.name));
     (!is_ready && now < until)
         .then(|| CrlWait::Subscribers { missing: MissingDeliveries::under_root(state, id), until })

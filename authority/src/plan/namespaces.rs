@@ -14,7 +14,11 @@ pub fn plan(state: &State, now: Timestamp) -> (Vec<(&str, Command)>, Option<Time
             Some(end) if end <= now => commands.push((role.namespace(), Command::DeleteRole { role: role.id })),
             Some(end) => look_again = Some(look_again.map_or(end, |other| other.min(end))),
             // A datacenter that has left the federation will never confirm the deletion.
-            None if deletion.unconfirmed.iter().any(|name| state.datacenters().all(|other| other.name != *name)) => {
+            None if deletion
+                .unconfirmed
+                .iter()
+                .any(|name| state.federation().datacenters().all(|other| other.name != *name)) =>
+            {
                 let command = Command::PutRole { expected: role.modified, role: Box::new((**role).clone()) };
                 commands.push((role.namespace(), command));
             }

@@ -197,7 +197,7 @@ impl Planner<'_> {
     fn is_source_known(&self, source: &Party) -> bool {
         source.full_id().is_none_or(|id| {
             self.current.cluster().identity().is_some_and(|cluster| cluster.trust_domain == *id.trust_domain())
-                || self.current.federated_bundle(id.trust_domain()).is_some()
+                || self.current.federation().federated_bundle(id.trust_domain()).is_some()
         })
     }
 

@@ -223,7 +223,7 @@ fn before_activation(
     if !is_waived {
         // Skip datacenters whose activation number is ahead of this restored primary's. They accept no new roots until
         // this root is activated.
-        let others = state.datacenters().filter(|other| state.forgotten_activation(&other.name).is_none());
+        let others = state.federation().datacenters().filter(|other| state.forgotten_activation(&other.name).is_none());
         let others = others.map(|other| (&other.name, state.standing_of(&other.name)));
         waits.extend(others.filter_map(|(name, heard)| {
             let lacks = missing_remote_prerequisite(heard, &root.made.id)?;
@@ -311,7 +311,7 @@ fn missing_remote_prerequisite(heard: Option<&ReportedStanding>, root: &KeyId) -
 /// Plans the phase after activation, in which each other datacenter switches to the new root when it is ready. A
 /// datacenter that is unreachable or exceeds `ack_timeout` switches after the rotation has finished.
 fn after_activation(state: &State, now: Timestamp, rotation: &Rotation, root: &Root) -> RotationPlan {
-    let behind = state.datacenters().filter_map(|other| {
+    let behind = state.federation().datacenters().filter_map(|other| {
         let heard = state.standing_of(&other.name)?;
         let is_heard = heard.heard_at.plus(UNREACHABLE_AFTER) > now;
         let is_behind = heard.standing.activation < root.activation;

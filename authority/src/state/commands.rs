@@ -121,7 +121,7 @@ impl State {
             Command::DeletePolicy { policy } => self.delete_policy(change, *policy),
             Command::CreateFederationToken(token) => self.create_federation_token(change, token),
             Command::AdmitDatacenter(admit) => self.admit_datacenter(change, admit),
-            Command::AnnounceDatacenter(facts) => self.announce_datacenter(change, facts),
+            Command::AnnounceDatacenter(facts) => self.federation.announce_datacenter(change, &self.cluster, facts),
             Command::RemoveDatacenter { name } => self.remove_and_record_datacenter(change, name),
             Command::RecordRemoteIssuer(issuer) => self.record_remote_issuer(change, issuer),
             Command::ReplicateFromPrimary(followed) => self.replicate_from_primary(change, followed),
@@ -164,7 +164,9 @@ impl State {
             Command::AnnounceStanding { datacenter, cluster, standing } => {
                 self.announce_standing(change, datacenter, cluster, standing)
             }
-            Command::AnnounceReader { reader, reads } => self.announce_reader(change, reader, *reads),
+            Command::AnnounceReader { reader, reads } => {
+                self.cluster.announce_reader(change, &self.federation, reader, *reads)
+            }
             Command::AcknowledgeBundle { node, bundle, lagging } => {
                 check::proposed_by_self(*node, proposer)?;
                 self.acknowledge_bundle(change, *node, *bundle, lagging)
@@ -195,8 +197,12 @@ impl State {
                 Ok(self.confirm_jwt_key(change, key, datacenter))
             }
             Command::DeleteJwtKey { key } => self.delete_jwt_key(change, key),
-            Command::PutFederatedBundle { expected, bundle } => self.put_federated_bundle(change, *expected, bundle),
-            Command::DeleteFederatedBundle { trust_domain } => self.delete_federated_bundle(change, trust_domain),
+            Command::PutFederatedBundle { expected, bundle } => {
+                self.federation.put_federated_bundle(change, &self.cluster, *expected, bundle)
+            }
+            Command::DeleteFederatedBundle { trust_domain } => {
+                self.federation.delete_federated_bundle(change, &self.cluster, trust_domain)
+            }
             Command::NoteFlows(seen) => self.record_flows(change, seen),
             Command::AnnounceRefreshHint { host, refresh_hint } => {
                 self.announce_refresh_hint(change, proposer, host, *refresh_hint)
@@ -213,7 +219,9 @@ impl State {
             Command::MergeHandback { datacenter, cluster, part } => {
                 self.merge_handback(change, (datacenter, cluster), part)
             }
-            Command::Supersede { datacenter, cluster } => self.supersede(change, datacenter, cluster),
+            Command::Supersede { datacenter, cluster } => {
+                self.cluster.supersede(change, &self.federation, datacenter, cluster)
+            }
             Command::DismissLostServers => Ok(self.dismiss_lost_servers(change)),
             Command::AnnounceProxies(announcement) => self.announce_proxies(change, announcement),
             Command::ConfirmMesh(confirmation) => self.confirm_mesh(change, confirmation),

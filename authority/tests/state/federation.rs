@@ -74,7 +74,7 @@ pub(crate) fn followed(table: Table, from: Cursor, to: Cursor, change: Change) -
 
 /// Takes over the next change of a table; whether there was one.
 pub(crate) fn follow(primary: &State, secondary: &mut State, table: Table) -> bool {
-    let from = secondary.replication_progress(table).cursor;
+    let from = secondary.federation().replication_progress(table).cursor;
     let Some(next) = next_update(primary, table, &from) else { return false };
     let TableUpdate { change, to, is_all } = next;
     let command = Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
@@ -154,7 +154,7 @@ fn a_datacenter_joins_once_with_its_token_and_under_its_name() {
     let thief = DatacenterInfo { server_roots: vec![der("a root of the thief's")], ..facts() };
     let refused = rejection(propose(&mut raised, START, admit("federation dc2", thief))).to_string();
     assert!(refused.contains("already used by servers with different keys"), "{refused}");
-    assert_eq!(raised.datacenter(&name("dc2")).unwrap().server_roots, facts().server_roots);
+    assert_eq!(raised.federation().datacenter(&name("dc2")).unwrap().server_roots, facts().server_roots);
     let other = DatacenterInfo { cluster: Uuid::from_u128(9), ..facts() };
     let refused = rejection(propose(&mut primary, START, admit("federation dc2", other))).to_string();
     assert!(refused.contains("already used by another cluster"), "{refused}");
@@ -169,7 +169,7 @@ fn a_datacenter_joins_once_with_its_token_and_under_its_name() {
     assert_eq!(propose(&mut primary, START, Command::CreateFederationToken(federation_token("dc3"))), Outcome::Done);
     let wrong = rejection(propose(&mut primary, START, admit("federation dc3", facts()))).to_string();
     assert!(wrong.contains("created for datacenter `dc3`, not for `dc2`"), "{wrong}");
-    let mut known = primary.datacenters().map(|other| other.name.to_string());
+    let mut known = primary.federation().datacenters().map(|other| other.name.to_string());
     assert_eq!((known.next().as_deref(), known.next()), (Some("dc2"), None));
 }
 
@@ -231,7 +231,8 @@ fn a_secondary_takes_over_roots_and_configuration_and_issues_under_them() {
     expect_equal(&primary, &secondary);
     let root = secondary.roots(Ca::Mesh).active().unwrap().clone();
     assert!(root.made.sealed_key.is_none(), "no key leaves the primary");
-    let known: Vec<_> = secondary.datacenters().map(|other| (other.name.to_string(), other.is_primary)).collect();
+    let known: Vec<_> =
+        secondary.federation().datacenters().map(|other| (other.name.to_string(), other.is_primary)).collect();
     assert_eq!(known, [("dc1".to_owned(), true)], "a datacenter is not one of its others");
     let commands = [
         Command::RequestIssuer(issuer_request(1, "root 1", "issuer x")),
@@ -418,13 +419,13 @@ fn remove(state: &mut State, node: NodeId) {
 fn every_datacenter_hears_which_servers_the_others_removed() {
     let (mut primary, mut dc2) = (issuing(), secondary());
     admit_dc2(&mut primary);
-    assert_eq!(primary.servers_of(&name("dc2")), None, "it has not told yet");
+    assert_eq!(primary.federation().servers_of(&name("dc2")), None, "it has not told yet");
     follow_all(&primary, &mut dc2);
-    assert_eq!(dc2.servers_of(&name("dc1")), Some(&servers(&[1], 2)));
+    assert_eq!(dc2.federation().servers_of(&name("dc1")), Some(&servers(&[1], 2)));
     let node = join(&mut primary, "b");
     remove(&mut primary, node);
     follow_all(&primary, &mut dc2);
-    assert_eq!(dc2.servers_of(&name("dc1")), Some(&servers(&[1], 3)));
+    assert_eq!(dc2.federation().servers_of(&name("dc1")), Some(&servers(&[1], 3)));
 
     let told = |servers| Command::AnnounceServersOf { datacenter: name("dc2"), cluster: SECONDARY, servers };
     let node = join(&mut dc2, "b");
@@ -433,7 +434,11 @@ fn every_datacenter_hears_which_servers_the_others_removed() {
     assert_eq!((&before, dc2.cluster().own_servers()), (&servers(&[1, 2], 3), servers(&[1], 3)));
     for late in [dc2.cluster().own_servers(), before] {
         assert_eq!(propose(&mut primary, START, told(late)), Outcome::Done);
-        assert_eq!(primary.servers_of(&name("dc2")), Some(&servers(&[1], 3)), "a late word brings nobody back");
+        assert_eq!(
+            primary.federation().servers_of(&name("dc2")),
+            Some(&servers(&[1], 3)),
+            "a late word brings nobody back"
+        );
     }
     let seen = primary.modified(&WatchKey::Datacenters);
     assert_eq!(propose(&mut primary, START, told(servers(&[1], 3))), Outcome::Done);
@@ -457,7 +462,7 @@ fn every_datacenter_hears_which_servers_the_others_removed() {
     let records: Vec<StateRecord> = primary.to_records().collect();
     assert_eq!(records, State::from_records(records.clone()).unwrap().to_records().collect::<Vec<_>>());
     assert_eq!(propose(&mut primary, START, Command::RemoveDatacenter { name: name("dc2") }), Outcome::Done);
-    assert_eq!(primary.servers_of(&name("dc2")), None);
+    assert_eq!(primary.federation().servers_of(&name("dc2")), None);
 }
 
 #[test]
@@ -469,20 +474,20 @@ fn a_third_datacenter_hears_of_a_removed_server_through_the_primary() {
         KnownDatacenter { datacenter, servers }
     };
     let heard = |dc2: &mut State, dc3: Option<KnownServers>| {
-        let from = dc2.replication_progress(Table::Datacenters).cursor;
+        let from = dc2.federation().replication_progress(Table::Datacenters).cursor;
         let to = Cursor { revision: Revision(from.revision.0 + 1), ..from };
         let all = vec![known("dc1", PRIMARY, None), known("dc3", Uuid::from_u128(9), dc3)];
         propose(dc2, START, followed(Table::Datacenters, from, to, Change::DatacentersAndServers(all)))
     };
     assert_eq!(heard(&mut dc2, None), Outcome::Done);
-    assert_eq!(dc2.servers_of(&name("dc3")), None);
+    assert_eq!(dc2.federation().servers_of(&name("dc3")), None);
     assert_eq!(heard(&mut dc2, Some(servers(&[2], 4))), Outcome::Done);
-    assert_eq!(dc2.servers_of(&name("dc3")), Some(&servers(&[2], 4)));
+    assert_eq!(dc2.federation().servers_of(&name("dc3")), Some(&servers(&[2], 4)));
     assert!(matches!(rejection(heard(&mut dc2, Some(servers(&[4], 4)))), Rejection::Invalid { .. }));
-    let from = dc2.replication_progress(Table::Datacenters).cursor;
+    let from = dc2.federation().replication_progress(Table::Datacenters).cursor;
     let gone = Change::DatacentersAndServers(vec![known("dc1", PRIMARY, None)]);
     assert_eq!(propose(&mut dc2, START, followed(Table::Datacenters, from, from, gone)), Outcome::Done);
-    assert_eq!(dc2.servers_of(&name("dc3")), None, "it is gone with its datacenter");
+    assert_eq!(dc2.federation().servers_of(&name("dc3")), None, "it is gone with its datacenter");
 }
 
 #[test]
@@ -500,7 +505,7 @@ fn a_secondary_that_does_not_hear_the_primary_knows_how_old_its_tokens_are() {
     assert!(!secondary.is_stale(&global, later, None), "unlimited");
     assert!(!secondary.is_stale(&local, later, Some(HOUR)), "its own");
     assert!(!primary.is_stale(&global, later, Some(HOUR)), "the primary itself");
-    let cursor = secondary.replication_progress(Table::Tokens).cursor;
+    let cursor = secondary.federation().replication_progress(Table::Tokens).cursor;
     let heard = followed(Table::Tokens, cursor, cursor, Change::Nothing);
     assert_eq!(propose(&mut secondary, later, heard), Outcome::Done);
     assert!(!secondary.is_stale(&global, later, Some(HOUR)), "the primary was heard again");
@@ -519,7 +524,7 @@ fn a_secondary_that_does_not_hear_the_primary_does_not_know_whether_it_has_halte
     assert!(!dc2.is_halt_unknown(later, None), "unlimited");
     assert!(!primary.is_halt_unknown(later, Some(HOUR)), "the primary itself");
     let hear = |dc2: &mut State, table| {
-        let cursor = dc2.replication_progress(table).cursor;
+        let cursor = dc2.federation().replication_progress(table).cursor;
         assert_eq!(propose(dc2, later, followed(table, cursor, cursor, Change::Nothing)), Outcome::Done);
     };
     hear(&mut dc2, Table::Tokens);

@@ -39,7 +39,7 @@ fn delete_all(state: &mut State, destination: &str) {
 }
 
 fn is_reading(secondary: &State) -> bool {
-    secondary.replication_progress(Table::Intentions).cursor.reading.is_some()
+    secondary.federation().replication_progress(Table::Intentions).cursor.reading.is_some()
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_change_wakes_in_a_secondary_those_of_its_destination_and_nobody_else() {
         next_update(&primary, Table::Intentions, &carrack_authority::federation::Cursor::default()).unwrap();
     assert!(matches!(&change, Change::Intentions { page: Some(_), put, .. } if put.len() == 3));
     let seen = secondary.modified(&WatchKey::Intentions);
-    let cursor = secondary.replication_progress(Table::Intentions).cursor;
+    let cursor = secondary.federation().replication_progress(Table::Intentions).cursor;
     let again = crate::federation::followed(Table::Intentions, cursor, cursor, change);
     assert_eq!(propose(&mut secondary, START, again), Outcome::Done);
     assert_eq!(secondary.modified(&WatchKey::Intentions), seen);
@@ -86,7 +86,7 @@ fn a_deletion_of_thousands_while_a_table_is_read_fits_into_what_follows() {
     delete_all(&mut primary, "a");
     let (mut changes, mut largest) = (0, 0);
     loop {
-        let from = secondary.replication_progress(Table::Intentions).cursor;
+        let from = secondary.federation().replication_progress(Table::Intentions).cursor;
         let Some(TableUpdate { change, .. }) = next_update(&primary, Table::Intentions, &from) else { break };
         let Change::Intentions { put, deleted, .. } = &change else { panic!("{change:?}") };
         largest = largest.max(put.iter().map(Intention::bytes).sum::<usize>() + 24 * deleted.len());

@@ -30,8 +30,12 @@ fn a_fresh_secondary_reads_many_tokens_in_pages_and_goes_on_in_the_middle() {
     assert!(follow(&primary, &mut secondary, Table::Tokens));
     let first = secondary.acl().token_count();
     assert!((100..1500).contains(&first), "{first} tokens came at once");
-    assert!(secondary.replication_progress(Table::Tokens).cursor.reading.is_some());
-    assert_eq!(secondary.replication_progress(Table::Tokens).heard_at, Timestamp::EPOCH, "a part is not all");
+    assert!(secondary.federation().replication_progress(Table::Tokens).cursor.reading.is_some());
+    assert_eq!(
+        secondary.federation().replication_progress(Table::Tokens).heard_at,
+        Timestamp::EPOCH,
+        "a part is not all"
+    );
     // Meanwhile: one that was read goes, one that was not read goes, one that was read changes.
     let changed = primary.acl().token(accessor(11), START).unwrap().clone();
     for command in [
@@ -47,11 +51,14 @@ fn a_fresh_secondary_reads_many_tokens_in_pages_and_goes_on_in_the_middle() {
     assert!(follow(&primary, &mut secondary, Table::Tokens));
     assert!(secondary.acl().token(accessor(10), START).is_none(), "a deletion does not wait for the rest");
     assert_eq!(secondary.acl().token(accessor(11), START).unwrap().description, "changed");
-    assert!(secondary.replication_progress(Table::Tokens).cursor.reading.is_some(), "and the reading goes on");
+    assert!(
+        secondary.federation().replication_progress(Table::Tokens).cursor.reading.is_some(),
+        "and the reading goes on"
+    );
     follow_all(&primary, &mut secondary);
-    assert_eq!(secondary.replication_progress(Table::Tokens).heard_at, START);
+    assert_eq!(secondary.federation().replication_progress(Table::Tokens).heard_at, START);
     expect_equal(&primary, &secondary);
-    let cursor = secondary.replication_progress(Table::Tokens).cursor;
+    let cursor = secondary.federation().replication_progress(Table::Tokens).cursor;
     assert_eq!((cursor.reading, cursor.after), (None, None));
 }
 

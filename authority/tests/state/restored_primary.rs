@@ -43,7 +43,7 @@ fn a_halt_reaches_a_secondary_that_refuses_the_roots_and_changes_none() {
         }
         done(&mut copy, Command::SetHalt { halted: true });
         let (ca, switches, to) = told(&copy);
-        let from = secondary.replication_progress(Table::Ca).cursor;
+        let from = secondary.federation().replication_progress(Table::Ca).cursor;
         let all = Change::CaAndSwitches(Box::new(ca.clone()), switches.clone());
         assert!(
             refused(&mut secondary, followed(Table::Ca, from, to, all)).contains("a later root activation (number 2)")
@@ -91,7 +91,7 @@ fn the_primary_knows_who_follows_what_it_has_forgotten_and_one_rotation_leads_bo
     let (ca, switches, to) = told(&copy);
     assert_eq!(secondary.root_refusal(&ca), None);
     let all = Change::CaAndSwitches(Box::new(ca), switches);
-    let from = secondary.replication_progress(Table::Ca).cursor;
+    let from = secondary.federation().replication_progress(Table::Ca).cursor;
     done(&mut secondary, followed(Table::Ca, from, to, all));
     assert_eq!(phases(&secondary), [("active", 5), ("retired", 1)]);
 }

@@ -497,7 +497,7 @@ fn a_root_of_the_operators_own_is_published_as_the_rotation_begins() {
 
 /// Lets a secondary hear all of the primary's roots.
 pub(crate) fn hear(secondary: &mut State, primary: &State) {
-    let from = secondary.replication_progress(Table::Ca).cursor;
+    let from = secondary.federation().replication_progress(Table::Ca).cursor;
     let Some(next) = next_update(primary, Table::Ca, &from) else { return };
     let (primary, to): (Uuid, Cursor) = (primary.cluster().identity().unwrap().id, next.to);
     let heard = ReplicationUpdate { primary, table: Table::Ca, from, to, change: next.change, is_all: true };

@@ -216,7 +216,7 @@ pub(crate) fn datacenter_info(state: &State) -> DatacenterInfo {
 
 /// Returns the primary's next update of a table. It is empty if the secondary is up to date.
 pub(crate) fn replication_update(primary: &State, secondary: &State, table: Table) -> ReplicationUpdate {
-    let from = secondary.replication_progress(table).cursor;
+    let from = secondary.federation().replication_progress(table).cursor;
     let empty = TableUpdate { change: Change::Nothing, to: from, is_all: true };
     let TableUpdate { change, to, is_all } = next_update(primary, table, &from).unwrap_or(empty);
 

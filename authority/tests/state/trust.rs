@@ -185,12 +185,13 @@ fn bundles_of_other_trust_domains_hold_in_every_datacenter() {
     );
 
     while follow(&primary, &mut dc2, Table::Policies) {}
-    let documents = |state: &State| state.federated_bundles().map(|it| it.document.clone()).collect::<Vec<_>>();
+    let documents =
+        |state: &State| state.federation().federated_bundles().map(|it| it.document.clone()).collect::<Vec<_>>();
     assert_eq!(documents(&dc2), documents(&primary));
     let before = dc2.modified(&WatchKey::FederatedBundles);
     done(&mut primary, Command::DeleteFederatedBundle { trust_domain: "other.org".parse().unwrap() });
     while follow(&primary, &mut dc2, Table::Policies) {}
-    assert!(dc2.federated_bundle(&"other.org".parse().unwrap()).is_none());
+    assert!(dc2.federation().federated_bundle(&"other.org".parse().unwrap()).is_none());
     assert!(dc2.modified(&WatchKey::FederatedBundles) > before);
 }
 

@@ -315,7 +315,8 @@ impl SecondaryMachine {
             // Always fetch these tables in full: each fits in one message and has no digest. A primary that was
             // restored from backup may have changed them at a revision below the cursor.
             let is_read_in_full = matches!(table, Table::Ca | Table::Datacenters | Table::RevokedIssuers);
-            let from = if is_read_in_full { Cursor::default() } else { state.replication_progress(table).cursor };
+            let from =
+                if is_read_in_full { Cursor::default() } else { state.federation().replication_progress(table).cursor };
             verdict.actions.push(Action::Open(table, from));
             wake(verdict, now + STREAM_IDLE_TIMEOUT);
         } else if let Some(at) = stream.retry.at {
@@ -331,7 +332,7 @@ impl SecondaryMachine {
         let status = self.status.streams.entry(table).or_default();
         (status.is_open, status.heard, status.primary_revision) = (true, Some(now), heard.primary_revision);
         status.lag = if heard.is_all { 0 } else { heard.primary_revision.0.saturating_sub(heard.to.revision.0) };
-        let progress = state.replication_progress(table);
+        let progress = state.federation().replication_progress(table);
         let is_news = heard.change != Change::Nothing || heard.to != progress.cursor;
         let is_due = state.now().since(progress.heard_at) >= SYNC_RECORD_INTERVAL;
         if !is_news && !is_due && progress.heard_at != Timestamp::EPOCH {
@@ -547,7 +548,7 @@ fn wake(verdict: &mut MachineOutput, at: Instant) {
 }
 
 fn primary(state: &State) -> Option<&Datacenter> {
-    state.datacenter(state.cluster().primary()?).map(|primary| &**primary)
+    state.federation().datacenter(state.cluster().primary()?).map(|primary| &**primary)
 }
 
 fn verify(state: &State, log_time: Timestamp, request: &SignIssuer, certificate: Der) -> Result<SignedIssuer, String> {

@@ -222,7 +222,7 @@ impl Driver {
 }
 
 fn known_primary(state: &State) -> Option<Datacenter> {
-    state.datacenter(state.cluster().primary()?).map(|primary| Datacenter::clone(primary))
+    state.federation().datacenter(state.cluster().primary()?).map(|primary| Datacenter::clone(primary))
 }
 
 async fn propose(log: &dyn Log, command: Command) -> Result<(), String> {
@@ -280,7 +280,7 @@ impl StreamReader {
     /// Returns whether the fully synced local replica differs from the primary's digests.
     async fn has_digest_mismatch(&self, digests: TableDigests, to: Cursor, reads: FeatureLevel) -> bool {
         let state = self.log.state();
-        if state.replication_progress(self.table).cursor != to {
+        if state.federation().replication_progress(self.table).cursor != to {
             return false;
         }
         let lasting = digests.lasting.map(|digest| (None, digest));

@@ -61,7 +61,8 @@ pub async fn fence_lost_servers(port: &dyn FencePort, state: &State) -> FencingR
 fn must_fence(state: &State, takeover: &Takeover) -> bool {
     // Only the current primary supersedes another one, which may since have been promoted again.
     let is_primary = state.cluster().primary().is_none() && state.cluster().superseded_by().is_none();
-    let applies = matches!(takeover.lost, LostServers::Own(_)) || is_primary && !state.has_rejoined(&takeover.lost);
+    let applies =
+        matches!(takeover.lost, LostServers::Own(_)) || is_primary && !state.federation().has_rejoined(&takeover.lost);
     applies && !takeover.is_dismissed
 }
 

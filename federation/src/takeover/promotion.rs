@@ -45,7 +45,7 @@ pub enum PromotionError {
 pub async fn review(port: &dyn RolePort, state: &State, is_plan: bool) -> Result<Promotion, PromotionError> {
     let root = state.root_after_promotion()?;
     state.cluster().require(TAKEOVER)?;
-    let primary = state.cluster().primary().and_then(|name| state.datacenter(name));
+    let primary = state.cluster().primary().and_then(|name| state.federation().datacenter(name));
     let (primary, own) = primary.zip(state.cluster().identity()).ok_or(PromotionError::UnknownPrimary)?;
     let (is_primary_reachable, promoted) = join(port.is_reachable(primary), promoted_secondaries(port, state)).await;
     if let Some(other) = promoted.into_iter().next() {
@@ -62,7 +62,7 @@ pub async fn promoted_secondaries(port: &dyn RolePort, state: &State) -> Vec<Nam
     // A primary's secondary that has handed back its records replicates from that primary.
     let may_be_promoted = |it: &Datacenter| state.cluster().primary().is_some() || state.awaits_handback(&it.name);
     let mut queries = Vec::new();
-    for other in state.datacenters().filter(|it| !it.is_primary && may_be_promoted(it)) {
+    for other in state.federation().datacenters().filter(|it| !it.is_primary && may_be_promoted(it)) {
         queries.push(async move {
             let role = timeout(ROLE_TIMEOUT, port.is_primary(other)).await;
             role.is_ok_and(|role| role == Some(true)).then(|| other.name.clone())

@@ -82,7 +82,8 @@ impl Reattachment<'_> {
             Ok(welcome) => welcome,
             Err(error) => {
                 // If the token's addresses are outdated, replication from the current primary shows that it is old.
-                let is_connected = state.replication_progress(Table::Datacenters).heard_at > self.started_at;
+                let is_connected =
+                    state.federation().replication_progress(Table::Datacenters).heard_at > self.started_at;
                 if is_connected || matches!(error, ReattachError::Refused(_)) {
                     return Ok(ignore_token(&error.to_string()));
                 }
@@ -100,7 +101,11 @@ impl Reattachment<'_> {
             Ok(Err(rejection)) | Err(rejection) => return Ok(ignore_token(&rejection.to_string())),
         }
         // An earlier run may have switched already, and then recorded its position in the former primary's log.
-        let current = state.cluster().primary().and_then(|name| state.datacenter(name)).map(|current| current.cluster);
+        let current = state
+            .cluster()
+            .primary()
+            .and_then(|name| state.federation().datacenter(name))
+            .map(|current| current.cluster);
         let is_successor = current.is_some_and(|current| current == primary.cluster || Some(current) == replaced);
         let name = primary.name.clone();
         self.commit(Command::Reattach { primary: Box::new(primary), is_successor }).await?;

@@ -47,7 +47,7 @@ impl Subject {
             Self::Token(accessor) => state.acl().token(*accessor, state.now()).is_some(),
             Self::Leaf(serial, _) => state.revocations().find_by_serial(serial).is_none(),
             Self::JwtKey(id) => state.jwt_key(id).is_some(),
-            Self::Partner(name) => state.federated_bundle(name).is_some(),
+            Self::Partner(name) => state.federation().federated_bundle(name).is_some(),
             Self::Issuer { id, root } => has_root(root) && state.revoked_issuers().find(id).is_none(),
             Self::Root(id) => has_root(id),
         }

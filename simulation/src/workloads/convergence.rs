@@ -40,9 +40,9 @@ pub(super) fn not_converged(shared: &RunContext) -> Vec<String> {
 
 fn replication_difference(primary: &State, secondary: &State) -> Option<String> {
     let is_own_record_current = secondary.own_datacenter().is_some_and(|own| {
-        let known = primary.datacenter(&own.name).map(|known| without_local_fields(known));
+        let known = primary.federation().datacenter(&own.name).map(|known| without_local_fields(known));
         known == Some(without_local_fields(&own))
-            && primary.servers_of(&own.name) == Some(&secondary.cluster().own_servers())
+            && primary.federation().servers_of(&own.name) == Some(&secondary.cluster().own_servers())
     });
     if !is_own_record_current {
         return Some("its own datacenter record or server list".into());
@@ -109,8 +109,9 @@ pub(crate) fn first_difference(
                     .own_datacenter()
                     .map(|here| (without_local_fields(&here), Some(state.cluster().own_servers())));
                 let all = state
+                    .federation()
                     .datacenters()
-                    .map(|other| (without_local_fields(other), state.servers_of(&other.name).cloned()));
+                    .map(|other| (without_local_fields(other), state.federation().servers_of(&other.name).cloned()));
                 // Skip the secondary's own record, which the secondary reports to the primary instead of replicating
                 // it.
                 let all = all.chain(here).filter(|(other, _)| Some(other.cluster) != own);

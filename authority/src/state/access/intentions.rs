@@ -145,7 +145,7 @@ impl State {
                 return Ok(());
             }
             OWN_FULL_ID.to_owned()
-        } else if self.federated_bundle(theirs).is_some() {
+        } else if self.federation.federated_bundle(theirs).is_some() {
             return self.cluster.require(FOREIGN_SOURCES);
         } else {
             format!(

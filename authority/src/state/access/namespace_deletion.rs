@@ -47,11 +47,12 @@ impl State {
                 ));
             }
             (None, Some(new)) => {
-                let unconfirmed: BTreeSet<Name> = self.datacenters().map(|other| other.name.clone()).collect();
+                let unconfirmed: BTreeSet<Name> =
+                    self.federation.datacenters().map(|other| other.name.clone()).collect();
                 *new = Deletion { at: change.now, unconfirmed, free_at: None };
             }
             (Some(before), Some(new)) => {
-                let is_there = |name: &&Name| self.datacenters().any(|other| other.name == **name);
+                let is_there = |name: &&Name| self.federation.datacenters().any(|other| other.name == **name);
                 let still = before.unconfirmed.intersection(&new.unconfirmed).filter(is_there).cloned().collect();
                 *new = Deletion { at: before.at, unconfirmed: still, free_at: before.free_at };
             }

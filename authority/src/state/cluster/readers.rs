@@ -10,7 +10,7 @@ use crate::{
     levels::{FIRST, READERS, TOKEN_DIGESTS, readers::Reader},
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, FederationState, check},
 };
 
 impl ClusterState {
@@ -34,12 +34,10 @@ impl ClusterState {
         let may_be_written = self.supports(READERS) && !is_downgrade;
         (may_be_written && recorded != reads).then_some(Command::AnnounceReader { reader, reads })
     }
-}
 
-impl State {
     /// Checks that all other datacenters support the level `needs`. The error names those that do not.
-    pub fn require_datacenters(&self, needs: FeatureLevel) -> Result<(), Rejection> {
-        match self.require_readers(needs) {
+    pub fn require_datacenters(&self, federation: &FederationState, needs: FeatureLevel) -> Result<(), Rejection> {
+        match self.require_readers(federation, needs) {
             Err(Rejection::ReadersTooOld { datacenters, .. }) if !datacenters.is_empty() => {
                 Err(Rejection::ReadersTooOld { needs, datacenters, agents: Vec::new(), more: 0 })
             }
@@ -48,13 +46,12 @@ impl State {
     }
 
     /// Checks that all other datacenters and agents support the level `needs`. The error names those that do not.
-    pub fn require_readers(&self, needs: FeatureLevel) -> Result<(), Rejection> {
-        let datacenters = self.datacenters().filter(|other| {
+    pub fn require_readers(&self, federation: &FederationState, needs: FeatureLevel) -> Result<(), Rejection> {
+        let datacenters = federation.datacenters().filter(|other| {
             let reader = Reader::Datacenter(other.name.clone(), other.cluster);
-            self.cluster.level_of(&reader) < needs
+            self.level_of(&reader) < needs
         });
-        let agents =
-            self.cluster.agents().filter(|agent| self.cluster.level_of(&Reader::Agent(agent.public_key)) < needs);
+        let agents = self.agents().filter(|agent| self.level_of(&Reader::Agent(agent.public_key)) < needs);
         let datacenters: Vec<Name> = datacenters.map(|other| other.name.clone()).collect();
         let mut agents = agents.map(|agent| agent.node.clone());
         let named: Vec<Name> = agents.by_ref().take(LAGGING_NAMED_MAX).collect();
@@ -67,19 +64,20 @@ impl State {
     pub(in crate::state) fn announce_reader(
         &mut self,
         change: &mut ApplyContext,
+        federation: &FederationState,
         reader: &Reader,
         reads: FeatureLevel,
     ) -> Result<Outcome, Rejection> {
         let key = match reader {
             Reader::Datacenter(name, cluster) => {
-                self.announcing_datacenter(name, cluster)?;
+                federation.announcing_datacenter(self, name, cluster)?;
                 WatchKey::Datacenters
             }
-            Reader::Agent(public_key) if self.cluster.agent_by_key(public_key).is_some() => WatchKey::Agents,
+            Reader::Agent(public_key) if self.agent_by_key(public_key).is_some() => WatchKey::Agents,
             Reader::Agent(public_key) => return Err(check::not_found(format!("an agent with the key {public_key}"))),
         };
-        if self.cluster.level_of(reader) != reads {
-            self.cluster.readers.insert(reader.clone(), reads);
+        if self.level_of(reader) != reads {
+            self.readers.insert(reader.clone(), reads);
             change.touch(key);
         }
         Ok(Outcome::Done)
@@ -87,10 +85,12 @@ impl State {
 
     /// Returns whether `reader`, which is another datacenter or an agent, is registered. A reader's reported feature
     /// level is deleted when the reader is removed.
-    pub(in crate::state) fn is_known_reader(&self, reader: &Reader) -> bool {
+    pub(in crate::state) fn is_known_reader(&self, federation: &FederationState, reader: &Reader) -> bool {
         match reader {
-            Reader::Datacenter(name, cluster) => self.datacenter(name).is_some_and(|other| other.cluster == *cluster),
-            Reader::Agent(public_key) => self.cluster.agent_by_key(public_key).is_some(),
+            Reader::Datacenter(name, cluster) => {
+                federation.datacenter(name).is_some_and(|other| other.cluster == *cluster)
+            }
+            Reader::Agent(public_key) => self.agent_by_key(public_key).is_some(),
         }
     }
 }

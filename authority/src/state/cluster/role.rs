@@ -6,7 +6,7 @@ use super::ClusterState;
 use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, State},
+    state::{ApplyContext, FederationState},
 };
 
 impl ClusterState {
@@ -49,26 +49,25 @@ impl ClusterState {
         Outcome::Done
     }
 
+    pub(in crate::state) fn supersede(
+        &mut self,
+        change: &mut ApplyContext,
+        federation: &FederationState,
+        datacenter: &Name,
+        cluster: &Uuid,
+    ) -> Result<Outcome, Rejection> {
+        federation.announcing_datacenter(self, datacenter, cluster)?;
+        if self.superseded_by.is_none() {
+            self.superseded_by = Some(datacenter.clone());
+            change.touch(WatchKey::Cluster);
+        }
+        Ok(Outcome::Done)
+    }
+
     pub(in crate::state) fn replicate_halt(&mut self, change: &mut ApplyContext, is_halted: bool) {
         if self.is_primary_halted != is_halted {
             self.is_primary_halted = is_halted;
             change.touch(WatchKey::Cluster);
         }
-    }
-}
-
-impl State {
-    pub(in crate::state) fn supersede(
-        &mut self,
-        change: &mut ApplyContext,
-        datacenter: &Name,
-        cluster: &Uuid,
-    ) -> Result<Outcome, Rejection> {
-        self.announcing_datacenter(datacenter, cluster)?;
-        if self.cluster.superseded_by.is_none() {
-            self.cluster.superseded_by = Some(datacenter.clone());
-            change.touch(WatchKey::Cluster);
-        }
-        Ok(Outcome::Done)
     }
 }

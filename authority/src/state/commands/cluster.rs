@@ -29,13 +29,13 @@ impl State {
         if let Some(jump) = self.cluster.clock().jump_past(clocks) {
             let gap = self.now().since(target);
             self.cluster.shift_token_expiries(change, jump.to, gap);
-            self.shift_federation_token_expiries(change, jump.to, gap);
+            self.federation.shift_federation_token_expiries(change, jump.to, gap);
         }
 
         self.cluster.rewind_clock(change, target);
 
         // A timestamp in the future would make a report look fresh until cluster time reached it.
-        self.clamp_sync_times(target);
+        self.federation.clamp_sync_times(target);
         self.clamp_report_times(target);
         self.restart_partner_wait(change);
         Ok(Outcome::Done)
@@ -60,7 +60,7 @@ impl State {
         self.cluster.create_identity(change, bootstrap, primary);
         self.create_server_ca(change, bootstrap);
         if let Some(primary) = primary {
-            self.add_primary(change, primary);
+            self.federation.add_primary(change, primary);
         }
         Ok(Outcome::Done)
     }
@@ -87,7 +87,7 @@ impl State {
         }
 
         // The primary omitted the records that this datacenter could not read at its old feature level.
-        self.restart_replication();
+        self.federation.restart_replication();
         Ok(Outcome::Done)
     }
 

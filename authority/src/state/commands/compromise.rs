@@ -50,7 +50,7 @@ impl State {
         check::at_most("revoked servers", all.len(), REVOKED_SERVERS_MAX)?;
         for server in all.iter().rev() {
             let own = self.cluster.identity().filter(|own| own.id == server.cluster).map(|own| &own.datacenter);
-            let other = self.datacenters().find(|it| it.cluster == server.cluster).map(|it| &it.name);
+            let other = self.federation.datacenters().find(|it| it.cluster == server.cluster).map(|it| &it.name);
             let Some(datacenter) = own.or(other).cloned() else { continue };
             if self.revoked_servers().contains(server) || self.check_compromised_capacity().is_err() {
                 continue;

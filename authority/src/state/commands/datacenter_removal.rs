@@ -44,7 +44,7 @@ impl State {
         change: &mut ApplyContext,
         name: &Name,
     ) -> Result<Outcome, Rejection> {
-        let member = self.datacenter(name).filter(|_| self.cluster.supports(EXPOSURE));
+        let member = self.federation.datacenter(name).filter(|_| self.cluster.supports(EXPOSURE));
         let removal = member.map(|member| self.describe_removal(name, Some(member.cluster)));
         self.remove_datacenter(change, name)?;
         removal.into_iter().for_each(|removal| self.push_removal(change, removal));
@@ -60,7 +60,7 @@ impl State {
         removed: &RemovedDatacenter,
     ) -> Result<(), Rejection> {
         check_shared_removal(removed)?;
-        let is_member = self.datacenter(&removed.name).is_some_and(|it| Some(it.cluster) == removed.cluster);
+        let is_member = self.federation.datacenter(&removed.name).is_some_and(|it| Some(it.cluster) == removed.cluster);
         let is_own = self.cluster.identity().is_some_and(|own| Some(own.id) == removed.cluster);
         if is_own || removed.cluster == Some(*sender) || removed.until < change.ended_by {
             return Ok(());
@@ -89,7 +89,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.cluster.require_primary("the list of datacenters")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
-        if includes_member && self.datacenter(name).is_some() {
+        if includes_member && self.federation.datacenter(name).is_some() {
             self.remove_and_record_datacenter(change, name)?;
         }
         for removed in self.decide_removal(change, name, &RemovalDecision::Revoked(reason.to_owned()))? {

@@ -13,7 +13,7 @@ impl State {
         self.expire_tokens(change);
         self.cluster.expire_join_tokens(change);
         self.expire_issuers(change);
-        self.expire_federation_tokens(change);
+        self.federation.expire_federation_tokens(change);
         self.expire_remote_issuers(change);
         self.cluster.expire_agent_tokens(change);
 

@@ -18,14 +18,15 @@ impl State {
         admit: &AdmitDatacenter,
     ) -> Result<Outcome, Rejection> {
         let name = &admit.facts.name;
-        let Some(token) = self.federation_token(&admit.secret).filter(|token| token.consumed.is_none()) else {
+        let Some(token) = self.federation.federation_token(&admit.secret).filter(|token| token.consumed.is_none())
+        else {
             return self.admit_datacenter(change, admit);
         };
-        let known = self.datacenter(name).filter(|_| self.awaits_handback(name));
+        let known = self.federation.datacenter(name).filter(|_| self.awaits_handback(name));
         let is_replaced = known.is_some_and(|it| it.cluster == admit.facts.cluster && it.created < token.created);
         let mut admitted = self.clone();
         if is_replaced {
-            admitted.forget_datacenter(name);
+            admitted.federation.forget_datacenter(name);
         }
         admitted.admit_datacenter(change, admit)?;
         admitted.await_handback(name);
@@ -38,8 +39,8 @@ impl State {
         change: &mut ApplyContext,
         admit: &AdmitDatacenter,
     ) -> Result<Outcome, Rejection> {
-        let is_retry = self.federation_token(&admit.secret).is_some_and(|token| token.consumed.is_some());
-        let outcome = self.redeem_federation_token(change, admit)?;
+        let is_retry = self.federation.federation_token(&admit.secret).is_some_and(|token| token.consumed.is_some());
+        let outcome = self.federation.redeem_federation_token(change, &self.cluster, admit)?;
 
         if !is_retry {
             self.forget_removal(change, admit.facts.cluster);
@@ -54,7 +55,7 @@ impl State {
         cluster: &Uuid,
         servers: &KnownServers,
     ) -> Result<Outcome, Rejection> {
-        if let Some(servers) = self.record_servers_of(change, name, cluster, servers)? {
+        if let Some(servers) = self.federation.record_servers_of(change, &self.cluster, name, cluster, servers)? {
             self.retire_jwt_keys(change, |key| key.datacenter == *name && servers.is_removed(key.node));
         }
         Ok(Outcome::Done)

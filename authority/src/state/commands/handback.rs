@@ -25,7 +25,7 @@ impl State {
         (name, cluster): (&Name, &Uuid),
         part: &HandbackPart,
     ) -> Result<Outcome, Rejection> {
-        self.announcing_datacenter(name, cluster)?;
+        self.federation.announcing_datacenter(&self.cluster, name, cluster)?;
         if !self.awaits_handback(name) {
             return Err(check::invalid(format!("the handback of `{name}`"), "the primary has not requested it"));
         }
@@ -56,7 +56,7 @@ impl State {
                 let facts = DatacenterInfo { name: name.clone(), cluster: *cluster, ..DatacenterInfo::clone(facts) };
                 check_facts(&facts)?;
                 self.announce_servers_of(change, name, cluster, servers)?;
-                self.announce_datacenter(change, &facts)?;
+                self.federation.announce_datacenter(change, &self.cluster, &facts)?;
                 self.complete_handback(change, name);
             }
         }

@@ -48,7 +48,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let what = || format!("the DNS name list of service `{service}`");
         self.cluster.require_primary("a service's DNS names")?;
-        self.require_readers(SERVICE_NAMES)?;
+        self.cluster.require_readers(&self.federation, SERVICE_NAMES)?;
         let former = self.named_services().for_service(service).cloned();
         let has = former.as_ref().map(|former| &former.names);
         if has == Some(names) || (has.is_none() && names.is_empty()) {
@@ -90,7 +90,7 @@ impl State {
         names: &BTreeSet<LeafName>,
     ) -> Result<(), Rejection> {
         self.cluster.require_primary("a service's DNS names")?;
-        self.require_readers(SERVICE_NAMES)?;
+        self.cluster.require_readers(&self.federation, SERVICE_NAMES)?;
         self.check_namespace(service.namespace())?;
         self.check_name_list(service, names)?;
 

@@ -54,7 +54,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let used = [
             self.cluster.join_token(secret).is_some_and(|token| token.consumed.is_some()),
-            self.federation_token(secret).is_some_and(|token| token.consumed.is_some()),
+            self.federation.federation_token(secret).is_some_and(|token| token.consumed.is_some()),
             self.cluster.agent_token(secret).is_some_and(|token| token.consumed.is_some()),
         ];
         if used.contains(&true) {
@@ -65,7 +65,7 @@ impl State {
         }
 
         self.cluster.delete_one_time_token(change, secret);
-        self.delete_federation_token(change, secret);
+        self.federation.delete_federation_token(change, secret);
         Ok(Outcome::Done)
     }
 

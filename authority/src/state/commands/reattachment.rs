@@ -64,7 +64,7 @@ impl State {
         self.federation.datacenters.clear();
         self.federation.servers_of.clear();
         self.cluster.primary = Some(primary.name.clone());
-        self.add_primary(change, primary);
+        self.federation.add_primary(change, primary);
         let restarted = |(table, progress): (&Table, &ReplicationProgress)| {
             // The staleness limits keep counting from the last contact with the former primary.
             let heard_at = if *table == Table::Datacenters { Timestamp::EPOCH } else { progress.heard_at };

@@ -51,7 +51,7 @@ impl State {
         if self.cluster.primary.is_none() {
             let can_hand_back =
                 |name: &_, cluster| self.cluster.level_of(&Reader::Datacenter(Clone::clone(name), cluster)) >= TAKEOVER;
-            let awaited = self.datacenters().filter(|other| can_hand_back(&other.name, other.cluster));
+            let awaited = self.federation.datacenters().filter(|other| can_hand_back(&other.name, other.cluster));
             // A backup from just after a promotion already awaits secondaries whose level it does not know.
             self.recovery.awaited_handbacks.extend(Vec::from_iter(awaited.map(|other| other.name.clone())));
         }

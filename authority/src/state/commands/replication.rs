@@ -26,7 +26,7 @@ impl State {
         followed: &ReplicationUpdate,
     ) -> Result<Outcome, Rejection> {
         let ReplicationUpdate { table, change: heard, .. } = followed;
-        self.check_next_update(followed)?;
+        self.federation.check_next_update(&self.cluster, followed)?;
         self.check_replicated_change(*table, heard)?;
 
         match heard {
@@ -38,11 +38,11 @@ impl State {
                 self.replicate_taints(change, switches);
             }
             federation::Change::Datacenters(datacenters) => {
-                self.replicate_datacenters(change, &datacenters.iter().collect::<Vec<_>>())
+                self.federation.replicate_datacenters(change, &self.cluster, &datacenters.iter().collect::<Vec<_>>())
             }
             federation::Change::DatacentersAndServers(known) => {
-                self.replicate_datacenters(change, &datacenters_of(known));
-                self.replicate_servers(change, known);
+                self.federation.replicate_datacenters(change, &self.cluster, &datacenters_of(known));
+                self.federation.replicate_servers(change, known);
             }
             federation::Change::Policies { page, put, deleted } => {
                 self.replicate_policies(change, page.as_ref(), put, deleted);
@@ -72,7 +72,7 @@ impl State {
             federation::Change::Withdrawals(all) => self.replicate_withdrawals(change, all),
         }
 
-        self.advance_cursor(change, followed);
+        self.federation.advance_cursor(change, followed);
         if *table == Table::Tokens {
             self.complete_reattachment();
         }
@@ -92,10 +92,10 @@ impl State {
                 self.check_ca(ca)
             }
             (federation::Change::Datacenters(datacenters), Table::Datacenters) => {
-                self.check_datacenters(&datacenters.iter().collect::<Vec<_>>())
+                self.federation.check_datacenters(&self.cluster, &datacenters.iter().collect::<Vec<_>>())
             }
             (federation::Change::DatacentersAndServers(known), Table::Datacenters) => {
-                self.check_datacenters(&datacenters_of(known))?;
+                self.federation.check_datacenters(&self.cluster, &datacenters_of(known))?;
                 known.iter().try_for_each(|known| match &known.servers {
                     Some(servers) => check_servers(&known.datacenter.name, servers),
                     None => Ok(()),
@@ -143,7 +143,7 @@ impl State {
         self.replicate_roots(change, &ca);
 
         // The lost servers of a recovered secondary may have had issuers under roots that its backup lacks.
-        let last_sync = self.replication_progress(Table::Ca).heard_at;
+        let last_sync = self.federation.replication_progress(Table::Ca).heard_at;
         if self.takeover().is_some_and(|takeover| last_sync < takeover.at) {
             self.inherit_all_roots();
         }
@@ -173,11 +173,11 @@ impl State {
         check::at_most("JWT-SVID signing keys", self.jwt_keys_by_key().len() + keys.len(), 2 * JWT_KEYS_MAX)?;
         check::at_most(
             "bundles of other trust domains",
-            self.federated_bundles_by_key().len() + bundles.len(),
+            self.federation.federated_bundles_by_key().len() + bundles.len(),
             2 * BUNDLES_MAX,
         )?;
         keys.iter().try_for_each(|key| check::der("a public key", &key.public_key.spki, PUBLIC_KEY_BYTES_MAX))?;
-        bundles.iter().try_for_each(|bundle| check_bundle(bundle, self.bundle_limits().0))
+        bundles.iter().try_for_each(|bundle| check_bundle(bundle, self.federation.bundle_limits(&self.cluster).0))
     }
 
     /// Applies replicated changes to JWT signing keys and federated bundles. `deleted` also contains the IDs of
@@ -192,12 +192,12 @@ impl State {
         // The primary's tombstones arrive on another stream, which may lag.
         let tombstone_of = |PolicyId(key): &PolicyId| {
             let of_key = self.jwt_keys_by_key().get(key).map(|it| Tombstone::from(&**it));
-            of_key.or_else(|| self.federated_bundles_by_key().get(key).map(|it| Tombstone::from(&**it)))
+            of_key.or_else(|| self.federation.federated_bundles_by_key().get(key).map(|it| Tombstone::from(&**it)))
         };
         change.add_tombstones(deleted.iter().filter_map(tombstone_of));
 
         self.replicate_jwt_keys(change, page, keys, deleted);
-        self.replicate_federated_bundles(change, page, bundles, deleted);
+        self.federation.replicate_federated_bundles(change, page, bundles, deleted);
     }
 
     fn replicate_withdrawals(&mut self, change: &mut ApplyContext, all: &Withdrawals) {

@@ -48,8 +48,9 @@ impl State {
             }
             Withdrawn::JwtKey(id) => self.remove_jwt_keys(change, |key| key.public_key.id == *id),
             Withdrawn::Partner { trust_domain, came_at } => {
-                if self.federated_bundle(trust_domain).is_some_and(|it| !self.was_added_again(it, *came_at)) {
-                    self.delete_federated_bundle(change, trust_domain)?;
+                if self.federation.federated_bundle(trust_domain).is_some_and(|it| !self.was_added_again(it, *came_at))
+                {
+                    self.federation.delete_federated_bundle(change, &self.cluster, trust_domain)?;
                 }
             }
             Withdrawn::RootKey(_) => self.taint_banned_roots(change),

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use uuid::Uuid;
 
-use super::datacenters::check_facts;
+use super::{FederationState, datacenters::check_facts};
 use crate::{
     federation::{
         AdmitDatacenter, DATACENTERS_MAX, Datacenter, DatacenterInfo, FEDERATION_TOKEN_TTL_MAX, FEDERATION_TOKENS_MAX,
@@ -14,16 +14,135 @@ use crate::{
     levels::PERMISSIONS,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, State, check, one_time_tokens::shift_expiries},
+    state::{ApplyContext, ClusterState, State, check, one_time_tokens::shift_expiries},
     time::Timestamp,
 };
 
-impl State {
+impl FederationState {
     /// Returns the federation token whose secret has this digest.
     pub fn federation_token(&self, secret: &Digest) -> Option<&FederationToken> {
-        self.federation.federation_tokens.get(secret)
+        self.federation_tokens.get(secret)
     }
 
+    /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
+    /// are kept so that a datacenter can retry its join after a lost response.
+    fn evict_used_federation_token(&mut self) {
+        if self.federation_tokens.len() < 2 * FEDERATION_TOKENS_MAX {
+            return;
+        }
+        let used = self.federation_tokens.values().filter(|token| token.consumed.is_some());
+        if let Some(first) = used.min_by_key(|token| (token.expires_at, token.secret)).map(|token| token.secret) {
+            self.federation_tokens.remove(&first);
+        }
+    }
+
+    fn check_free_name(&self, cluster: &ClusterState, name: &Name) -> Result<(), Rejection> {
+        let is_own = cluster.identity().is_some_and(|identity| identity.datacenter == *name);
+        if is_own || self.datacenters.contains_key(name) {
+            return Err(Rejection::AlreadyExists { what: format!("a datacenter named `{name}`") });
+        }
+        Ok(())
+    }
+
+    pub(in crate::state) fn redeem_federation_token(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        admit: &AdmitDatacenter,
+    ) -> Result<Outcome, Rejection> {
+        cluster.require_primary("a datacenter")?;
+        let refused = |reason: String| Rejection::FederationTokenRefused { reason };
+        let facts = &admit.facts;
+        let token = self.federation_tokens.get(&admit.secret).filter(|token| token.expires_at >= change.now);
+        let token = token.ok_or_else(|| refused("the token is unknown or has expired".into()))?;
+        if token.datacenter != facts.name {
+            let (wanted, found) = (&token.datacenter, &facts.name);
+            return Err(refused(format!("the token was created for datacenter `{wanted}`, not for `{found}`")));
+        }
+        match token.consumed {
+            Some(cluster_id) if cluster_id == facts.cluster && !cluster.supports(PERMISSIONS) => {
+                return self.announce_datacenter(change, cluster, facts);
+            }
+            Some(cluster_id) if cluster_id == facts.cluster => return self.readmit_datacenter(facts),
+            // Do not reveal which cluster used the token to a caller that may only have obtained a copy of it.
+            Some(_) => return Err(refused("the token was already used by another cluster".into())),
+            None => {}
+        }
+        check_facts(facts)?;
+        check::has_capacity("datacenters", self.datacenters.len(), DATACENTERS_MAX)?;
+        self.check_free_name(cluster, &facts.name)?;
+        self.check_free_cluster(cluster, &facts.cluster)?;
+        let mut token = token.clone();
+        token.consumed = Some(facts.cluster);
+        self.federation_tokens.insert(admit.secret, token);
+        let datacenter = Datacenter {
+            name: facts.name.clone(),
+            cluster: facts.cluster,
+            server_roots: facts.server_roots.clone(),
+            wan_addresses: facts.wan_addresses.clone(),
+            is_primary: false,
+            joined_at: change.now,
+            created: change.revision(),
+            modified: change.revision(),
+        };
+        self.datacenters.insert(facts.name.clone(), Arc::new(datacenter));
+        change.touch(WatchKey::Datacenters);
+        change.touch(WatchKey::FederationTokens);
+        Ok(Outcome::Done)
+    }
+
+    /// Handles a datacenter that retries its join after a lost response. The datacenter is identified by its server CA
+    /// roots, just as servers and agents are identified by their keys. A caller that presents other roots only has a
+    /// copy of the token.
+    fn readmit_datacenter(&self, facts: &DatacenterInfo) -> Result<Outcome, Rejection> {
+        let found = self.datacenters.get(&facts.name).filter(|found| found.cluster == facts.cluster);
+        if found.is_some_and(|found| found.server_roots == facts.server_roots) {
+            return Ok(Outcome::Done);
+        }
+        let reason = "it was already used by servers with different keys".into();
+        Err(Rejection::FederationTokenRefused { reason })
+    }
+
+    fn check_free_cluster(&self, cluster: &ClusterState, cluster_id: &Uuid) -> Result<(), Rejection> {
+        let is_own = cluster.identity().is_some_and(|own| own.id == *cluster_id);
+        if is_own || self.datacenters.values().any(|other| other.cluster == *cluster_id) {
+            return Err(Rejection::AlreadyExists { what: format!("a datacenter with cluster ID {cluster_id}") });
+        }
+        Ok(())
+    }
+
+    pub(in crate::state) fn expire_federation_tokens(&mut self, change: &mut ApplyContext) {
+        let expired = self.federation_tokens.iter().filter(|(_, token)| token.expires_at < change.ended_by);
+
+        for secret in Vec::from_iter(expired.map(|(secret, _)| *secret)) {
+            self.delete_federation_token(change, &secret);
+        }
+    }
+
+    pub(in crate::state) fn federation_tokens(&self) -> impl Iterator<Item = &FederationToken> {
+        self.federation_tokens.values()
+    }
+
+    pub(in crate::state) fn delete_federation_token(&mut self, change: &mut ApplyContext, secret: &Digest) {
+        if self.federation_tokens.remove(secret).is_some() {
+            change.touch(WatchKey::FederationTokens);
+        }
+    }
+
+    /// Keeps the remaining lifetime of each token when cluster time is set back by `gap` to undo a jump to `jumped_to`.
+    pub(in crate::state) fn shift_federation_token_expiries(
+        &mut self,
+        change: &mut ApplyContext,
+        jumped_to: Timestamp,
+        gap: Duration,
+    ) {
+        if shift_expiries(&mut self.federation_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+            change.touch(WatchKey::FederationTokens);
+        }
+    }
+}
+
+impl State {
     pub(in crate::state) fn create_federation_token(
         &mut self,
         change: &mut ApplyContext,
@@ -46,129 +165,13 @@ impl State {
             return Err(check::invalid(format!("the federation token's expiration time {}", token.expires_at), reason));
         }
         if !self.awaits_handback(&token.datacenter) {
-            self.check_free_name(&token.datacenter)?;
+            self.federation.check_free_name(&self.cluster, &token.datacenter)?;
         }
-        self.evict_used_federation_token();
+        self.federation.evict_used_federation_token();
         let mut token = token.clone();
         (token.consumed, token.created) = (None, change.revision());
         self.federation.federation_tokens.insert(token.secret, token);
         change.touch(WatchKey::FederationTokens);
         Ok(Outcome::Done)
-    }
-
-    /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
-    /// are kept so that a datacenter can retry its join after a lost response.
-    fn evict_used_federation_token(&mut self) {
-        if self.federation.federation_tokens.len() < 2 * FEDERATION_TOKENS_MAX {
-            return;
-        }
-        let used = self.federation.federation_tokens.values().filter(|token| token.consumed.is_some());
-        if let Some(first) = used.min_by_key(|token| (token.expires_at, token.secret)).map(|token| token.secret) {
-            self.federation.federation_tokens.remove(&first);
-        }
-    }
-
-    fn check_free_name(&self, name: &Name) -> Result<(), Rejection> {
-        let is_own = self.cluster.identity().is_some_and(|cluster| cluster.datacenter == *name);
-        if is_own || self.federation.datacenters.contains_key(name) {
-            return Err(Rejection::AlreadyExists { what: format!("a datacenter named `{name}`") });
-        }
-        Ok(())
-    }
-
-    pub(in crate::state) fn redeem_federation_token(
-        &mut self,
-        change: &mut ApplyContext,
-        admit: &AdmitDatacenter,
-    ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("a datacenter")?;
-        let refused = |reason: String| Rejection::FederationTokenRefused { reason };
-        let facts = &admit.facts;
-        let token = self.federation.federation_tokens.get(&admit.secret).filter(|token| token.expires_at >= change.now);
-        let token = token.ok_or_else(|| refused("the token is unknown or has expired".into()))?;
-        if token.datacenter != facts.name {
-            let (wanted, found) = (&token.datacenter, &facts.name);
-            return Err(refused(format!("the token was created for datacenter `{wanted}`, not for `{found}`")));
-        }
-        match token.consumed {
-            Some(cluster) if cluster == facts.cluster && !self.cluster.supports(PERMISSIONS) => {
-                return self.announce_datacenter(change, facts);
-            }
-            Some(cluster) if cluster == facts.cluster => return self.readmit_datacenter(facts),
-            // Do not reveal which cluster used the token to a caller that may only have obtained a copy of it.
-            Some(_) => return Err(refused("the token was already used by another cluster".into())),
-            None => {}
-        }
-        check_facts(facts)?;
-        check::has_capacity("datacenters", self.federation.datacenters.len(), DATACENTERS_MAX)?;
-        self.check_free_name(&facts.name)?;
-        self.check_free_cluster(&facts.cluster)?;
-        let mut token = token.clone();
-        token.consumed = Some(facts.cluster);
-        self.federation.federation_tokens.insert(admit.secret, token);
-        let datacenter = Datacenter {
-            name: facts.name.clone(),
-            cluster: facts.cluster,
-            server_roots: facts.server_roots.clone(),
-            wan_addresses: facts.wan_addresses.clone(),
-            is_primary: false,
-            joined_at: change.now,
-            created: change.revision(),
-            modified: change.revision(),
-        };
-        self.federation.datacenters.insert(facts.name.clone(), Arc::new(datacenter));
-        change.touch(WatchKey::Datacenters);
-        change.touch(WatchKey::FederationTokens);
-        Ok(Outcome::Done)
-    }
-
-    /// Handles a datacenter that retries its join after a lost response. The datacenter is identified by its server CA
-    /// roots, just as servers and agents are identified by their keys. A caller that presents other roots only has a
-    /// copy of the token.
-    fn readmit_datacenter(&self, facts: &DatacenterInfo) -> Result<Outcome, Rejection> {
-        let found = self.federation.datacenters.get(&facts.name).filter(|found| found.cluster == facts.cluster);
-        if found.is_some_and(|found| found.server_roots == facts.server_roots) {
-            return Ok(Outcome::Done);
-        }
-        let reason = "it was already used by servers with different keys".into();
-        Err(Rejection::FederationTokenRefused { reason })
-    }
-
-    fn check_free_cluster(&self, cluster: &Uuid) -> Result<(), Rejection> {
-        let is_own = self.cluster.identity().is_some_and(|own| own.id == *cluster);
-        if is_own || self.federation.datacenters.values().any(|other| other.cluster == *cluster) {
-            return Err(Rejection::AlreadyExists { what: format!("a datacenter with cluster ID {cluster}") });
-        }
-        Ok(())
-    }
-
-    pub(in crate::state) fn expire_federation_tokens(&mut self, change: &mut ApplyContext) {
-        let expired = self.federation.federation_tokens.iter().filter(|(_, token)| token.expires_at < change.ended_by);
-
-        for secret in Vec::from_iter(expired.map(|(secret, _)| *secret)) {
-            self.delete_federation_token(change, &secret);
-        }
-    }
-
-    pub(in crate::state) fn federation_tokens(&self) -> impl Iterator<Item = &FederationToken> {
-        self.federation.federation_tokens.values()
-    }
-
-    pub(in crate::state) fn delete_federation_token(&mut self, change: &mut ApplyContext, secret: &Digest) {
-        if self.federation.federation_tokens.remove(secret).is_some() {
-            change.touch(WatchKey::FederationTokens);
-        }
-    }
-
-    /// Keeps the remaining lifetime of each token when cluster time is set back by `gap` to undo a jump to `jumped_to`.
-    pub(in crate::state) fn shift_federation_token_expiries(
-        &mut self,
-        change: &mut ApplyContext,
-        jumped_to: Timestamp,
-        gap: Duration,
-    ) {
-        if shift_expiries(&mut self.federation.federation_tokens, |token| &mut token.expires_at, jumped_to, gap) {
-            change.touch(WatchKey::FederationTokens);
-        }
     }
 }

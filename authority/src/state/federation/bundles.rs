@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use uuid::Uuid;
 
+use super::FederationState;
 use crate::{
     acl::PolicyId,
     federation::{Page, Table},
@@ -13,35 +14,36 @@ use crate::{
     levels::POST_QUANTUM,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::{SPIFFE_ID_BYTES_MAX, TrustDomain},
-    state::{ApplyContext, State, check, replicated_records::replicate_records},
+    state::{ApplyContext, ClusterState, check, replicated_records::replicate_records},
     trust::{
         ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BUNDLES_MAX, BundleProfile, FederatedBundle,
         LEVEL_2_ALL_BUNDLES_BYTES_MAX, LEVEL_2_BUNDLE_BYTES_MAX, ReplicatedRecord, URL_BYTES_MAX,
     },
 };
 
-impl State {
+impl FederationState {
     /// Returns the bundles of federated trust domains.
     pub fn federated_bundles(&self) -> impl Iterator<Item = &Arc<FederatedBundle>> {
-        self.federation.federated_bundles.values()
+        self.federated_bundles.values()
     }
 
     pub fn federated_bundle(&self, trust_domain: &TrustDomain) -> Option<&Arc<FederatedBundle>> {
-        self.federation.federated_bundles.get(&FederatedBundle::key_of(trust_domain))
+        self.federated_bundles.get(&FederatedBundle::key_of(trust_domain))
     }
 
     pub(crate) const fn federated_bundles_by_key(&self) -> &OrdMap<Uuid, Arc<FederatedBundle>> {
-        &self.federation.federated_bundles
+        &self.federated_bundles
     }
 
     pub(in crate::state) fn put_federated_bundle(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         expected: Revision,
         bundle: &FederatedBundle,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("the bundle of the trust domain `{}`", bundle.trust_domain);
-        self.cluster.require_primary("a bundle of another trust domain")?;
+        cluster.require_primary("a bundle of another trust domain")?;
         let former = self.federated_bundle(&bundle.trust_domain).cloned();
         let mut bundle = bundle.clone();
         bundle.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -54,7 +56,7 @@ impl State {
         if former.as_ref().is_some_and(|former| former.modified == change.revision()) {
             return Err(change.same_entry_conflict(what()));
         }
-        if self.cluster.identity().is_some_and(|cluster| cluster.trust_domain == bundle.trust_domain) {
+        if cluster.identity().is_some_and(|identity| identity.trust_domain == bundle.trust_domain) {
             return Err(check::invalid(
                 what(),
                 "the trust domain is the local one, whose bundle is built from this CA's roots",
@@ -62,17 +64,13 @@ impl State {
         }
         if former.is_none() {
             change.check_not_recreated(&what(), bundle.key())?;
-            check::has_capacity(
-                "bundles of other trust domains",
-                self.federation.federated_bundles.len(),
-                BUNDLES_MAX,
-            )?;
+            check::has_capacity("bundles of other trust domains", self.federated_bundles.len(), BUNDLES_MAX)?;
         }
-        let (bytes_max, total_max) = self.bundle_limits();
+        let (bytes_max, total_max) = self.bundle_limits(cluster);
         check_bundle(&bundle, bytes_max)?;
         // A secondary below feature level 3 would stop replicating at such a record.
         if bundle.document.len() > LEVEL_2_BUNDLE_BYTES_MAX {
-            self.require_readers(POST_QUANTUM)?;
+            cluster.require_readers(self, POST_QUANTUM)?;
         }
         let others = self.federated_bundles().filter(|other| other.trust_domain != bundle.trust_domain);
         let bytes = others.map(|other| other.document.len()).sum::<usize>() + bundle.document.len();
@@ -82,14 +80,14 @@ impl State {
         }
         bundle.modified = change.revision();
         change.record_for_replication(Table::Policies, bundle.key());
-        self.federation.federated_bundles.insert(bundle.key(), Arc::new(bundle));
+        self.federated_bundles.insert(bundle.key(), Arc::new(bundle));
         change.touch(WatchKey::FederatedBundles);
         Ok(Outcome::Done)
     }
 
     /// Returns the size limits of one federated bundle and of all of them.
-    pub(in crate::state) fn bundle_limits(&self) -> (usize, usize) {
-        if self.cluster.supports(POST_QUANTUM) {
+    pub(in crate::state) fn bundle_limits(&self, cluster: &ClusterState) -> (usize, usize) {
+        if cluster.supports(POST_QUANTUM) {
             (BUNDLE_BYTES_MAX, ALL_BUNDLES_BYTES_MAX)
         } else {
             (LEVEL_2_BUNDLE_BYTES_MAX, LEVEL_2_ALL_BUNDLES_BYTES_MAX)
@@ -99,11 +97,12 @@ impl State {
     pub(in crate::state) fn delete_federated_bundle(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         trust_domain: &TrustDomain,
     ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("a bundle of another trust domain")?;
+        cluster.require_primary("a bundle of another trust domain")?;
         let key = FederatedBundle::key_of(trust_domain);
-        if let Some(gone) = self.federation.federated_bundles.remove(&key) {
+        if let Some(gone) = self.federated_bundles.remove(&key) {
             change.note_deletion(key, gone.modified);
             change.add_tombstone((&*gone).into());
             change.record_for_replication(Table::Policies, key);
@@ -119,7 +118,7 @@ impl State {
         put: &[FederatedBundle],
         deleted: &[PolicyId],
     ) {
-        if replicate_records(&mut self.federation.federated_bundles, change.revision(), page, put, deleted) {
+        if replicate_records(&mut self.federated_bundles, change.revision(), page, put, deleted) {
             change.touch(WatchKey::FederatedBundles);
         }
     }

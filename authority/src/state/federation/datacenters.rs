@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+use super::FederationState;
 use crate::{
     federation::{
         Datacenter, DatacenterInfo, KnownServers, NEW_SERVERS_PER_REPORT_MAX, SERVER_ROOTS_BYTES_MAX, WAN_ADDRESSES_MAX,
@@ -16,25 +17,25 @@ use crate::{
     redacted::Redacted,
     root::ROOTS_MAX,
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, State, check},
     takeover::LostServers,
     time::Timestamp,
 };
 
-impl State {
+impl FederationState {
     /// Returns the other datacenters, ordered by name.
     pub fn datacenters(&self) -> impl Iterator<Item = &Arc<Datacenter>> {
-        self.federation.datacenters.values()
+        self.datacenters.values()
     }
 
     /// Returns another datacenter by name.
     pub fn datacenter(&self, name: &Name) -> Option<&Arc<Datacenter>> {
-        self.federation.datacenters.get(name)
+        self.datacenters.get(name)
     }
 
     /// Returns another datacenter's server list, or `None` if it has not reported one.
     pub fn servers_of(&self, datacenter: &Name) -> Option<&KnownServers> {
-        self.federation.servers_of.get(datacenter)
+        self.servers_of.get(datacenter)
     }
 
     /// Returns whether another datacenter has reported this server as a member. The primary signs no issuer for an
@@ -51,16 +52,17 @@ impl State {
     pub(in crate::state) fn add_primary(&mut self, change: &mut ApplyContext, primary: &Datacenter) {
         let (created, modified, joined_at) = (change.revision(), change.revision(), change.now);
         let primary = Datacenter { created, modified, joined_at, ..primary.clone() };
-        self.federation.datacenters.insert(primary.name.clone(), Arc::new(primary));
+        self.datacenters.insert(primary.name.clone(), Arc::new(primary));
         change.touch(WatchKey::Datacenters);
     }
 
     pub(in crate::state) fn announce_datacenter(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         facts: &DatacenterInfo,
     ) -> Result<Outcome, Rejection> {
-        let found = self.announcing_datacenter(&facts.name, &facts.cluster)?;
+        let found = self.announcing_datacenter(cluster, &facts.name, &facts.cluster)?;
         check_facts(facts)?;
         if found.server_roots == facts.server_roots && found.wan_addresses == facts.wan_addresses {
             return Ok(Outcome::Done);
@@ -69,7 +71,7 @@ impl State {
         datacenter.server_roots = facts.server_roots.clone();
         datacenter.wan_addresses = facts.wan_addresses.clone();
         datacenter.modified = change.revision();
-        self.federation.datacenters.insert(facts.name.clone(), Arc::new(datacenter));
+        self.datacenters.insert(facts.name.clone(), Arc::new(datacenter));
         change.touch(WatchKey::Datacenters);
         Ok(Outcome::Done)
     }
@@ -78,17 +80,18 @@ impl State {
     /// the record.
     pub(in crate::state) fn announcing_datacenter(
         &self,
+        cluster: &ClusterState,
         name: &Name,
-        cluster: &Uuid,
+        cluster_id: &Uuid,
     ) -> Result<Arc<Datacenter>, Rejection> {
-        self.cluster.require_primary("a datacenter")?;
-        let found = self.federation.datacenters.get(name).cloned();
+        cluster.require_primary("a datacenter")?;
+        let found = self.datacenters.get(name).cloned();
         let found =
             found.ok_or_else(|| check::not_found(format!("the datacenter `{}`", Redacted::new(name.as_str()))))?;
-        if found.cluster == *cluster {
+        if found.cluster == *cluster_id {
             return Ok(found);
         }
-        let what = format!("the datacenter `{name}` with cluster ID {cluster}");
+        let what = format!("the datacenter `{name}` with cluster ID {cluster_id}");
         Err(check::invalid(what, "the datacenter name is registered with a different cluster ID"))
     }
 
@@ -96,15 +99,15 @@ impl State {
     pub(in crate::state) fn record_servers_of(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         name: &Name,
-        cluster: &Uuid,
+        cluster_id: &Uuid,
         servers: &KnownServers,
     ) -> Result<Option<KnownServers>, Rejection> {
-        self.announcing_datacenter(name, cluster)?;
+        self.announcing_datacenter(cluster, name, cluster_id)?;
         check_servers(name, servers)?;
-        let found = self.federation.servers_of.get(name);
-        let is_recovered =
-            self.cluster.supports(TAKEOVER) && found.is_some_and(|it| servers.is_recovery_of(it, change.now));
+        let found = self.servers_of.get(name);
+        let is_recovered = cluster.supports(TAKEOVER) && found.is_some_and(|it| servers.is_recovery_of(it, change.now));
         if let Some(found) =
             found.filter(|found| servers.next.0 > found.next.0.saturating_add(NEW_SERVERS_PER_REPORT_MAX))
             && !is_recovered
@@ -121,21 +124,23 @@ impl State {
             return Ok(None);
         }
 
-        self.federation.servers_of.insert(name.clone(), servers.clone());
+        self.servers_of.insert(name.clone(), servers.clone());
         change.touch(WatchKey::Datacenters);
         Ok(Some(servers))
     }
 
     /// Deletes a datacenter's record and server list, so that it can be admitted again.
     pub(in crate::state) fn forget_datacenter(&mut self, name: &Name) {
-        self.federation.datacenters.remove(name);
-        self.federation.servers_of.remove(name);
+        self.datacenters.remove(name);
+        self.servers_of.remove(name);
     }
 
     pub(in crate::state) fn datacenter_names(&self) -> impl Iterator<Item = &Name> {
-        self.federation.datacenters.keys()
+        self.datacenters.keys()
     }
+}
 
+impl State {
     /// Returns the latest expiry of a leaf that another datacenter has issued. Those leaves are unknown here, so this
     /// assumes a full `LeafCertTTL`.
     pub(in crate::state) fn remote_leaf_expiry(&self) -> Timestamp {

@@ -2,27 +2,28 @@
 
 use uuid::Uuid;
 
+use super::FederationState;
 use crate::{
     federation::{Cursor, ReplicationProgress, ReplicationUpdate, Table},
     outcome::{Rejection, WatchKey},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, check},
     time::Timestamp,
 };
 
-impl State {
+impl FederationState {
     /// Returns a secondary's replication progress for one of the primary's tables.
     pub fn replication_progress(&self, table: Table) -> ReplicationProgress {
-        self.federation.followed.get(&table).copied().unwrap_or_default()
+        self.followed.get(&table).copied().unwrap_or_default()
     }
 
-    fn check_primary_cluster(&self, cluster: &Uuid) -> Result<(), Rejection> {
-        let Some(name) = self.cluster.primary() else {
+    fn check_primary_cluster(&self, cluster: &ClusterState, cluster_id: &Uuid) -> Result<(), Rejection> {
+        let Some(name) = cluster.primary() else {
             return Err(check::invalid("the replicated data", "this datacenter is the primary"));
         };
-        match self.federation.datacenters.get(name) {
-            Some(primary) if primary.cluster == *cluster => Ok(()),
+        match self.datacenters.get(name) {
+            Some(primary) if primary.cluster == *cluster_id => Ok(()),
             _ => Err(check::invalid(
-                format!("the data replicated from cluster {cluster}"),
+                format!("the data replicated from cluster {cluster_id}"),
                 "the cluster is not the primary datacenter",
             )),
         }
@@ -30,24 +31,26 @@ impl State {
 
     /// Limits the time of each table's last synchronization to `now`.
     pub(in crate::state) fn clamp_sync_times(&mut self, now: Timestamp) {
-        for (table, progress) in self.federation.followed.clone() {
-            self.federation
-                .followed
-                .insert(table, ReplicationProgress { heard_at: progress.heard_at.min(now), ..progress });
+        for (table, progress) in self.followed.clone() {
+            self.followed.insert(table, ReplicationProgress { heard_at: progress.heard_at.min(now), ..progress });
         }
     }
 
     /// Resets the replication cursors, which forces a full resync.
     pub(in crate::state) fn restart_replication(&mut self) {
-        for (table, progress) in self.federation.followed.clone() {
-            self.federation.followed.insert(table, ReplicationProgress { cursor: Cursor::default(), ..progress });
+        for (table, progress) in self.followed.clone() {
+            self.followed.insert(table, ReplicationProgress { cursor: Cursor::default(), ..progress });
         }
     }
 
     /// Checks that an update comes from the primary, and continues at the cursor of its table.
-    pub(in crate::state) fn check_next_update(&self, update: &ReplicationUpdate) -> Result<(), Rejection> {
+    pub(in crate::state) fn check_next_update(
+        &self,
+        cluster: &ClusterState,
+        update: &ReplicationUpdate,
+    ) -> Result<(), Rejection> {
         let ReplicationUpdate { primary, table, from, .. } = update;
-        self.check_primary_cluster(primary)?;
+        self.check_primary_cluster(cluster, primary)?;
 
         let cursor = self.replication_progress(*table).cursor;
         if cursor == *from {
@@ -68,7 +71,7 @@ impl State {
         // Only a complete update counts as being in sync. After a partial one, the remainder may still delete a token.
         let last_sync = if update.is_all { change.now } else { self.replication_progress(update.table).heard_at };
 
-        self.federation.followed.insert(update.table, ReplicationProgress { cursor: update.to, heard_at: last_sync });
+        self.followed.insert(update.table, ReplicationProgress { cursor: update.to, heard_at: last_sync });
         change.touch(WatchKey::Replication);
     }
 }

@@ -2,17 +2,21 @@
 
 use std::sync::Arc;
 
-use super::datacenters::check_roots_and_addresses;
+use super::{FederationState, datacenters::check_roots_and_addresses};
 use crate::{
     federation::{DATACENTERS_MAX, Datacenter, KnownDatacenter},
     outcome::{Rejection, WatchKey},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, check},
 };
 
-impl State {
-    pub(in crate::state) fn check_datacenters(&self, datacenters: &[&Datacenter]) -> Result<(), Rejection> {
+impl FederationState {
+    pub(in crate::state) fn check_datacenters(
+        &self,
+        cluster: &ClusterState,
+        datacenters: &[&Datacenter],
+    ) -> Result<(), Rejection> {
         check::at_most("datacenters", datacenters.len(), DATACENTERS_MAX + 1)?;
-        let known = self.cluster.primary().and_then(|name| self.federation.datacenters.get(name));
+        let known = cluster.primary().and_then(|name| self.datacenters.get(name));
         let is_there = |known: &Arc<Datacenter>| {
             datacenters
                 .iter()
@@ -27,31 +31,31 @@ impl State {
         datacenters.iter().try_for_each(|other| check_roots_and_addresses(&other.server_roots, &other.wan_addresses))
     }
 
-    pub(in crate::state) fn replicate_datacenters(&mut self, change: &mut ApplyContext, datacenters: &[&Datacenter]) {
-        let own = self.cluster.identity().map(|cluster| cluster.id);
+    pub(in crate::state) fn replicate_datacenters(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        datacenters: &[&Datacenter],
+    ) {
+        let own = cluster.identity().map(|identity| identity.id);
         let others = datacenters.iter().copied().filter(|other| Some(other.cluster) != own);
         let others: Vec<&Datacenter> = others.collect();
-        let gone: Vec<_> = self
-            .federation
-            .datacenters
-            .keys()
-            .filter(|name| others.iter().all(|other| other.name != **name))
-            .cloned()
-            .collect();
+        let gone: Vec<_> =
+            self.datacenters.keys().filter(|name| others.iter().all(|other| other.name != **name)).cloned().collect();
         for name in gone {
-            self.federation.datacenters.remove(&name);
-            self.federation.servers_of.remove(&name);
+            self.datacenters.remove(&name);
+            self.servers_of.remove(&name);
             change.touch(WatchKey::Datacenters);
         }
         for heard in others {
-            let found = self.federation.datacenters.get(&heard.name).cloned();
+            let found = self.datacenters.get(&heard.name).cloned();
             let mut other = Datacenter::clone(heard);
             let first = (change.revision(), change.revision(), change.now);
             (other.created, other.modified, other.joined_at) =
                 found.as_ref().map_or(first, |found| (found.created, found.modified, found.joined_at));
             if found.as_deref() != Some(&other) {
                 other.modified = change.revision();
-                self.federation.datacenters.insert(other.name.clone(), Arc::new(other));
+                self.datacenters.insert(other.name.clone(), Arc::new(other));
                 change.touch(WatchKey::Datacenters);
             }
         }
@@ -59,13 +63,13 @@ impl State {
 
     pub(in crate::state) fn replicate_servers(&mut self, change: &mut ApplyContext, known: &[KnownDatacenter]) {
         for KnownDatacenter { datacenter, servers } in known {
-            let (name, found) = (&datacenter.name, self.federation.servers_of.get(&datacenter.name));
-            if found == servers.as_ref() || !self.federation.datacenters.contains_key(name) {
+            let (name, found) = (&datacenter.name, self.servers_of.get(&datacenter.name));
+            if found == servers.as_ref() || !self.datacenters.contains_key(name) {
                 continue;
             }
             match servers {
-                Some(servers) => self.federation.servers_of.insert(name.clone(), servers.clone()),
-                None => self.federation.servers_of.remove(name),
+                Some(servers) => self.servers_of.insert(name.clone(), servers.clone()),
+                None => self.servers_of.remove(name),
             };
             change.touch(WatchKey::Datacenters);
         }

@@ -75,7 +75,7 @@ impl State {
         if self.cluster.identity().is_some_and(|cluster| cluster.datacenter == *datacenter) {
             check::proposed_by_self(node, proposer)?;
             self.cluster.require_member(node)?;
-        } else if !self.has_reported_server(datacenter, node) {
+        } else if !self.federation.has_reported_server(datacenter, node) {
             return Err(check::not_found(format!(
                 "server {node} in the server list reported by datacenter `{datacenter}`"
             )));
@@ -98,7 +98,7 @@ impl State {
         let key = JwtKey {
             signs_until,
             not_after: signs_until.plus(JWT_KEY_GRACE_PERIOD),
-            unconfirmed: self.datacenters().map(|other| other.name.clone()).collect(),
+            unconfirmed: self.federation.datacenters().map(|other| other.name.clone()).collect(),
             created: change.revision(),
             ..wanted.clone()
         };

@@ -48,11 +48,11 @@ impl State {
         if self.cluster.is_halted() {
             return Err(Rejection::Halted);
         }
-        if self.datacenter(&issuer.datacenter).is_none() {
+        if self.federation.datacenter(&issuer.datacenter).is_none() {
             return Err(check::not_found(format!("the datacenter `{}`", issuer.datacenter)));
         }
         self.check_may_have_issuer(&issuer.datacenter, issuer.node)?;
-        if !self.has_reported_server(&issuer.datacenter, issuer.node) {
+        if !self.federation.has_reported_server(&issuer.datacenter, issuer.node) {
             let (node, datacenter) = (issuer.node, &issuer.datacenter);
             return Err(check::not_found(format!(
                 "server {node} in the server list reported by datacenter `{datacenter}`"

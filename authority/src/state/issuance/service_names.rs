@@ -36,7 +36,7 @@ impl State {
         let former = self.issuance.named_services.for_service(service).and_then(|record| record.common_name());
         if common.first().is_some_and(|name| former != Some(*name)) {
             self.cluster.require(COMMON_NAMES)?;
-            self.require_datacenters(COMMON_NAMES)?;
+            self.cluster.require_datacenters(&self.federation, COMMON_NAMES)?;
         }
         Ok(())
     }

@@ -65,7 +65,7 @@ impl State {
 
     pub(in crate::state) fn cluster_of(&self, datacenter: &Name) -> Option<Uuid> {
         let own = self.cluster.identity().filter(|own| own.datacenter == *datacenter).map(|own| own.id);
-        own.or_else(|| self.datacenter(datacenter).map(|other| other.cluster))
+        own.or_else(|| self.federation.datacenter(datacenter).map(|other| other.cluster))
     }
 
     /// Returns the ID and expiry of each revoked root and JWT-SVID key that this datacenter no longer publishes.

@@ -20,7 +20,7 @@ impl State {
         CrlInventory {
             signers: self.trusted_signers(),
             crls: self.crls().by_signer.iter().map(|(signer, record)| (*signer, record.crl.version())).collect(),
-            reports: self.datacenters().map(|other| (other.name.clone(), revision(&other.name))).collect(),
+            reports: self.federation.datacenters().map(|other| (other.name.clone(), revision(&other.name))).collect(),
         }
     }
 
@@ -33,7 +33,7 @@ impl State {
         let crls =
             crls.map(|it| CrlItem::Crl { root: it.crl.root, issuer: it.issuer.clone(), der: it.crl.der.clone() });
         let reports = self.crls().reports.values().map(|(report, _)| report).filter(|report| {
-            let may_send = self.cluster.primary().is_none() || self.datacenter(&report.datacenter).is_none();
+            let may_send = self.cluster.primary().is_none() || self.federation.datacenter(&report.datacenter).is_none();
             may_send && other.reports.get(&report.datacenter).is_some_and(|theirs| *theirs != report.revision)
         });
         reports.take(ITEMS_MAX).cloned().map(CrlItem::Report).chain(crls.take(ITEMS_MAX)).collect()

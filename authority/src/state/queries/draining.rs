@@ -89,7 +89,8 @@ impl State {
         if unexpired > 0 || (own.last_not_after > Timestamp::EPOCH && until >= now) {
             depends.push(RootDependency::Leaves { datacenter: None, unexpired, until });
         }
-        depends.extend(self.datacenter_names().filter_map(|name| self.remote_root_dependency(name, &id, now)));
+        depends
+            .extend(self.federation.datacenter_names().filter_map(|name| self.remote_root_dependency(name, &id, now)));
         depends
     }
 
@@ -118,7 +119,7 @@ impl State {
                 self.example_identities_under(&id)
             ));
         }
-        for name in self.datacenter_names() {
+        for name in self.federation.datacenter_names() {
             let heard = self.standing_of(name).filter(|heard| heard.standing.activation == self.mesh().activation);
             let proxies = self.proxy_report(name).filter(|_| skips_proxies).and_then(|it| it.for_root(&id));
             match heard.map(|heard| heard.standing.for_root(&id)) {

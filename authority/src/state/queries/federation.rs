@@ -39,14 +39,17 @@ impl State {
     pub fn is_stale(&self, token: &Token, now: Timestamp, staleness_max: Option<Duration>) -> bool {
         let is_followed = self.cluster.primary().is_some() && !token.is_local;
         is_followed
-            && staleness_max.is_some_and(|most| now.since(self.replication_progress(Table::Tokens).heard_at) > most)
+            && staleness_max
+                .is_some_and(|most| now.since(self.federation.replication_progress(Table::Tokens).heard_at) > most)
     }
 
     /// Returns whether a secondary cannot tell if the primary has halted issuance everywhere, because its CA table was
     /// last in sync more than `staleness_max` ago, or never. With `None`, the secondary keeps issuing indefinitely.
     pub fn is_halt_unknown(&self, now: Timestamp, staleness_max: Option<Duration>) -> bool {
         let is_followed = self.cluster.primary().is_some();
-        is_followed && staleness_max.is_some_and(|most| now.since(self.replication_progress(Table::Ca).heard_at) > most)
+        is_followed
+            && staleness_max
+                .is_some_and(|most| now.since(self.federation.replication_progress(Table::Ca).heard_at) > most)
     }
 
     /// Returns the command that records the SPIFFE bundle refresh hint of a server or datacenter, or `None` if the hint

@@ -15,7 +15,7 @@ impl State {
     /// Checks that this datacenter, the other datacenters and all agents support namespaces other than `default`.
     pub fn require_namespaces(&self) -> Result<(), Rejection> {
         self.cluster.require(NAMESPACES)?;
-        self.require_readers(NAMESPACES)
+        self.cluster.require_readers(&self.federation, NAMESPACES)
     }
 
     /// Counts the records that are withheld from a datacenter at `level`.
@@ -37,6 +37,6 @@ impl State {
             return Ok(());
         }
         self.cluster.require(KEY_IDENTIFIERS)?;
-        self.require_readers(KEY_IDENTIFIERS)
+        self.cluster.require_readers(&self.federation, KEY_IDENTIFIERS)
     }
 }

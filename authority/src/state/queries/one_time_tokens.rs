@@ -17,7 +17,7 @@ impl State {
             created,
         };
         let servers = self.cluster.join_tokens().filter(|token| token.consumed.is_none());
-        let datacenters = self.federation_tokens().filter(|token| token.consumed.is_none());
+        let datacenters = self.federation.federation_tokens().filter(|token| token.consumed.is_none());
         let agents = self.cluster.agent_tokens().filter(|token| token.consumed.is_none());
         let servers =
             servers.map(move |it| unused(JoinerKind::Server, &it.secret, &it.node_name, it.expires_at, it.created));

@@ -398,7 +398,7 @@ impl State {
     }
 
     fn put_reader_record(&mut self, reader: Reader, reads: FeatureLevel) -> Result<(), InvalidSnapshot> {
-        if !self.is_known_reader(&reader) {
+        if !self.cluster.is_known_reader(&self.federation, &reader) {
             return Err(contradiction(
                 format!("the feature level of {reader:?}"),
                 "the datacenter or agent is not registered",

@@ -42,7 +42,7 @@ impl State {
 
     /// Returns this secondary's position in the primary's log, or in the previous primary's log during a reattachment.
     pub(in crate::state) fn replica_position(&self) -> ReplicaPosition {
-        let revision = |table| self.replication_progress(table).cursor.revision;
+        let revision = |table| self.federation.replication_progress(table).cursor.revision;
         self.recovery
             .former_position
             .unwrap_or(ReplicaPosition { ca: revision(Table::Ca), tokens: revision(Table::Tokens) })
@@ -59,7 +59,7 @@ impl State {
     /// Ends the hold once every secondary has handed back its records, or this secondary has the primary's roots.
     pub(in crate::state) fn release_hold_if_synced(&mut self, change: &mut ApplyContext) {
         let is_waiting = |takeover: &Arc<Takeover>| match self.cluster.primary() {
-            Some(_) => self.replication_progress(Table::Ca).heard_at < takeover.at,
+            Some(_) => self.federation.replication_progress(Table::Ca).heard_at < takeover.at,
             None => !self.recovery.awaited_handbacks.is_empty() && matches!(takeover.lost, LostServers::Own(_)),
         };
         if self.recovery.has_handback_hold && !self.recovery.takeover.as_ref().is_some_and(is_waiting) {

@@ -55,7 +55,9 @@ impl State {
     /// Ends the takeover once the lost servers cannot sign under a trusted root, and every secondary has handed back
     /// its records.
     pub(in crate::state) fn expire_takeover(&mut self, change: &mut ApplyContext) {
-        if let Some(position) = self.recovery.former_takeovers.iter().position(|it| self.has_rejoined(&it.lost)) {
+        if let Some(position) =
+            self.recovery.former_takeovers.iter().position(|it| self.federation.has_rejoined(&it.lost))
+        {
             Arc::make_mut(&mut self.recovery.former_takeovers).remove(position);
         }
         let Some(takeover) = self.recovery.takeover.as_ref().filter(|_| self.recovery.awaited_handbacks.is_empty())

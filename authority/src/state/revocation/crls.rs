@@ -74,7 +74,7 @@ impl State {
         new: &Arc<DatacenterCrlReport>,
     ) -> Result<(), Rejection> {
         let (name, report) = (&new.datacenter, &new.report);
-        if !self.cluster.is_own_datacenter(name) && self.datacenter(name).is_none() {
+        if !self.cluster.is_own_datacenter(name) && self.federation.datacenter(name).is_none() {
             return Err(check::not_found(format!("datacenter `{name}`")));
         }
         check::at_most("datacenters in a CRL report", report.confirmed.len(), DATACENTERS_MAX)?;
@@ -113,7 +113,8 @@ impl State {
 
     /// Removes the reports of the datacenters that have left the federation.
     pub(in crate::state) fn remove_orphaned_crl_reports(&mut self, change: &mut ApplyContext) {
-        let is_removed = |name: &&Name| !self.cluster.is_own_datacenter(name) && self.datacenter(name).is_none();
+        let is_removed =
+            |name: &&Name| !self.cluster.is_own_datacenter(name) && self.federation.datacenter(name).is_none();
 
         for name in Vec::from_iter(self.revocation.crls.reports.keys().filter(is_removed).cloned()) {
             self.revocation.crls.reports.remove(&name);

@@ -69,7 +69,7 @@ impl State {
         change: &mut ApplyContext,
         ProxyAnnouncement { datacenter: name, cluster, report }: &ProxyAnnouncement,
     ) -> Result<Outcome, Rejection> {
-        self.announcing_datacenter(name, cluster)?;
+        self.federation.announcing_datacenter(&self.cluster, name, cluster)?;
         check::at_most("roots in a datacenter's report of its proxies", report.roots.len(), ROOTS_MAX)?;
         self.roots.proxy_reports.insert(name.clone(), Arc::new(report.clone()));
         change.touch(WatchKey::Rotation);

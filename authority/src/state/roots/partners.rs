@@ -48,7 +48,7 @@ impl State {
                 WatchKey::Members
             }
             BundleHost::Datacenter(name, cluster) => {
-                self.announcing_datacenter(name, cluster)?;
+                self.federation.announcing_datacenter(&self.cluster, name, cluster)?;
                 WatchKey::Rotation
             }
         };

@@ -38,7 +38,7 @@ impl State {
         cluster: &Uuid,
         standing: &Standing,
     ) -> Result<Outcome, Rejection> {
-        self.announcing_datacenter(name, cluster)?;
+        self.federation.announcing_datacenter(&self.cluster, name, cluster)?;
         check::at_most("roots in a datacenter's status report", standing.roots.len(), ROOTS_MAX)?;
         let forgotten_max = if self.cluster.supports(FORGOTTEN_ACTIVATIONS) { FORGOTTEN_ACTIVATIONS_MAX } else { 0 };
         if standing.activation > self.roots.mesh.activation.saturating_add(forgotten_max) {

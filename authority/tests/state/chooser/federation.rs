@@ -29,7 +29,7 @@ impl Chooser<'_> {
         }
 
         let peer = self.of(peers);
-        if state.datacenter(&datacenter_name(peer)).is_none() != self.once_in(12) {
+        if state.federation().datacenter(&datacenter_name(peer)).is_none() != self.once_in(12) {
             self.datacenter_admission(state, peer)
         } else {
             self.datacenter_report(state, peer)
@@ -76,7 +76,7 @@ impl Chooser<'_> {
             });
         };
 
-        if state.datacenter(&token.datacenter).is_some() && self.once_in(2) {
+        if state.federation().datacenter(&token.datacenter).is_some() && self.once_in(2) {
             return Command::DeleteUnusedToken { secret: token.secret };
         }
 

@@ -37,11 +37,11 @@ impl Chooser<'_> {
             if state.check_may_reattach().is_err() {
                 return Command::Supersede { datacenter, cluster };
             }
-            if state.datacenter(&datacenter).is_some() || self.once_in(4) {
+            if state.federation().datacenter(&datacenter).is_some() || self.once_in(4) {
                 return self.reattachment(peer);
             }
         }
-        if state.datacenter(&datacenter).is_none() {
+        if state.federation().datacenter(&datacenter).is_none() {
             return self.datacenter_admission(state, peer);
         }
 

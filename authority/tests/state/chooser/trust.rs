@@ -22,7 +22,8 @@ impl Chooser<'_> {
             4 => Command::DeleteJwtKey { key },
             5..7 => {
                 let bundle = Box::new(trust::bundle(trust_domain, self.of(&["{}", "{\"keys\":[]}"])));
-                let expected = self.expected(state.federated_bundle(&bundle.trust_domain).map(|found| found.modified));
+                let expected = self
+                    .expected(state.federation().federated_bundle(&bundle.trust_domain).map(|found| found.modified));
                 Command::PutFederatedBundle { expected, bundle }
             }
             7 => Command::DeleteFederatedBundle { trust_domain: trust_domain.parse().unwrap() },

@@ -202,7 +202,7 @@ fn is_progress(before: &State, after: &State) -> bool {
     let obstacles = |state: &State| {
         let active = state.roots(Ca::Mesh).active().map(|root| root.made.id);
         let has_issuer = state.issuers().any(|issuer| Some(issuer.root) == active && issuer.phase == IssuerPhase::Live);
-        let has_all_peers = state.datacenters().count() == 2;
+        let has_all_peers = state.federation().datacenters().count() == 2;
         [
             state.cluster().is_halted(),
             !state.cluster().clock().ahead.is_zero(),
@@ -233,7 +233,7 @@ fn trial_operations(site: &Site) -> Vec<(&'static str, Operation)> {
         ("promote", entry(vec![Command::Promote { root_key: None }])),
     ];
 
-    for peer in state.datacenters() {
+    for peer in state.federation().datacenters() {
         trials.push(("remove", entry(vec![Command::RemoveDatacenter { name: peer.name.clone() }])));
 
         // A primary can reattach only after it has been superseded.

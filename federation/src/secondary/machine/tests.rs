@@ -119,12 +119,12 @@ async fn a_table_that_is_not_what_the_primary_has_is_forgotten_and_read_from_its
     };
     propose(&mut state, command);
     take(&mut machine, &state, now, Input::UpdateCommitted(Table::Ca, Ok(())));
-    let cursor = state.replication_progress(Table::Ca).cursor;
+    let cursor = state.federation().replication_progress(Table::Ca).cursor;
     let actions = take(&mut machine, &state, now, Input::DigestMismatch(Table::Ca, cursor));
     let [Action::CommitUpdate(Table::Ca, command)] = actions.as_slice() else { panic!("{actions:?}") };
     assert!(matches!(machine.status().streams[&Table::Ca].trouble, Some(StreamError::Other(_))));
     propose(&mut state, command.clone());
-    assert_eq!(state.replication_progress(Table::Ca).cursor, Cursor::default());
+    assert_eq!(state.federation().replication_progress(Table::Ca).cursor, Cursor::default());
     assert_eq!(state.roots(carrack_authority::root::Ca::Mesh).bundle().len(), 1, "what is here stays meanwhile");
     let actions = take(&mut machine, &state, now, Input::UpdateCommitted(Table::Ca, Ok(())));
     assert_eq!(actions, [Action::Close(Table::Ca), Action::Open(Table::Ca, Cursor::default())]);
@@ -180,7 +180,7 @@ async fn that_the_primary_was_heard_is_written_now_and_then() {
         panic!("the first time: {actions:?}")
     };
     propose(&mut state, command.clone());
-    assert_eq!(state.replication_progress(Table::Policies).heard_at, START);
+    assert_eq!(state.federation().replication_progress(Table::Policies).heard_at, START);
     let actions = take(&mut machine, &state, now, Input::Received(Table::Policies, alive(0)));
     assert_eq!(actions, [Action::Continue(Table::Policies)]);
     let later = Entry { stamp: START.plus(SYNC_RECORD_INTERVAL), proposals: Vec::new() };

@@ -47,7 +47,7 @@ impl FederationService {
         let read = self.context.replica.read_linearizable(deadline).await;
         let state = read.map_err(|error| Status::unavailable(error.to_string()))?.state.clone();
         let refused = |reason: String| Err(rejection_status(&Rejection::FederationTokenRefused { reason }));
-        match state.federation_token(&federation_secret_digest(secret)) {
+        match state.federation().federation_token(&federation_secret_digest(secret)) {
             None => refused("it is unknown or has expired".into()),
             Some(token) if token.datacenter.as_str() != datacenter => {
                 let wanted = &token.datacenter;
@@ -84,7 +84,7 @@ impl FederationService {
         trail.set_target("datacenter/{name}", Some(request.datacenter.clone()));
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
         check_supplies_crls(&state, request.feature_level)?;
-        let token = state.federation_token(&federation_secret_digest(&request.secret));
+        let token = state.federation().federation_token(&federation_secret_digest(&request.secret));
         if token.is_some_and(|token| token.consumed.is_some()) {
             // A datacenter that has joined does not send this request. The caller is therefore a different cluster, and
             // must learn nothing about the first one.

@@ -152,7 +152,7 @@ fn server_stats(summary: &ReplicaSummary, state: &State) -> BTreeMap<&'static st
         ("server", true.to_string()),
         ("leader", summary.is_leader().to_string()),
         ("leader_addr", leader.map(|leader| leader.addresses.raft.clone()).unwrap_or_default()),
-        ("known_datacenters", (state.datacenters().count() + 1).to_string()),
+        ("known_datacenters", (state.federation().datacenters().count() + 1).to_string()),
     ])
 }
 

@@ -133,6 +133,7 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
             .collect(),
         jwt_keys: state.jwt_keys().map(|key| key.public_key.clone()).collect(),
         federated_bundles: state
+            .federation()
             .federated_bundles()
             .filter(|bundle| !bundle.document.is_empty())
             .map(|bundle| (bundle.trust_domain.clone(), bundle.document.clone()))

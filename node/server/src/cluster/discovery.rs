@@ -205,7 +205,7 @@ impl PeerDiscovery {
     }
 
     fn handle_other_datacenter(&self, state: &State, cluster: &[u8]) -> Result<FindResponse, Status> {
-        if !state.datacenters().any(|other| other.cluster.as_bytes()[..] == *cluster) {
+        if !state.federation().datacenters().any(|other| other.cluster.as_bytes()[..] == *cluster) {
             let text = format!(
                 "datacenter {} does not know this server's datacenter, which never joined or was removed from the \
                  federation",

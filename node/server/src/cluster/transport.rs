@@ -79,11 +79,11 @@ impl Transport {
 
     /// Updates the WAN trust store with the other datacenters in `state`.
     fn update_wan_trust(&self, state: &State) {
-        let others = state.datacenters().map(|other| TrustedDatacenter {
+        let others = state.federation().datacenters().map(|other| TrustedDatacenter {
             name: other.name.clone(),
             cluster: other.cluster,
             roots: other.server_roots.clone(),
-            servers: state.servers_of(&other.name).cloned(),
+            servers: state.federation().servers_of(&other.name).cloned(),
             revoked: state.revoked_servers_of(&other.name),
         });
         for problem in self.wan_trust.replace(others.collect()) {

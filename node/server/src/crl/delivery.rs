@@ -63,7 +63,8 @@ impl Task for DeliveryTask {
                 return Ok(Step::Acted);
             }
             let (datacenter, report) = (self.0.identity.datacenter.clone(), own_report(state, now, &absent));
-            if state.datacenters().next().is_some() && state.crls().report_of(&datacenter) != Some(&report) {
+            if state.federation().datacenters().next().is_some() && state.crls().report_of(&datacenter) != Some(&report)
+            {
                 let report = DatacenterCrlReport { datacenter, revision: Revision(state.index()), report };
                 commit(replica, Command::Crl(CrlCommand::Report(report.into()))).await?;
             }

@@ -55,7 +55,8 @@ impl Task for SyncTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let Some(primary) = observed.state.cluster().primary().and_then(|name| observed.state.datacenter(name))
+            let Some(primary) =
+                observed.state.cluster().primary().and_then(|name| observed.state.federation().datacenter(name))
             else {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             };

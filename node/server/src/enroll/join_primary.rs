@@ -215,7 +215,7 @@ impl Task for JoinPrimaryTask {
         async move {
             let Some(text) = self.keys.federation_token()? else { return Ok(Step::Idle(RECHECK_INTERVAL)) };
             let Some(own) = observed.state.own_datacenter() else { return Ok(Step::Idle(RECHECK_INTERVAL)) };
-            if observed.state.replication_progress(Table::Datacenters).heard_at != Timestamp::EPOCH {
+            if observed.state.federation().replication_progress(Table::Datacenters).heard_at != Timestamp::EPOCH {
                 // The primary accepts this datacenter's connections, so the join succeeded and only its response was
                 // lost.
                 self.keys.delete_federation_token()?;

@@ -50,7 +50,7 @@ impl BundleFetchStatus {
     }
 
     pub(crate) fn forget_deleted(&self, state: &State) {
-        self.lock().retain(|trust_domain, _| state.federated_bundle(trust_domain).is_some());
+        self.lock().retain(|trust_domain, _| state.federation().federated_bundle(trust_domain).is_some());
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<TrustDomain, LastFetch>> {

@@ -190,7 +190,8 @@ impl DatacenterForwarder for WanForwarder {
 impl WanForwarder {
     fn find(&self, datacenter: &str) -> Result<Arc<Datacenter>, WanForwardError> {
         let state = &self.replica.state().state;
-        let found = Name::parse("datacenter", datacenter).ok().and_then(|name| state.datacenter(&name).cloned());
+        let found =
+            Name::parse("datacenter", datacenter).ok().and_then(|name| state.federation().datacenter(&name).cloned());
         found.ok_or_else(|| WanForwardError::Unknown { datacenter: datacenter.into(), known: known_datacenters(state) })
     }
 
@@ -240,7 +241,7 @@ impl WanForwarder {
 
 fn known_datacenters(state: &State) -> Vec<String> {
     let own = state.cluster().identity().map(|cluster| cluster.datacenter.to_string());
-    own.into_iter().chain(state.datacenters().map(|other| other.name.to_string())).collect()
+    own.into_iter().chain(state.federation().datacenters().map(|other| other.name.to_string())).collect()
 }
 
 /// Converts a request to its protobuf form.

@@ -58,7 +58,7 @@ impl Task for ForwardRevocationsTask {
             let state = &observed.state;
             let batch = state.unforwarded_revocations().take(REVOCATIONS_PER_BATCH_MAX);
             let revocations = Vec::from_iter(batch.map(|revocation| revocation_to_wire(revocation)));
-            let primary = state.cluster().primary().and_then(|name| state.datacenter(name));
+            let primary = state.cluster().primary().and_then(|name| state.federation().datacenter(name));
             let Some(primary) = primary.filter(|_| !revocations.is_empty()) else {
                 return Ok(Step::Idle(CHECK_INTERVAL));
             };

@@ -48,7 +48,7 @@ pub async fn replicate_from_primary(
 
 /// Returns the revision at which this datacenter attached to its primary, or `None` if it has no primary.
 fn attachment(state: &State) -> Option<Revision> {
-    state.datacenter(state.cluster().primary()?).map(|primary| primary.created)
+    state.federation().datacenter(state.cluster().primary()?).map(|primary| primary.created)
 }
 
 async fn wait_for_attachment(replica: &Replica, is_wanted: impl Fn(Option<Revision>) -> bool) {

@@ -146,7 +146,7 @@ impl PendingRequestTimer {
         let wait = KeyBackoff::after(*waiting, request.key, now);
         *waiting = Some(wait);
         let was_reachable = state.cluster().primary().is_none()
-            || state.replication_progress(Table::Ca).heard_at > wait.since.plus(wait.patience / 2);
+            || state.federation().replication_progress(Table::Ca).heard_at > wait.since.plus(wait.patience / 2);
         (was_reachable && now >= wait.since.plus(wait.patience)).then_some(wait.key)
     }
 }

@@ -154,7 +154,7 @@ impl JwtKeys {
             self.keys.discard_pending_jwt_key()?;
             return Err("the next JWT key was revoked before this server used it; the server generates another".into());
         }
-        let primary = state.cluster().primary().and_then(|name| state.datacenter(name)).cloned();
+        let primary = state.cluster().primary().and_then(|name| state.federation().datacenter(name)).cloned();
         match primary {
             Some(primary) => {
                 let publishing = self.primary.publish_jwt_key(&primary, public_key);

@@ -78,7 +78,7 @@ impl Task for FederatedBundlesTask {
                 self.troubles.forget_deleted(state);
                 let (has_leader, is_leader) = self.leadership();
                 let mut pause = RECHECK_INTERVAL;
-                for bundle in state.federated_bundles().filter(|_| state.cluster().primary().is_none()) {
+                for bundle in state.federation().federated_bundles().filter(|_| state.cluster().primary().is_none()) {
                     let Some(endpoint) = &bundle.endpoint else { continue };
                     pause = pause.min(CHECK_INTERVAL);
                     let due_in = self.troubles.due_in(bundle, is_leader);
@@ -199,7 +199,7 @@ fn endpoint_roots(state: &State, domain: &TrustDomain) -> Result<Vec<Der>, Strin
     if state.cluster().identity().is_some_and(|cluster| cluster.trust_domain == *domain) {
         return Ok(state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect());
     }
-    let bundle = state.federated_bundle(domain).and_then(|bundle| document::read(&bundle.document).ok());
+    let bundle = state.federation().federated_bundle(domain).and_then(|bundle| document::read(&bundle.document).ok());
     bundle.map(|bundle| bundle.roots).filter(|roots| !roots.is_empty()).ok_or_else(|| {
         format!(
             "the endpoint cannot be authenticated, because no root of {domain} is trusted; get the current bundle \

@@ -41,7 +41,7 @@ pub struct RootAlert {
 }
 
 fn primary(state: &State) -> Option<&Datacenter> {
-    state.datacenter(state.cluster().primary()?).map(|primary| &**primary)
+    state.federation().datacenter(state.cluster().primary()?).map(|primary| &**primary)
 }
 
 /// Returns the compromised and tainted roots in this datacenter's trust bundle.

@@ -162,7 +162,7 @@ pub(super) fn revoked_root_problems(state: &State, now: Timestamp) -> Vec<String
 /// Returns the problems with the trust of mesh proxies. A secondary uses the primary's latest report.
 pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     let now = context.replica.cluster_time();
-    let (cut_off, revoked) = match state.cluster().primary().map(|name| (name, state.datacenter(name))) {
+    let (cut_off, revoked) = match state.cluster().primary().map(|name| (name, state.federation().datacenter(name))) {
         None => (cut_off_problems(state, now), revoked_root_problems(state, now)),
         Some((name, primary)) => {
             let report = primary.and_then(|primary| context.reports().latest(primary, now)).unwrap_or_default();

@@ -91,7 +91,7 @@ fn federation_reading(context: &ServerContext) -> FederationReading {
     }
     let (now, known) = (context.replica.cluster_time(), context.secondary.borrow());
     let table = |table: Table| {
-        let progress = applied.state.replication_progress(table);
+        let progress = applied.state.federation().replication_progress(table);
         let stream = known.as_ref().and_then(|known| known.streams.get(&table));
         TableReading {
             name: table.as_str(),

@@ -82,7 +82,7 @@ impl Reports {
         let report = DatacenterReport { datacenter: datacenter.to_string(), received_at_ms: now.0, ..bounded(report) };
         let mut datacenters = lock(&self.datacenters);
         datacenters.insert(datacenter.clone(), report);
-        datacenters.retain(|name, _| state.datacenter(name).is_some());
+        datacenters.retain(|name, _| state.federation().datacenter(name).is_some());
     }
 
     /// Returns the newest report from `datacenter` that any server of this datacenter has received, regardless of its
@@ -315,7 +315,7 @@ fn server_problems(
 /// Returns this datacenter's report for another datacenter.
 pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterReport {
     let revision = |table| {
-        let cursor = state.replication_progress(table).cursor;
+        let cursor = state.federation().replication_progress(table).cursor;
         if cursor.reading.is_none() && cursor.after.is_none() { cursor.revision.0 } else { 0 }
     };
     let mut report = DatacenterReport {

@@ -49,7 +49,7 @@ fn parse_stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificat
         let first = sorted(&root.made.chain).first().copied();
         watched.extend(first.map(|it| WatchedCertificate::new(CertificateKind::RootChain, root.made.id, it)));
     }
-    for bundle in state.federated_bundles() {
+    for bundle in state.federation().federated_bundles() {
         let last = document::read(&bundle.document).ok().and_then(|bundle| sorted(&bundle.roots).pop());
         watched.extend(last.map(|it| WatchedCertificate::new(CertificateKind::Partner, &bundle.trust_domain, it)));
     }

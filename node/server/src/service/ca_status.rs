@@ -84,6 +84,7 @@ fn status(
     let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     let own = (cluster.datacenter.clone(), state.own_standing(|node| absent.contains(&node)));
     let others = state
+        .federation()
         .datacenters()
         .filter_map(|other| Some((other.name.clone(), state.standing_of(&other.name)?.standing.clone())));
     let reports: Vec<(Name, Standing)> = std::iter::once(own).chain(others).collect();
@@ -317,7 +318,7 @@ fn datacenters(state: &State, reports: &[(Name, Standing)], now: Timestamp) -> V
     });
     let has_no_report =
         |name: &Name| state.cluster().primary().is_none() && reports.iter().all(|(other, _)| other != name);
-    let unreported = state.datacenters().filter(|other| has_no_report(&other.name));
+    let unreported = state.federation().datacenters().filter(|other| has_no_report(&other.name));
     reported
         .chain(
             unreported

@@ -125,7 +125,7 @@ fn find_remote_server(session: &dyn Session, state: &State, datacenter: &Datacen
 }
 
 fn find_datacenter<'a>(state: &'a State, name: &str) -> Result<&'a Datacenter, ServiceError> {
-    state.datacenters().find(|other| other.name.as_str() == name).map(|other| &**other).ok_or_else(|| {
+    state.federation().datacenters().find(|other| other.name.as_str() == name).map(|other| &**other).ok_or_else(|| {
         let is_removed = state.removed_datacenters().iter().any(|removed| removed.name.as_str() == name);
         ServiceError::NotFound(match is_removed {
             true => format!("datacenter `{name}` has been removed: run `carrack ca revoke --datacenter {name}`"),
@@ -227,15 +227,15 @@ impl RevocationTarget {
             return if is_known { Ok(Self::Own(node)) } else { Err(unknown()) };
         };
         let name = find_datacenter(state, datacenter)?.name.clone();
-        let is_known =
-            state.has_reported_server(&name, node) || state.servers_of(&name).is_some_and(|it| it.is_removed(node));
+        let is_known = state.federation().has_reported_server(&name, node)
+            || state.federation().servers_of(&name).is_some_and(|it| it.is_removed(node));
         if is_known { Ok(Self::Other(name, node)) } else { Err(unknown()) }
     }
 
     fn is_member(&self, state: &State) -> bool {
         match self {
             Self::Own(node) => state.cluster().member(*node).is_some(),
-            Self::Other(datacenter, node) => state.has_reported_server(datacenter, *node),
+            Self::Other(datacenter, node) => state.federation().has_reported_server(datacenter, *node),
         }
     }
 }

@@ -97,7 +97,7 @@ pub fn enforcement(server: &ServerContext, state: &State, serials: &[Serial]) ->
     result.subscribers = state.crls().subscribers().count() as u64;
     result.enforcing = result.subscribers - pending.count;
     result.pending = pending.named.iter().map(SubscriberId::to_string).collect();
-    result.other_datacenters = Vec::from_iter(state.datacenters().map(|other| CrlDatacenter {
+    result.other_datacenters = Vec::from_iter(state.federation().datacenters().map(|other| CrlDatacenter {
         name: other.name.to_string(),
         has_subscribers: state.subscribed_datacenters().any(|(name, _)| *name == other.name),
     }));
@@ -126,7 +126,8 @@ fn untraced_revocations(state: &State, now: Timestamp) -> Option<String> {
         return None;
     }
     let oldest_root = state.roots(Ca::Mesh).bundle().iter().map(|root| root.created).min()?;
-    let reports = Vec::from_iter(state.datacenters().filter_map(|other| state.crls().report_of(&other.name)));
+    let reports =
+        Vec::from_iter(state.federation().datacenters().filter_map(|other| state.crls().report_of(&other.name)));
     let mut untraced = state.revocations().all().filter(|it| {
         let may_be_valid = oldest_root < it.created && now < it.until;
         let is_overdue = now.since(it.revoked_at) >= LATE_AFTER;

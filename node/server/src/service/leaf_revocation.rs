@@ -86,8 +86,9 @@ pub async fn revoke_all(
     }
 
     let channels = &session.server().wan;
-    let searches = join_all(state.datacenters().map(|secondary| selector.search_in(channels, secondary))).await;
-    for (secondary, search) in state.datacenters().zip(searches) {
+    let searches =
+        join_all(state.federation().datacenters().map(|secondary| selector.search_in(channels, secondary))).await;
+    for (secondary, search) in state.federation().datacenters().zip(searches) {
         match search {
             Ok(leaves) => commit_revocations(session, leaves, reason, &mut report).await?,
             Err(error) => {

@@ -38,7 +38,7 @@ pub fn replicated_table_digest(state: &State, table: Table, reads: FeatureLevel)
             });
             let keys = state.jwt_keys().filter(|_| reads >= TRUST);
             keys.for_each(|key| sum.add(&jwt_key_to_wire(key).encode_to_vec()));
-            let bundles = state.federated_bundles().filter(|_| reads >= TRUST);
+            let bundles = state.federation().federated_bundles().filter(|_| reads >= TRUST);
             bundles.for_each(|bundle| sum.add(&bundle_to_wire(bundle).encode_to_vec()));
         }
         Table::Tokens => add_tokens(&mut sum, state, reads, &|end| end.is_none()),

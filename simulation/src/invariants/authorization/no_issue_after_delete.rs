@@ -227,7 +227,7 @@ fn check_staleness(
     if context.datacenter == PRIMARY || token.is_local {
         return Ok(());
     }
-    let heard_at = applied.before.replication_progress(Table::Tokens).heard_at;
+    let heard_at = applied.before.federation().replication_progress(Table::Tokens).heard_at;
     if now <= heard_at.plus(staleness_max).plus(ISSUE_TIMEOUT) {
         return Ok(());
     }

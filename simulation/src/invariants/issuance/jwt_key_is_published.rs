@@ -38,7 +38,7 @@ impl Invariant for JwtKeyIsPublished {
             let Command::PublishJwtKey(key) = &proposal.command else { continue };
             let id = key.public_key.id;
             if applied.before.jwt_key(&id).is_none() {
-                let all = applied.before.datacenters().map(|other| other.name.clone());
+                let all = applied.before.federation().datacenters().map(|other| other.name.clone());
                 self.required.insert(id, all.chain([own.clone()]).collect());
             }
         }

@@ -13,7 +13,8 @@ pub(crate) async fn read(request: RequestContext) -> Reply<AclReplicationStatus>
     let view = request.local_view()?;
     let state = view.state();
     let primary = state.cluster().primary();
-    let [policies, tokens] = [Table::Policies, Table::Tokens].map(|table| state.replication_progress(table));
+    let [policies, tokens] =
+        [Table::Policies, Table::Tokens].map(|table| state.federation().replication_progress(table));
     let contact = policies.heard_at.min(tokens.heard_at);
     let replication = AclReplicationStatus {
         enabled: primary.is_some(),

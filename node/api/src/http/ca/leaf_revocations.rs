@@ -118,7 +118,7 @@ pub(crate) async fn revoke_all(request: RequestContext, body: BulkRevocationRequ
         }
         Err(reason) => {
             let reason = format!("only the primary can search it: {reason}");
-            for datacenter in state.datacenters() {
+            for datacenter in state.federation().datacenters() {
                 let unreached = UnreachedDatacenter { name: datacenter.name.to_string(), reason: reason.clone() };
                 result.unreached_datacenters.push(unreached);
             }

@@ -65,7 +65,7 @@ fn entry(bundle: &FederatedBundle, fetch_error: Option<String>) -> FederatedBund
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<FederatedBundleEntry>> {
     let errors = &request.api_state.context.bundle_errors;
     let read = |view: &StateView| {
-        let all = view.state().federated_bundles();
+        let all = view.state().federation().federated_bundles();
         let mut all: Vec<FederatedBundleEntry> = all.map(|bundle| entry(bundle, errors.last_error(bundle))).collect();
         all.sort_by(|one, other| one.trust_domain.cmp(&other.trust_domain));
         Ok(all)
@@ -134,7 +134,7 @@ fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Res
     let is_own = state.cluster().identity().is_some_and(|cluster| cluster.trust_domain == *domain);
     let advice = if domain == served {
         "also set Bundle (--bundle FILE)".to_owned()
-    } else if is_own || state.federated_bundle(domain).is_some() {
+    } else if is_own || state.federation().federated_bundle(domain).is_some() {
         return Ok(());
     } else {
         format!("first run `carrack bundle set {domain} FILE`")
@@ -151,7 +151,7 @@ pub(crate) async fn put(request: RequestContext, body: BundleRequest) -> Reply<F
     let wanted = BundleUpdate::new(body)?;
     let view = request.committed_view().await?;
     view.state().cluster().require_primary("a bundle of another trust domain")?;
-    let former = view.state().federated_bundle(&trust_domain);
+    let former = view.state().federation().federated_bundle(&trust_domain);
     let document = wanted.document.or_else(|| former.map(|former| former.document.clone())).unwrap_or_default();
     let endpoint = wanted.endpoint.or_else(|| former.and_then(|former| former.endpoint.clone()));
     if document.is_empty()
@@ -171,7 +171,7 @@ pub(crate) async fn put(request: RequestContext, body: BundleRequest) -> Reply<F
     let proposed = request.propose(Command::PutFederatedBundle { expected, bundle: Box::new(bundle.clone()) }).await?;
     log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "stored the trust bundle of a federated trust domain");
     let applied = request.latest_state_after(proposed.index).await;
-    let stored = applied.state.federated_bundle(&trust_domain).map_or(&bundle, |stored| stored);
+    let stored = applied.state.federation().federated_bundle(&trust_domain).map_or(&bundle, |stored| stored);
     request.json(&FederatedBundleEntry { ignored: wanted.ignored, ..entry(stored, None) })
 }
 
@@ -180,7 +180,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     let trust_domain = trust_domain(&request)?;
     let view = request.committed_view().await?;
     view.state().cluster().require_primary("a bundle of another trust domain")?;
-    if view.state().federated_bundle(&trust_domain).is_none() {
+    if view.state().federation().federated_bundle(&trust_domain).is_none() {
         return Err(HttpError::NotFound("no bundle is configured for this trust domain".into()));
     }
     request.propose(Command::DeleteFederatedBundle { trust_domain: trust_domain.clone() }).await?;

@@ -101,7 +101,7 @@ pub(crate) async fn handle_forwarded(
     // primary's log.
     let state = &api_state.context.replica.state().state;
     let index = table.map_or(0, |table| match state.cluster().primary() {
-        Some(_) => state.replication_progress(table).cursor.revision.0,
+        Some(_) => state.federation().replication_progress(table).cursor.revision.0,
         None => state.revisions().table_revision(table).0,
     });
     let headers = parts.headers.iter().filter(|(name, _)| is_forwarded_header(name));

@@ -229,7 +229,10 @@ impl ForwardableRequest {
 
 /// Returns whether this server sends `datacenter` a token's digest instead of its secret.
 pub(super) fn forwards_digest(state: &State, datacenter: &str) -> bool {
-    state.datacenters().any(|other| other.name.as_str() == datacenter && state.cluster().forwards_digests_to(other))
+    state
+        .federation()
+        .datacenters()
+        .any(|other| other.name.as_str() == datacenter && state.cluster().forwards_digests_to(other))
 }
 
 /// Returns the percent-decoded name of a `name=value` query pair.
@@ -258,7 +261,7 @@ pub(crate) async fn wait_for_replication(api_state: &ApiState, table: Table, rev
         let applied = replica.state();
         // The primary datacenter replicates from no other datacenter, so it has nothing to wait for.
         if applied.state.cluster().primary().is_none()
-            || applied.state.replication_progress(table).cursor.revision.0 >= revision
+            || applied.state.federation().replication_progress(table).cursor.revision.0 >= revision
         {
             return;
         }

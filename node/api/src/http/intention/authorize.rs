@@ -146,7 +146,7 @@ pub(crate) fn federated_roots(document: Option<&str>) -> Vec<Der> {
 
 /// Returns the roots that this server trusts for a federated trust domain.
 pub(crate) fn partner_roots(state: &State, partner: &TrustDomain) -> Vec<Der> {
-    federated_roots(state.federated_bundle(partner).map(|bundle| bundle.document.as_str()))
+    federated_roots(state.federation().federated_bundle(partner).map(|bundle| bundle.document.as_str()))
 }
 
 /// Parses a client's SPIFFE ID. The scheme and trust domain are case-insensitive (SPIFFE-ID, section 2). The path is
@@ -208,7 +208,7 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
         Some(source) => state.intentions().matching(&source, &question.target).collect(),
         None => Vec::new(),
     };
-    question.check_client_path(|partner| !rows.is_empty() || state.federated_bundle(partner).is_some())?;
+    question.check_client_path(|partner| !rows.is_empty() || state.federation().federated_bundle(partner).is_some())?;
     let answered = decide(rows.iter().map(|row| &***row), &question.connection(None), &known);
     request.api_state.context.metrics.count_decision(answered.is_allowed, answered.ground);
     Ok(request.json(&AuthorizeResponse::from(answered))?.with_freshness(view.freshness))

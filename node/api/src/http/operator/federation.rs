@@ -30,6 +30,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<FederationResponse> {
         wan_addresses: own.wan_addresses,
         datacenters: view
             .state()
+            .federation()
             .datacenters()
             .map(|other| datacenter(request.server(), view.state(), other))
             .collect(),

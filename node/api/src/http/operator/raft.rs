@@ -36,7 +36,7 @@ pub(crate) async fn peers(request: RequestContext) -> Reply<Vec<String>> {
 pub(crate) async fn datacenters(request: RequestContext) -> Reply<Vec<String>> {
     let view = request.local_view()?;
     let own = view.state().cluster().identity().map(|cluster| cluster.datacenter.to_string());
-    let others = view.state().datacenters().map(|other| other.name.to_string());
+    let others = view.state().federation().datacenters().map(|other| other.name.to_string());
     let names: Vec<String> = own.into_iter().chain(others).collect();
     request.json(&names)
 }

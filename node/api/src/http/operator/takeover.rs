@@ -39,8 +39,9 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
     let root_key = root_key.map(|pem| lost_keys::seal_key(&request, state, &root, &pem)).transpose()?;
     let root_key = root_key.map(|sealed| (root.made.id, sealed));
     if is_plan {
-        let replicated_until = Table::ALL.iter().map(|table| state.replication_progress(*table).heard_at).min();
-        let others = state.datacenters().filter(|other| !other.is_primary);
+        let replicated_until =
+            Table::ALL.iter().map(|table| state.federation().replication_progress(*table).heard_at).min();
+        let others = state.federation().datacenters().filter(|other| !other.is_primary);
         let plan = PromotionResponse {
             datacenter: context.identity.datacenter.to_string(),
             former_primary: primary.name.to_string(),

@@ -115,7 +115,7 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
     loop {
         let applied = context.replica.state();
         let state = &applied.state;
-        let Some(primary) = state.cluster().primary().and_then(|name| state.datacenter(name)) else {
+        let Some(primary) = state.cluster().primary().and_then(|name| state.federation().datacenter(name)) else {
             *lock(&context.reports().removal) = None;
             sleep(INTERVAL).await;
             continue;
@@ -132,7 +132,8 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
 
 /// Returns whether this datacenter has joined the primary, but this server sees no sign that it is still connected.
 fn has_lost_contact(context: &ServerContext, state: &State, primary: &Datacenter) -> bool {
-    let (now, heard_at) = (context.replica.cluster_time(), state.replication_progress(Table::Datacenters).heard_at);
+    let (now, heard_at) =
+        (context.replica.cluster_time(), state.federation().replication_progress(Table::Datacenters).heard_at);
     if heard_at == Timestamp::EPOCH {
         return false;
     }
@@ -190,7 +191,7 @@ fn removal_problem(context: &ServerContext, primary: &Datacenter) -> String {
 
 /// Waits until one of [`CONFIRMED_TABLES`] has advanced since `reported`, or for [`INTERVAL`].
 async fn wait_for_progress(context: &ServerContext, reported: &State) {
-    let cursors = |state: &State| CONFIRMED_TABLES.map(|table| state.replication_progress(table).cursor);
+    let cursors = |state: &State| CONFIRMED_TABLES.map(|table| state.federation().replication_progress(table).cursor);
     let deadline = Instant::now() + INTERVAL;
     while Instant::now() < deadline {
         let applied = context.replica.state();

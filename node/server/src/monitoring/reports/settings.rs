@@ -136,7 +136,7 @@ pub(super) fn select(values: &SettingValues, scope: Scope) -> SettingValues {
 /// Returns one problem for each setting whose value differs between servers that must share it.
 pub fn mismatches(context: &ServerContext, state: &State) -> Vec<String> {
     let mut servers = local_servers(context, state, Scope::Datacenter);
-    for other in state.datacenters() {
+    for other in state.federation().datacenters() {
         let reported = context.reports().current(other, context.replica.cluster_time()).into_iter();
         servers.extend(
             reported

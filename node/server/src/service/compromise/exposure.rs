@@ -125,7 +125,7 @@ pub async fn revoke_datacenter(
              secondary with `carrack federation promote`"
         )));
     }
-    let is_member = state.datacenter(&name).is_some();
+    let is_member = state.federation().datacenter(&name).is_some();
     if !is_member && state.removed_datacenters().iter().all(|removed| removed.name != name) {
         return Err(ServiceError::NotFound(format!(
             "no member or removed datacenter with unexpired issuers is named `{}`: see `carrack federation list` and \

@@ -41,7 +41,7 @@ pub async fn finish(session: &dyn Session, _: EmptyRequest) -> Result<FinishedIm
         ServiceError::Conflict("there is no migration to finish: this datacenter has not imported from Consul".into())
     };
     let mut migration = view.state().migration().ok_or_else(missing)?.clone();
-    let secondaries = Vec::from_iter(view.state().datacenters().map(|other| &other.name));
+    let secondaries = Vec::from_iter(view.state().federation().datacenters().map(|other| &other.name));
     let ttls = join_all(secondaries.iter().map(|name| leaf_ttl_in(session, name))).await;
     if let Some(&leaf_ttl) = ttls.iter().flatten().max().filter(|longest| **longest > migration.leaf_ttl) {
         migration = Arc::new(Migration { leaf_ttl, finished_at: None, ..Migration::clone(&migration) });

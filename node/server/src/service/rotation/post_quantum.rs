@@ -76,7 +76,7 @@ pub(super) fn review(
     }
     state.cluster().require_primary("the mesh CA's roots")?;
     state.cluster().require(POST_QUANTUM)?;
-    state.require_readers(POST_QUANTUM)?;
+    state.cluster().require_readers(state.federation(), POST_QUANTUM)?;
     let mut warnings = Vec::from(COMPATIBILITY.map(String::from));
     warnings.extend(consumers(session, state)?);
     warnings.extend((mode == Mode::Plan).then(|| "This rotation needs confirmation with `--yes`.".into()));
@@ -93,7 +93,7 @@ pub(super) fn review(
 fn consumers(session: &dyn Session, state: &State) -> Result<Vec<String>, ServiceError> {
     let context = session.server();
     let mut consumers = Vec::new();
-    let partners = Vec::from_iter(state.federated_bundles().map(|bundle| bundle.trust_domain.to_string()));
+    let partners = Vec::from_iter(state.federation().federated_bundles().map(|bundle| bundle.trust_domain.to_string()));
     if !partners.is_empty() || state.longest_refresh_hint().or(context.polled_refresh_hint).is_some() {
         let names = if partners.is_empty() { "that poll the bundle endpoint".into() } else { partners.join(", ") };
         consumers.push(format!(
@@ -102,7 +102,7 @@ fn consumers(session: &dyn Session, state: &State) -> Result<Vec<String>, Servic
         ));
     }
     let own = (&context.identity.datacenter, Some(readiness(context, state, RECORDS_MAX)));
-    let others = state.datacenters().map(|other| {
+    let others = state.federation().datacenters().map(|other| {
         (&other.name, context.reports().current(other, session.now()).and_then(|report| report.post_quantum))
     });
     for (name, report) in [own].into_iter().chain(others) {

@@ -41,7 +41,7 @@ pub fn last_contact(context: &ServerContext, state: &State, other: &Datacenter) 
     let recorded = if other.is_primary {
         Table::ALL
             .iter()
-            .map(|table| state.replication_progress(*table).heard_at)
+            .map(|table| state.federation().replication_progress(*table).heard_at)
             .max()
             .filter(|at| *at != Timestamp::EPOCH)
     } else {
@@ -81,7 +81,8 @@ pub fn secondary(context: &ServerContext, state: &State) -> Option<SecondaryEntr
     let live = state.issuers().filter(is_live);
     let expiry = live.map(|issuer| issuer.not_after).max();
     let halt_staleness_max = context.halt_staleness_max;
-    let may_until = halt_staleness_max.map(|most| state.replication_progress(Table::Ca).heard_at.plus(most));
+    let may_until =
+        halt_staleness_max.map(|most| state.federation().replication_progress(Table::Ca).heard_at.plus(most));
     let until = expiry.map(|end| may_until.map_or(end, |may| may.min(end)));
     let known = context.secondary.borrow().clone();
     let known = known.as_ref();
@@ -118,7 +119,7 @@ fn hidden_tokens(state: &State) -> Vec<HiddenTokenEntry> {
 }
 
 fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> StreamEntry {
-    let progress = state.replication_progress(table);
+    let progress = state.federation().replication_progress(table);
     let stream = known.and_then(|known| known.streams.get(&table));
     let had_contact = progress.heard_at != Timestamp::EPOCH;
     let error = stream.and_then(|stream| stream.trouble.as_ref());
@@ -156,8 +157,11 @@ pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     if let Some(removal) = context.reports().removal() {
         return vec![Code::DatacenterRemoved.with(removal)];
     }
-    let contact_at =
-        Table::ALL.iter().map(|table| state.replication_progress(*table).heard_at).min().unwrap_or_default();
+    let contact_at = Table::ALL
+        .iter()
+        .map(|table| state.federation().replication_progress(*table).heard_at)
+        .min()
+        .unwrap_or_default();
     let mut no_contact = primary_contact_problem(context.now(), contact_at, &entry.primary, entry.leader.as_deref());
     if entry.streams.iter().any(|stream| stream.error_kind == StreamErrorKind::Tls) {
         // A TLS error means that the primary has not moved, and the stream problem already names the cause.
@@ -211,7 +215,7 @@ const PRIMARY_MOVED_ADVICE: &str = "If all of the primary's servers have moved o
 /// s.
 fn secondary_contact_problems(state: &State, now: Timestamp) -> Vec<String> {
     let Some(here) = state.cluster().members().next().map(|member| &member.addresses.grpc) else { return Vec::new() };
-    let others = state.datacenters();
+    let others = state.federation().datacenters();
     others.filter_map(|other| secondary_contact_problem(now, last_report_at(state, other), &other.name, here)).collect()
 }
 
@@ -222,7 +226,7 @@ fn last_report_at(state: &State, other: &Datacenter) -> Timestamp {
 
 /// Returns, in the primary, each secondary and the time since its last status report.
 pub fn time_since_last_reports(state: &State, now: Timestamp) -> impl Iterator<Item = (&Name, Duration)> {
-    let others = state.datacenters().filter(move |_| state.cluster().primary().is_none());
+    let others = state.federation().datacenters().filter(move |_| state.cluster().primary().is_none());
     others.map(move |other| (&other.name, now.since(last_report_at(state, other))))
 }
 

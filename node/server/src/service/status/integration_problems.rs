@@ -21,7 +21,7 @@ pub(super) fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
             |error| format!("the reviewer token of the auth method `{}` cannot be read: {error}", method.name);
         problems.extend(Code::ReviewerTokenExpiring.each(expiry.unwrap_or_else(|error| Some(unreadable(error)))));
     }
-    problems.extend(state.federated_bundles().filter_map(|bundle| {
+    problems.extend(state.federation().federated_bundles().filter_map(|bundle| {
         let error = context.bundle_errors.last_error(bundle)?;
         let effect = if bundle.document.is_empty() {
             "SVIDs from that trust domain are not trusted yet"

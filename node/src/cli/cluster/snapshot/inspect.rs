@@ -109,7 +109,7 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
     let counts = [
         ("Servers", state.cluster().members().count()),
         ("Agents", state.cluster().agents().count()),
-        ("Datacenters", state.datacenters().count() + 1),
+        ("Datacenters", state.federation().datacenters().count() + 1),
         ("Certificates", state.issuances().after(0).count()),
         ("Revocations", state.revocations().all().count()),
         ("Tokens", acl.token_count()),

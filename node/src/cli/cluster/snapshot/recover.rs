@@ -255,7 +255,7 @@ fn print_recovery(
 /// Describes the changes after the backup that the recovered datacenter lacks.
 fn losses(backup: &UnlockedBackup) -> Vec<String> {
     let state = &backup.state;
-    let secondaries = Vec::from_iter(state.datacenters().map(|other| other.name.as_str())).join(", ");
+    let secondaries = Vec::from_iter(state.federation().datacenters().map(|other| other.name.as_str())).join(", ");
     let global = match state.cluster().primary() {
         Some(primary) => format!("Global data is not lost: the datacenter replicates it again from `{primary}`."),
         None if secondaries.is_empty() => {

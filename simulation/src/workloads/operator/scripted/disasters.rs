@@ -163,7 +163,11 @@ impl ScriptedOperator {
     async fn promote_second(&mut self, other: usize) -> Outcome {
         // Skip a secondary that has missed the return of its former primary, because its promotion would fence that
         // datacenter instead.
-        if state_of(&self.shared, other)?.datacenters().all(|it| it.name.as_str() != datacenter_name(self.primary)) {
+        if state_of(&self.shared, other)?
+            .federation()
+            .datacenters()
+            .all(|it| it.name.as_str() != datacenter_name(self.primary))
+        {
             return Ok(());
         }
         let stopped = if self.chance(2) { self.shared.members(self.primary) } else { Vec::new() };

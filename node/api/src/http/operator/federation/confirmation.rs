@@ -69,7 +69,7 @@ pub(crate) async fn wait(request: RequestContext) -> Reply<ConfirmationResponse>
 fn check(request: &RequestContext, target: &State, subject: Subject) -> ConfirmationResponse {
     let applied = request.api_state.context.replica.state();
     let mut confirmation = ConfirmationResponse::default();
-    for other in target.datacenters() {
+    for other in target.federation().datacenters() {
         let name = other.name.to_string();
         if let Some(is_halted) = confirmed_halt_state(request, target, &applied.state, other, subject) {
             confirmation.halted.extend(is_halted.then(|| name.clone()));

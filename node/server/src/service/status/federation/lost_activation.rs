@@ -22,7 +22,7 @@ pub(super) fn refused_roots(refused: &RefusedRoots) -> String {
 
 /// Returns, in the primary, one problem for each datacenter that rejects the primary's roots.
 pub(super) fn refusing_datacenter_problems(state: &State) -> impl Iterator<Item = String> {
-    state.datacenters().filter_map(|other| refusing_problem(state, other))
+    state.federation().datacenters().filter_map(|other| refusing_problem(state, other))
 }
 
 fn refusing_problem(state: &State, other: &Datacenter) -> Option<String> {
