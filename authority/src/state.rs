@@ -135,6 +135,10 @@ impl State {
         &self.federation
     }
 
+    pub const fn roots(&self) -> &RootsState {
+        &self.roots
+    }
+
     pub const fn revisions(&self) -> &Revisions {
         &self.revisions
     }

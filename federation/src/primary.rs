@@ -8,7 +8,7 @@ use carrack_authority::{
     federation::{Change, Cursor, RemoteIssuer, Table, TableUpdate, next_update, table_keys},
     id::{FeatureLevel, Revision},
     key::Der,
-    root::{Ca, RootPhase},
+    root::RootPhase,
     spiffe::Name,
     x509::csr::{CsrLimits, VerifiedIssuerCsr},
 };
@@ -210,7 +210,7 @@ pub async fn sign_issuer(
         });
     }
     state.check_may_have_issuer(datacenter, asked.node).map_err(|rejection| refused(rejection.to_string()))?;
-    let root = state.roots(Ca::Mesh).find(&asked.root).cloned();
+    let root = state.roots().mesh().find(&asked.root).cloned();
     let root = root.ok_or_else(|| refused(format!("there is no root {} in the trust bundle", asked.root)))?;
     if root.phase == RootPhase::Retired {
         return Err(refused(format!(
@@ -218,7 +218,8 @@ pub async fn sign_issuer(
             asked.root
         )));
     }
-    let (now, ttl) = state.cluster().clock().ca_validity(log.cluster_time(), state.ca_config().config.intermediate_ttl);
+    let (now, ttl) =
+        state.cluster().clock().ca_validity(log.cluster_time(), state.roots().ca_config().config.intermediate_ttl);
     let key = csr.public_key().id;
     let to_sign =
         IssuerToSign { csr: csr.clone(), datacenter: datacenter.clone(), server: asked.node_name.clone(), now, ttl };

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use carrack_api::http::{error::ERROR_CODE, request::parameters::BOOTSTRAP_SECRET};
-use carrack_authority::{root::Ca, x509::pem};
+use carrack_authority::x509::pem;
 use carrack_base::{
     grpc_client::connect,
     network::Network,
@@ -245,7 +245,7 @@ impl Client {
 fn server_ca_if_outdated(shared: &RunContext, host: &str) -> Option<String> {
     const REPLACEMENTS_MAX: u64 = 2;
     let applied = shared.servers.get(host)?.context()?.replica.state();
-    let roots = applied.state.roots(Ca::Server);
+    let roots = applied.state.roots().server();
     let is_outdated = roots.activation() > 1 + REPLACEMENTS_MAX;
     is_outdated.then(|| pem::encode_certificates(roots.bundle().iter().map(|root| &root.made.certificate)))
 }

@@ -10,7 +10,6 @@ use carrack_authority::{
     id::Revision,
     issuance::Keeper,
     key::KeyKind,
-    root::Ca,
     rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
     spiffe::{Identity, Name, SpiffeId},
     time::Timestamp,
@@ -129,7 +128,7 @@ async fn a_one_hour_clock_skew_affects_neither_tokens_nor_certificate_validity()
 /// Rotates to a new root from the same provider, as `carrack ca rotate` does, and waits for the rotation to finish.
 async fn rotate(server: &Server, is_cross_signed: bool) -> anyhow::Result<()> {
     let state = server.context().replica.state().state.clone();
-    let active = state.roots(Ca::Mesh).active().ok_or_else(|| anyhow::anyhow!("there is no active root"))?;
+    let active = state.roots().mesh().active().ok_or_else(|| anyhow::anyhow!("there is no active root"))?;
     let (provider, key_kind) = (active.made.provider.clone(), KeyKind::EcP256);
     let request = RotationRequest {
         cause: RotationCause::Operator,
@@ -145,7 +144,8 @@ async fn rotate(server: &Server, is_cross_signed: bool) -> anyhow::Result<()> {
     let replica = &server.context().replica;
     let is_over = || {
         let state = replica.state().state.clone();
-        state.rotation().is_none() && state.last_rotation().is_some_and(|last| last.rotation.id.0 == begun.index)
+        state.roots().rotation().is_none()
+            && state.roots().last_rotation().is_some_and(|last| last.rotation.id.0 == begun.index)
     };
     until("the rotation has finished", is_over).await
 }
@@ -156,7 +156,7 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
     let mut datacenter = Datacenter::form(3).await?;
     let server = datacenter.nodes[0].running();
     let state = server.context().replica.state().state.clone();
-    let stored = state.ca_config();
+    let stored = state.roots().ca_config();
     let year = Duration::from_secs(365 * 86_400);
     let config = CaConfig { root_ttl: year, intermediate_ttl: year, ..stored.config };
     let command = Command::SetCaConfig { expected: stored.modified, config, rotation_period: None, rotation: None };
@@ -188,7 +188,7 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
         let replica = &place.running().context().replica;
         until("an issuer under the active root", || {
             let state = replica.state().state.clone();
-            let active = state.roots(Ca::Mesh).active().map(|root| root.made.id);
+            let active = state.roots().mesh().active().map(|root| root.made.id);
             let issuer = place.running().context().issuance_service.issuer();
             issuer.and_then(|id| state.issuer(&id).map(|issuer| issuer.root)) == active
         })

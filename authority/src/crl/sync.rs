@@ -42,7 +42,7 @@ impl CrlItem {
         let command = match self {
             Self::Report(report) => Some(CrlCommand::Report(report)),
             Self::Crl { root, issuer, der } => {
-                let root = state.roots(Ca::Mesh).find(&root);
+                let root = state.roots().mesh().find(&root);
                 let record = root.map(|root| CrlRecord::verify(&root.made, issuer, der)).transpose()?;
                 record.filter(|record| state.accepts_crl(&record.crl)).map(|record| CrlCommand::Publish(record.into()))
             }

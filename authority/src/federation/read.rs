@@ -61,10 +61,10 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
     let cluster = state.cluster().identity()?;
     match table {
         Table::Ca => whole_table_update(state, table, from, || {
-            let roots = state.roots(Ca::Mesh).bundle().iter().map(|root| without_key(root)).collect();
-            let activation = state.roots(Ca::Mesh).activation();
-            let (trust_domain, config) = (cluster.trust_domain.clone(), state.ca_config().config);
-            let tainted = state.tainted_roots().cloned().collect();
+            let roots = state.roots().mesh().bundle().iter().map(|root| without_key(root)).collect();
+            let activation = state.roots().mesh().activation();
+            let (trust_domain, config) = (cluster.trust_domain.clone(), state.roots().ca_config().config);
+            let tainted = state.roots().tainted_roots().cloned().collect();
             let switches = EmergencyControls { is_halted: cluster.is_halted, tainted };
             Change::CaAndSwitches(Box::new(CaTable { trust_domain, config, roots, activation }), switches)
         }),

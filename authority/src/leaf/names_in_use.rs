@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     State,
-    root::{Ca, RootPhase},
+    root::RootPhase,
     spiffe::{Identity, Name},
     x509::{
         dns_constraints::DnsConstraints,
@@ -32,7 +32,7 @@ impl NamesInUse {
     /// Collects the registered DNS names of services, and the Linkerd identities that are in use in this datacenter.
     pub fn from_state(state: &State) -> Self {
         let mut names = Self::from_services(state);
-        for root in state.roots(Ca::Mesh).bundle() {
+        for root in state.roots().mesh().bundle() {
             for record in state.in_use_under(root.made.id) {
                 if let Identity::LinkerdDns(name) = &*record.issuance.identity {
                     names.0.insert(name.to_string(), None);
@@ -87,9 +87,9 @@ pub fn check_name_under_roots(state: &State, name: &LeafName) -> Result<(), Stri
 
 fn issuing_constraints(state: &State) -> Result<Vec<DnsConstraints>, String> {
     // A rollback reactivates a retired root, so that root is checked too.
-    let next = state.rotation().and_then(|rotation| rotation.root);
+    let next = state.roots().rotation().and_then(|rotation| rotation.root);
     let mut all = Vec::new();
-    for root in state.roots(Ca::Mesh).bundle() {
+    for root in state.roots().mesh().bundle() {
         let id = root.made.id;
         if root.phase != RootPhase::Retired || next == Some(id) {
             let constraints = DnsConstraints::for_root(&root.made);

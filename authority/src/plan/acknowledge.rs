@@ -8,7 +8,7 @@ use crate::{
     agent::{LAGGING_NAMED_MAX, LaggingAgents},
     id::{NodeId, Revision},
     levels::AGENT_BUNDLE_QUERIES,
-    root::{Ca, RootPhase},
+    root::RootPhase,
     spiffe::Name,
 };
 
@@ -58,10 +58,10 @@ pub enum AcknowledgeStep {
 /// Returns whether disconnected agents also delay the next root. That is so while the active root's key is lost, because
 /// no cross-signed certificate then lets such an agent verify the new certificates.
 pub fn awaits_every_agent(state: &State) -> bool {
-    let roots = state.roots(Ca::Mesh);
+    let roots = state.roots().mesh();
     roots.active().is_some_and(|root| root.made.is_key_lost())
         && roots.roots.values().any(|root| root.phase == RootPhase::Prepared)
-        && state.pending_activation().is_none()
+        && state.roots().pending_activation().is_none()
         && state.cluster().supports(AGENT_BUNDLE_QUERIES)
 }
 
@@ -70,7 +70,7 @@ pub fn acknowledge(state: &State, node: NodeId, seen: &AgentsView) -> Acknowledg
     if state.cluster().member(node).is_none() {
         return AcknowledgeStep::Wait(None);
     }
-    let (newest, told) = (state.revisions().bundle_revision(), state.acknowledgement(node));
+    let (newest, told) = (state.revisions().bundle_revision(), state.roots().acknowledgement(node));
     let told_bundle = told.map(|told| told.bundle).unwrap_or_default();
     let behind: Vec<&ObservedAgent> = seen.agents.iter().filter(|agent| agent.has < newest).collect();
     // Agents that were connected before the restart may be lagging and may not have reconnected yet. That cannot happen

@@ -9,7 +9,7 @@ use crate::{
     issuer::IssuerPhase,
     levels::EXPOSURE,
     revocation::REVOKED_ISSUERS_MAX,
-    root::{Ca, Root, RootPhase},
+    root::{Root, RootPhase},
     rotation::RotationCause,
     spiffe::Name,
 };
@@ -104,16 +104,18 @@ pub fn respond_to_revoked_root(state: &State) -> CompromiseStep {
 
 /// Plans the next step towards replacing the roots under which an attacker can sign.
 fn replace_roots(state: &State, is_exposed: &dyn Fn(&Root) -> bool) -> CompromiseStep {
-    let mut exposed = state.roots(Ca::Mesh).bundle();
+    let mut exposed = state.roots().mesh().bundle();
     exposed.retain(|root| is_exposed(root));
     let (retired, others): (Vec<_>, Vec<_>) = exposed.into_iter().partition(|root| root.phase == RootPhase::Retired);
-    if let Some(root) = retired.iter().find(|root| !state.tainted(&root.made.id).is_some_and(|it| it.is_compromised)) {
+    if let Some(root) =
+        retired.iter().find(|root| !state.roots().tainted(&root.made.id).is_some_and(|it| it.is_compromised))
+    {
         return CompromiseStep::Taint(root.made.id);
     }
     if others.is_empty() {
         return CompromiseStep::Close;
     }
-    match state.rotation() {
+    match state.roots().rotation() {
         Some(rotation) if rotation.cause == RotationCause::Compromise => {
             CompromiseStep::Wait(CompromiseBlocker::OwnRotation(rotation.id))
         }
@@ -125,10 +127,10 @@ fn replace_roots(state: &State, is_exposed: &dyn Fn(&Root) -> bool) -> Compromis
 
 /// Plans a rotation or, if the trust bundle is full, the removal of a retired root.
 fn rotate_or_evict(state: &State) -> CompromiseStep {
-    if state.check_retired_root_limit().is_ok() {
+    if state.roots().check_retired_root_limit().is_ok() {
         return CompromiseStep::Rotate;
     }
-    let mut retired = state.roots(Ca::Mesh).bundle();
+    let mut retired = state.roots().mesh().bundle();
     retired.retain(|root| root.phase == RootPhase::Retired && state.is_drained(root));
     let oldest = retired.into_iter().min_by_key(|root| root.phase_since);
     oldest.map_or(CompromiseStep::Wait(CompromiseBlocker::BundleFull), |root| {
@@ -138,7 +140,7 @@ fn rotate_or_evict(state: &State) -> CompromiseStep {
 
 /// Returns whether a removed server could unseal the key of the server CA's active root.
 pub fn had_server_root(state: &State, node: NodeId) -> bool {
-    let root = state.roots(Ca::Server).active();
+    let root = state.roots().server().active();
     state.cluster().removed_member(node).is_some() && root.is_some_and(|root| state.cluster().had_root_key(node, root))
 }
 

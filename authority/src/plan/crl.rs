@@ -12,7 +12,7 @@ use crate::{
     federation::Table,
     id::{KeyId, NodeId, Revision},
     issuer::{Issuer, IssuerPhase},
-    root::{Ca, Root, RootPhase},
+    root::{Root, RootPhase},
     rotation::{CLOCK_SKEW, Rotation},
     spiffe::Name,
     time::Timestamp,
@@ -31,7 +31,7 @@ pub(crate) fn knows_datacenters(state: &State) -> bool {
 
 /// Returns a reason why a verifier with this datacenter's CRLs could reject a valid certificate.
 pub fn gap(state: &State) -> Option<CrlGap> {
-    let roots = state.roots(Ca::Mesh).bundle();
+    let roots = state.roots().mesh().bundle();
     let Some(own) = state.cluster().identity().filter(|_| !roots.is_empty() && knows_datacenters(state)) else {
         return Some(CrlGap::NotInitialized);
     };
@@ -60,7 +60,7 @@ pub(crate) fn first_subscription_gap(state: &State) -> Option<CrlGap> {
     if state.crls().is_started() {
         return None;
     }
-    gap(state).or_else(|| state.roots(Ca::Mesh).bundle().iter().find_map(|root| root_gap(state, root)))
+    gap(state).or_else(|| state.roots().mesh().bundle().iter().find_map(|root| root_gap(state, root)))
 }
 
 /// Returns the reason why this datacenter's subscribers may not enforce CRLs yet.
@@ -85,7 +85,7 @@ fn root_gap(state: &State, root: &Root) -> Option<CrlGap> {
 }
 
 fn has_consul_certificates(state: &State) -> bool {
-    state.roots(Ca::Mesh).bundle().iter().any(|root| state.consul_dependency(root, state.now()).is_some())
+    state.roots().mesh().bundle().iter().any(|root| state.consul_dependency(root, state.now()).is_some())
 }
 
 fn may_sign(state: &State, issuer: &Issuer) -> bool {
@@ -118,7 +118,7 @@ pub fn own_report(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> C
     let subscribed_since = state.crls().delivery.subscribed_since;
     let signers = state.crls().by_signer.keys().filter(|_| subscribed_since.is_some());
     let confirmed = state.subscribed_datacenters().filter_map(|(name, it)| Some((name.clone(), it.subscribed_since?)));
-    let roots = state.roots(Ca::Mesh).bundle();
+    let roots = state.roots().mesh().bundle();
     let prepared = roots.iter().filter(|root| root.phase == RootPhase::Prepared && state.has_crl_subscribers());
     let revoked = state.has_crl_subscribers().then(|| state.issuances().revoked().rev()).into_iter().flatten();
     let withdrawn = revoked.map(|record| &record.issuance).filter(|leaf| is_withdrawn(state, &leaf.issuer));
@@ -157,7 +157,7 @@ fn release(
     now: Timestamp,
     absent: &BTreeSet<NodeId>,
 ) -> Option<Release> {
-    let root = state.roots(Ca::Mesh).find(&new.root)?;
+    let root = state.roots().mesh().find(&new.root)?;
     let has_crls = is_delivered(state, &new.id) && is_delivered(state, &new.root) && root_gap(state, root).is_none();
     if has_crls || !state.has_crl_subscribers() {
         return Some(Release::Delivered);
@@ -167,7 +167,7 @@ fn release(
         return None;
     }
     let is_usable = |old: &Issuer| {
-        let needed_until = now.plus(state.ca_config().config.leaf_ttl).min(new.not_after);
+        let needed_until = now.plus(state.roots().ca_config().config.leaf_ttl).min(new.not_after);
         // A server replaces an issuer early only if it cannot sign with it, for example because the key is lost.
         let is_abandoned = issuer_renewal_time(old) > now
             && state.issuers().any(|it| (it.node, it.root) == (old.node, old.root) && state.crls().is_pending(&it.id));
@@ -199,7 +199,7 @@ impl MissingDeliveries {
     /// Finds the subscribers that enforce CRLs without that of an issuer that already signs. Those of another
     /// datacenter appear once it has reported them as late.
     pub fn of_signing_issuers(state: &State) -> Self {
-        let Some(active) = state.roots(Ca::Mesh).active() else { return Self::default() };
+        let Some(active) = state.roots().mesh().active() else { return Self::default() };
         let remote = state.federation().datacenters().filter_map(|other| state.crls().report_of(&other.name));
         let issuers = issuers_in_use(state).map(|it| it.id).chain(remote.flat_map(|it| it.issuers.keys().copied()));
         let crls =
@@ -261,10 +261,10 @@ pub(super) fn rotation_wait(
     root: &Root,
     absent: &BTreeSet<NodeId>,
 ) -> Option<CrlWait> {
-    let active = state.roots(Ca::Mesh).active().filter(|it| state.has_crl_subscribers() && it.made.not_after > now)?;
+    let active = state.roots().mesh().active().filter(|it| state.has_crl_subscribers() && it.made.not_after > now)?;
     // A stolen key must not stay usable because a subscriber is down.
     let has_revoked_issuer = state.revoked_issuers().all().any(|revoked| revoked.root == active.made.id);
-    let is_exposed = state.revoked_root_behind(&active.made.id).is_some();
+    let is_exposed = state.roots().revoked_root_behind(state.cluster(), &active.made.id).is_some();
     if let Some(gap) = root_gap(state, root) {
         return Some(CrlWait::Root(gap));
     }
@@ -272,7 +272,8 @@ pub(super) fn rotation_wait(
     let (id, until) = (&root.made.id, root.phase_since.plus(rotation.ack_timeout.min(wait)));
     let is_ready_in = |name| state.crls().report_of(name).is_some_and(|report| report.ready_roots.contains(id));
     // A datacenter that is ahead of this restored primary accepts no new root before its activation.
-    let mut others = state.federation().datacenters().filter(|other| state.forgotten_activation(&other.name).is_none());
+    let mut others =
+        state.federation().datacenters().filter(|other| state.roots().forgotten_activation(&other.name).is_none());
     let is_ready = is_ready(state, id, absent) && others.all(|other| is_ready_in(&other.name));
     (!is_ready && now < until)
         .then(|| CrlWait::Subscribers { missing: MissingDeliveries::under_root(state, id), until })

@@ -4,7 +4,7 @@
 use crate::{
     State,
     id::{KeyId, Revision},
-    root::{Ca, RootPhase},
+    root::RootPhase,
 };
 
 /// The leader's next step in initializing the mesh CA.
@@ -24,7 +24,7 @@ pub enum InitializeStep {
 pub fn plan(state: &State) -> Option<InitializeStep> {
     // A secondary replicates its roots from the primary.
     state.cluster().identity().filter(|_| state.cluster().primary().is_none())?;
-    let roots = state.roots(Ca::Mesh).bundle();
+    let roots = state.roots().mesh().bundle();
     if roots.is_empty() {
         return Some(InitializeStep::GenerateRoot);
     }

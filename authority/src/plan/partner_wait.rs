@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::{
     State,
     partners::PARTNER_WAIT_INTERVALS,
-    root::{Ca, Root},
+    root::Root,
     rotation::{Rotation, RotationCause},
     time::Timestamp,
 };
@@ -22,8 +22,8 @@ pub fn partner_wait(
     since: Timestamp,
     own_hint: Option<Duration>,
 ) -> Option<Duration> {
-    let hint = state.longest_refresh_hint().max(own_hint)?;
-    let active = state.roots(Ca::Mesh).active().filter(|active| !is_urgent(state, cause, active))?;
+    let hint = state.roots().longest_refresh_hint().max(own_hint)?;
+    let active = state.roots().mesh().active().filter(|active| !is_urgent(state, cause, active))?;
     // No leaf outlives its root, so half of the remaining lifetime is reserved for renewing the leaves.
     let wait = hint.saturating_mul(PARTNER_WAIT_INTERVALS).min(active.made.not_after.since(since) / 2);
     (!wait.is_zero()).then_some(wait)
@@ -37,7 +37,7 @@ pub(super) fn wait_ends_at(
     root: &Root,
     own_hint: Option<Duration>,
 ) -> Option<Timestamp> {
-    let polling = state.partner_polling();
+    let polling = state.roots().partner_polling();
     if polling.skipped == Some(rotation.id) {
         return None;
     }
@@ -49,8 +49,8 @@ pub(super) fn wait_ends_at(
 fn is_urgent(state: &State, cause: RotationCause, active: &Root) -> bool {
     let id = active.made.id;
     matches!(cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)
-        || state.tainted(&id).is_some()
-        || state.revoked_root_behind(&id).is_some()
+        || state.roots().tainted(&id).is_some()
+        || state.roots().revoked_root_behind(state.cluster(), &id).is_some()
         || state.revoked_issuers().all().any(|revoked| revoked.root == id)
         // The response to a compromised server cannot start its own rotation until this one has finished.
         || state.compromised_servers().next().is_some()

@@ -7,7 +7,7 @@ use crate::{
     State,
     id::KeyId,
     issuer::{Issuer, IssuerPhase},
-    root::{Ca, RootPhase},
+    root::RootPhase,
 };
 
 /// The default of `ca.renewals_per_second`: half of the throughput of three servers on two cores.
@@ -40,7 +40,7 @@ pub fn needs_early_renewal(state: &State, issuer: &Issuer) -> bool {
 fn issuer_renewal_window(state: &State, issuer: &Issuer, within: Duration) -> Option<Duration> {
     if is_retired(state, &issuer.root) {
         // Leaves under a tainted root are renewed immediately.
-        return Some(if state.tainted(&issuer.root).is_some() { Duration::ZERO } else { within });
+        return Some(if state.roots().tainted(&issuer.root).is_some() { Duration::ZERO } else { within });
     }
     // Anyone with a removed server's disk has its keys, so its leaves should not stay in use for long.
     let is_of_removed = issuer.phase == IssuerPhase::Retired && state.cluster().member(issuer.node).is_none();
@@ -51,7 +51,7 @@ fn issuer_renewal_window(state: &State, issuer: &Issuer, within: Duration) -> Op
 fn retired_roots_renewal_window(state: &State, rate: u64) -> Duration {
     let issuers = state.issuers().filter(|issuer| is_retired(state, &issuer.root));
     let outstanding: u64 = issuers.map(|issuer| state.issuances().counts(&issuer.id).current).sum();
-    let rate = reissue_rate(state.ca_config().config.csr_max_per_second, rate);
+    let rate = reissue_rate(state.roots().ca_config().config.csr_max_per_second, rate);
     Duration::from_millis(outstanding.saturating_mul(1000) / rate)
 }
 
@@ -66,5 +66,5 @@ pub fn reissue_rate(csr_max_per_second: u32, rate: u64) -> u64 {
 }
 
 fn is_retired(state: &State, root: &KeyId) -> bool {
-    state.roots(Ca::Mesh).find(root).is_some_and(|root| root.phase == RootPhase::Retired)
+    state.roots().mesh().find(root).is_some_and(|root| root.phase == RootPhase::Retired)
 }

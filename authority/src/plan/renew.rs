@@ -8,7 +8,7 @@ use crate::{
     id::{FeatureLevel, KeyId, NodeId},
     issuer::{Issuer, IssuerPhase},
     member::Addresses,
-    root::{Ca, RootPhase},
+    root::RootPhase,
     time::Timestamp,
     x509::validity::Validity,
 };
@@ -65,8 +65,8 @@ pub fn own_issuers(
     now: Timestamp,
     has_key: impl Fn(&KeyId) -> bool,
 ) -> Vec<OwnIssuerStatus> {
-    let roots = state.roots(Ca::Mesh).bundle();
-    let is_left = state.pending_activation().is_some();
+    let roots = state.roots().mesh().bundle();
+    let is_left = state.roots().pending_activation().is_some();
     let signing = roots.iter().filter(|root| match root.phase {
         // An expired root cannot sign, and a request under it would block the request under the next root.
         _ if root.made.not_after <= now => false,
@@ -128,9 +128,9 @@ fn own_issuer(
 /// if cluster time is too far ahead.
 fn is_replaceable_future_issuer(state: &State, issuer: &Issuer, now: Timestamp) -> bool {
     let clocks = state.cluster().clock().to_wall_time(now);
-    let Some(root) = state.roots(Ca::Mesh).find(&issuer.root) else { return false };
+    let Some(root) = state.roots().mesh().find(&issuer.root) else { return false };
     let bounds = Validity { not_before: root.made.not_before, not_after: root.made.not_after };
-    let (from, ttl) = state.cluster().clock().ca_validity(now, state.ca_config().config.intermediate_ttl);
+    let (from, ttl) = state.cluster().clock().ca_validity(now, state.roots().ca_config().config.intermediate_ttl);
     let next = bounds.for_ca_or_server(from, ttl);
     let helps = next.is_ok_and(|next| next.not_before <= clocks);
     issuer.not_before > clocks && helps
@@ -169,7 +169,7 @@ pub fn own_record(
     if member.request.is_some() {
         return OwnRecordStep::WaitForCertificate;
     }
-    let active = state.roots(Ca::Server).active().map(|root| root.made.id);
+    let active = state.roots().server().active().map(|root| root.made.id);
     match &member.certificate {
         Some(certificate) if Some(certificate.root) == active => {
             let renew_at = renew_own_at(certificate.not_before, certificate.not_after, &certificate.public_key.0);
@@ -182,7 +182,7 @@ pub fn own_record(
 /// Returns whether a server reuses its key when it requests a certificate. It does so if the only reason for the
 /// request is a new server CA root. Peers that missed the new root then still recognize the server by its key.
 pub fn keeps_key(state: &State, node: NodeId, now: Timestamp) -> bool {
-    let active = state.roots(Ca::Server).active().map(|root| root.made.id);
+    let active = state.roots().server().active().map(|root| root.made.id);
     let certificate = state.cluster().member(node).and_then(|member| member.certificate.as_ref());
     certificate.is_some_and(|certificate| {
         let renew_at = renew_own_at(certificate.not_before, certificate.not_after, &certificate.public_key.0);

@@ -15,7 +15,7 @@ use crate::{
     key::KeyKind,
     levels::{CLOCKS, EXPOSURE},
     mesh::OutdatedMesh,
-    root::{Ca, Root, RootPhase},
+    root::{Root, RootPhase},
     rotation::{
         ACK_TIMEOUT, EXPIRY_PERCENT, ReportedStanding, RootSource, Rotation, RotationCause, RotationRequest,
         TaintedRoot, UNREACHABLE_AFTER,
@@ -172,7 +172,7 @@ impl RotationPlan {
 /// Plans the next step of the running rotation. `absent` holds the local servers that have not responded to the leader
 /// for a while. `own_hint` is this server's bundle refresh hint if federated trust domains poll it.
 pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>, own_hint: Option<Duration>) -> RotationPlan {
-    let Some(rotation) = state.rotation() else { return RotationPlan::default() };
+    let Some(rotation) = state.roots().rotation() else { return RotationPlan::default() };
     if let Some((provider, key_kind)) = &rotation.to_make {
         let (provider, key_kind) = (provider.clone(), *key_kind);
         return step(RotationStep::GenerateRoot {
@@ -182,16 +182,16 @@ pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>, own_hint
             key_kind,
         });
     }
-    let Some(root) = rotation.root.and_then(|id| state.roots(Ca::Mesh).find(&id)) else {
+    let Some(root) = rotation.root.and_then(|id| state.roots().mesh().find(&id)) else {
         return RotationPlan::default();
     };
     if root.phase == RootPhase::Active {
         return after_activation(state, now, rotation, root);
     }
-    if state.is_rotation_to_future_root(now) {
+    if state.roots().is_rotation_to_future_root(state.cluster(), now) {
         return step(RotationStep::Abandon { rotation: rotation.id, begins_at: root.made.not_before });
     }
-    let active = state.roots(Ca::Mesh).active().map(|active| active.made.id);
+    let active = state.roots().mesh().active().map(|active| active.made.id);
     if let Some(signed_by) = active.filter(|_| rotation.is_cross_signed && root.bridge.is_none()) {
         return step(RotationStep::CrossSign { root: root.made.id, expected: root.modified, signed_by });
     }
@@ -223,8 +223,9 @@ fn before_activation(
     if !is_waived {
         // Skip datacenters whose activation number is ahead of this restored primary's. They accept no new roots until
         // this root is activated.
-        let others = state.federation().datacenters().filter(|other| state.forgotten_activation(&other.name).is_none());
-        let others = others.map(|other| (&other.name, state.standing_of(&other.name)));
+        let others =
+            state.federation().datacenters().filter(|other| state.roots().forgotten_activation(&other.name).is_none());
+        let others = others.map(|other| (&other.name, state.roots().standing_of(&other.name)));
         waits.extend(others.filter_map(|(name, heard)| {
             let lacks = missing_remote_prerequisite(heard, &root.made.id)?;
             let of_active = heard.and_then(|heard| heard.standing.for_root(&rotation.former));
@@ -265,9 +266,9 @@ fn before_activation(
 /// Returns the time at which the rotation stops waiting for agents. The wait is bounded only while the active root's key
 /// is lost and no local server has an issuer under that root.
 pub fn agent_wait_ends_at(state: &State) -> Option<Timestamp> {
-    let active = state.roots(Ca::Mesh).active().filter(|root| root.made.is_key_lost())?;
+    let active = state.roots().mesh().active().filter(|root| root.made.is_key_lost())?;
     let can_issue = state.cluster().members().any(|member| state.has_issuer(member.node, &active.made.id));
-    let rotation = state.rotation().filter(|_| !can_issue && awaits_every_agent(state))?;
+    let rotation = state.roots().rotation().filter(|_| !can_issue && awaits_every_agent(state))?;
     Some(rotation.began_at.plus(LOST_KEY_AGENT_WAIT))
 }
 
@@ -275,9 +276,9 @@ pub fn agent_wait_ends_at(state: &State) -> Option<Timestamp> {
 fn missing_local_prerequisites(state: &State, root: &Root, absent: &BTreeSet<NodeId>) -> Vec<LocalPrerequisite> {
     let mut lacks = Vec::new();
     let there = || state.cluster().members().filter(|member| !absent.contains(&member.node));
-    let unheard: Vec<_> = there().filter(|member| !state.has_acknowledged(member.node, root)).collect();
+    let unheard: Vec<_> = there().filter(|member| !state.roots().has_acknowledged(member.node, root)).collect();
     if !unheard.is_empty() {
-        let told = || unheard.iter().filter_map(|member| state.acknowledgement(member.node));
+        let told = || unheard.iter().filter_map(|member| state.roots().acknowledgement(member.node));
         // While every agent is awaited, all servers report the same missing agents.
         let (counts, named) = (told().map(|it| it.lagging.count), told().flat_map(|it| &it.lagging.named));
         lacks.push(LocalPrerequisite::Agents {
@@ -312,7 +313,7 @@ fn missing_remote_prerequisite(heard: Option<&ReportedStanding>, root: &KeyId) -
 /// datacenter that is unreachable or exceeds `ack_timeout` switches after the rotation has finished.
 fn after_activation(state: &State, now: Timestamp, rotation: &Rotation, root: &Root) -> RotationPlan {
     let behind = state.federation().datacenters().filter_map(|other| {
-        let heard = state.standing_of(&other.name)?;
+        let heard = state.roots().standing_of(&other.name)?;
         let is_heard = heard.heard_at.plus(UNREACHABLE_AFTER) > now;
         let is_behind = heard.standing.activation < root.activation;
         let heard_at = Some(heard.heard_at);
@@ -343,8 +344,9 @@ pub enum ScheduleBlocker {
 /// Returns the reason why scheduled rotation is blocked, or `None` if there is no schedule or nothing blocks it.
 pub fn schedule_blocker(state: &State) -> Option<ScheduleBlocker> {
     state
+        .roots()
         .rotation_period()
-        .and_then(|_| state.roots(Ca::Mesh).active())
+        .and_then(|_| state.roots().mesh().active())
         .and_then(|active| root_schedule_blocker(active))
 }
 
@@ -359,7 +361,7 @@ fn root_schedule_blocker(active: &Root) -> Option<ScheduleBlocker> {
 /// replaces a root that an operator has supplied, because verifiers outside the mesh may trust only that root.
 pub fn replaces_cross_signer(state: &State, active: &Root) -> bool {
     state.cluster().supports(EXPOSURE)
-        && state.revoked_root_behind(&active.made.id).is_some()
+        && state.roots().revoked_root_behind(state.cluster(), &active.made.id).is_some()
         // A compromised root is replaced without cross-signing, by the compromise response.
         && !state.is_root_compromised(active)
         && is_generated(&active.made)
@@ -369,14 +371,15 @@ pub fn replaces_cross_signer(state: &State, active: &Root) -> bool {
 /// Returns the rotation that should start automatically: on schedule, because the active root is not valid yet, or
 /// because it cross-signed a revoked root.
 pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
-    let active = state.roots(Ca::Mesh).active()?;
+    let active = state.roots().mesh().active()?;
     // Use the servers' clocks, because they match what verifiers see.
     let begins_later =
         state.cluster().supports(CLOCKS) && active.made.not_before > state.cluster().clock().to_wall_time(now);
-    let is_free = state.rotation().is_none() && state.cluster().primary().is_none() && !state.cluster().is_halted();
+    let is_free =
+        state.roots().rotation().is_none() && state.cluster().primary().is_none() && !state.cluster().is_halted();
     // Do not start a rotation based on a cluster time that may be wrong.
     let is_free = is_free && !state.cluster().clock().is_unreliable(now);
-    let is_free = is_free && state.check_retired_root_limit().is_ok();
+    let is_free = is_free && state.roots().check_retired_root_limit().is_ok();
     let has_ended = active.made.not_after <= now;
     let is_free = is_free
         && match root_schedule_blocker(active) {
@@ -385,12 +388,14 @@ pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
             Some(ScheduleBlocker::CannotCrossSign) => has_ended || begins_later,
             Some(ScheduleBlocker::UnderExternalCa) => false,
         };
-    let scheduled = || state.rotation_period().and_then(|period| due_cause(active, period, now));
+    let scheduled = || state.roots().rotation_period().and_then(|period| due_cause(active, period, now));
     let after_revocation = replaces_cross_signer(state, active).then_some(RotationCause::SignedRevokedRoot);
     let cause = if begins_later { Some(RotationCause::NotYetValid) } else { after_revocation.or_else(scheduled) };
     let cause = cause.filter(|_| is_free)?;
-    let wanted =
-        RootSource::Generated { provider: active.made.provider.clone(), key_kind: state.ca_config().config.key_kind };
+    let wanted = RootSource::Generated {
+        provider: active.made.provider.clone(),
+        key_kind: state.roots().ca_config().config.key_kind,
+    };
     Some(RotationRequest {
         cause,
         expected_active: active.made.id,
@@ -423,7 +428,7 @@ pub fn life_percent(not_before: Timestamp, not_after: Timestamp, now: Timestamp)
 /// In a secondary, returns the number of the primary's pending activation once this datacenter is ready to issue under
 /// that root.
 pub fn ready_activation(state: &State, absent: &BTreeSet<NodeId>) -> Option<u64> {
-    let heard = state.pending_activation()?;
+    let heard = state.roots().pending_activation()?;
     let standing = state.own_standing(|node| absent.contains(&node));
     let standing = standing.for_root(&heard.root)?;
     (standing.is_acknowledged && standing.has_issuers).then_some(heard.activation)
@@ -432,7 +437,7 @@ pub fn ready_activation(state: &State, absent: &BTreeSet<NodeId>) -> Option<u64>
 /// In a secondary, returns the prerequisites that are still missing before it can issue under the root that the primary
 /// has activated.
 pub fn activation_blockers(state: &State, absent: &BTreeSet<NodeId>) -> Vec<LocalPrerequisite> {
-    let root = state.pending_activation().and_then(|heard| state.roots(Ca::Mesh).find(&heard.root));
+    let root = state.roots().pending_activation().and_then(|heard| state.roots().mesh().find(&heard.root));
     root.map(|root| missing_local_prerequisites(state, root, absent)).unwrap_or_default()
 }
 
@@ -451,7 +456,7 @@ pub fn prune(state: &State, now: Timestamp) -> (Vec<PrunableRoot>, Option<Timest
     if state.cluster().primary().is_some() || state.cluster().clock().is_unreliable(now) {
         return (prunes, look_again);
     }
-    for root in state.roots(Ca::Mesh).bundle().iter().filter(|root| root.phase == RootPhase::Retired) {
+    for root in state.roots().mesh().bundle().iter().filter(|root| root.phase == RootPhase::Retired) {
         let depends = state.root_dependencies(root, now);
         if depends.is_empty() {
             prunes.push(PrunableRoot { root: root.made.id, expected: root.modified });
@@ -468,10 +473,13 @@ pub fn prune(state: &State, now: Timestamp) -> (Vec<PrunableRoot>, Option<Timest
 
 /// Returns the retired roots to taint, each with a revoked root that verifiers accept through it.
 pub fn untainted_cross_signers(state: &State) -> Vec<(KeyId, KeyId)> {
-    let mut retired = state.roots(Ca::Mesh).bundle();
-    retired.retain(|root| root.phase == RootPhase::Retired && state.tainted(&root.made.id).is_none());
+    let mut retired = state.roots().mesh().bundle();
+    retired.retain(|root| root.phase == RootPhase::Retired && state.roots().tainted(&root.made.id).is_none());
     retired.retain(|root| state.cluster().primary().is_none() && state.check_not_needed_by_handback(root).is_ok());
-    retired.iter().filter_map(|root| Some((root.made.id, state.revoked_root_behind(&root.made.id)?))).collect()
+    retired
+        .iter()
+        .filter_map(|root| Some((root.made.id, state.roots().revoked_root_behind(state.cluster(), &root.made.id)?)))
+        .collect()
 }
 
 /// Returns the drained roots among the tainted ones that are compromised or lead to a revoked root, and whether any
@@ -481,10 +489,11 @@ pub fn drained_compromised_roots(state: &State) -> (Vec<KeyId>, bool) {
     if state.cluster().primary().is_some() {
         return (Vec::new(), false);
     }
-    let bundle = state.roots(Ca::Mesh).bundle();
+    let bundle = state.roots().mesh().bundle();
     let retired = bundle.iter().filter(|root| root.phase == RootPhase::Retired);
-    let is_exposed = |it: &TaintedRoot| it.is_compromised || state.revoked_root_behind(&it.root).is_some();
-    let compromised = retired.filter(|root| state.tainted(&root.made.id).is_some_and(is_exposed));
+    let is_exposed =
+        |it: &TaintedRoot| it.is_compromised || state.roots().revoked_root_behind(state.cluster(), &it.root).is_some();
+    let compromised = retired.filter(|root| state.roots().tainted(&root.made.id).is_some_and(is_exposed));
     let (drained, left): (Vec<_>, Vec<_>) = compromised.partition(|root| state.is_drained(root));
     (drained.iter().map(|root| root.made.id).collect(), !left.is_empty())
 }

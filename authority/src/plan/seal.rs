@@ -64,13 +64,14 @@ pub struct Reseal {
 /// Returns every record that may contain a secret sealed to the servers.
 pub fn sealed_records(state: &State) -> impl Iterator<Item = SealedRecord> + '_ {
     let roots = [Ca::Server, Ca::Mesh].into_iter();
-    let roots = roots.flat_map(|ca| state.roots(ca).bundle().into_iter().map(move |root| SealedRecord::Root(ca, root)));
-    let providers = state.external_providers().cloned().map(SealedRecord::Provider);
+    let roots = roots
+        .flat_map(|ca| state.roots().for_ca(ca).bundle().into_iter().map(move |root| SealedRecord::Root(ca, root)));
+    let providers = state.roots().external_providers().cloned().map(SealedRecord::Provider);
     let token_key = state.acl().secret_key().cloned().map(SealedRecord::TokenSecretKey);
     let acme_key = state.acme().key().cloned().map(SealedRecord::AcmeKey);
     roots
         .chain(providers)
-        .chain(state.requested_root().cloned().map(SealedRecord::RequestedRoot))
+        .chain(state.roots().requested_root().cloned().map(SealedRecord::RequestedRoot))
         .chain(token_key)
         .chain(acme_key)
 }

@@ -8,7 +8,7 @@ use crate::{
     State,
     id::{KeyId, NodeId, Revision},
     levels::{SERVER_CA, TAKEOVER},
-    root::{Ca, NewRoot, RootPhase},
+    root::{NewRoot, RootPhase},
     rotation::EXPIRY_PERCENT,
     time::Timestamp,
 };
@@ -19,13 +19,13 @@ const REPLACEMENT_RETRY_WINDOW: Duration = Duration::from_secs(600);
 
 /// Returns whether the root was replaced so recently that another replacement request counts as a retry.
 pub fn is_just_replaced(state: &State, now: Timestamp) -> bool {
-    let active = state.roots(Ca::Server).active();
+    let active = state.roots().server().active();
     active.is_some_and(|root| root.activation > 1 && now.since(root.phase_since) < REPLACEMENT_RETRY_WINDOW)
 }
 
 /// Returns the active root's expiry time if it has expired. An expired root cannot cross-sign its successor.
 pub fn expired_at(state: &State, now: Timestamp) -> Option<Timestamp> {
-    state.roots(Ca::Server).active().map(|root| root.made.not_after).filter(|not_after| *not_after <= now)
+    state.roots().server().active().map(|root| root.made.not_after).filter(|not_after| *not_after <= now)
 }
 
 /// One maintenance step for the server CA.
@@ -44,7 +44,7 @@ pub enum ServerCaStep {
 /// Plans the next step for the server CA. `absent` holds the servers that have not responded to the leader for a while.
 /// The plan does not wait for them, because they can reconnect with their recorded keys.
 pub fn server_ca(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Option<ServerCaStep> {
-    let roots = state.roots(Ca::Server);
+    let roots = state.roots().server();
     // Do nothing while the clocks may be wrong: a new root could be dated in the future, and a root that looks expired
     // may still be valid.
     let active = roots
@@ -74,11 +74,11 @@ fn is_due(root: &NewRoot, now: Timestamp) -> bool {
 pub fn lacks_succession_key(state: &State) -> bool {
     state.cluster().supports(TAKEOVER)
         && state.cluster().recovery_recipients().next().is_some()
-        && state.succession_key().is_none()
+        && state.roots().succession_key().is_none()
 }
 
 /// Returns whether the leader must generate a succession key.
 pub fn is_succession_key_due(state: &State, now: Timestamp) -> bool {
-    let is_outdated = state.succession_key().is_some_and(|key| is_due(key, now));
+    let is_outdated = state.roots().succession_key().is_some_and(|key| is_due(key, now));
     lacks_succession_key(state) || (is_outdated && !state.cluster().clock().is_unreliable(now))
 }

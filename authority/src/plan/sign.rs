@@ -6,7 +6,7 @@ use crate::{
     State,
     issuer::IssuerRequest,
     member::{Member, ServerCertificateRequest},
-    root::{Ca, Root, RootPhase},
+    root::{Root, RootPhase},
 };
 
 /// A server certificate that the leader must sign.
@@ -31,7 +31,7 @@ pub struct SignIssuer {
 
 /// Returns the server certificates to sign under the server CA's active root.
 pub fn server_certificates(state: &State) -> Vec<SignServerCertificate> {
-    let Some(root) = state.roots(Ca::Server).active() else { return Vec::new() };
+    let Some(root) = state.roots().server().active() else { return Vec::new() };
     let waiting =
         state.cluster().members().filter_map(|member| member.request.as_ref().map(|request| (member, request)));
     waiting
@@ -52,7 +52,7 @@ pub fn issuers(state: &State) -> Vec<SignIssuer> {
 /// Returns the pending issuer requests of this datacenter's servers, regardless of which datacenter signs them.
 pub fn requested_issuers(state: &State) -> Vec<SignIssuer> {
     let waiting = state.issuer_requests().filter_map(|request| {
-        let root = state.roots(Ca::Mesh).find(&request.root)?;
+        let root = state.roots().mesh().find(&request.root)?;
         let member = state.cluster().member(request.node)?;
         let signs = matches!(root.phase, RootPhase::Prepared | RootPhase::Active) && !root.made.is_key_lost();
         signs.then(|| SignIssuer { member: member.clone(), request: request.clone(), root: root.clone() })

@@ -79,16 +79,16 @@ impl State {
                 self.cluster.request_server_certificate(change, proposer, *node, request)
             }
             Command::RecordServerCertificate { node, expected, certificate } => {
-                self.record_server_certificate(change, *node, *expected, certificate)
+                self.cluster.record_server_certificate(change, &self.roots, *node, *expected, certificate)
             }
             Command::RequestRemoval { node } => self.cluster.request_removal(change, *node),
             Command::RemoveServer { node, expected } => self.remove_server(change, *node, *expected),
-            Command::PublishRoot { ca, root } => self.publish_root(change, *ca, root),
+            Command::PublishRoot { ca, root } => self.roots.publish_root(change, &self.cluster, *ca, root),
             Command::ActivateRoot { ca, root, expected, expected_active } => {
                 self.activate_root(change, *ca, root, *expected, expected_active.as_ref())
             }
             Command::ResealRoot { ca, root, expected, sealed } => {
-                self.reseal_root(change, *ca, root, *expected, sealed)
+                self.roots.reseal_root(change, &self.cluster, *ca, root, *expected, sealed)
             }
             Command::RequestIssuer(request) => self.request_issuer(change, proposer, request),
             Command::RecordIssuer(signed) => self.record_issuer(change, signed),
@@ -104,10 +104,12 @@ impl State {
                 self.put_service_names(change, *expected, service, &leaf_names(names), *takes_over)
             }
             Command::PutExternalProvider { expected, provider } => {
-                self.put_external_provider(change, *expected, provider)
+                self.roots.put_external_provider(change, &self.cluster, *expected, provider)
             }
-            Command::PutRequestedRoot { expected, requested } => self.put_requested_root(change, *expected, requested),
-            Command::DeleteRequestedRoot { key } => Ok(self.delete_requested_root(change, key)),
+            Command::PutRequestedRoot { expected, requested } => {
+                self.roots.put_requested_root(change, &self.cluster, *expected, requested)
+            }
+            Command::DeleteRequestedRoot { key } => Ok(self.roots.delete_requested_root(change, key)),
             Command::BootstrapAcl { token, reset } => self.bootstrap_acl(change, token, *reset),
             Command::PutToken { expected, token } => self.put_token(change, *expected, token),
             Command::PutLoginToken { token, subject } => self.put_login_token(change, token, subject),
@@ -151,25 +153,27 @@ impl State {
                 self.publish_rotation_root(change, *rotation, *expected, root)
             }
             Command::CrossSignRoot { root, expected, bridge } => {
-                self.record_cross_cert(change, root, *expected, bridge)
+                self.roots.record_cross_cert(change, &self.cluster, root, *expected, bridge)
             }
             Command::ControlRotation { rotation, control } => self.control_rotation(change, *rotation, *control),
             Command::RollBack { rotation } => self.roll_back(change, *rotation),
-            Command::FinishRotation { rotation, expected } => self.finish_rotation(change, *rotation, *expected),
+            Command::FinishRotation { rotation, expected } => {
+                self.roots.finish_rotation(change, &self.cluster, *rotation, *expected)
+            }
             Command::PruneRoot { root, expected } => self.prune_root(change, root, *expected),
             Command::TaintRoot { root, reason } => self.taint_root(change, root, reason),
             Command::RevokeRoot { root, reason, is_forced } => self.revoke_root(change, root, reason, *is_forced),
-            Command::SetRotationPeriod { period } => self.set_rotation_period(change, *period),
+            Command::SetRotationPeriod { period } => self.roots.set_rotation_period(change, &self.cluster, *period),
             Command::FollowActivation { activation } => self.apply_pending_activation(change, *activation),
             Command::AnnounceStanding { datacenter, cluster, standing } => {
-                self.announce_standing(change, datacenter, cluster, standing)
+                self.roots.announce_standing(change, &self.cluster, &self.federation, datacenter, cluster, standing)
             }
             Command::AnnounceReader { reader, reads } => {
                 self.cluster.announce_reader(change, &self.federation, reader, *reads)
             }
             Command::AcknowledgeBundle { node, bundle, lagging } => {
                 check::proposed_by_self(*node, proposer)?;
-                self.acknowledge_bundle(change, *node, *bundle, lagging)
+                self.roots.acknowledge_bundle(change, &self.cluster, &self.revisions, *node, *bundle, lagging)
             }
             Command::RecordPodBundle(bundle) => self.record_pod_bundle(change, bundle),
             Command::RecordClocks { ahead } => Ok(self.cluster.record_clocks(change, *ahead)),
@@ -178,7 +182,9 @@ impl State {
             Command::ReplaceServerRoot { expected_active, root } => {
                 self.replace_server_root(change, expected_active, root)
             }
-            Command::PruneServerRoot { root, expected } => self.prune_server_root(change, root, *expected),
+            Command::PruneServerRoot { root, expected } => {
+                self.roots.prune_server_root(change, &self.cluster, root, *expected)
+            }
             Command::ReportCompromise { datacenter, node, reason } => {
                 self.report_compromise(change, datacenter, *node, reason)
             }
@@ -190,7 +196,9 @@ impl State {
             Command::DeleteAuthMethod { name } => self.delete_auth_method(change, name),
             Command::PutBindingRule { expected, rule } => self.put_binding_rule(change, *expected, rule),
             Command::DeleteBindingRule { id } => Ok(self.delete_binding_rule(change, id)),
-            Command::DescribeCaConfig { expected, keys } => self.describe_ca_config(*expected, keys),
+            Command::DescribeCaConfig { expected, keys } => {
+                self.roots.describe_ca_config(&self.cluster, *expected, keys)
+            }
             Command::PublishJwtKey(key) => self.publish_jwt_key(change, proposer, key),
             Command::ConfirmJwtKey { key, datacenter } => {
                 self.cluster.require_primary("a JWT-SVID signing key")?;
@@ -205,14 +213,14 @@ impl State {
             }
             Command::NoteFlows(seen) => self.record_flows(change, seen),
             Command::AnnounceRefreshHint { host, refresh_hint } => {
-                self.announce_refresh_hint(change, proposer, host, *refresh_hint)
+                self.roots.announce_refresh_hint(change, &self.cluster, &self.federation, proposer, host, *refresh_hint)
             }
             Command::StageRestore(chunk) => self.stage_restore(change, chunk),
             Command::CommitRestore { restore, chunks, expected } => {
                 self.commit_restore(change, *restore, *chunks, *expected)
             }
             Command::SetRecoveryRecipients { recipients } => self.set_recovery_recipients(change, recipients),
-            Command::SetSuccessionKey(key) => self.set_succession_key(change, key.as_deref()),
+            Command::SetSuccessionKey(key) => self.roots.set_succession_key(change, &self.cluster, key.as_deref()),
             Command::Promote { root_key } => self.promote(change, root_key.as_ref()),
             Command::Reattach { primary, is_successor } => self.reattach(change, primary, *is_successor),
             Command::ReattachDatacenter(admit) => self.reattach_datacenter(change, admit),
@@ -223,8 +231,10 @@ impl State {
                 self.cluster.supersede(change, &self.federation, datacenter, cluster)
             }
             Command::DismissLostServers => Ok(self.dismiss_lost_servers(change)),
-            Command::AnnounceProxies(announcement) => self.announce_proxies(change, announcement),
-            Command::ConfirmMesh(confirmation) => self.confirm_mesh(change, confirmation),
+            Command::AnnounceProxies(announcement) => {
+                self.roots.announce_proxies(change, &self.cluster, &self.federation, announcement)
+            }
+            Command::ConfirmMesh(confirmation) => self.roots.confirm_mesh(change, &self.cluster, confirmation),
             Command::Acme(command) => self.apply_acme_command(change, proposer, command),
             Command::Crl(command) => self.apply_crl_command(change, command),
             Command::EndHandbackHold => Ok(self.end_handback_hold(change)),
@@ -236,7 +246,7 @@ impl State {
             Command::RevokeDatacenter { name, includes_member, reason } => {
                 self.revoke_datacenter(change, name, *includes_member, reason)
             }
-            Command::Dismiss(Dismissal::Root(root)) => self.dismiss_root_warnings(change, root),
+            Command::Dismiss(Dismissal::Root(root)) => self.roots.dismiss_root_warnings(change, &self.cluster, root),
             Command::Dismiss(Dismissal::Datacenter(name)) => {
                 self.decide_removal(change, name, &RemovalDecision::Dismissed).map(|_| Outcome::Done)
             }

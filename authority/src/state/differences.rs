@@ -101,7 +101,7 @@ impl State {
             found.value(versions, |(root, warning)| StateRecord::RootWarning(root, warning));
         }
         let is_revoked = |it: &&CrossSignature| it.is_revoked;
-        for signature in after.cross_signatures().filter(is_revoked) {
+        for signature in after.roots.cross_signatures().filter(is_revoked) {
             if self.roots.cross_signatures.get(&(signature.root, signature.signed_by)).filter(is_revoked).is_none() {
                 found.0.push((None, Some(StateRecord::CrossSignature(signature.clone()))));
             }

@@ -303,7 +303,7 @@ impl State {
 
     /// Like [`Self::to_records`], but omits the issuance records up to `sequence` without reading them.
     pub fn to_records_with_issuances_after(&self, sequence: u64) -> impl Iterator<Item = StateRecord> + '_ {
-        let roots = |ca: Ca| self.roots(ca).roots.values().map(move |root| StateRecord::Root(ca, root.clone()));
+        let roots = |ca: Ca| self.roots.for_ca(ca).roots.values().map(move |root| StateRecord::Root(ca, root.clone()));
         let polling = Some(&self.roots.partner_polling).filter(|polling| ***polling != PartnerPolling::default());
         let join_secrets = Some(&self.cluster.join_secrets).filter(|secrets| ***secrets != JoinSecrets::default());
         let mesh_trust = Some(&self.roots.mesh_trust).filter(|trust| ***trust != MeshTrust::default());
@@ -423,7 +423,7 @@ impl State {
                     .iter()
                     .map(|(method, roots)| StateRecord::PodBundle(method.clone(), roots.clone())),
             ),
-            Box::new(self.cross_signatures().cloned().map(StateRecord::CrossSignature)),
+            Box::new(self.roots.cross_signatures().cloned().map(StateRecord::CrossSignature)),
             Box::new(self.roots.root_warnings.iter().map(|(root, warning)| StateRecord::RootWarning(*root, *warning))),
             Box::new(
                 self.revocation.removed_datacenters.iter().map(|it| StateRecord::RemovedDatacenter(it.clone().into())),

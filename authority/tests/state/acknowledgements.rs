@@ -48,7 +48,7 @@ fn a_server_speaks_of_its_own_agents_of_known_bundles_and_takes_nothing_back() {
     assert!(matches!(tell(&mut state, NODE, newest, many), Err(Rejection::Invalid { .. })));
     let miscounted = LaggingAgents { count: 0, named: vec![name("n1")] };
     assert!(matches!(tell(&mut state, NODE, newest, miscounted), Err(Rejection::Invalid { .. })));
-    assert_eq!(state.acknowledgement(NODE), None);
+    assert_eq!(state.roots().acknowledgement(NODE), None);
 
     assert_eq!(tell(&mut state, NODE, Revision(2), lagging(&["n1"])), Ok(Outcome::Done));
     assert_eq!(tell(&mut state, NODE, newest, lagging(&[])), Ok(Outcome::Done));
@@ -57,10 +57,10 @@ fn a_server_speaks_of_its_own_agents_of_known_bundles_and_takes_nothing_back() {
     let seen = state.modified(&WatchKey::Acknowledgements);
     assert_eq!(tell(&mut state, NODE, newest, lagging(&[])), Ok(Outcome::Done), "again");
     assert_eq!(state.modified(&WatchKey::Acknowledgements), seen, "nothing new");
-    assert_eq!(state.acknowledgement(NODE).map(|told| told.bundle), Some(newest));
+    assert_eq!(state.roots().acknowledgement(NODE).map(|told| told.bundle), Some(newest));
 
     let copy = State::from_records(state.to_records()).unwrap();
-    assert_eq!(copy.acknowledgement(NODE), state.acknowledgement(NODE));
+    assert_eq!(copy.roots().acknowledgement(NODE), state.roots().acknowledgement(NODE));
     let of_nobody = state.to_records().map(|record| match record {
         StateRecord::Acknowledgement(told) => StateRecord::Acknowledgement(Acknowledgement { node: NodeId(9), ..told }),
         record => record,

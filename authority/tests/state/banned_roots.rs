@@ -3,7 +3,6 @@
 use carrack_authority::{
     Command, Outcome, State,
     id::{FeatureLevel, NodeId},
-    root::Ca,
     rotation::{RootSource, RotationRequest},
 };
 
@@ -29,7 +28,7 @@ fn taint() -> Command {
 }
 
 fn prune(state: &mut State) {
-    let expected = state.roots(Ca::Mesh).find(&key_id("root 1")).unwrap().modified;
+    let expected = state.roots().mesh().find(&key_id("root 1")).unwrap().modified;
     done(state, Command::PruneRoot { root: key_id("root 1"), expected });
 }
 

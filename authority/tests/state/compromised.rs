@@ -10,7 +10,7 @@ use carrack_authority::{
     issuer::SignedIssuer,
     member::AdmitServer,
     plan::compromise::{CompromiseBlocker, CompromiseStep, respond},
-    root::{Ca, SealedKey},
+    root::SealedKey,
     rotation::RETIRED_MAX,
     state::StateRecord,
 };
@@ -143,7 +143,7 @@ fn where_eight_roots_drain_one_without_leaves_makes_room_for_the_next() {
                 let recovery = Some("age1recovery".into());
                 let sealed = SealedKey { ciphertext: der("sealed"), slots: state.cluster().sealing_slots(), recovery };
                 let root = Box::new(new_root("the next server CA", START, Some(sealed)));
-                let expected_active = state.roots(Ca::Server).active().expect("there is one").made.id;
+                let expected_active = state.roots().server().active().expect("there is one").made.id;
                 Command::ReplaceServerRoot { expected_active, root }
             }
             CompromiseStep::Taint(root) => Command::TaintRoot { root, reason },

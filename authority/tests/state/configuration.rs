@@ -18,10 +18,10 @@ use crate::{
 #[test]
 fn the_configuration_and_the_rotation_that_it_means_come_together_or_not_at_all() {
     let mut state = issuing();
-    let kind = |state: &State| state.ca_config().config.key_kind;
+    let kind = |state: &State| state.roots().ca_config().config.key_kind;
     let change = |state: &State, key_kind: KeyKind, request: Option<RotationRequest>, period: Option<Duration>| {
-        let config = CaConfig { key_kind, leaf_ttl: HOUR * 2, ..state.ca_config().config };
-        let (expected, rotation) = (state.ca_config().modified, request.map(Box::new));
+        let config = CaConfig { key_kind, leaf_ttl: HOUR * 2, ..state.roots().ca_config().config };
+        let (expected, rotation) = (state.roots().ca_config().modified, request.map(Box::new));
         Command::SetCaConfig { expected, config, rotation_period: period, rotation }
     };
     let to = |root: &str, key_kind: KeyKind| {
@@ -40,18 +40,18 @@ fn the_configuration_and_the_rotation_that_it_means_come_together_or_not_at_all(
     }
     let command = change(&state, rsa, to("root 1", rsa), Some(HOUR * 6));
     done(&mut state, command);
-    let begun = state.rotation().unwrap().clone();
+    let begun = state.roots().rotation().unwrap().clone();
     assert_eq!(
-        (kind(&state), state.rotation_period(), begun.to_make.clone()),
+        (kind(&state), state.roots().rotation_period(), begun.to_make.clone()),
         (rsa, Some(HOUR * 6), Some(("builtin".into(), rsa)))
     );
     let another = change(&state, KeyKind::EcP384, to("root 1", KeyKind::EcP384), None);
     assert!(refused(&mut state, another).contains("(in progress since"));
 
     done(&mut state, Command::RollBack { rotation: begun.id });
-    let config = state.ca_config().config;
+    let config = state.roots().ca_config().config;
     assert_eq!((config.key_kind, config.leaf_ttl), (KeyKind::EcP256, HOUR * 2), "the key is the former one's");
-    assert_eq!(state.rotation_period(), Some(HOUR * 6), "an operator began it");
+    assert_eq!(state.roots().rotation_period(), Some(HOUR * 6), "an operator began it");
 
     let request = RotationRequest { wanted: to("root 1", rsa).unwrap().wanted, ..rotation_from("root 1") };
     done(&mut state, Command::StartRotation(Box::new(request)));
@@ -63,7 +63,7 @@ fn the_configuration_and_the_rotation_that_it_means_come_together_or_not_at_all(
     issuer_under(&mut state, "root 2", "issuer 2");
     let command = activate(&state, "root 2");
     done(&mut state, command);
-    let id = state.rotation().unwrap().id;
+    let id = state.roots().rotation().unwrap().id;
     done(&mut state, Command::RollBack { rotation: id });
     assert_eq!(kind(&state), KeyKind::EcP256, "back to the root before");
 }

@@ -5,7 +5,6 @@ use carrack_authority::{
     exposure::{Dismissal, RootWarning},
     id::FeatureLevel,
     plan::rotate::untainted_cross_signers,
-    root::Ca,
 };
 
 use crate::{
@@ -27,14 +26,14 @@ fn revoke(state: &mut State, root: &str, is_forced: bool) {
 }
 
 fn is_in_bundle(state: &State, root: &str) -> bool {
-    state.roots(Ca::Mesh).find(&key_id(root)).is_some()
+    state.roots().mesh().find(&key_id(root)).is_some()
 }
 
 #[test]
 fn a_forced_revocation_removes_the_retired_roots_that_lead_to_the_root() {
     let mut state = rotated(FeatureLevel::SUPPORTED);
     revoke(&mut state, "root 2", true);
-    assert_eq!(state.trusted_roots(), [key_id("root 3"), key_id("root 4")].into());
+    assert_eq!(state.roots().trusted_roots(state.cluster()), [key_id("root 3"), key_id("root 4")].into());
     assert_eq!(untainted_cross_signers(&state), []);
 }
 
@@ -58,7 +57,7 @@ fn a_revocation_from_before_the_upgrade_is_reported_and_removes_no_root() {
     let mut state = rotated(FeatureLevel(3));
     revoke(&mut state, "root 2", true);
     let reported = |state: &State| {
-        let mut roots = state.roots(Ca::Mesh).bundle();
+        let mut roots = state.roots().mesh().bundle();
         roots.retain(|root| state.has_root_warning(root, RootWarning::UnknownCrossSignatures));
         Vec::from_iter(roots.iter().map(|root| root.made.id))
     };

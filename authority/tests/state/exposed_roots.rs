@@ -49,7 +49,7 @@ impl Story {
         done(&mut state, Command::CreateJoinToken(join_token("b", START.plus(DAY))));
         let admitted = Command::AdmitServer(Box::new(AdmitServer { supports: FeatureLevel::SUPPORTED, ..admit("b") }));
         assert_eq!(propose(&mut state, START, admitted), Outcome::Admitted { node: STOLEN });
-        let server_root = state.roots(Ca::Server).active().unwrap().made.id;
+        let server_root = state.roots().server().active().unwrap().made.id;
         Self { state, sealed_to_it: BTreeSet::from([key_id("root 1"), server_root]) }
     }
 
@@ -63,14 +63,14 @@ impl Story {
     }
 
     fn start(&self, cause: RotationCause) -> Command {
-        let expected_active = self.state.roots(Ca::Mesh).active().unwrap().made.id;
+        let expected_active = self.state.roots().mesh().active().unwrap().made.id;
         let request = RotationRequest { cause, expected_active, is_cross_signed: false, ..rotation_from("") };
         Command::StartRotation(Box::new(request))
     }
 
     fn next_of_rotation(&self) -> Command {
-        let Some(rotation) = self.state.rotation() else { return self.start(RotationCause::Operator) };
-        let roots = self.state.roots(Ca::Mesh);
+        let Some(rotation) = self.state.roots().rotation() else { return self.start(RotationCause::Operator) };
+        let roots = self.state.roots().mesh();
         match (rotation.root, rotation.activated_at) {
             (None, _) => publish_rotation_root(&self.state, &self.new_key()),
             (Some(root), None) => {
@@ -95,7 +95,7 @@ impl Story {
         Some(match respond(&self.state, self.state.compromised_servers().next()?) {
             CompromiseStep::Remove(_) | CompromiseStep::Wait(CompromiseBlocker::Removal) => self.next_of_removal()?,
             CompromiseStep::ReplaceServerRoot => {
-                let expected_active = self.state.roots(Ca::Server).active()?.made.id;
+                let expected_active = self.state.roots().server().active()?.made.id;
                 let root = Box::new(new_root(&self.new_key(), START, self.sealed()));
                 Command::ReplaceServerRoot { expected_active, root }
             }
@@ -130,7 +130,8 @@ impl Story {
         match deed {
             Deed::Rotate => Some(self.next_of_rotation()),
             Deed::RollBack => {
-                let seen = state.rotation().map(|it| it.id).or(state.last_rotation().map(|it| it.rotation.id));
+                let seen =
+                    state.roots().rotation().map(|it| it.id).or(state.roots().last_rotation().map(|it| it.rotation.id));
                 Some(Command::RollBack { rotation: seen? })
             }
             Deed::Taint => Some(Command::TaintRoot { root: key_id("root 1"), reason: "old".into() }),
@@ -151,8 +152,8 @@ impl Story {
         let outcome = propose(&mut self.state, now, command.clone());
         assert!(!matches!(deed, Deed::Respond) || outcome == Outcome::Done, "{command:?}: {outcome:?}");
         let state = &self.state;
-        let roots = state.roots(Ca::Mesh).bundle().into_iter().map(|root| (root.made.id, root.made.sealed_key.clone()));
-        let keys = roots.chain(state.requested_root().map(|it| (it.key, it.sealed_key.clone())));
+        let roots = state.roots().mesh().bundle().into_iter().map(|root| (root.made.id, root.made.sealed_key.clone()));
+        let keys = roots.chain(state.roots().requested_root().map(|it| (it.key, it.sealed_key.clone())));
         let its = keys.filter(|(_, sealed)| sealed.as_ref().is_some_and(|it| it.has_slot(STOLEN)));
         self.sealed_to_it.extend(its.map(|(key, _)| key));
     }
@@ -172,14 +173,14 @@ impl Story {
 
     fn check(&self) {
         let state = &self.state;
-        for root in state.roots(Ca::Mesh).bundle() {
+        for root in state.roots().mesh().bundle() {
             let id = root.made.id;
             let is_given_up =
-                root.phase == RootPhase::Retired && state.tainted(&id).is_some_and(|it| it.is_compromised);
+                root.phase == RootPhase::Retired && state.roots().tainted(&id).is_some_and(|it| it.is_compromised);
             assert_eq!(is_given_up, self.sealed_to_it.contains(&id), "{id} is {}", root.phase.as_str());
         }
-        assert!(!self.sealed_to_it.contains(&state.roots(Ca::Server).active().unwrap().made.id));
-        assert!(state.requested_root().is_none_or(|requested| !self.sealed_to_it.contains(&requested.key)));
+        assert!(!self.sealed_to_it.contains(&state.roots().server().active().unwrap().made.id));
+        assert!(state.roots().requested_root().is_none_or(|requested| !self.sealed_to_it.contains(&requested.key)));
     }
 }
 

@@ -127,11 +127,11 @@ pub(crate) fn expect_equal(primary: &State, secondary: &State) {
     let intentions = |state: &State| state.intentions().all().map(|it| bare_intention(it)).collect::<Vec<_>>();
     assert_eq!(intentions(primary), intentions(secondary));
     let roots = |state: &State| {
-        let roots = state.roots(Ca::Mesh).bundle();
+        let roots = state.roots().mesh().bundle();
         roots.iter().map(|root| (root.made.id, root.phase, root.activation)).collect::<Vec<_>>()
     };
     assert_eq!(roots(primary), roots(secondary));
-    assert_eq!(primary.ca_config().config, secondary.ca_config().config);
+    assert_eq!(primary.roots().ca_config().config, secondary.roots().ca_config().config);
 }
 
 fn rejection(outcome: Outcome) -> Rejection {
@@ -186,8 +186,8 @@ fn a_secondary_writes_nothing_that_holds_everywhere() {
         Command::DeletePolicy { policy: policy_id(1) },
         Command::BootstrapAcl { token: management_token(), reset: None },
         Command::SetCaConfig {
-            expected: state.ca_config().modified,
-            config: carrack_authority::ca_config::CaConfig { leaf_ttl: HOUR, ..state.ca_config().config },
+            expected: state.roots().ca_config().modified,
+            config: carrack_authority::ca_config::CaConfig { leaf_ttl: HOUR, ..state.roots().ca_config().config },
             rotation_period: None,
             rotation: None,
         },
@@ -210,8 +210,8 @@ fn a_secondary_writes_nothing_that_holds_everywhere() {
         Command::DeleteServiceIntentions { expected: None, destination: party("db") },
     ];
     let unchanged = Command::SetCaConfig {
-        expected: state.ca_config().modified,
-        config: state.ca_config().config,
+        expected: state.roots().ca_config().modified,
+        config: state.roots().ca_config().config,
         rotation_period: None,
         rotation: None,
     };
@@ -229,7 +229,7 @@ fn a_secondary_takes_over_roots_and_configuration_and_issues_under_them() {
     let mut secondary = secondary();
     follow_all(&primary, &mut secondary);
     expect_equal(&primary, &secondary);
-    let root = secondary.roots(Ca::Mesh).active().unwrap().clone();
+    let root = secondary.roots().mesh().active().unwrap().clone();
     assert!(root.made.sealed_key.is_none(), "no key leaves the primary");
     let known: Vec<_> =
         secondary.federation().datacenters().map(|other| (other.name.to_string(), other.is_primary)).collect();

@@ -24,7 +24,7 @@ fn a_rotation_to_a_root_that_has_not_begun_is_given_up_whatever_began_it_and_the
         done(&mut state, publish);
         let give_up = planned(&state).unwrap();
         done(&mut state, give_up);
-        assert_eq!((phases(&state), state.rotation()), (vec![("active", 1)], None), "{cause:?}");
-        assert_eq!(state.rotation_period(), Some(DAY * 90), "{cause:?}");
+        assert_eq!((phases(&state), state.roots().rotation()), (vec![("active", 1)], None), "{cause:?}");
+        assert_eq!(state.roots().rotation_period(), Some(DAY * 90), "{cause:?}");
     }
 }

@@ -48,7 +48,7 @@ fn logged_in(max_token_ttl: Option<Duration>) -> (State, Token) {
         created: Revision(0),
         modified: Revision(0),
     };
-    let life = state.ca_config().config.leaf_ttl;
+    let life = state.roots().ca_config().config.leaf_ttl;
     let login = Token {
         service_identities: vec![ServiceIdentity { service: name("service-1"), datacenters: Vec::new() }],
         auth_method: Some(name("platform")),
@@ -72,7 +72,7 @@ fn end_after_a_leaf(max_token_ttl: Option<Duration>) -> (Duration, Duration) {
     let leaf = Command::RecordIssuance(Issuance { grant, ..issuance(1, "service-1", START) });
     assert!(matches!(propose(&mut state, START, leaf), Outcome::Recorded { .. }));
     let end = state.acl().token(login.accessor, START).unwrap().expires_at.unwrap();
-    (end.since(START), state.ca_config().config.leaf_ttl)
+    (end.since(START), state.roots().ca_config().config.leaf_ttl)
 }
 
 #[test]

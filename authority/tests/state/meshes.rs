@@ -9,7 +9,6 @@ use carrack_authority::{
     login::{AuthMethod, KUBERNETES},
     mesh::{MeshConfirmation, MeshKind, OutdatedMesh, ProxyAnnouncement, ProxyCount},
     plan::rotate::{RotationBlocker, drained_compromised_roots, prune, rotate},
-    root::Ca,
     rotation::{CLOCK_SKEW, RotationCause, RotationControl, RotationRequest},
     spiffe::Identity,
 };
@@ -51,7 +50,7 @@ fn issue(state: &mut State, mesh: MeshKind, pod: &str, issuer: &str) {
 
 /// Starts a rotation to `root N`, and completes every step before its activation.
 fn prepare(state: &mut State, number: u32, cause: RotationCause, is_cross_signed: bool) {
-    let (root, expected_active) = (format!("root {number}"), state.roots(Ca::Mesh).active().unwrap().made.id);
+    let (root, expected_active) = (format!("root {number}"), state.roots().mesh().active().unwrap().made.id);
     let request = RotationRequest { cause, expected_active, is_cross_signed, ..rotation_from("") };
     done(state, Command::StartRotation(request.into()));
     done(state, publish_rotation_root(state, &root));
@@ -68,7 +67,7 @@ fn awaited(state: &State) -> Vec<OutdatedMesh> {
 }
 
 fn control(state: &mut State, control: RotationControl) {
-    done(state, Command::ControlRotation { rotation: state.rotation().unwrap().id, control });
+    done(state, Command::ControlRotation { rotation: state.roots().rotation().unwrap().id, control });
 }
 
 fn istio(count: u64) -> OutdatedMesh {
@@ -90,7 +89,7 @@ fn only_the_second_rotation_waits_for_both_meshes() {
     assert_eq!(awaited(&state), [OLD_ANCHORS, istio(1)]);
     assert!(rotate(&state, START.plus(DAY * 2), &BTreeSet::new(), None).step.is_some(), "all certificates expire");
     control(&mut state, RotationControl::Resume);
-    assert_eq!(state.linkerd_anchors(), Some(["root 1", "root 2", "root 3"].map(key_id).into()));
+    assert_eq!(state.roots().linkerd_anchors(), Some(["root 1", "root 2", "root 3"].map(key_id).into()));
     issue(&mut state, MeshKind::Istio, "b", "issuer 2");
     assert_eq!(awaited(&state), []);
 }

@@ -191,7 +191,7 @@ fn with_a_namespace_goes_all_that_is_in_it_and_its_name_is_free_when_its_last_le
     let drop = Command::DeleteRole { role: role_id(11) };
     assert!(refusal(propose(&mut state, START, drop.clone())).contains("may still be in use"));
     let free_at = role_free_at(&state);
-    assert_eq!(free_at.since(START), state.ca_config().config.leaf_ttl);
+    assert_eq!(free_at.since(START), state.roots().ca_config().config.leaf_ttl);
     assert_eq!(propose(&mut state, free_at.plus(Duration::from_secs(1)), drop), Outcome::Done);
     assert!(state.namespace("team-a").is_none());
 }

@@ -61,8 +61,8 @@ fn a_root_whose_issuer_rests_keeps_the_next_root_waiting_for_nothing() {
 fn an_issuer_that_clocks_made_which_were_ahead_is_replaced_at_once_however_short_issuers_live() {
     let mut state = issuing();
     raise(&mut state);
-    let config = CaConfig { leaf_ttl: HOUR, intermediate_ttl: HOUR * 3, ..state.ca_config().config };
-    let expected = state.ca_config().modified;
+    let config = CaConfig { leaf_ttl: HOUR, intermediate_ttl: HOUR * 3, ..state.roots().ca_config().config };
+    let expected = state.roots().ca_config().modified;
     done(&mut state, Command::SetCaConfig { expected, config, rotation_period: None, rotation: None });
     let ahead = HOUR * 20;
     let now = START.plus(ahead);

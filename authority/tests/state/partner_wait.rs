@@ -10,7 +10,6 @@ use carrack_authority::{
         partner_wait::partner_wait,
         rotate::{RotationBlocker, RotationStep, rotate},
     },
-    root::Ca,
     rotation::{RotationCause, RotationControl},
     time::Timestamp,
 };
@@ -48,7 +47,7 @@ fn wait_until(state: &State) -> Option<Timestamp> {
 }
 
 fn control(state: &State, control: RotationControl) -> Command {
-    Command::ControlRotation { rotation: state.rotation().unwrap().id, control }
+    Command::ControlRotation { rotation: state.roots().rotation().unwrap().id, control }
 }
 
 #[test]
@@ -123,7 +122,7 @@ fn skipping_applies_to_one_rotation_and_keeps_its_other_waits() {
     done(&mut state, skip);
     let next = rotate(&state, START, &BTreeSet::new(), Some(HINT));
     assert_eq!((next.partner_wait_until(), next.step, next.waits.len()), (None, None, 2));
-    let rotation = state.rotation().unwrap().id;
+    let rotation = state.roots().rotation().unwrap().id;
     done(&mut state, Command::RollBack { rotation });
     prepare(&mut state);
     assert_eq!(wait_until(&state), Some(START.plus(WAIT)));
@@ -155,7 +154,7 @@ fn only_routine_rotations_wait_and_never_until_the_active_root_expires() {
     for cause in [RollBack, Compromise, NotYetValid] {
         assert_eq!(partner_wait(&state, cause, START, None), None, "{cause:?}");
     }
-    let expiry = state.roots(Ca::Mesh).active().unwrap().made.not_after;
+    let expiry = state.roots().mesh().active().unwrap().made.not_after;
     assert_eq!(partner_wait(&state, Expiry, expiry.minus(HINT), None), Some(HINT / 2));
     assert_eq!(partner_wait(&state, Expiry, expiry.plus(HINT), None), None);
 }

@@ -10,7 +10,6 @@ use carrack_authority::{
         reissue::{DEFAULT_RENEWAL_RATE, early_renewal_window, early_renewal_windows},
         rotate::drained_compromised_roots,
     },
-    root::Ca,
     rotation::{RotationCause, RotationRequest},
 };
 
@@ -33,8 +32,8 @@ fn rotated(leaves: u64) -> State {
 }
 
 fn with_rate(mut state: State, csr_max_per_second: u32) -> State {
-    let config = CaConfig { csr_max_per_second, ..state.ca_config().config };
-    let expected = state.ca_config().modified;
+    let config = CaConfig { csr_max_per_second, ..state.roots().ca_config().config };
+    let expected = state.roots().ca_config().modified;
     done(&mut state, Command::SetCaConfig { expected, config, rotation_period: None, rotation: None });
     state
 }
@@ -68,7 +67,7 @@ fn what_is_under_a_retired_root_is_renewed_within_the_time_that_all_of_it_takes(
         Some(Duration::ZERO),
         "it is not to be relied on"
     );
-    let id = tainted.last_rotation().unwrap().rotation.id;
+    let id = tainted.roots().last_rotation().unwrap().rotation.id;
     raise(&mut tainted);
     let refusal = refused(&mut tainted, Command::RollBack { rotation: id });
     assert!(refusal.contains("cannot be reactivated because the root is tainted"), "{refusal}");
@@ -90,13 +89,13 @@ fn a_compromised_root_leaves_the_bundle_when_no_leaf_in_use_is_under_it() {
     let command = publish_rotation_root(&state, "root 2");
     done(&mut state, command);
     issuer_under(&mut state, "root 2", "issuer 2");
-    assert!(state.tainted(&key_id("root 1")).is_none(), "leaves are issued under it");
+    assert!(state.roots().tainted(&key_id("root 1")).is_none(), "leaves are issued under it");
     let command = activate(&state, "root 2");
     done(&mut state, command);
     let former = state.issuers().find(|issuer| issuer.root == key_id("root 1")).unwrap().id;
     assert_eq!(early_renewal_window(&state, &former, DEFAULT_RENEWAL_RATE), Some(Duration::ZERO), "not paced");
-    assert!(state.roots(Ca::Mesh).active().unwrap().bridge.is_none());
-    let (id, mut raised) = (state.rotation().unwrap().id, state.clone());
+    assert!(state.roots().mesh().active().unwrap().bridge.is_none());
+    let (id, mut raised) = (state.roots().rotation().unwrap().id, state.clone());
     raise(&mut raised);
     let refusal = refused(&mut raised, Command::RollBack { rotation: id });
     assert!(refusal.contains("the root's key was compromised"), "{refusal}");
@@ -113,5 +112,5 @@ fn a_compromised_root_leaves_the_bundle_when_no_leaf_in_use_is_under_it() {
         "although the one before has not ended"
     );
     done(&mut state, forget(false));
-    assert_eq!((state.roots(Ca::Mesh).bundle().len(), drained_compromised_roots(&state)), (1, (vec![], false)));
+    assert_eq!((state.roots().mesh().bundle().len(), drained_compromised_roots(&state)), (1, (vec![], false)));
 }

@@ -6,7 +6,7 @@ use carrack_authority::{
     Command, State,
     federation::{CaTable, Change, Cursor, EmergencyControls, Table, TableUpdate, next_update},
     plan::rotate::{RotationBlocker, rotate},
-    root::{Ca, Root},
+    root::Root,
     rotation::FORGOTTEN_ACTIVATIONS_MAX,
 };
 
@@ -25,7 +25,7 @@ fn told(primary: &State) -> (CaTable, EmergencyControls, Cursor) {
 }
 
 fn roots(state: &State) -> Vec<Root> {
-    state.roots(Ca::Mesh).bundle().iter().map(|root| Root::clone(root)).collect()
+    state.roots().mesh().bundle().iter().map(|root| Root::clone(root)).collect()
 }
 
 #[test]
@@ -48,12 +48,16 @@ fn a_halt_reaches_a_secondary_that_refuses_the_roots_and_changes_none() {
         assert!(
             refused(&mut secondary, followed(Table::Ca, from, to, all)).contains("a later root activation (number 2)")
         );
-        assert!(secondary.root_refusal(&ca).is_some_and(|refused| refused.is_forgotten));
-        let before = (roots(&secondary), secondary.pending_activation().copied(), *secondary.ca_config());
-        let alone = secondary.switches_only_change(&ca, &switches);
+        assert!(secondary.roots().root_refusal(secondary.cluster(), &ca).is_some_and(|refused| refused.is_forgotten));
+        let before =
+            (roots(&secondary), secondary.roots().pending_activation().copied(), *secondary.roots().ca_config());
+        let alone = secondary.roots().switches_only_change(secondary.cluster(), &ca, &switches);
         done(&mut secondary, followed(Table::Ca, from, to, alone));
         assert!(secondary.cluster().is_halted());
-        assert_eq!((roots(&secondary), secondary.pending_activation().copied(), *secondary.ca_config()), before);
+        assert_eq!(
+            (roots(&secondary), secondary.roots().pending_activation().copied(), *secondary.roots().ca_config()),
+            before
+        );
     }
 }
 
@@ -75,7 +79,7 @@ fn the_primary_knows_who_follows_what_it_has_forgotten_and_one_rotation_leads_bo
     assert!(refused(&mut copy, stands(2 + FORGOTTEN_ACTIVATIONS_MAX)).contains("latest root activation is number 1"));
     done(&mut copy, stands(9));
     done(&mut copy, stands(4));
-    assert_eq!(copy.forgotten_activation(&name("dc2")), Some(4));
+    assert_eq!(copy.roots().forgotten_activation(&name("dc2")), Some(4));
 
     done(&mut copy, start_rotation("root 1"));
     for step in [publish_rotation_root, bridge_to] {
@@ -89,7 +93,7 @@ fn the_primary_knows_who_follows_what_it_has_forgotten_and_one_rotation_leads_bo
     done(&mut copy, command);
     assert_eq!(phases(&copy), [("active", 5), ("retired", 1)]);
     let (ca, switches, to) = told(&copy);
-    assert_eq!(secondary.root_refusal(&ca), None);
+    assert_eq!(secondary.roots().root_refusal(secondary.cluster(), &ca), None);
     let all = Change::CaAndSwitches(Box::new(ca), switches);
     let from = secondary.federation().replication_progress(Table::Ca).cursor;
     done(&mut secondary, followed(Table::Ca, from, to, all));

@@ -14,11 +14,11 @@ fn a_roll_back_is_begun_once_and_can_be_given_up() {
     let mut state = issuing();
     raise(&mut state);
     rotate_to(&mut state, "root 3", "issuer 3");
-    let id = state.last_rotation().unwrap().rotation.id;
+    let id = state.roots().last_rotation().unwrap().rotation.id;
     done(&mut state, Command::RollBack { rotation: id });
-    let under_way = state.rotation().cloned();
+    let under_way = state.roots().rotation().cloned();
     done(&mut state, Command::RollBack { rotation: id });
-    assert_eq!(state.rotation().cloned(), under_way, "a second operator has what he wants");
+    assert_eq!(state.roots().rotation().cloned(), under_way, "a second operator has what he wants");
     let mut again = state.clone();
     acknowledge(&mut state);
     while let Some(command) = planned(&state) {
@@ -28,18 +28,18 @@ fn a_roll_back_is_begun_once_and_can_be_given_up() {
     assert_eq!(phases(&state), [("active", 3), ("retired", 2)], "he comes late, and changes nothing either");
 
     // Given up, it leaves everything as it was before.
-    let back = again.rotation().unwrap().id;
+    let back = again.roots().rotation().unwrap().id;
     done(&mut again, Command::RollBack { rotation: back });
-    assert_eq!((phases(&again), again.rotation()), (vec![("active", 2), ("retired", 1)], None));
-    let last = again.last_rotation().unwrap();
+    assert_eq!((phases(&again), again.roots().rotation()), (vec![("active", 2), ("retired", 1)], None));
+    let last = again.roots().last_rotation().unwrap();
     assert_eq!(
-        (last.rotation.id, last.end, again.last_rolled_back().unwrap().rotation.id),
+        (last.rotation.id, last.end, again.roots().last_rolled_back().unwrap().rotation.id),
         (id, RotationEnd::Finished, back)
     );
     let restored = State::from_records(again.to_records()).unwrap();
-    assert_eq!(restored.last_rolled_back(), again.last_rolled_back());
+    assert_eq!(restored.roots().last_rolled_back(), again.roots().last_rolled_back());
     done(&mut again, Command::RollBack { rotation: id });
-    assert_eq!(again.rotation().unwrap().root, Some(key_id("root 1")), "it can begin once more");
+    assert_eq!(again.roots().rotation().unwrap().root, Some(key_id("root 1")), "it can begin once more");
 }
 
 #[test]

@@ -53,7 +53,7 @@ pub(crate) fn acknowledge(state: &mut State) {
 }
 
 pub(crate) fn phases(state: &State) -> Vec<(&'static str, u64)> {
-    state.roots(Ca::Mesh).bundle().iter().map(|root| (root.phase.as_str(), root.activation)).collect()
+    state.roots().mesh().bundle().iter().map(|root| (root.phase.as_str(), root.activation)).collect()
 }
 
 /// A rotation begins, and its root has its bridge.
@@ -92,7 +92,7 @@ fn a_rotation_goes_through_its_phases_and_each_refusal_says_why() {
     story.step("with a patience of 366 days", Command::StartRotation(Box::new(too_long)));
     story.step("well", rotation("root 1"));
     story.step("a second one", rotation("root 1"));
-    let id = story.state.rotation().unwrap().id;
+    let id = story.state.roots().rotation().unwrap().id;
 
     story.title("its root is published");
     let (expected, root) = (Revision(1), Box::new(new_root("root 2", START, Some(sealed(&[(1, "a")])))));
@@ -127,11 +127,11 @@ fn a_rotation_goes_through_its_phases_and_each_refusal_says_why() {
     story.step("pause", control(id, RotationControl::Pause));
     story.step("activation", activate(&story.state, "root 2"));
     story.step("resume", control(id, RotationControl::Resume));
-    let expected = story.state.rotation().unwrap().modified;
+    let expected = story.state.roots().rotation().unwrap().modified;
     story.step("the end, too early", Command::FinishRotation { rotation: id, expected });
     story.step("activation", activate(&story.state, "root 2"));
     story.step("pause, too late", control(id, RotationControl::Pause));
-    let expected = story.state.rotation().unwrap().modified;
+    let expected = story.state.roots().rotation().unwrap().modified;
     story.step("the end", Command::FinishRotation { rotation: id, expected });
 
     story.title("what is left");
@@ -139,7 +139,7 @@ fn a_rotation_goes_through_its_phases_and_each_refusal_says_why() {
     story.step("the active root is tainted", Command::TaintRoot { root, reason: reason.clone() });
     story.step("the active root is revoked", Command::RevokeRoot { root, reason: reason.clone(), is_forced: true });
     story.step("root 1 is tainted", Command::TaintRoot { root: key_id("root 1"), reason });
-    let expected = story.state.roots(Ca::Mesh).find(&key_id("root 1")).unwrap().modified;
+    let expected = story.state.roots().mesh().find(&key_id("root 1")).unwrap().modified;
     story.step("root 1 is pruned", Command::PruneRoot { root: key_id("root 1"), expected });
     story.step("the roll back, too late", Command::RollBack { rotation: id });
     story.show();
@@ -172,8 +172,8 @@ fn the_plan_waits_for_evidence_and_goes_through_to_the_end() {
         done(&mut state, command);
     }
     assert_eq!(phases(&state), [("active", 2), ("retired", 1)]);
-    assert_eq!(state.last_rotation().unwrap().end, RotationEnd::Finished);
-    assert_eq!(state.rotation(), None);
+    assert_eq!(state.roots().last_rotation().unwrap().end, RotationEnd::Finished);
+    assert_eq!(state.roots().rotation(), None);
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn a_server_that_is_away_is_not_waited_for_and_force_waives_agents_alone() {
     let waits = rotate(&state, state.now(), &nobody(), None).waits;
     assert_eq!(waits.len(), 2, "{waits:?}");
     assert!(rotate(&state, state.now(), &[node].into(), None).waits.is_empty());
-    let rotation = state.rotation().unwrap().id;
+    let rotation = state.roots().rotation().unwrap().id;
     done(&mut state, Command::ControlRotation { rotation, control: RotationControl::Force });
     let waits = rotate(&state, state.now(), &nobody(), None).waits;
     assert_eq!(
@@ -264,7 +264,7 @@ fn a_retired_root_stays_until_nothing_anywhere_depends_on_it() {
     let leaf = Command::RecordIssuance(issuance(1, "web", START));
     assert!(matches!(propose(&mut state, START, leaf), Outcome::Recorded { .. }));
     rotate_to(&mut state, "root 2", "issuer 2");
-    let root = |state: &State| state.roots(Ca::Mesh).find(&key_id("root 1")).unwrap().clone();
+    let root = |state: &State| state.roots().mesh().find(&key_id("root 1")).unwrap().clone();
     let until = START.plus(DAY).plus(CLOCK_SKEW);
     let depends = state.root_dependencies(&root(&state), state.now());
     assert_eq!(depends, [RootDependency::Leaves { datacenter: None, unexpired: 1, until }]);
@@ -286,7 +286,7 @@ fn a_retired_root_stays_until_nothing_anywhere_depends_on_it() {
     done(&mut state, command);
     assert_eq!(phases(&state), [("active", 2)]);
     assert!(state.issuers().all(|issuer| issuer.root == key_id("root 2")), "its issuers are forgotten");
-    assert_eq!(state.fence_of(&key_id("root 1")), None);
+    assert_eq!(state.roots().fence_of(&key_id("root 1")), None);
 }
 
 #[test]
@@ -308,7 +308,7 @@ fn a_datacenter_that_says_nothing_holds_a_root_for_as_long_as_its_issuers_live()
     };
     done(&mut state, Command::RecordRemoteIssuer(Box::new(issuer)));
     rotate_to(&mut state, "root 2", "issuer 2");
-    let root = state.roots(Ca::Mesh).find(&key_id("root 1")).unwrap().clone();
+    let root = state.roots().mesh().find(&key_id("root 1")).unwrap().clone();
     let told = standing(1, |_| {}, &state);
     done(&mut state, told);
     let (datacenter, until) = (name("dc2"), end.plus(CLOCK_SKEW));
@@ -325,16 +325,16 @@ fn a_rotation_is_rolled_back_before_and_after_it_activates() {
     let command = publish_rotation_root(&state, "root 2");
     done(&mut state, command);
     issuer_under(&mut state, "root 2", "issuer 2");
-    let id = state.rotation().unwrap().id;
+    let id = state.roots().rotation().unwrap().id;
     done(&mut state, Command::RollBack { rotation: id });
-    assert_eq!((phases(&state), state.rotation()), (vec![("active", 1)], None));
+    assert_eq!((phases(&state), state.roots().rotation()), (vec![("active", 1)], None));
     assert_eq!(state.issuers().count(), 1, "the issuer under the root that is gone is forgotten");
-    assert_eq!(state.last_rotation().unwrap().end, RotationEnd::Abandoned);
+    assert_eq!(state.roots().last_rotation().unwrap().end, RotationEnd::Abandoned);
 
     rotate_to(&mut state, "root 3", "issuer 3");
-    let id = state.last_rotation().unwrap().rotation.id;
+    let id = state.roots().last_rotation().unwrap().rotation.id;
     done(&mut state, Command::RollBack { rotation: id });
-    let root = state.roots(Ca::Mesh).find(&key_id("root 1")).unwrap().clone();
+    let root = state.roots().mesh().find(&key_id("root 1")).unwrap().clone();
     assert_eq!((root.phase, root.activation), (RootPhase::Prepared, 1));
     assert!(refused(&mut state, Command::RollBack { rotation: id }).contains("the rotation in progress"));
     // Its issuers and its place in every bundle are still there.
@@ -344,18 +344,18 @@ fn a_rotation_is_rolled_back_before_and_after_it_activates() {
         done(&mut state, command);
     }
     assert_eq!(phases(&state), [("active", 3), ("retired", 2)]);
-    assert_eq!(state.last_rotation().unwrap().end, RotationEnd::RolledBack);
+    assert_eq!(state.roots().last_rotation().unwrap().end, RotationEnd::RolledBack);
 
-    let id = again.rotation().unwrap().id;
+    let id = again.roots().rotation().unwrap().id;
     done(&mut again, Command::RollBack { rotation: id });
-    assert_eq!(again.rotation().unwrap().id, id, "a second word to take it back changes nothing");
+    assert_eq!(again.roots().rotation().unwrap().id, id, "a second word to take it back changes nothing");
 }
 
 #[test]
 fn an_abandoned_rotation_leaves_the_one_before_to_be_taken_back_and_ends_the_schedule() {
     let mut state = issuing();
     rotate_to(&mut state, "root 2", "issuer 2");
-    let first = state.last_rotation().unwrap().rotation.id;
+    let first = state.roots().last_rotation().unwrap().rotation.id;
     let period = Some(DAY * 90);
     done(&mut state, Command::SetRotationPeriod { period });
     assert_eq!(due_rotation(&state, START.plus(DAY * 89)), None);
@@ -365,12 +365,12 @@ fn an_abandoned_rotation_leaves_the_one_before_to_be_taken_back_and_ends_the_sch
     done(&mut state, Command::SetRotationPeriod { period: Some(DAY * 3600) });
     assert_eq!(due_rotation(&state, near_its_end).map(|request| request.cause), Some(RotationCause::Expiry));
     done(&mut state, Command::StartRotation(Box::new(request)));
-    let scheduled = state.rotation().unwrap().id;
+    let scheduled = state.roots().rotation().unwrap().id;
     done(&mut state, Command::RollBack { rotation: scheduled });
-    assert_eq!((state.rotation_period(), due_rotation(&state, near_its_end)), (None, None));
-    assert_eq!(state.last_rotation().unwrap().rotation.id, first);
+    assert_eq!((state.roots().rotation_period(), due_rotation(&state, near_its_end)), (None, None));
+    assert_eq!(state.roots().last_rotation().unwrap().rotation.id, first);
     done(&mut state, Command::RollBack { rotation: first });
-    assert_eq!(state.rotation().unwrap().root, Some(key_id("root 1")));
+    assert_eq!(state.roots().rotation().unwrap().root, Some(key_id("root 1")));
 }
 
 #[test]
@@ -416,7 +416,7 @@ fn a_root_that_was_made_while_the_clocks_were_ahead_is_rotated_away_from_by_itse
     while let Some(command) = planned(&state) {
         done(&mut state, command);
     }
-    assert_eq!((phases(&state), state.rotation_period()), (vec![("active", 2), ("retired", 1)], None));
+    assert_eq!((phases(&state), state.roots().rotation_period()), (vec![("active", 2), ("retired", 1)], None));
 
     assert_eq!(due_rotation(&state, START.plus(DAY * 400)), None, "it is valid then");
     let request = due_rotation(&state, START).unwrap();
@@ -427,7 +427,7 @@ fn a_root_that_was_made_while_the_clocks_were_ahead_is_rotated_away_from_by_itse
     assert_eq!(cause, Some(RotationCause::NotYetValid), "the log's time alone has reached it");
     rotate_to(&mut state, "root 3", "issuer 3");
     assert_eq!(due_rotation(&state, START), None);
-    let back = Command::RollBack { rotation: state.last_rotation().unwrap().rotation.id };
+    let back = Command::RollBack { rotation: state.roots().last_rotation().unwrap().rotation.id };
     assert!(refused(&mut state, back).contains("is not valid before"));
 }
 
@@ -438,7 +438,7 @@ fn a_secondary_that_has_not_followed_goes_on_through_a_roll_back_in_the_primary(
     hear(&mut secondary, &primary);
     rotate_to(&mut primary, "root 2", "issuer 2");
     hear(&mut secondary, &primary);
-    let id = primary.last_rotation().unwrap().rotation.id;
+    let id = primary.roots().last_rotation().unwrap().rotation.id;
     done(&mut primary, Command::RollBack { rotation: id });
     hear(&mut secondary, &primary);
     assert_eq!(phases(&secondary), [("active", 1), ("prepared", 0)], "its active root is prepared in the primary");
@@ -448,7 +448,7 @@ fn a_secondary_that_has_not_followed_goes_on_through_a_roll_back_in_the_primary(
     }
     hear(&mut secondary, &primary);
     assert_eq!(phases(&secondary), [("active", 3), ("retired", 2)]);
-    assert_eq!(secondary.pending_activation(), None);
+    assert_eq!(secondary.roots().pending_activation(), None);
 }
 
 #[test]
@@ -477,7 +477,7 @@ fn only_so_many_roots_drain() {
         let later = state.now().plus(HOUR / 60);
         propose(&mut state, later, Command::SetHalt { halted: false });
     }
-    let active = state.roots(Ca::Mesh).active().unwrap().made.id;
+    let active = state.roots().mesh().active().unwrap().made.id;
     let request = RotationRequest { expected_active: active, ..rotation_from("") };
     let refused = refused(&mut state, Command::StartRotation(Box::new(request)));
     assert!(refused.contains(&key_id("root 1").to_string()), "{refused}");

@@ -11,7 +11,7 @@ use carrack_authority::{
     id::{FeatureLevel, NodeId},
     levels::readers::Reader,
     member::Member,
-    root::{Ca, NewRoot},
+    root::NewRoot,
     spiffe::Name,
     takeover::{GenerationCertificate, Recovery},
     time::Timestamp,
@@ -115,8 +115,8 @@ impl Site {
             ..bootstrap().member
         };
 
-        let active = self.state.roots(Ca::Mesh).active().filter(|_| self.backup.cluster().primary().is_none());
-        let later_root = active.filter(|root| self.backup.roots(Ca::Mesh).find(&root.made.id).is_none());
+        let active = self.state.roots().mesh().active().filter(|_| self.backup.cluster().primary().is_none());
+        let later_root = active.filter(|root| self.backup.roots().mesh().find(&root.made.id).is_none());
 
         Operation::Recover {
             index,

@@ -160,7 +160,7 @@ fn an_id_that_could_be_given_again_is_refused() {
 #[test]
 fn two_active_roots_are_refused() {
     let mut records = records();
-    let root = full().roots(Ca::Mesh).active().cloned().unwrap();
+    let root = full().roots().mesh().active().cloned().unwrap();
     let mut second = Root::clone(&root);
     second.made.id = key_id("x");
     records.push(StateRecord::Root(Ca::Mesh, Arc::new(second)));

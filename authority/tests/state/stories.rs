@@ -231,7 +231,7 @@ fn roots_are_published_activated_and_sealed_anew() {
         let (root, expected_active) = (key_id(of), active.map(key_id));
         Command::ActivateRoot { ca: Ca::Mesh, root, expected: Revision(expected), expected_active }
     };
-    let at = |story: &Transcript, of: &str| story.state.roots(Ca::Mesh).find(&key_id(of)).unwrap().modified.0;
+    let at = |story: &Transcript, of: &str| story.state.roots().mesh().find(&key_id(of)).unwrap().modified.0;
     let seen = at(&story, "root 1");
     story.step("an unknown root", activate("root 9", seen, None));
     story.step("as it was before", activate("root 1", seen - 1, None));
@@ -417,7 +417,7 @@ fn issuing_follows_roots_issuers_and_configuration() {
     story.step("a leaf", record(issuance(1, "web", START)));
 
     story.title("the CA configuration");
-    let expected = story.state.ca_config().modified;
+    let expected = story.state.roots().ca_config().modified;
     let shorter = CaConfig { leaf_ttl: HOUR * 2, ..CaConfig::default() };
     story.step(
         "leaves of 2 h, as it was before",
@@ -458,7 +458,7 @@ fn issuing_follows_roots_issuers_and_configuration() {
     };
     story.step("a leaf of it, too early", record(leaf(3, "issuer 2")));
     story.step("a leaf of the former", record(leaf(4, "issuer a")));
-    let expected = story.state.roots(Ca::Mesh).find(&key_id("root 2")).unwrap().modified;
+    let expected = story.state.roots().mesh().find(&key_id("root 2")).unwrap().modified;
     let expected_active = Some(key_id("root 1"));
     story.step(
         "root 2 is active",

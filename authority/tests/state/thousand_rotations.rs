@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 use carrack_authority::{
-    Command, Outcome, State, issuance::Issuance, issuer::IssuerPhase, plan::rotate::prune, root::Ca,
-    rotation::RETIRED_MAX, time::Timestamp,
+    Command, Outcome, State, issuance::Issuance, issuer::IssuerPhase, plan::rotate::prune, rotation::RETIRED_MAX,
+    time::Timestamp,
 };
 
 use crate::{rotations::done, world::*};
 
 /// A leaf under the root that was rotated to last.
 fn issue(state: &mut State, number: u64) {
-    let active = state.roots(Ca::Mesh).active().unwrap().made.id;
+    let active = state.roots().mesh().active().unwrap().made.id;
     let live = state.issuers().find(|issuer| issuer.root == active && issuer.phase == IssuerPhase::Live).unwrap().id;
     let now = state.now();
     let record = Issuance { issuer: live, ..issuance(number, &format!("service-{}", number % 3), now) };
@@ -28,7 +28,7 @@ fn prune_all(state: &mut State) {
 }
 
 fn retired(state: &State) -> usize {
-    state.roots(Ca::Mesh).bundle().len() - 1
+    state.roots().mesh().bundle().len() - 1
 }
 
 /// The time passes, as the leader's clock tells it.
@@ -58,7 +58,7 @@ fn a_thousand_rotations_leave_no_more_behind_than_ten() {
         }
     }
     assert!(most < RETIRED_MAX, "{most}");
-    assert_eq!(state.roots(Ca::Mesh).activation(), 1001);
+    assert_eq!(state.roots().mesh().activation(), 1001);
     assert_eq!(sizes, [sizes[0]; 2], "retired roots and records after ten rotations, and after a thousand");
     assert_eq!(sizes[0].0, 0);
 }

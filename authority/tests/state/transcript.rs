@@ -70,9 +70,11 @@ impl Transcript {
             state.cluster().removed_members().map(|gone| format!("server {} `{}`: removed", gone.node, gone.name)),
         );
         for (ca, name) in [(Ca::Server, "server"), (Ca::Mesh, "mesh")] {
-            let phases = state.roots(ca).bundle().iter().map(|root| root.phase.as_str()).collect::<Vec<_>>();
-            assert!(state.roots(ca).bundle().iter().filter(|root| root.phase == RootPhase::Active).count() <= 1);
-            lines.push(format!("{name} roots: {phases:?}, activation {}", state.roots(ca).activation()));
+            let phases = state.roots().for_ca(ca).bundle().iter().map(|root| root.phase.as_str()).collect::<Vec<_>>();
+            assert!(
+                state.roots().for_ca(ca).bundle().iter().filter(|root| root.phase == RootPhase::Active).count() <= 1
+            );
+            lines.push(format!("{name} roots: {phases:?}, activation {}", state.roots().for_ca(ca).activation()));
         }
         for issuer in state.issuers() {
             let counts = state.issuances().counts(&issuer.id);

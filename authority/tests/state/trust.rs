@@ -127,21 +127,21 @@ fn a_datacenter_that_is_gone_keeps_no_key_waiting() {
 fn the_bundles_number_grows_exactly_when_its_content_changes() {
     let mut state = begun();
     done(&mut state, publish("dc1", 1, "a"));
-    let first = state.bundle_sequence();
+    let first = state.roots().bundle_sequence();
     assert!(first >= state.now().0 / 1000, "it grows after a return to an old copy too");
     done(&mut state, start_rotation("root 1"));
-    assert_eq!(state.bundle_sequence(), first);
+    assert_eq!(state.roots().bundle_sequence(), first);
     let published = publish_rotation_root(&state, "root 2");
     done(&mut state, published);
-    let second = state.bundle_sequence();
+    let second = state.roots().bundle_sequence();
     assert!(second > first);
     let bridged = bridge_to(&state, "root 2");
     done(&mut state, bridged);
-    assert_eq!(state.bundle_sequence(), second, "what is served beside a root is not in the bundle");
+    assert_eq!(state.roots().bundle_sequence(), second, "what is served beside a root is not in the bundle");
     done(&mut state, Command::DeleteJwtKey { key: key_id("a") });
-    assert!(state.bundle_sequence() > second);
+    assert!(state.roots().bundle_sequence() > second);
     let records: Vec<_> = state.to_records().collect();
-    assert_eq!(State::from_records(records).unwrap().bundle_sequence(), state.bundle_sequence());
+    assert_eq!(State::from_records(records).unwrap().roots().bundle_sequence(), state.roots().bundle_sequence());
 }
 
 pub(crate) fn bundle(trust_domain: &str, document: &str) -> FederatedBundle {

@@ -317,7 +317,7 @@ pub(crate) fn start_rotation(active: &str) -> Command {
 
 /// The root of the rotation under way, sealed to the recorded servers.
 pub(crate) fn publish_rotation_root(state: &State, root: &str) -> Command {
-    let rotation = state.rotation().unwrap();
+    let rotation = state.roots().rotation().unwrap();
     let recovery = Some("age1recovery".into());
     let sealed = SealedKey { ciphertext: der("sealed"), slots: state.cluster().sealing_slots(), recovery };
     let root = Box::new(new_root(root, START.minus(HOUR), Some(sealed)));
@@ -326,7 +326,7 @@ pub(crate) fn publish_rotation_root(state: &State, root: &str) -> Command {
 
 /// The bridge from the active root to another one, for as long as both live.
 pub(crate) fn bridge_to(state: &State, root: &str) -> Command {
-    let (active, new) = (state.roots(Ca::Mesh).active().unwrap(), state.roots(Ca::Mesh).find(&key_id(root)).unwrap());
+    let (active, new) = (state.roots().mesh().active().unwrap(), state.roots().mesh().find(&key_id(root)).unwrap());
     let bridge = CrossCert {
         certificate: der(&format!("bridge to {root}")),
         signed_by: active.made.id,
@@ -337,8 +337,8 @@ pub(crate) fn bridge_to(state: &State, root: &str) -> Command {
 }
 
 pub(crate) fn activate(state: &State, root: &str) -> Command {
-    let expected = state.roots(Ca::Mesh).find(&key_id(root)).unwrap().modified;
-    let expected_active = state.roots(Ca::Mesh).active().map(|root| root.made.id);
+    let expected = state.roots().mesh().find(&key_id(root)).unwrap().modified;
+    let expected_active = state.roots().mesh().active().map(|root| root.made.id);
     Command::ActivateRoot { ca: Ca::Mesh, root: key_id(root), expected, expected_active }
 }
 
@@ -352,7 +352,7 @@ pub(crate) fn issuer_under(state: &mut State, root: &str, issuer: &str) {
 
 /// Rotates to another root, without waiting for anybody.
 pub(crate) fn rotate_to(state: &mut State, root: &str, issuer: &str) {
-    let active = state.roots(Ca::Mesh).active().unwrap().made.id;
+    let active = state.roots().mesh().active().unwrap().made.id;
     let request = RotationRequest { expected_active: active, ..rotation_from("") };
     assert_eq!(propose(state, state.now(), Command::StartRotation(Box::new(request))), Outcome::Done);
     for step in [publish_rotation_root, bridge_to] {
@@ -362,7 +362,7 @@ pub(crate) fn rotate_to(state: &mut State, root: &str, issuer: &str) {
     issuer_under(state, root, issuer);
     let command = activate(state, root);
     assert_eq!(propose(state, state.now(), command), Outcome::Done);
-    let rotation = state.rotation().unwrap();
+    let rotation = state.roots().rotation().unwrap();
     let command = Command::FinishRotation { rotation: rotation.id, expected: rotation.modified };
     assert_eq!(propose(state, state.now(), command), Outcome::Done);
 }

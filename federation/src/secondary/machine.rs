@@ -14,7 +14,6 @@ use carrack_authority::{
     issuer::SignedIssuer,
     key::Der,
     plan::sign::{SignIssuer, requested_issuers},
-    root::Ca,
     rotation::{STANDING_REPORT_INTERVAL, Standing},
     time::Timestamp,
     x509::{
@@ -282,7 +281,7 @@ impl SecondaryMachine {
     /// are fetched again. Until the switch, the old root stayed active here regardless of its phase in the primary,
     /// where a rollback may have returned it to the prepared phase.
     fn check_activation_change(&mut self, state: &State) -> Option<Action> {
-        let activation = state.roots(Ca::Mesh).activation();
+        let activation = state.roots().mesh().activation();
         let before = std::mem::replace(&mut self.activation, activation);
         // The first activation arrives together with the roots, so they are already current.
         if before == activation || before == 0 {
@@ -354,8 +353,8 @@ impl SecondaryMachine {
     /// applies here.
     fn without_refused_roots(&mut self, state: &State, heard: ReplicationMessage) -> ReplicationMessage {
         let Change::CaAndSwitches(ca, switches) = &heard.change else { return heard };
-        let refused = state.root_refusal(ca);
-        let alone = refused.is_some().then(|| state.switches_only_change(ca, switches));
+        let refused = state.roots().root_refusal(state.cluster(), ca);
+        let alone = refused.is_some().then(|| state.roots().switches_only_change(state.cluster(), ca, switches));
         if refused != self.status.refused_roots {
             if let Some(refused) = &refused {
                 tracing::error!(reason = %refused.reason, "this secondary rejected the primary's root certificates; \
@@ -510,7 +509,7 @@ impl SecondaryMachine {
             reads: state.cluster().feature_level(),
             deleted_namespaces: state.namespaces_to_confirm(),
             jwt_keys: state.jwt_keys_to_confirm(),
-            refresh_hint: state.longest_refresh_hint(),
+            refresh_hint: state.roots().longest_refresh_hint(),
         };
         if self.announcing.is_due(now, verdict, |told, at| (*told == to_tell).then(|| at + ANNOUNCE_INTERVAL)) {
             verdict.actions.push(Action::Announce(to_tell));

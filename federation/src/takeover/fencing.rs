@@ -83,7 +83,7 @@ pub async fn fence_all(port: &dyn FencePort, lost: &LostServers, addresses: BTre
 
 /// Returns whether `certificate` proves that this datacenter was recovered on servers that are newer than `own`.
 pub fn is_superseded(state: &State, own: NodeId, certificate: &GenerationCertificate) -> bool {
-    let key = state.succession_key().and_then(|key| CertificateFacts::read(key.certificate.as_bytes()).ok());
+    let key = state.roots().succession_key().and_then(|key| CertificateFacts::read(key.certificate.as_bytes()).ok());
     let is_signed = key.zip(state.cluster().identity()).is_some_and(|(key, cluster)| {
         let message = GenerationCertificate::message(&cluster.id, certificate.first_node);
         verify_ecdsa_sha256(&key.public_key, &message, &certificate.signature).is_ok()

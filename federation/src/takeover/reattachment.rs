@@ -8,7 +8,6 @@ use carrack_authority::{
     federation::{Datacenter, DatacenterInfo, Table},
     id::FeatureLevel,
     levels::TAKEOVER,
-    root::Ca,
     time::Timestamp,
 };
 use futures::future::BoxFuture;
@@ -109,7 +108,7 @@ impl Reattachment<'_> {
         let is_successor = current.is_some_and(|current| current == primary.cluster || Some(current) == replaced);
         let name = primary.name.clone();
         self.commit(Command::Reattach { primary: Box::new(primary), is_successor }).await?;
-        let roots = state.roots(Ca::Mesh).bundle().into_iter().map(|root| root.made.id.to_string());
+        let roots = state.roots().mesh().bundle().into_iter().map(|root| root.made.id.to_string());
         tracing::warn!(
             primary = %name,
             former_primary_cluster = current.map(tracing::field::display),

@@ -24,7 +24,7 @@ use carrack_authority::{
     id::{KeyId, NodeId, Serial},
     key::{Der, KeyKind},
     leaf::NamesInUse,
-    root::{Ca, CrossCert, NewRoot, Root},
+    root::{CrossCert, NewRoot, Root},
     spiffe::{Name, TrustDomain},
     state::Cluster,
     time::Timestamp,
@@ -81,7 +81,7 @@ impl RootRequest {
     /// Builds the request for a datacenter's next root from its CA configuration. `what` makes the root's name unique
     /// within the datacenter.
     pub fn new(state: &State, cluster: &Cluster, now: Timestamp, what: impl fmt::Display) -> Self {
-        let config = &state.ca_config().config;
+        let config = &state.roots().ca_config().config;
         let (clocks, _) = state.cluster().clock().ca_validity(now, config.root_ttl);
         Self {
             trust_domain: cluster.trust_domain.clone(),
@@ -92,7 +92,7 @@ impl RootRequest {
             seal_to: SealRecipients { slots: state.cluster().sealing_slots(), recovery: cluster.recovery.clone() },
             name: format!("carrack-{}-{what}", cluster.id.simple()),
             lives_below: (config.leaf_ttl, config.intermediate_ttl),
-            bundle: state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect(),
+            bundle: state.roots().mesh().bundle().iter().map(|root| root.made.certificate.clone()).collect(),
             is_named_by_sha1: false,
             history: RootHistory::new(state),
             dns_names: NamesInUse::from_state(state),

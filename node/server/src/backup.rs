@@ -11,7 +11,7 @@ pub mod secrets;
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{State, root::Ca};
+use carrack_authority::State;
 use carrack_ports::Workers;
 use carrack_proto::stored::backup::BackupHead;
 use tokio::{
@@ -68,7 +68,7 @@ impl Backups {
 
 /// Returns a signed backup of `state`, as the bytes of its file.
 pub async fn save(context: &Arc<ServerContext>, state: State) -> Result<Vec<u8>, BackupError> {
-    let (Some(cluster), Some(root)) = (state.cluster().identity(), state.roots(Ca::Server).active().cloned()) else {
+    let (Some(cluster), Some(root)) = (state.cluster().identity(), state.roots().server().active().cloned()) else {
         return Err(BackupError::Save("this server has not received the datacenter's state yet".into()));
     };
     let head = BackupHead {

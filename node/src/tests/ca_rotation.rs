@@ -7,7 +7,7 @@ use carrack_authority::{
     id::{FeatureLevel, Revision},
     key::KeyKind,
     plan::rotate::due_rotation,
-    root::{Ca, Root},
+    root::Root,
     rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationControl, RotationRequest},
     time::Timestamp,
 };
@@ -94,9 +94,9 @@ async fn a_provider_is_wanted_by_its_name_and_one_that_signs_no_bridge_is_left_o
         "{}",
         refused.text
     );
-    assert_eq!(state(&datacenter).rotation(), None, "since {before}");
+    assert_eq!(state(&datacenter).roots().rotation(), None, "since {before}");
 
-    let mut root = Root::clone(state(&datacenter).roots(Ca::Mesh).active().unwrap());
+    let mut root = Root::clone(state(&datacenter).roots().mesh().active().unwrap());
     let (providers, now) = (&datacenter.server.context().providers, root.made.not_before);
     let (hour, found) = (Duration::from_secs(3600), state(&datacenter));
     let bridged = |root: &Root, now, may_be_without| {
@@ -125,7 +125,7 @@ async fn a_provider_is_wanted_by_its_name_and_one_that_signs_no_bridge_is_left_o
 }
 
 async fn wait_until_over(datacenter: &Datacenter) {
-    datacenter.until(|datacenter| datacenter.server.context().replica.state().state.rotation().is_none()).await;
+    datacenter.until(|datacenter| datacenter.server.context().replica.state().state.roots().rotation().is_none()).await;
 }
 
 fn state(datacenter: &Datacenter) -> State {
@@ -141,7 +141,7 @@ pub(super) async fn propose(datacenter: &Datacenter, command: Command) -> u64 {
 
 /// A rotation as a change of the configuration begins it, that stands still before it activates.
 async fn begin_paused(datacenter: &Datacenter, key_kind: KeyKind) -> Revision {
-    let active = state(datacenter).roots(Ca::Mesh).active().unwrap().made.clone();
+    let active = state(datacenter).roots().mesh().active().unwrap().made.clone();
     let request = RotationRequest {
         cause: RotationCause::Configuration,
         expected_active: active.id,
@@ -252,9 +252,12 @@ async fn a_ca_that_a_company_has_signed_is_not_rotated_away_from_by_itself() {
     assert_ne!(put(&own, 200).await.header("x-carrack-rotation"), "");
     wait_until_over(&datacenter).await;
     let after = state(&datacenter);
-    let above = after.roots(Ca::Mesh).active().unwrap().made.chain.len();
+    let above = after.roots().mesh().active().unwrap().made.chain.len();
     assert_eq!(above, 1, "what the company has signed, without its root");
-    assert_eq!((after.rotation_period(), due_rotation(&after, late(&after))), (before.rotation_period(), None));
+    assert_eq!(
+        (after.roots().rotation_period(), due_rotation(&after, late(&after))),
+        (before.roots().rotation_period(), None)
+    );
 
     assert_eq!(put(&own, 200).await.header("x-carrack-rotation"), "", "it is there");
     // A leaf under it lives on, and so it stays in the bundle when it is left.

@@ -8,7 +8,6 @@ use carrack_authority::{
     acl::{AccessorId, Token},
     formation::{initial_quorum, may_create_ca},
     id::Revision,
-    root::Ca,
 };
 use carrack_base::{config::FormationSettings, input_file::read_text, log};
 use carrack_raft::AppliedState;
@@ -111,7 +110,7 @@ impl Task for AfterInitialSetup {
 }
 
 fn has_ca(state: &State) -> bool {
-    !state.roots(Ca::Mesh).bundle().is_empty()
+    !state.roots().mesh().bundle().is_empty()
 }
 
 /// Checks the files that a new datacenter needs, so that a mistake stops the server before it creates anything.

@@ -13,7 +13,6 @@ use axum::http::StatusCode;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{
     id::{KeyId, RequestId},
-    root::Ca,
     time::Timestamp,
 };
 use carrack_server::context::ServerContext;
@@ -102,7 +101,7 @@ impl Sessions {
             Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)
         };
         let applied = self.context.replica.state();
-        let root = applied.state.roots(Ca::Server).active().ok_or_else(|| unavailable(&"it is not initialized"))?;
+        let root = applied.state.roots().server().active().ok_or_else(|| unavailable(&"it is not initialized"))?;
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, key)) = cached.as_ref().filter(|(id, _)| *id == root.made.id) {
             return Ok(key.clone());

@@ -87,7 +87,7 @@ impl Invariant for CoverageObserver {
         if !view.is_leader() {
             return;
         }
-        if view.state.rotation().is_some() {
+        if view.state.roots().rotation().is_some() {
             if *self.rotation_leader.get_or_insert(view.node) != view.node {
                 context.shared.mark(CoveragePoint::LeaderChangedInRotation);
             }
@@ -146,15 +146,19 @@ impl CoverageObserver {
             (Command::FinishRotation { .. }, Outcome::Done) => {
                 self.rotation_leader = None;
                 context.shared.mark(CoveragePoint::RootRotated);
-                if before.roots(Ca::Mesh).active().is_some_and(|root| root.made.key_kind.is_post_quantum()) {
+                if before.roots().mesh().active().is_some_and(|root| root.made.key_kind.is_post_quantum()) {
                     context.shared.mark(CoveragePoint::RotatedToMlDsa);
                 }
-                if let Some(rotation) = before.rotation()
+                if let Some(rotation) = before.roots().rotation()
                     && provider(before, Some(rotation.former)) != provider(before, rotation.root)
                 {
                     context.shared.mark(CoveragePoint::ProviderChanged);
                 }
-                if before.rotation().is_some_and(|it| !it.is_cross_signed && it.cause == RotationCause::Operator) {
+                if before
+                    .roots()
+                    .rotation()
+                    .is_some_and(|it| !it.is_cross_signed && it.cause == RotationCause::Operator)
+                {
                     context.shared.mark(CoveragePoint::RotatedWithoutBridge);
                 }
             }
@@ -164,7 +168,7 @@ impl CoverageObserver {
             (Command::FollowActivation { .. }, Outcome::Done) => context.shared.mark(CoveragePoint::ActivationFollowed),
             (Command::PruneServerRoot { .. }, Outcome::Done) => context.shared.mark(CoveragePoint::ServerCaRotated),
             (Command::PruneRoot { .. }, Outcome::Done) => context.shared.mark(CoveragePoint::RootPruned),
-            (Command::RollBack { .. }, Outcome::Done) => context.shared.mark(match applied.after.rotation() {
+            (Command::RollBack { .. }, Outcome::Done) => context.shared.mark(match applied.after.roots().rotation() {
                 Some(_) => CoveragePoint::RotationRolledBack,
                 None => CoveragePoint::RotationAbandoned,
             }),
@@ -182,7 +186,7 @@ impl CoverageObserver {
 
 /// Returns the CA provider that holds a root's key.
 fn provider(state: &State, root: Option<KeyId>) -> Option<&str> {
-    root.and_then(|root| state.roots(Ca::Mesh).find(&root)).map(|root| &*root.made.provider)
+    root.and_then(|root| state.roots().mesh().find(&root)).map(|root| &*root.made.provider)
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use carrack_authority::{
     Outcome, State,
     crl::subscriber::SubscriberId,
     id::{KeyId, NodeId, Revision, Serial},
-    root::Ca,
     spiffe::Name,
     time::Timestamp,
     x509::CertificateFacts,
@@ -154,8 +153,8 @@ impl CrlModel {
         let (before, after, now) = (&applied.before, &applied.after, applied.after.now());
         self.states.insert(datacenter, after.clone());
         self.latest_time = self.latest_time.max(now);
-        let roots = before.roots(Ca::Mesh).bundle().into_iter().map(|root| root.made.id);
-        self.withdrawn.extend(roots.filter(|root| after.roots(Ca::Mesh).find(root).is_none()));
+        let roots = before.roots().mesh().bundle().into_iter().map(|root| root.made.id);
+        self.withdrawn.extend(roots.filter(|root| after.roots().mesh().find(root).is_none()));
         self.withdrawn.extend(after.revoked_issuers().all().map(|revoked| revoked.issuer));
         for issuer in after.issuers() {
             let history = self.issuers.entry(issuer.id).or_insert_with(|| {

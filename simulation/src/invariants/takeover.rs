@@ -11,7 +11,7 @@ use carrack_authority::{
     acl::AccessorId,
     id::{KeyId, Serial},
     key::Der,
-    root::{Ca, RootPhase},
+    root::RootPhase,
     spiffe::TrustDomain,
     state::{StateRecord, survival::Handback},
     time::Timestamp,
@@ -42,7 +42,7 @@ pub(crate) enum Subject {
 
 impl Subject {
     pub(crate) fn is_trusted_by(&self, state: &State) -> bool {
-        let has_root = |id| state.roots(Ca::Mesh).find(id).is_some();
+        let has_root = |id| state.roots().mesh().find(id).is_some();
         match self {
             Self::Token(accessor) => state.acl().token(*accessor, state.now()).is_some(),
             Self::Leaf(serial, _) => state.revocations().find_by_serial(serial).is_none(),
@@ -88,10 +88,10 @@ impl TakeoverRecord {
             self.detached.insert(datacenter);
             return;
         };
-        let newer = self.seen_roots.iter().filter(|id| backup.roots(Ca::Mesh).find(id).is_none());
+        let newer = self.seen_roots.iter().filter(|id| backup.roots().mesh().find(id).is_none());
         self.roots_after_backup = newer.copied().collect();
         let was_activated = |id: &KeyId| {
-            let mut roots = self.states.values().filter_map(|state| state.roots(Ca::Mesh).find(id));
+            let mut roots = self.states.values().filter_map(|state| state.roots().mesh().find(id));
             roots.any(|root| root.phase != RootPhase::Prepared)
         };
         self.forgotten_roots.extend(self.roots_after_backup.iter().filter(|id| !was_activated(id)));
@@ -125,7 +125,7 @@ impl TakeoverInvariants {
                 super::crl_model::observe(shared, server.datacenter, &applied);
             } else if !server.belongs() {
                 let record = &mut shared.book().takeover;
-                let roots = applied.after.roots(Ca::Mesh).bundle();
+                let roots = applied.after.roots().mesh().bundle();
                 let new = roots.iter().map(|root| root.made.id).filter(|id| record.seen_roots.insert(*id));
                 record.forgotten_roots.extend(Vec::from_iter(new));
             }
@@ -140,7 +140,7 @@ impl TakeoverInvariants {
         book.stolen.observe(if after.cluster().primary().is_none() { PRIMARY } else { PRIMARY + 1 }, applied);
         let record = &mut book.takeover;
         record.states.insert(datacenter, after.clone());
-        record.seen_roots.extend(after.roots(Ca::Mesh).bundle().iter().map(|root| root.made.id));
+        record.seen_roots.extend(after.roots().mesh().bundle().iter().map(|root| root.made.id));
         for (subject, committed) in &mut record.withdrawals {
             match (subject.is_trusted_by(before), subject.is_trusted_by(after)) {
                 (true, false) => committed.extend([datacenter]),
@@ -164,7 +164,7 @@ impl TakeoverInvariants {
                     shared.mark(CoveragePoint::HoldExpired);
                 }
                 (Command::PruneRoot { root, .. }, Outcome::Done)
-                    if self.inherited_roots.contains(root) && before.tainted(root).is_none() =>
+                    if self.inherited_roots.contains(root) && before.roots().tainted(root).is_none() =>
                 {
                     shared.violate("restored_root_stays_trusted", format!("{name} pruned the inherited root {root}"));
                 }

@@ -6,7 +6,6 @@ use carrack_authority::{
     Command, State,
     acl::annotations::{AclObject, WrittenForm},
     import::{ImportChange, ImportStep, Migration},
-    root::Ca,
 };
 use rand::RngExt;
 use uuid::Uuid;
@@ -26,7 +25,7 @@ const LAST_IMPORT: u32 = 80;
 pub(super) fn run(seed: Seed) -> Result<(), Violation> {
     let random = &mut seed.stream("migration");
     let primary = &mut Datacenter::new(random, START)?;
-    let root = primary.state.roots(Ca::Mesh).active().expect("the primary has no active root").made.id;
+    let root = primary.state.roots().mesh().active().expect("the primary has no active root").made.id;
     let (tokens, mut deleted) = ([(); 4].map(|()| new_token(random)), BTreeSet::new());
     // Each step advances cluster time by 30 s, because the state machine treats a longer gap as a clock jump.
     let tick = DAY / 2880;
@@ -55,7 +54,7 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
             _ => Operator { primary, random, now }.rotate()?,
         }
         let is_needed = now <= START.plus(tick * LAST_IMPORT + leaf_ttl);
-        let is_trusted = primary.state.roots(Ca::Mesh).find(&root).is_some();
+        let is_trusted = primary.state.roots().mesh().find(&root).is_some();
         ensure(is_trusted || !is_needed, "consul_root_stays_trusted", || {
             format!("Consul's root was pruned at step {step}, before its last leaf expired")
         })?;

@@ -30,10 +30,10 @@ impl Operator<'_> {
 
     /// Takes the next step of a forced root rotation, or starts a rotation if none is in progress.
     pub(super) fn rotate(&mut self) -> Result<(), Rejection> {
-        let (state, roots) = (&self.primary.state, self.primary.state.roots(Ca::Mesh));
+        let (state, roots) = (&self.primary.state, self.primary.state.roots().mesh());
         let active = roots.active().expect("the primary has no active root").made.id;
-        let Some(running) = state.rotation() else {
-            if state.check_may_rotate().is_err() {
+        let Some(running) = state.roots().rotation() else {
+            if state.roots().check_may_rotate(state.cluster()).is_err() {
                 return Ok(());
             }
             return self.apply(Command::StartRotation(Box::new(RotationRequest {
@@ -53,7 +53,7 @@ impl Operator<'_> {
             _ if running.activated_at.is_some() => Command::FinishRotation { rotation, expected },
             None => {
                 let mut root = Box::new(new_root(self.random, self.now));
-                root.key_kind = state.ca_config().config.key_kind;
+                root.key_kind = state.roots().ca_config().config.key_kind;
                 Command::PublishRotationRoot { rotation, expected, root }
             }
             Some(root) => {

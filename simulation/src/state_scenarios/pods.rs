@@ -10,7 +10,7 @@ use carrack_authority::{
     issuance::{Grant, Keeper, ServiceAccount},
     login::{AuthMethod, KUBERNETES, PodBundle},
     plan::rotate::{RotationStep, rotate},
-    root::{Ca, Root},
+    root::Root,
 };
 use rand::RngExt;
 
@@ -44,7 +44,7 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
     let grant = Grant::ServiceAccount(ServiceAccount { method: name("k8s"), name: "shop/web".into() }.into());
     for step in 0..STEPS {
         let now = START.plus(Duration::from_secs(step.into()));
-        let roots = primary.state.roots(Ca::Mesh).clone();
+        let roots = primary.state.roots().mesh().clone();
         match if step == 0 { 0 } else { random.random_range(0..8) } {
             0 => {
                 stored = roots.bundle().iter().map(|root| root.made.id).collect();
@@ -66,12 +66,13 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
             }
         }
         let is_consistent = |root: &Arc<Root>| {
-            primary.state.issuer_key_kind(&root.made.id).is_post_quantum() == root.made.key_kind.is_post_quantum()
+            primary.state.roots().issuer_key_kind(&root.made.id).is_post_quantum()
+                == root.made.key_kind.is_post_quantum()
         };
         ensure(roots.bundle().iter().all(is_consistent), "issuer_key_matches_root", || {
             format!("step {step}: only one of a root and its issuer key is post-quantum")
         })?;
-        let pending = primary.state.rotation().filter(|rotation| rotation.activated_at.is_none());
+        let pending = primary.state.roots().rotation().filter(|rotation| rotation.activated_at.is_none());
         let Some(next) = pending.and_then(|rotation| rotation.root) else { continue };
         if !primary.state.has_issuer(node, &next) {
             let bundle = primary.revision();

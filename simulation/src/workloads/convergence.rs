@@ -13,7 +13,7 @@ use carrack_authority::{
         readers::{is_readable, is_token_readable},
     },
     revocation::Revocation,
-    root::{Ca, Root, RootPhase},
+    root::{Root, RootPhase},
     service_names::AssignedNames,
     time::Timestamp,
 };
@@ -60,7 +60,7 @@ fn without_local_fields(datacenter: &Datacenter) -> Datacenter {
 
 /// Returns the sequence number of the last root activation that a datacenter has replicated.
 fn replicated_activation(state: &State) -> u64 {
-    state.pending_activation().map_or_else(|| state.roots(Ca::Mesh).activation(), |pending| pending.activation)
+    state.roots().pending_activation().map_or_else(|| state.roots().mesh().activation(), |pending| pending.activation)
 }
 
 /// Returns the first difference between a table in the primary and a secondary's replica. Revisions and timestamps that
@@ -74,8 +74,10 @@ pub(crate) fn first_difference(
 ) -> Option<String> {
     let (created, modified) = (Revision(0), Revision(0));
     match table {
-        Table::Ca if primary.ca_config().config != secondary.ca_config().config => Some("the configuration".into()),
-        Table::Ca if primary.roots(Ca::Mesh).activation() != replicated_activation(secondary) => {
+        Table::Ca if primary.roots().ca_config().config != secondary.roots().ca_config().config => {
+            Some("the configuration".into())
+        }
+        Table::Ca if primary.roots().mesh().activation() != replicated_activation(secondary) => {
             Some("the number of the last activation".into())
         }
         Table::Ca if primary.cluster().is_halted() != secondary.cluster().is_primary_halted() => {
@@ -83,7 +85,7 @@ pub(crate) fn first_difference(
         }
         Table::Ca => {
             // Until a secondary activates the new root, its roots keep their old phases, so phases are not compared.
-            let has_activated = secondary.pending_activation().is_none();
+            let has_activated = secondary.roots().pending_activation().is_none();
             let normalize = |root: &Root| {
                 let mut root = Root { created, modified, phase_since: Timestamp::EPOCH, ..root.clone() };
                 root.made.sealed_key = None;
@@ -98,7 +100,7 @@ pub(crate) fn first_difference(
                 root
             };
             let roots = |state: &State| -> BTreeMap<_, _> {
-                state.roots(Ca::Mesh).bundle().iter().map(|root| (root.made.id, normalize(root))).collect()
+                state.roots().mesh().bundle().iter().map(|root| (root.made.id, normalize(root))).collect()
             };
             first_differing_key(&roots(primary), &roots(secondary)).map(|root| format!("root {root}"))
         }
@@ -170,8 +172,8 @@ pub(crate) fn first_difference(
         Table::RevokedIssuers => {
             // A revocation is deleted when its root is no longer trusted, and roots are replicated in another table.
             let has = |state: &State, root: &KeyId| match state.cluster().supports(EXPOSURE) {
-                true => state.trusted_roots().contains(root),
-                false => state.roots(Ca::Mesh).find(root).is_some(),
+                true => state.roots().trusted_roots(state.cluster()).contains(root),
+                false => state.roots().mesh().find(root).is_some(),
             };
             let is_leaving = |root: &KeyId| has(secondary, root) && !has(primary, root);
             let now = primary.now().max(secondary.now());

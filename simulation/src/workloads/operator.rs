@@ -12,7 +12,7 @@ mod theft;
 use std::{sync::Arc, time::Duration};
 
 use carrack_agent::enroll::agent_token::AgentTokenText;
-use carrack_authority::{issuer::IssuerPhase, root::Ca, time::format_go_duration, x509::pem};
+use carrack_authority::{issuer::IssuerPhase, time::format_go_duration, x509::pem};
 use carrack_server::enroll::{
     federation_token::FederationTokenText, join_token::JoinTokenText, one_time_token::TOKEN_TTL_DEFAULT,
 };
@@ -109,12 +109,12 @@ impl Operator {
     /// Waits until a datacenter's first server has an active root, and creates a client that trusts its server CA.
     async fn wait_for_first_server(&mut self, datacenter: usize) -> Result<Arc<Server>, String> {
         let first = self.shared.servers_of(datacenter).next().ok_or("a datacenter has no server")?.clone();
-        while first.context().is_none_or(|context| context.replica.state().state.roots(Ca::Mesh).active().is_none()) {
+        while first.context().is_none_or(|context| context.replica.state().state.roots().mesh().active().is_none()) {
             sleep(POLL_INTERVAL).await;
         }
         let context = first.context().ok_or("the first server stopped while its datacenter was forming")?;
         let state = context.replica.state().state.clone();
-        let roots = state.roots(Ca::Server).bundle();
+        let roots = state.roots().server().bundle();
         let roots: Vec<_> = roots.iter().map(|root| root.made.certificate.clone()).collect();
         let server_ca = pem::encode_certificates(&roots);
         self.clients.push(Client::new(&self.shared, &server_ca, self.shared.operator_token()));

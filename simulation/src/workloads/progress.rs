@@ -123,7 +123,8 @@ fn are_rotations_done(state: &State) -> bool {
     let mut next = state.compromised_servers().map(|server| respond(state, server));
     let has_responded =
         next.all(|it| matches!(it, CompromiseStep::Wait(CompromiseBlocker::Clocks | CompromiseBlocker::BundleFull)));
-    state.cluster().is_halted() || (state.rotation().is_none() && state.pending_activation().is_none() && has_responded)
+    state.cluster().is_halted()
+        || (state.roots().rotation().is_none() && state.roots().pending_activation().is_none() && has_responded)
 }
 
 /// Returns whether a server's issuer and server certificate have more than a third of their lifetimes left. Both are
@@ -137,7 +138,7 @@ fn has_renewed(shared: &RunContext, context: &ServerContext) -> bool {
         |valid_from: Timestamp, expires_at: Timestamp| expires_at.since(now) > expires_at.since(valid_from) / 3;
     // An issuer that was signed while the clocks were behind cluster time is backdated by the difference, which does
     // not count as part of its lifetime.
-    let signed_at = |issuer: &Issuer| issuer.not_after.minus(applied.state.ca_config().config.intermediate_ttl);
+    let signed_at = |issuer: &Issuer| issuer.not_after.minus(applied.state.roots().ca_config().config.intermediate_ttl);
     // If the primary's clocks are behind, an issuer has used part of its lifetime when it arrives. The secondary renews
     // it after half of the remainder.
     let received_at =

@@ -9,7 +9,6 @@ use carrack_authority::{
     State,
     id::{KeyId, Revision},
     key::Der,
-    root::Ca,
     rotation::{Rotation, RotationCause},
     time::Timestamp,
     x509::CertificateFacts,
@@ -30,15 +29,15 @@ pub(crate) struct RootLineage {
 impl RootLineage {
     /// Records the root changes that one log entry has made in a datacenter.
     pub(crate) fn note(&mut self, datacenter: usize, before: &State, after: &State) {
-        for root in after.roots(Ca::Mesh).bundle() {
+        for root in after.roots().mesh().bundle() {
             self.note_published(datacenter, root.made.id, root.created);
             self.not_before_times.insert(root.made.id, root.made.not_before);
         }
-        let previous = before.roots(Ca::Mesh).bundle().into_iter().map(|root| root.made.id);
-        let compromised = previous.filter(|root| before.tainted(root).is_some_and(|it| it.is_compromised));
+        let previous = before.roots().mesh().bundle().into_iter().map(|root| root.made.id);
+        let compromised = previous.filter(|root| before.roots().tainted(root).is_some_and(|it| it.is_compromised));
         self.removed_as_compromised
-            .extend(compromised.filter(|root| datacenter == PRIMARY && after.roots(Ca::Mesh).find(root).is_none()));
-        let active = |state: &State| state.roots(Ca::Mesh).active().map(|root| root.made.id);
+            .extend(compromised.filter(|root| datacenter == PRIMARY && after.roots().mesh().find(root).is_none()));
+        let active = |state: &State| state.roots().mesh().active().map(|root| root.made.id);
         // Only the primary's activations are recorded, because a secondary may skip some.
         if let (PRIMARY, Some(previous), Some(active)) = (datacenter, active(before), active(after))
             && previous != active
@@ -48,7 +47,7 @@ impl RootLineage {
             // a rollback reactivates keeps its earlier cross-signed certificate.
             let skips_cross_signing =
                 |rotation: &Rotation| !rotation.is_cross_signed && rotation.cause != RotationCause::RollBack;
-            if after.rotation().is_some_and(|it| it.root == Some(active) && skips_cross_signing(it)) {
+            if after.roots().rotation().is_some_and(|it| it.root == Some(active) && skips_cross_signing(it)) {
                 self.not_cross_signed.insert(active);
             }
         }
@@ -67,8 +66,8 @@ impl RootLineage {
 
     /// Records that an operator's revocation has removed roots from the primary's trust bundle.
     pub(crate) fn note_revocation(&mut self, before: &State, after: &State) {
-        let previous = before.roots(Ca::Mesh).bundle().into_iter().map(|root| root.made.id);
-        self.removed_as_compromised.extend(previous.filter(|root| after.roots(Ca::Mesh).find(root).is_none()));
+        let previous = before.roots().mesh().bundle().into_iter().map(|root| root.made.id);
+        self.removed_as_compromised.extend(previous.filter(|root| after.roots().mesh().find(root).is_none()));
     }
 
     /// Returns whether the primary has removed a root from the trust bundle because it is compromised or revoked.

@@ -71,7 +71,7 @@ fn with_head(archive: &[u8], schema: Schema, head: &BackupHead) -> Vec<u8> {
 fn forged(archive: &[u8], recipient: &str) -> Vec<u8> {
     let Backup { head, .. } = Backup::verify(archive).expect("failed to verify the backup");
     let state = Backup::verify(archive).and_then(|backup| backup.state()).expect("failed to read the backup's state");
-    let mut root = Root::clone(state.roots(Ca::Server).active().expect("the backup has no active server CA"));
+    let mut root = Root::clone(state.roots().server().active().expect("the backup has no active server CA"));
     let key = AwsLcKeyFactory.generate(root.made.key_kind).expect("failed to generate a key");
     let signer = AwsLcKeyFactory.signer(&key).expect("failed to create a signer for the key");
     let profile = ServerRootProfile {

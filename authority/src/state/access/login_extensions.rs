@@ -88,7 +88,7 @@ impl State {
         let Some(method) = self.extending_method(&token) else { return };
         // Avoid rewriting the token for every certificate in a burst. Renewals happen at half of the TTL, so this
         // threshold still catches them.
-        if token.expires_at.is_some_and(|end| end.since(change.now) > self.leaf_ttl() * 3 / 4) {
+        if token.expires_at.is_some_and(|end| end.since(change.now) > self.roots.leaf_ttl() * 3 / 4) {
             return;
         }
         match self.access.acl.recorded_logins.get(accessor) {
@@ -144,7 +144,7 @@ impl State {
     }
 
     fn put_extended_token(&mut self, change: &mut ApplyContext, token: Token) {
-        let expires_at = token.expires_at.max(Some(change.now.plus(self.leaf_ttl())));
+        let expires_at = token.expires_at.max(Some(change.now.plus(self.roots.leaf_ttl())));
         self.publish_token_change(change, token.accessor, token.is_local);
         self.access.acl.put_token(Arc::new(Token { expires_at, modified: change.revision(), ..token }));
     }

@@ -46,7 +46,7 @@ impl State {
 
         let mut next = Migration { finished_at: None, ..migration.clone() };
         if let Some(former) = &self.access.migration {
-            next.roots.extend(former.roots.iter().filter(|key| self.root_with_key(key).is_some()));
+            next.roots.extend(former.roots.iter().filter(|key| self.roots.root_with_key(key).is_some()));
             next.leaf_ttl = next.leaf_ttl.max(former.leaf_ttl);
             next.consul_index = next.consul_index.max(former.consul_index);
         }

@@ -67,7 +67,7 @@ impl State {
             && deletion.unconfirmed.is_empty()
             && deletion.free_at.is_none()
         {
-            deletion.free_at = Some(change.now.plus(self.leaf_ttl()));
+            deletion.free_at = Some(change.now.plus(self.roots.leaf_ttl()));
         }
         Ok(())
     }

@@ -18,14 +18,18 @@ impl State {
     }
 
     pub fn pod_bundle_has_active_root(&self, method: &Name) -> bool {
-        self.pod_bundle(method).zip(self.mesh().active()).is_some_and(|(roots, root)| roots.contains(&root.made.id))
+        self.pod_bundle(method)
+            .zip(self.roots.mesh().active())
+            .is_some_and(|(roots, root)| roots.contains(&root.made.id))
     }
 
     /// Returns the auth methods whose ClusterTrustBundle delays the activation of `root`. A secondary does not wait
     /// once the primary has activated the root, so that an unreachable cluster cannot block a forced activation.
     pub(crate) fn pod_bundles_without(&self, root: &Root) -> Vec<Name> {
         let id = root.made.id;
-        if root.phase != RootPhase::Prepared || self.pending_activation().is_some_and(|pending| pending.root == id) {
+        if root.phase != RootPhase::Prepared
+            || self.roots.pending_activation().is_some_and(|pending| pending.root == id)
+        {
             return Vec::new();
         }
         let outdated = self.access.logins.pod_bundles.iter().filter(|(_, roots)| !roots.contains(&id));

@@ -6,7 +6,7 @@ use crate::{
     key::REQUEST_BYTES_MAX,
     member::{ServerCertificate, ServerCertificateRequest},
     outcome::{Outcome, Rejection},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, RootsState, check},
 };
 
 impl ClusterState {
@@ -27,17 +27,16 @@ impl ClusterState {
         let request = ServerCertificateRequest { revision, ..request.clone() };
         self.change_member(change, node, |member| member.request = Some(request))
     }
-}
 
-impl State {
     pub(in crate::state) fn record_server_certificate(
         &mut self,
         change: &mut ApplyContext,
+        roots: &RootsState,
         node: NodeId,
         expected: Revision,
         certificate: &ServerCertificate,
     ) -> Result<Outcome, Rejection> {
-        let member = self.cluster.require_member(node)?;
+        let member = self.require_member(node)?;
         if member.certificate.as_ref() == Some(certificate) {
             return Ok(Outcome::Done);
         }
@@ -51,10 +50,10 @@ impl State {
                 "the certificate's public key does not match the certificate request",
             ));
         }
-        self.check_server_certificate(change, certificate)?;
+        roots.check_server_certificate(change, certificate)?;
         let replaced = member.certificate.as_ref().map(|certificate| certificate.public_key);
         let replaced = replaced.filter(|key| *key != certificate.public_key);
-        self.cluster.change_member(change, node, |member| {
+        self.change_member(change, node, |member| {
             member.former_key = replaced.or(member.former_key);
             member.certificate = Some(certificate.clone());
             member.request = None;

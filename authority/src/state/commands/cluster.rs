@@ -36,8 +36,8 @@ impl State {
 
         // A timestamp in the future would make a report look fresh until cluster time reached it.
         self.federation.clamp_sync_times(target);
-        self.clamp_report_times(target);
-        self.restart_partner_wait(change);
+        self.roots.clamp_report_times(target);
+        self.roots.restart_partner_wait(change);
         Ok(Outcome::Done)
     }
 
@@ -58,7 +58,7 @@ impl State {
         }
 
         self.cluster.create_identity(change, bootstrap, primary);
-        self.create_server_ca(change, bootstrap);
+        self.roots.create_server_ca(change, bootstrap);
         if let Some(primary) = primary {
             self.federation.add_primary(change, primary);
         }
@@ -78,10 +78,10 @@ impl State {
 
         self.cluster.set_feature_level(change, expected, level)?;
 
-        self.ban_tainted_roots(change);
-        self.share_banned_keys(change);
+        self.roots.ban_tainted_roots(change, &self.cluster);
+        self.roots.share_banned_keys(change, &self.cluster);
         if former < EXPOSURE && level >= EXPOSURE {
-            self.start_recording_exposure(former);
+            self.roots.start_recording_exposure(&self.cluster, &self.revisions, former);
             let removals = self.unrecorded_removals();
             self.start_recording_removals(change, removals);
         }
@@ -97,7 +97,7 @@ impl State {
         recipients: &BTreeSet<String>,
     ) -> Result<Outcome, Rejection> {
         if self.cluster.replace_recovery_recipients(change, recipients)? {
-            self.discard_succession_key(change);
+            self.roots.discard_succession_key(change);
         }
         Ok(Outcome::Done)
     }

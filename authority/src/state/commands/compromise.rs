@@ -29,11 +29,12 @@ impl State {
         self.check_compromised_capacity()?;
         self.put_compromised(change, datacenter, node, reason);
         self.distrust_jwt_keys(change, datacenter, node);
-        let former = self.former_issuers().filter(|issuer| issuer.datacenter == *datacenter && issuer.node == node);
+        let former =
+            self.roots.former_issuers().filter(|issuer| issuer.datacenter == *datacenter && issuer.node == node);
         for root in Vec::from_iter(former.filter(|issuer| issuer.not_after >= change.ended_by).map(|it| it.root)) {
-            self.mark_root_revoked(change, &root);
+            self.roots.mark_root_revoked(change, &root);
         }
-        self.report_incomplete_histories(change, Timestamp(u64::MAX));
+        self.roots.report_incomplete_histories(change, &self.cluster, Timestamp(u64::MAX));
         let cluster = self.cluster_of(datacenter).filter(|_| self.cluster.supports(EXPOSURE));
         if let Some(server) = cluster.map(|cluster| RevokedServer { cluster, node }) {
             self.record_revoked_server(change, server);

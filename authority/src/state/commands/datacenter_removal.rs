@@ -29,7 +29,7 @@ impl State {
         match self.federation.datacenters.remove(name) {
             Some(gone) => {
                 self.cluster.readers.remove(&Reader::Datacenter(name.clone(), gone.cluster));
-                self.remove_refresh_hint(&BundleHost::Datacenter(name.clone(), gone.cluster));
+                self.roots.remove_refresh_hint(&BundleHost::Datacenter(name.clone(), gone.cluster));
                 self.remove_jwt_publisher(change, name);
                 change.touch(WatchKey::Datacenters);
             }
@@ -76,7 +76,7 @@ impl State {
         if is_new {
             self.push_removal(change, RemovedDatacenter { created: change.revision(), ..removed.clone() });
         }
-        let reason = reason.filter(|_| is_member || !is_new || self.is_still_trusted(removed));
+        let reason = reason.filter(|_| is_member || !is_new || self.roots.is_still_trusted(&self.cluster, removed));
         reason.map_or(Ok(()), |reason| self.revoke_datacenter(change, &removed.name, is_member, reason).map(drop))
     }
 
@@ -99,11 +99,11 @@ impl State {
             for issuer in self.accepted_issuers_of(&removed).into_iter().take(capacity) {
                 self.put_revoked_issuer(change, issuer, reason);
             }
-            for root in removed.roots.iter().filter(|root| self.mesh().find(root).is_none()).collect::<Vec<_>>() {
-                self.mark_root_revoked(change, root);
+            for root in removed.roots.iter().filter(|root| self.roots.mesh().find(root).is_none()).collect::<Vec<_>>() {
+                self.roots.mark_root_revoked(change, root);
             }
         }
-        self.report_incomplete_histories(change, Timestamp(u64::MAX));
+        self.roots.report_incomplete_histories(change, &self.cluster, Timestamp(u64::MAX));
         Ok(Outcome::Done)
     }
 }

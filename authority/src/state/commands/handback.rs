@@ -33,7 +33,7 @@ impl State {
             HandbackPart::Ca { position, table, controls } => return self.merge_ca(change, *position, table, controls),
             HandbackPart::CrossSignatures(all) => {
                 check::at_most("cross-signatures", all.len(), CROSS_SIGNATURES_MAX)?;
-                all.iter().for_each(|signature| self.merge_cross_signature(signature));
+                all.iter().for_each(|signature| self.roots.merge_cross_signature(&self.cluster, signature));
                 change.touch(WatchKey::Roots(Ca::Mesh));
                 change.touch(WatchKey::RevokedIssuers);
             }
@@ -83,23 +83,23 @@ impl State {
         let Some(takeover) = self.takeover().cloned().filter(|it| position > it.position.ca) else {
             return Ok(Outcome::Done);
         };
-        self.check_handed_back_ca(table, controls)?;
+        self.roots.check_handed_back_ca(table, controls)?;
         // The changes are applied to copies, so that a rejected change discards the earlier ones.
         let (mut merged, mut merging) = (self.clone(), change.clone());
         merged.advance_ca_position(position);
-        if merged.rotation().is_some_and(|rotation| rotation.id < takeover.revision) {
+        if merged.roots.rotation().is_some_and(|rotation| rotation.id < takeover.revision) {
             merged.cancel_rotation(&mut merging);
         }
         merged.merge_roots(&mut merging, &takeover.roots, table, &self.lineage_of_copy(position))?;
         for tainted in &controls.tainted {
-            if merged.mesh().find(&tainted.root).is_some_and(|root| root.phase == RootPhase::Retired) {
-                merged.put_tainted(&mut merging, tainted.clone());
+            if merged.roots.mesh().find(&tainted.root).is_some_and(|root| root.phase == RootPhase::Retired) {
+                merged.roots.put_tainted(&mut merging, &merged.cluster, tainted.clone());
             }
         }
         if controls.is_halted {
             merged.cluster.set_halt(&mut merging, true);
         }
-        if let Some(active) = table.roots.iter().find(|root| merged.is_active(&root.made.id)) {
+        if let Some(active) = table.roots.iter().find(|root| merged.roots.is_active(&root.made.id)) {
             merged.rotate_if_key_is_lost(&mut merging, &active.made)?;
         }
         (*self, *change) = (merged, merging);
@@ -115,15 +115,15 @@ impl State {
         table: &CaTable,
         lineage: &Lineage,
     ) -> Result<(), Rejection> {
-        let was_known = |id: &&KeyId| self.mesh().find(id).is_none_or(|root| !lineage.has_skipped(root.created));
+        let was_known = |id: &&KeyId| self.roots.mesh().find(id).is_none_or(|root| !lineage.has_skipped(root.created));
         let missing = inherited.iter().filter(|id| table.roots.iter().all(|root| root.made.id != **id));
         let missing = Vec::from_iter(missing.filter(was_known));
         let drop_missing = |state: &mut Self, change: &mut ApplyContext| {
             for id in &missing {
-                if !state.is_active(id) {
-                    state.ban_root_key(change, id);
+                if !state.roots.is_active(id) {
+                    state.roots.ban_root_key(change, &state.cluster, id);
                     // A secondary below feature level 4 cannot report whether the root was revoked or only pruned.
-                    state.warn_signers_of(id, RootWarning::UnknownCrossSignatures);
+                    state.roots.warn_signers_of(&state.cluster, id, RootWarning::UnknownCrossSignatures);
                     state.drop_root(change, id);
                 }
             }
@@ -131,31 +131,37 @@ impl State {
         drop_missing(self, change);
         let was_activated = |root: &&Root| root.phase != RootPhase::Prepared;
         for root in table.roots.iter().filter(was_activated) {
-            let made = match self.external_provider(&root.made.provider).is_some() {
+            let made = match self.roots.external_provider(&root.made.provider).is_some() {
                 true => NewRoot { sealed_key: None, ..root.made.clone() },
                 false => root.made.without_key(),
             };
             // A banned root or a full trust bundle must not block the revocations in the later parts.
-            if self.check_not_banned(&made).is_ok() && self.mesh().roots.len() < ROOTS_MAX {
+            if self.roots.check_not_banned(&self.cluster, &made).is_ok() && self.roots.mesh().roots.len() < ROOTS_MAX {
                 self.add_retired_root(change, &made)?;
-                self.record_cross_signature(root);
+                self.roots.record_cross_signature(&self.cluster, root);
             }
         }
-        let Some(active) = self.mesh().active().cloned() else { return Ok(()) };
+        let Some(active) = self.roots.mesh().active().cloned() else { return Ok(()) };
         let theirs = table.roots.iter().find(|root| root.phase == RootPhase::Active);
-        let theirs =
-            theirs.and_then(|root| self.mesh().find(&root.made.id)).filter(|it| self.tainted(&it.made.id).is_none());
+        let theirs = theirs
+            .and_then(|root| self.roots.mesh().find(&root.made.id))
+            .filter(|it| self.roots.tainted(&it.made.id).is_none());
         // A root that this primary has activated since the takeover stays active, with a higher activation number.
         match theirs.filter(|_| inherited.contains(&active.made.id)).cloned() {
             Some(root) if root.made.id != active.made.id => {
                 self.cancel_rotation(change);
-                let activation = table.activation.max(self.mesh().activation + 1);
+                let activation = table.activation.max(self.roots.mesh().activation + 1);
                 self.switch_active_root(change, Ca::Mesh, &root, activation);
                 self.release_issuers_under(change, &root.made.id);
-                self.put_key_kind(change, root.made.key_kind);
+                self.roots.put_key_kind(change, root.made.key_kind);
                 drop_missing(self, change);
             }
-            same => self.raise_activation(change, &active, table.activation + u64::from(same.is_none())),
+            same => self.roots.raise_activation(
+                change,
+                &self.cluster,
+                &active,
+                table.activation + u64::from(same.is_none()),
+            ),
         }
         Ok(())
     }

@@ -77,7 +77,7 @@ impl State {
             check::has_capacity("services with DNS names", self.named_services().count(), NAMED_SERVICES_MAX)?;
         }
 
-        let remote_expiry = self.remote_leaf_expiry();
+        let remote_expiry = self.federation.remote_leaf_expiry(&self.cluster, &self.roots);
         self.assign_names(change, service, names, remote_expiry);
         Ok(Outcome::Done)
     }
@@ -94,7 +94,7 @@ impl State {
         self.check_namespace(service.namespace())?;
         self.check_name_list(service, names)?;
 
-        let remote_expiry = self.remote_leaf_expiry();
+        let remote_expiry = self.federation.remote_leaf_expiry(&self.cluster, &self.roots);
         self.assign_names(change, service, names, remote_expiry);
         check::at_most("services with DNS names", self.named_services().count(), NAMED_SERVICES_MAX)
     }

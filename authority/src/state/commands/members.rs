@@ -76,7 +76,7 @@ impl State {
         self.retire_issuers_of(change, member.node);
         self.retire_own_jwt_keys(change, member.node);
 
-        self.remove_acknowledgement(change, member.node);
-        self.remove_refresh_hint(&BundleHost::Server(member.node));
+        self.roots.remove_acknowledgement(change, member.node);
+        self.roots.remove_refresh_hint(&BundleHost::Server(member.node));
     }
 }

@@ -15,7 +15,7 @@ impl State {
         }
 
         self.delete_namespace_contents(change, record)?;
-        let remote_expiry = self.remote_leaf_expiry();
+        let remote_expiry = self.federation.remote_leaf_expiry(&self.cluster, &self.roots);
         self.release_names_in(change, record.namespace(), remote_expiry);
         Ok(())
     }

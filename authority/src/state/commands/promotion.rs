@@ -20,8 +20,11 @@ impl State {
         if self.cluster.primary().is_none() {
             return Err(refused("this datacenter is already the primary"));
         }
-        let pending = self.pending_activation().and_then(|pending| self.mesh().find(&pending.root));
-        pending.or(self.mesh().active()).cloned().ok_or_else(|| refused("this datacenter has never received a root"))
+        let pending = self.roots.pending_activation().and_then(|pending| self.roots.mesh().find(&pending.root));
+        pending
+            .or(self.roots.mesh().active())
+            .cloned()
+            .ok_or_else(|| refused("this datacenter has never received a root"))
     }
 
     pub(super) fn promote(
@@ -54,8 +57,14 @@ impl State {
         // The other secondaries receive this datacenter's revocations in the full sync that follows.
         (self.revocation.unforwarded_revocations, self.revocation.replicated_issuers) = Default::default();
         // Only the previous primary knew the issuers under the roots that have been pruned.
-        for pruned in self.trusted_roots().iter().filter(|id| self.roots.mesh.find(id).is_none()).collect::<Vec<_>>() {
-            self.warn_signers_of(pruned, RootWarning::IncompleteHistory);
+        for pruned in self
+            .roots
+            .trusted_roots(&self.cluster)
+            .iter()
+            .filter(|id| self.roots.mesh.find(id).is_none())
+            .collect::<Vec<_>>()
+        {
+            self.roots.warn_signers_of(&self.cluster, pruned, RootWarning::IncompleteHistory);
         }
         self.remove_datacenter(change, &former.name)?;
         if std::mem::take(&mut self.cluster.is_primary_halted) {
@@ -69,12 +78,12 @@ impl State {
                 None => found.made.without_key(),
             };
             let phase = if found.phase == RootPhase::Active { RootPhase::Active } else { RootPhase::Retired };
-            self.put_root(change, Ca::Mesh, Root { made, phase, ..Root::clone(&found) });
+            self.roots.put_root(change, &self.cluster, Ca::Mesh, Root { made, phase, ..Root::clone(&found) });
         }
         self.recovery.awaited_handbacks = self.federation.datacenters.keys().cloned().collect();
         let lost = LostServers::Primary(former.name.clone(), former.cluster);
         self.begin_takeover(change, lost, former.wan_addresses.clone(), position);
-        self.share_banned_keys(change);
+        self.roots.share_banned_keys(change, &self.cluster);
         self.rotate_if_key_is_lost(change, &root.made)
     }
 }

@@ -58,7 +58,7 @@ impl State {
             for root in self.roots.mesh.bundle() {
                 let mut root = Root { activation: 0, ..Root::clone(&root) };
                 root.made.sealed_key = None;
-                self.put_root(change, Ca::Mesh, root);
+                self.roots.put_root(change, &self.cluster, Ca::Mesh, root);
             }
         }
         self.federation.datacenters.clear();

@@ -45,7 +45,7 @@ impl State {
                 .mesh
                 .bundle()
                 .iter()
-                .for_each(|earlier| self.warn(earlier.made.id, RootWarning::IncompleteHistory));
+                .for_each(|earlier| self.roots.warn(&self.cluster, earlier.made.id, RootWarning::IncompleteHistory));
             self.add_retired_root(change, &root.without_key())?;
         }
         if self.cluster.primary.is_none() {
@@ -82,7 +82,7 @@ impl State {
         self.roots.former_server_roots.extend(std::mem::take(&mut self.roots.server.roots).keys().copied());
         self.roots.server.activation += 1;
         let root = Root { activation: self.roots.server.activation, ..change.new_root(root, RootPhase::Active) };
-        self.put_root(change, Ca::Server, root);
+        self.roots.put_root(change, &self.cluster, Ca::Server, root);
         Ok(())
     }
 

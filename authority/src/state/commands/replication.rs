@@ -35,7 +35,7 @@ impl State {
             federation::Change::CaAndSwitches(ca, switches) => {
                 self.replicate_ca(change, ca);
                 self.cluster.replicate_halt(change, switches.is_halted);
-                self.replicate_taints(change, switches);
+                self.roots.replicate_taints(change, &self.cluster, switches);
             }
             federation::Change::Datacenters(datacenters) => {
                 self.federation.replicate_datacenters(change, &self.cluster, &datacenters.iter().collect::<Vec<_>>())
@@ -83,13 +83,13 @@ impl State {
     fn check_replicated_change(&self, table: Table, heard: &federation::Change) -> Result<(), Rejection> {
         match (heard, table) {
             (federation::Change::Nothing, _) => Ok(()),
-            (federation::Change::Ca(ca), Table::Ca) => self.check_ca(ca),
+            (federation::Change::Ca(ca), Table::Ca) => self.roots.check_ca(&self.cluster, ca),
             (federation::Change::CaAndSwitches(ca, switches), Table::Ca) => {
                 check::at_most("tainted roots", switches.tainted.len(), ROOTS_MAX)?;
                 let mut reasons = switches.tainted.iter().map(|tainted| &tainted.reason);
                 reasons
                     .try_for_each(|reason| check::text("the reason for tainting a root", reason, REASON_BYTES_MAX))?;
-                self.check_ca(ca)
+                self.roots.check_ca(&self.cluster, ca)
             }
             (federation::Change::Datacenters(datacenters), Table::Datacenters) => {
                 self.federation.check_datacenters(&self.cluster, &datacenters.iter().collect::<Vec<_>>())
@@ -132,12 +132,13 @@ impl State {
     fn replicate_ca(&mut self, change: &mut ApplyContext, ca: &CaTable) {
         // A primary with an older state may still have a root that this datacenter knows to be revoked.
         let mut ca = ca.clone();
-        ca.roots.retain(|root| self.mesh().find(&root.made.id).is_some() || !self.was_root_revoked(&root.made.id));
+        ca.roots
+            .retain(|root| self.roots.mesh().find(&root.made.id).is_some() || !self.was_root_revoked(&root.made.id));
 
-        self.put_ca_config(change, ca.config);
+        self.roots.put_ca_config(change, ca.config);
 
         let is_pruned = |id: &KeyId| ca.roots.iter().all(|root| root.made.id != *id);
-        for id in Vec::from_iter(self.mesh().roots.keys().copied().filter(is_pruned)) {
+        for id in Vec::from_iter(self.roots.mesh().roots.keys().copied().filter(is_pruned)) {
             self.drop_root(change, &id);
         }
         self.replicate_roots(change, &ca);
@@ -201,7 +202,7 @@ impl State {
     }
 
     fn replicate_withdrawals(&mut self, change: &mut ApplyContext, all: &Withdrawals) {
-        all.cross_signatures.iter().for_each(|signature| self.merge_cross_signature(signature));
+        all.cross_signatures.iter().for_each(|signature| self.roots.merge_cross_signature(&self.cluster, signature));
         self.replicate_revoked_issuers(change, &all.issuers);
         self.replicate_removals(change, &all.datacenters);
         self.replicate_issuer_certificates(change, &all.issuer_certificates);

@@ -46,8 +46,8 @@ impl State {
             self.cluster.retire_join_secret(change, Retirement::Compromised);
         }
         self.retire_issuer(change, &revoked.issuer);
-        if self.cluster.primary().is_none() && self.mesh().find(&revoked.root).is_none() {
-            self.mark_root_revoked(change, &revoked.root);
+        if self.cluster.primary().is_none() && self.roots.mesh().find(&revoked.root).is_none() {
+            self.roots.mark_root_revoked(change, &revoked.root);
         }
         self.add_revoked_issuer(change, revoked);
     }

@@ -20,7 +20,7 @@ impl State {
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
         self.cluster.require_primary("the mesh CA's roots")?;
-        let root = self.require_root(Ca::Mesh, id)?;
+        let root = self.roots.require_root(Ca::Mesh, id)?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         if !self.root_dependencies(&root, change.now).is_empty() {
             let reason = "certificates or datacenters still depend on it; see `carrack ca status`".into();
@@ -32,9 +32,9 @@ impl State {
 
     /// Removes a root from the trust bundle, together with all records that belong only to that root.
     pub(super) fn drop_root(&mut self, change: &mut ApplyContext, id: &KeyId) {
-        let was_trusted = self.trusted_roots();
+        let was_trusted = self.roots.trusted_roots(&self.cluster);
 
-        if let Some(root) = self.mesh().find(id).cloned() {
+        if let Some(root) = self.roots.mesh().find(id).cloned() {
             let is_compromised = self.is_root_compromised(&root);
             if self.cluster.supports(EXPOSURE) {
                 let has_revoked_issuer = self.revoked_issuers().all().any(|revoked| revoked.root == *id);
@@ -44,18 +44,18 @@ impl State {
             // A root whose rotation is rolled back before activation leaves the trust bundle without being tainted, so
             // ban its key here.
             if is_compromised {
-                self.ban_root_key(change, id);
+                self.roots.ban_root_key(change, &self.cluster, id);
             }
         }
 
-        self.record_if_revoked(change, id);
+        self.roots.record_if_revoked(change, &self.cluster, id);
         self.store_pending(change);
         // A secondary can receive the root's tombstone before the roots.
         if self.was_root_revoked(id) {
-            self.note_revoked_root(change);
+            self.roots.note_revoked_root(change, &self.cluster);
         }
 
-        self.remove_mesh_root(change, id);
+        self.roots.remove_mesh_root(change, id);
         self.remove_issuers_under(change, id);
         self.remove_remote_issuers_under(change, id);
         self.announce_crl_withdrawal(change);
@@ -70,9 +70,9 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.cluster.require_primary("the mesh CA's roots")?;
         check::text("the reason for tainting a root", reason, REASON_BYTES_MAX)?;
-        let root = self.require_root(Ca::Mesh, id)?;
+        let root = self.roots.require_root(Ca::Mesh, id)?;
         let is_compromised = self.is_root_compromised(&root);
-        if self.tainted(id).is_some_and(|tainted| tainted.is_compromised || !is_compromised) {
+        if self.roots.tainted(id).is_some_and(|tainted| tainted.is_compromised || !is_compromised) {
             return Ok(Outcome::Done);
         }
         if root.phase != RootPhase::Retired {
@@ -84,7 +84,11 @@ impl State {
         }
         self.check_not_needed_by_handback(&root)?;
         let tainted_at = change.now;
-        self.put_tainted(change, TaintedRoot { root: *id, reason: reason.into(), tainted_at, is_compromised });
+        self.roots.put_tainted(
+            change,
+            &self.cluster,
+            TaintedRoot { root: *id, reason: reason.into(), tainted_at, is_compromised },
+        );
         Ok(Outcome::Done)
     }
 
@@ -101,20 +105,28 @@ impl State {
         self.cluster.require_primary("the mesh CA's roots")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
         // A root that has been pruned may still be trusted through its signer.
-        let is_pruned =
-            self.cluster.supports(EXPOSURE) && self.mesh().find(id).is_none() && self.trusted_roots().contains(id);
+        let is_pruned = self.cluster.supports(EXPOSURE)
+            && self.roots.mesh().find(id).is_none()
+            && self.roots.trusted_roots(&self.cluster).contains(id);
         if !is_pruned {
-            self.check_may_revoke(&*self.require_root(Ca::Mesh, id)?, is_forced)?;
+            self.check_may_revoke(&*self.roots.require_root(Ca::Mesh, id)?, is_forced)?;
         }
         let is_signer = |root: &&Arc<Root>| {
             let is_removable = self.cluster.supports(EXPOSURE) && self.check_may_revoke(root, true).is_ok();
-            is_forced && is_removable && root.made.id != *id && self.trusted_through(&root.made.id).contains(id)
+            is_forced
+                && is_removable
+                && root.made.id != *id
+                && self.roots.trusted_through(&self.cluster, &root.made.id).contains(id)
         };
-        let signers = Vec::from_iter(self.mesh().roots.values().filter(is_signer).map(|root| root.made.id));
+        let signers = Vec::from_iter(self.roots.mesh().roots.values().filter(is_signer).map(|root| root.made.id));
         for id in std::iter::once(id).chain(&signers) {
-            self.ban_root_key(change, id);
-            self.mark_root_revoked(change, id);
-            self.report_incomplete_histories(change, self.mesh().find(id).map_or(change.now, |it| it.made.not_before));
+            self.roots.ban_root_key(change, &self.cluster, id);
+            self.roots.mark_root_revoked(change, id);
+            self.roots.report_incomplete_histories(
+                change,
+                &self.cluster,
+                self.roots.mesh().find(id).map_or(change.now, |it| it.made.not_before),
+            );
             self.drop_root(change, id);
         }
         Ok(Outcome::Done)

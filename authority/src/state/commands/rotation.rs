@@ -45,13 +45,13 @@ impl State {
         control: RotationControl,
     ) -> Result<Outcome, Rejection> {
         let confirms_anchors = control == RotationControl::Resume
-            && self.rotation().is_some_and(|rotation| self.resume_confirms_anchors(rotation, change.now));
+            && self.roots.rotation().is_some_and(|rotation| self.resume_confirms_anchors(rotation, change.now));
 
-        self.apply_rotation_control(change, id, control, confirms_anchors)
+        self.roots.apply_rotation_control(change, &self.cluster, id, control, confirms_anchors)
     }
 
     pub(super) fn roll_back(&mut self, change: &mut ApplyContext, id: Revision) -> Result<Outcome, Rejection> {
-        if let Some(rotation) = self.request_roll_back(change, id)? {
+        if let Some(rotation) = self.roots.request_roll_back(change, &self.cluster, id)? {
             self.abandon_rotation(change, &rotation);
         }
         Ok(Outcome::Done)
@@ -61,11 +61,11 @@ impl State {
     pub(super) fn abandon_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>) {
         if let Some(root) = &rotation.root
             && rotation.cause != RotationCause::RollBack
-            && self.mesh().find(root).is_some()
+            && self.roots.mesh().find(root).is_some()
         {
             self.drop_root(change, root);
         }
 
-        self.end_abandoned_rotation(change, rotation);
+        self.roots.end_abandoned_rotation(change, &self.cluster, rotation);
     }
 }

@@ -11,8 +11,8 @@ use crate::{
 impl State {
     /// Adds a root that the lost servers published to the trust bundle, unless it is already there.
     pub(super) fn add_retired_root(&mut self, change: &mut ApplyContext, root: &NewRoot) -> Result<(), Rejection> {
-        if self.mesh().find(&root.id).is_none() {
-            self.put_retired_root(change, root)?;
+        if self.roots.mesh().find(&root.id).is_none() {
+            self.roots.put_retired_root(change, &self.cluster, root)?;
             self.inherit_root(&root.id);
         }
         Ok(())
@@ -37,7 +37,7 @@ impl State {
     }
 
     pub(super) fn inherit_all_roots(&mut self) {
-        self.mesh().bundle().iter().for_each(|root| self.inherit_root(&root.made.id));
+        self.roots.mesh().bundle().iter().for_each(|root| self.inherit_root(&root.made.id));
     }
 
     /// Records that the lost servers can sign under a root, and may have issued certificates under it.
@@ -52,7 +52,7 @@ impl State {
         id: &KeyId,
         key: &RootKeyLocation,
     ) -> Result<Outcome, Rejection> {
-        if let Some(rotation) = self.put_restored_key(change, id, key)? {
+        if let Some(rotation) = self.roots.put_restored_key(change, &self.cluster, id, key)? {
             self.abandon_rotation(change, &rotation);
         }
         Ok(Outcome::Done)

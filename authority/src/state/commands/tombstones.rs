@@ -17,8 +17,8 @@ impl State {
         }
 
         match subject {
-            Withdrawn::Root(_) => self.note_revoked_root(change),
-            Withdrawn::RootKey(key) => self.adopt_ban(key),
+            Withdrawn::Root(_) => self.roots.note_revoked_root(change, &self.cluster),
+            Withdrawn::RootKey(key) => self.roots.adopt_ban(key),
             _ => {}
         }
         true
@@ -53,14 +53,14 @@ impl State {
                     self.federation.delete_federated_bundle(change, &self.cluster, trust_domain)?;
                 }
             }
-            Withdrawn::RootKey(_) => self.taint_banned_roots(change),
+            Withdrawn::RootKey(_) => self.roots.taint_banned_roots(change, &self.cluster),
             // The leader replaces an active root, as it does after a compromise.
             Withdrawn::Root(id) => {
-                self.ban_root_key(change, id);
-                if self.mesh().find(id).is_some_and(|root| root.phase == RootPhase::Prepared) {
+                self.roots.ban_root_key(change, &self.cluster, id);
+                if self.roots.mesh().find(id).is_some_and(|root| root.phase == RootPhase::Prepared) {
                     self.cancel_rotation(change);
                 }
-                if self.mesh().find(id).is_some_and(|root| root.phase != RootPhase::Active) {
+                if self.roots.mesh().find(id).is_some_and(|root| root.phase != RootPhase::Active) {
                     self.drop_root(change, id);
                 }
                 change.touch(WatchKey::Rotation);

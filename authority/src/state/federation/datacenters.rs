@@ -17,7 +17,7 @@ use crate::{
     redacted::Redacted,
     root::ROOTS_MAX,
     spiffe::Name,
-    state::{ApplyContext, ClusterState, State, check},
+    state::{ApplyContext, ClusterState, RootsState, check},
     takeover::LostServers,
     time::Timestamp,
 };
@@ -138,13 +138,11 @@ impl FederationState {
     pub(in crate::state) fn datacenter_names(&self) -> impl Iterator<Item = &Name> {
         self.datacenters.keys()
     }
-}
 
-impl State {
     /// Returns the latest expiry of a leaf that another datacenter has issued. Those leaves are unknown here, so this
     /// assumes a full `LeafCertTTL`.
-    pub(in crate::state) fn remote_leaf_expiry(&self) -> Timestamp {
-        if self.federation.datacenters.is_empty() { Timestamp::EPOCH } else { self.now().plus(self.leaf_ttl()) }
+    pub(in crate::state) fn remote_leaf_expiry(&self, cluster: &ClusterState, roots: &RootsState) -> Timestamp {
+        if self.datacenters.is_empty() { Timestamp::EPOCH } else { cluster.now().plus(roots.leaf_ttl()) }
     }
 }
 

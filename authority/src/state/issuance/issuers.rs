@@ -67,7 +67,7 @@ impl State {
             .into_iter()
             .try_for_each(|own| self.check_may_have_issuer(&own.datacenter, request.node))?;
         check::der("the CSR for an issuer", &request.csr, REQUEST_BYTES_MAX)?;
-        self.signing_root(&request.root)?;
+        self.roots.signing_root(&request.root)?;
         if self.issuance.issuer_requests.get(&request.node).is_some_and(|found| found.csr == request.csr) {
             return Ok(Outcome::Done);
         }
@@ -103,7 +103,7 @@ impl State {
         check::unchanged(format!("the issuer request of server {}", signed.node), signed.expected, request.revision)?;
         check::has_capacity("issuers", self.issuance.issuers.len(), ISSUERS_MAX)?;
         check::der("the issuer's certificate", &signed.certificate, CERTIFICATE_BYTES_MAX)?;
-        let root = self.signing_root(&request.root)?;
+        let root = self.roots.signing_root(&request.root)?;
         let (not_before, not_after) = (signed.not_before, signed.not_after);
         self.check_issuer_dates(change, &root, not_before, not_after)?;
         self.replace_issuers(change, &request);

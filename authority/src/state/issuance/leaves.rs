@@ -82,8 +82,11 @@ impl State {
         if self.crls().is_pending(&issuer.id) {
             return Err(refused("the verifiers that enforce CRLs do not have the issuer's CRL yet"));
         }
-        let root =
-            self.mesh().find(&issuer.root).ok_or_else(|| refused("the issuer's root is not in the trust bundle"))?;
+        let root = self
+            .roots
+            .mesh()
+            .find(&issuer.root)
+            .ok_or_else(|| refused("the issuer's root is not in the trust bundle"))?;
         if root.phase != RootPhase::Active {
             return Err(refused("the issuer's root is not the active root"));
         }
@@ -114,7 +117,7 @@ impl State {
         // The signer's cluster time may be ahead of the entry's timestamp, by as much as `not_before` is behind that
         // timestamp.
         let signed_at = if self.cluster.clock().ahead.is_zero() { issuance.not_before } else { change.now };
-        if issuance.not_after > signed_at.plus(self.leaf_ttl().saturating_add(BACKDATING)) {
+        if issuance.not_after > signed_at.plus(self.roots.leaf_ttl().saturating_add(BACKDATING)) {
             return Err(dates_refused(issuance, "the certificate's lifetime would exceed LeafCertTTL"));
         }
         Ok(())

@@ -73,7 +73,7 @@ impl State {
             REMOTE_ISSUERS_PER_SERVER_MAX,
         )?;
         check::der("the issuer's certificate", &issuer.certificate, CERTIFICATE_BYTES_MAX)?;
-        let root = self.signing_root(&issuer.root)?;
+        let root = self.roots.signing_root(&issuer.root)?;
         self.check_issuer_dates(change, &root, issuer.not_before, issuer.not_after)?;
         let issuer = RemoteIssuer { created: change.revision(), ..issuer.clone() };
         self.issuance.remote_issuers.insert(issuer.id, Arc::new(issuer));
@@ -92,7 +92,7 @@ impl State {
             |id: &KeyId| !self.issuance.remote_issuers.contains_key(id) && !self.issuance.issuers.contains_key(id);
         let capacity =
             REMOTE_ISSUERS_MAX.saturating_sub(self.remote_issuers().filter(|it| it.datacenter == *name).count());
-        let new = all.iter().filter(|issuer| is_new(&issuer.id) && self.mesh().find(&issuer.root).is_some());
+        let new = all.iter().filter(|issuer| is_new(&issuer.id) && self.roots.mesh().find(&issuer.root).is_some());
         for issuer in Vec::from_iter(new.take(capacity)) {
             let issuer = RemoteIssuer { datacenter: name.clone(), created: change.revision(), ..issuer.clone() };
             self.issuance.remote_issuers.insert(issuer.id, Arc::new(issuer));

@@ -22,15 +22,15 @@ impl State {
     /// Returns the key of the pending root that awaits an external CA's signature, if that key was sealed to this
     /// server.
     pub fn requested_root_known_to(&self, node: NodeId) -> Option<KeyId> {
-        let requested = self.requested_root().filter(|it| it.sealed_key.is_some());
+        let requested = self.roots.requested_root().filter(|it| it.sealed_key.is_some());
         requested.filter(|it| self.cluster.was_member_since(node, it.created, it.requested_at)).map(|it| it.key)
     }
 
     /// Returns whether a root in the primary's trust bundle has this warning.
     pub fn has_root_warning(&self, root: &Root, warning: RootWarning) -> bool {
         let is_found = match self.cluster.supports(EXPOSURE) {
-            true => self.has_recorded_warning(root, warning),
-            false => self.history_warning(root, self.cluster.feature_level()) == Some(warning),
+            true => self.roots.has_recorded_warning(root, warning),
+            false => self.roots.history_warning(&self.revisions, root, self.cluster.feature_level()) == Some(warning),
         };
         is_found && self.cluster.primary().is_none()
     }
@@ -71,7 +71,7 @@ impl State {
     /// Returns the ID and expiry of each revoked root and JWT-SVID key that this datacenter no longer publishes.
     pub fn revoked_keys(&self) -> impl Iterator<Item = (KeyId, Timestamp)> {
         let keys = self.tombstones().except_tokens().filter_map(|tombstone| match tombstone.subject {
-            Withdrawn::Root(id) if self.mesh().find(&id).is_none() => Some((id, tombstone.until)),
+            Withdrawn::Root(id) if self.roots.mesh().find(&id).is_none() => Some((id, tombstone.until)),
             Withdrawn::JwtKey(id) if self.jwt_key(&id).is_none() => Some((id, tombstone.until)),
             _ => None,
         });

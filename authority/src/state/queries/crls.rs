@@ -36,7 +36,7 @@ impl State {
             acknowledged: Some(report.acknowledged)
                 .filter(|it| *it <= self.revisions.crl_revision())
                 .unwrap_or_default(),
-            expires_at: report.expires_at.min(self.now().plus(self.leaf_ttl())),
+            expires_at: report.expires_at.min(self.now().plus(self.roots.leaf_ttl())),
             subscribed_at: self.now(),
         };
         let all = &self.crls().subscribers;

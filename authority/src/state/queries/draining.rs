@@ -50,11 +50,11 @@ impl State {
     pub fn own_standing(&self, is_absent: impl Fn(NodeId) -> bool) -> Standing {
         let servers: Vec<NodeId> = self.cluster.members().map(|member| member.node).collect();
         let (absent, there): (Vec<NodeId>, Vec<NodeId>) = servers.into_iter().partition(|node| is_absent(*node));
-        let lagging = there.iter().filter_map(|node| self.acknowledgement(*node)).map(|told| told.lagging.count);
+        let lagging = there.iter().filter_map(|node| self.roots.acknowledgement(*node)).map(|told| told.lagging.count);
         Standing {
-            activation: self.mesh().activation,
+            activation: self.roots.mesh().activation,
             is_halted: self.cluster.is_halted(),
-            roots: self.mesh().bundle().iter().map(|root| self.root_standing(root, &there)).collect(),
+            roots: self.roots.mesh().bundle().iter().map(|root| self.root_standing(root, &there)).collect(),
             absent: absent.len() as u64,
             lagging: lagging.sum(),
         }
@@ -66,12 +66,12 @@ impl State {
 
         RootStanding {
             root: id,
-            is_acknowledged: servers.iter().all(|node| self.has_acknowledged(*node, root))
+            is_acknowledged: servers.iter().all(|node| self.roots.has_acknowledged(*node, root))
                 && self.pod_bundles_without(root).is_empty(),
             has_issuers: servers.iter().all(|node| self.has_issuer(*node, &id)),
             current: leaves.in_use,
             unexpired: leaves.unexpired,
-            last_not_after: leaves.last_not_after.max(self.fenced_until(&id)),
+            last_not_after: leaves.last_not_after.max(self.roots.fenced_until(&id)),
         }
     }
 
@@ -105,7 +105,7 @@ impl State {
             );
             Err(check::invalid(format!("the revocation of root {id}"), reason))
         };
-        let is_compromised = self.tainted(&id).is_some_and(|tainted| tainted.is_compromised);
+        let is_compromised = self.roots.tainted(&id).is_some_and(|tainted| tainted.is_compromised);
         if !is_compromised && self.consul_dependency(root, self.now()).is_some() {
             return refused("certificates that Consul issued under this root may be in use".into());
         }
@@ -120,8 +120,9 @@ impl State {
             ));
         }
         for name in self.federation.datacenter_names() {
-            let heard = self.standing_of(name).filter(|heard| heard.standing.activation == self.mesh().activation);
-            let proxies = self.proxy_report(name).filter(|_| skips_proxies).and_then(|it| it.for_root(&id));
+            let heard =
+                self.roots.standing_of(name).filter(|heard| heard.standing.activation == self.roots.mesh().activation);
+            let proxies = self.roots.proxy_report(name).filter(|_| skips_proxies).and_then(|it| it.for_root(&id));
             match heard.map(|heard| heard.standing.for_root(&id)) {
                 Some(Some(left)) if left.current > proxies.map_or(0, |it| it.in_use) => {
                     return refused(format!(

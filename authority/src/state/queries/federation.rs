@@ -23,7 +23,7 @@ impl State {
         let mut own = Datacenter {
             name: cluster.datacenter.clone(),
             cluster: cluster.id,
-            server_roots: self.server_trust_anchors(),
+            server_roots: self.roots.server_trust_anchors(),
             wan_addresses: wan.collect(),
             is_primary: self.cluster.primary().is_none(),
             joined_at: self.cluster.members().map(|member| member.admitted_at).min().unwrap_or_default(),
@@ -55,7 +55,7 @@ impl State {
     /// Returns the command that records the SPIFFE bundle refresh hint of a server or datacenter, or `None` if the hint
     /// is up to date or the feature level is too low.
     pub fn refresh_hint_update(&self, host: BundleHost, refresh_hint: Option<Duration>) -> Option<Command> {
-        let is_changed = self.partner_polling().refresh_hints.get(&host).copied() != refresh_hint;
+        let is_changed = self.roots.partner_polling().refresh_hints.get(&host).copied() != refresh_hint;
         (is_changed && self.cluster.supports(PARTNER_WAIT))
             .then_some(Command::AnnounceRefreshHint { host, refresh_hint })
     }
@@ -63,7 +63,7 @@ impl State {
     pub(crate) fn withdrawals(&self) -> Withdrawals {
         Withdrawals {
             issuers: self.revoked_issuers().all().map(|it| RevokedIssuer::clone(it)).collect(),
-            cross_signatures: self.shared_cross_signatures(),
+            cross_signatures: self.roots.shared_cross_signatures(),
             servers: self.revoked_servers().to_vec(),
             datacenters: self.shared_removals(),
             issuer_certificates: self.shared_issuer_certificates(),

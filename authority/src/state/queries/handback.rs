@@ -23,10 +23,10 @@ impl State {
         let position = self.replica_position();
         let controls = EmergencyControls {
             is_halted: self.cluster.is_primary_halted(),
-            tainted: self.tainted_roots().cloned().collect(),
+            tainted: self.roots.tainted_roots().cloned().collect(),
         };
-        let table = Box::new(self.received_ca_table(cluster.trust_domain.clone()));
-        let signatures = Some(self.shared_cross_signatures()).filter(|all| !all.is_empty());
+        let table = Box::new(self.roots.received_ca_table(cluster.trust_domain.clone()));
+        let signatures = Some(self.roots.shared_cross_signatures()).filter(|all| !all.is_empty());
         let mut parts = Vec::from_iter(signatures.map(HandbackPart::CrossSignatures));
         // The primary needs the recoveries to interpret the roots, and the roots to replace a revoked one.
         let tombstones = self.tombstones().by_key.values().map(|it| Tombstone::clone(it));

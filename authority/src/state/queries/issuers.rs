@@ -19,8 +19,8 @@ impl State {
     /// Returns the issuers of all datacenters whose certificates verify against the trust bundle, including those
     /// under roots that have left it.
     pub fn trusted_issuers(&self) -> Vec<IssuerSummary> {
-        let (roots, cutoff) = (self.trusted_roots(), self.cluster.expiry_cutoff());
-        let former = self.former_issuers().filter(|it| roots.contains(&it.root) && it.not_after >= cutoff);
+        let (roots, cutoff) = (self.roots.trusted_roots(&self.cluster), self.cluster.expiry_cutoff());
+        let former = self.roots.former_issuers().filter(|it| roots.contains(&it.root) && it.not_after >= cutoff);
         self.current_issuers().chain(former.cloned()).collect()
     }
 

@@ -23,7 +23,7 @@ impl State {
 
     /// Returns whether the active root is compromised or has lost its key, so that it must be replaced immediately.
     pub fn is_active_root_unusable(&self) -> bool {
-        self.mesh().active().is_some_and(|active| active.made.is_key_lost() || self.is_root_compromised(active))
+        self.roots.mesh().active().is_some_and(|active| active.made.is_key_lost() || self.is_root_compromised(active))
     }
 
     /// Returns whether the rotation has published its root, and waits for an operator to update Linkerd's anchors.
@@ -41,13 +41,13 @@ impl State {
 
     /// Returns whether the primary must record a secondary's report, because it differs from the previous one.
     pub fn is_new_proxy_report(&self, datacenter: &Name, report: &ProxyReport) -> bool {
-        let previous = self.proxy_report(datacenter).cloned().unwrap_or_default();
+        let previous = self.roots.proxy_report(datacenter).cloned().unwrap_or_default();
         self.cluster.supports(MESH_TRUST) && *previous != *report
     }
 
     /// Returns the meshes with proxies that trust none of `anchors`.
     pub fn meshes_without(&self, anchors: &[KeyId], now: Timestamp) -> Vec<OutdatedMesh> {
-        let known = self.linkerd_anchors();
+        let known = self.roots.linkerd_anchors();
         let is_trusted = known.iter().flatten().any(|anchor| anchors.contains(anchor));
         // Below this level, an operator could not confirm new anchors.
         let is_outdated = !is_trusted && self.cluster.supports(MESH_TRUST) && self.has_mesh(MeshKind::Linkerd, now);
@@ -61,8 +61,8 @@ impl State {
         if rotation.activated_at.is_some() {
             return Vec::new();
         }
-        let root = rotation.root.and_then(|id| self.mesh().find(&id));
-        let mut anchors = root.map(|root| self.chain_anchors(root, now)).unwrap_or_default();
+        let root = rotation.root.and_then(|id| self.roots.mesh().find(&id));
+        let mut anchors = root.map(|root| self.roots.chain_anchors(root, now)).unwrap_or_default();
         let awaits_cross_cert = rotation.is_cross_signed && root.is_none_or(|root| root.bridge.is_none());
         anchors.extend(awaits_cross_cert.then_some(rotation.former));
         self.meshes_without(&anchors, now)
@@ -71,9 +71,9 @@ impl State {
     /// Returns the meshes that reject a certificate that is issued at time `at` under the active root. Unknown anchors
     /// count only after an emergency rotation, because a mesh is normally installed with the current trust bundle.
     pub fn cut_off_meshes(&self, now: Timestamp, at: Timestamp) -> Vec<OutdatedMesh> {
-        let Some(active) = self.mesh().active() else { return Vec::new() };
-        let mut meshes = self.meshes_without(&self.chain_anchors(active, at), now);
-        let is_overridden = self.mesh_trust().linkerd == LinkerdAnchors::Overridden;
+        let Some(active) = self.roots.mesh().active() else { return Vec::new() };
+        let mut meshes = self.meshes_without(&self.roots.chain_anchors(active, at), now);
+        let is_overridden = self.roots.mesh_trust().linkerd == LinkerdAnchors::Overridden;
         meshes.retain(|mesh| is_overridden || *mesh != OutdatedMesh::Linkerd { are_anchors_known: false });
         meshes
     }
@@ -84,24 +84,25 @@ impl State {
         if !self.cluster.supports(MESH_TRUST) || !self.has_mesh(MeshKind::Linkerd, now) {
             return None;
         }
-        let Some(anchors) = self.linkerd_anchors() else {
-            return self.has_banned_key_outside_bundle().then(BTreeSet::new);
+        let Some(anchors) = self.roots.linkerd_anchors() else {
+            return self.roots.has_banned_key_outside_bundle().then(BTreeSet::new);
         };
         let is_revoked = |id: &KeyId| {
-            let is_banned = self.was_root_revoked(id) || self.is_root_revoked(id) || self.is_root_key_banned(id);
-            is_banned && self.mesh().find(id).is_none()
+            let is_banned =
+                self.was_root_revoked(id) || self.roots.is_root_revoked(id) || self.roots.is_root_key_banned(id);
+            is_banned && self.roots.mesh().find(id).is_none()
         };
-        let trusted = anchors.iter().flat_map(|anchor| self.trusted_through(anchor));
+        let trusted = anchors.iter().flat_map(|anchor| self.roots.trusted_through(&self.cluster, anchor));
         Some(BTreeSet::from_iter(trusted.filter(is_revoked))).filter(|revoked| !revoked.is_empty())
     }
 
     /// Counts the Istio certificates in use whose trust bundle has a root that was revoked later.
     pub fn istio_proxies_with_revoked_root(&self, now: Timestamp) -> ProxyCount {
-        let revoked_at = self.mesh_trust().root_revoked_at;
-        if self.mesh_trust().istio.as_ref().is_some_and(|(_, confirmed_at)| *confirmed_at > revoked_at) {
+        let revoked_at = self.roots.mesh_trust().root_revoked_at;
+        if self.roots.mesh_trust().istio.as_ref().is_some_and(|(_, confirmed_at)| *confirmed_at > revoked_at) {
             return ProxyCount::default();
         }
-        let reported = self.reported_proxies(now, |report| {
+        let reported = self.roots.reported_proxies(now, |report| {
             let is_current = report.istio.count == 0 || report.revoked_roots >= self.count_revoked_roots();
             if is_current { report.istio_with_revoked_root } else { report.istio }
         });
@@ -112,19 +113,20 @@ impl State {
     /// last left the trust bundle. Those proxies cannot have restarted with the current bundle.
     pub fn predates_root_revocation(&self, mesh: MeshKind, now: Timestamp) -> bool {
         let newest = self.issuances().of_mesh(mesh).next_back();
-        newest.is_some_and(|it| it.index < self.mesh_trust().root_revoked_at.0 && it.issuance.not_after >= now)
+        newest.is_some_and(|it| it.index < self.roots.mesh_trust().root_revoked_at.0 && it.issuance.not_after >= now)
     }
 
     /// Returns this datacenter's report for the primary. It reads every proxy certificate.
     pub fn own_proxy_report(&self) -> ProxyReport {
         let linkerd = self.linkerd_proxies(self.now());
         let istio = self.istio_issued_before(Revision(u64::MAX), self.now());
-        let roots = self.mesh().roots.values().filter(|_| linkerd.count + istio.count > 0).map(|root| RootProxies {
-            root: root.made.id,
-            in_use: self.proxies_in_use(&root.made.id),
-            istio_without_root: self.istio_issued_before(root.created, self.now()),
-        });
-        let istio_with_revoked_root = self.istio_issued_before(self.mesh_trust().root_revoked_at, self.now());
+        let roots =
+            self.roots.mesh().roots.values().filter(|_| linkerd.count + istio.count > 0).map(|root| RootProxies {
+                root: root.made.id,
+                in_use: self.proxies_in_use(&root.made.id),
+                istio_without_root: self.istio_issued_before(root.created, self.now()),
+            });
+        let istio_with_revoked_root = self.istio_issued_before(self.roots.mesh_trust().root_revoked_at, self.now());
         let revoked_roots = if istio.count > 0 { self.count_revoked_roots() } else { 0 };
         ProxyReport { linkerd, istio, istio_with_revoked_root, revoked_roots, roots: roots.collect() }
     }

@@ -29,7 +29,7 @@ impl State {
 
     /// Returns the issuers of a removed datacenter that are still trusted and not revoked.
     pub fn accepted_issuers_of<'a>(&self, removed: &'a RemovedDatacenter) -> Vec<&'a IssuerSummary> {
-        let (roots, cutoff) = (self.trusted_roots(), self.cluster.expiry_cutoff());
+        let (roots, cutoff) = (self.roots.trusted_roots(&self.cluster), self.cluster.expiry_cutoff());
         let trusted = removed.issuers.iter().filter(|it| roots.contains(&it.root) && it.not_after >= cutoff);
         trusted.filter(|it| self.revoked_issuers().find(&it.id).is_none()).collect()
     }

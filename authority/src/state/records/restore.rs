@@ -326,7 +326,7 @@ impl State {
     }
 
     fn put_root_record(&mut self, ca: Ca, root: Arc<Root>) -> Result<(), InvalidSnapshot> {
-        let set = self.roots_mut(ca);
+        let set = self.roots.for_ca_mut(ca);
         let (id, phase) = (root.made.id, root.phase);
         // Only the active phase must be unique. A secondary that missed a rotation can have two prepared roots once the
         // next one starts.

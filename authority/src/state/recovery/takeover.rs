@@ -25,7 +25,7 @@ impl State {
 
     /// Returns the roots in the trust bundle under which the lost servers of a takeover can sign.
     pub fn roots_of_lost_servers(&self) -> impl Iterator<Item = &Arc<Root>> {
-        self.recovery.takeover.iter().flat_map(|takeover| &takeover.roots).filter_map(|id| self.mesh().find(id))
+        self.recovery.takeover.iter().flat_map(|takeover| &takeover.roots).filter_map(|id| self.roots.mesh().find(id))
     }
 
     /// Ends the current takeover, and remembers its lost servers.

@@ -27,7 +27,7 @@ impl State {
 
     pub fn trusted_signers(&self) -> TrustedSigners {
         TrustedSigners {
-            roots: self.mesh().roots.keys().copied().collect(),
+            roots: self.roots.mesh().roots.keys().copied().collect(),
             revoked_issuers: self.revocation.revoked_issuers.all().map(|revoked| revoked.issuer).collect(),
             expiry_cutoff: self.cluster.expiry_cutoff(),
         }

@@ -39,7 +39,7 @@ impl State {
         dropped: &KeyId,
         was_trusted: &BTreeSet<KeyId>,
     ) {
-        let (trusted, is_primary) = (self.trusted_roots(), self.cluster.primary().is_none());
+        let (trusted, is_primary) = (self.roots.trusted_roots(&self.cluster), self.cluster.primary().is_none());
         let knows_signatures = self.cluster.supports(EXPOSURE);
         // A secondary can receive a revocation before its root, and must keep that one.
         let is_needless = |revoked: &RevokedIssuer| match knows_signatures {
@@ -95,9 +95,9 @@ impl State {
         listed: &[RevokedIssuer],
     ) {
         let trusted = if self.cluster.supports(EXPOSURE) {
-            self.trusted_roots()
+            self.roots.trusted_roots(&self.cluster)
         } else {
-            self.mesh().roots.keys().copied().collect()
+            self.roots.mesh().roots.keys().copied().collect()
         };
         let is_orphan = |revoked: &RevokedIssuer| {
             !trusted.contains(&revoked.root) && listed.iter().all(|other| other.issuer != revoked.issuer)

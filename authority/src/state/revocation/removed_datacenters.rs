@@ -26,8 +26,9 @@ impl State {
     pub(in crate::state) fn push_removal(&mut self, change: &mut ApplyContext, removal: RemovedDatacenter) {
         let mut all = self.unexpired_removals();
         if all.len() >= REMOVED_DATACENTERS_MAX {
-            let is_open =
-                |it: &RemovedDatacenter| it.decision != RemovalDecision::Dismissed && self.is_still_trusted(it);
+            let is_open = |it: &RemovedDatacenter| {
+                it.decision != RemovalDecision::Dismissed && self.roots.is_still_trusted(&self.cluster, it)
+            };
             all.remove(all.iter().position(|it| !is_open(it)).unwrap_or_default());
         }
         all.push(removal);

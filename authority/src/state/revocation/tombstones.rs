@@ -45,7 +45,7 @@ impl State {
 
     pub(in crate::state) fn count_revoked_roots(&self) -> u64 {
         let is_removed_root =
-            |subject: &Withdrawn| matches!(subject, Withdrawn::Root(id) if self.mesh().find(id).is_none());
+            |subject: &Withdrawn| matches!(subject, Withdrawn::Root(id) if self.roots.mesh().find(id).is_none());
         self.revocation.tombstones.except_tokens().filter(|tombstone| is_removed_root(&tombstone.subject)).count()
             as u64
     }

@@ -1,37 +1,40 @@
 //! Records, for each server, the trust bundle revision that all of its agents have received. Steps that require a new
 //! root to be trusted everywhere wait for these acknowledgements.
 
+use super::RootsState;
 use crate::{
     agent::{Acknowledgement, LAGGING_NAMED_MAX, LaggingAgents},
     id::{NodeId, Revision},
     outcome::{Outcome, Rejection, WatchKey},
     partners::BundleHost,
     root::Root,
-    state::{ApplyContext, State, check, revisions::BUNDLE},
+    state::{ApplyContext, ClusterState, Revisions, check, revisions::BUNDLE},
 };
 
-impl State {
+impl RootsState {
     /// Returns a server's latest report of the trust bundle revision that its agents have received.
     pub fn acknowledgement(&self, node: NodeId) -> Option<&Acknowledgement> {
-        self.roots.acknowledgements.get(&node)
+        self.acknowledgements.get(&node)
     }
 
     /// Returns whether all responsive agents of a server have this root in their trust bundle.
     pub fn has_acknowledged(&self, node: NodeId, root: &Root) -> bool {
-        self.roots.acknowledgements.get(&node).is_some_and(|told| told.bundle >= root.created)
+        self.acknowledgements.get(&node).is_some_and(|told| told.bundle >= root.created)
     }
 
     pub(in crate::state) fn acknowledge_bundle(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        revisions: &Revisions,
         node: NodeId,
         bundle: Revision,
         lagging: &LaggingAgents,
     ) -> Result<Outcome, Rejection> {
-        self.cluster.require_member(node)?;
+        cluster.require_member(node)?;
         // Include changes by earlier commands in the same log entry.
         let is_changed_here = BUNDLE.iter().any(|key| change.has_touched(key));
-        let newest = if is_changed_here { change.revision() } else { self.revisions.bundle_revision() };
+        let newest = if is_changed_here { change.revision() } else { revisions.bundle_revision() };
         if bundle > newest {
             let reason = format!("the latest revision is only {newest}");
             return Err(check::invalid(format!("trust bundle revision {bundle}"), reason));
@@ -47,7 +50,7 @@ impl State {
                 reason,
             ));
         }
-        if let Some(told) = self.roots.acknowledgements.get(&node) {
+        if let Some(told) = self.acknowledgements.get(&node) {
             if told.bundle == bundle && told.lagging == *lagging {
                 return Ok(Outcome::Done);
             }
@@ -61,13 +64,13 @@ impl State {
             bundle >= root.created && !roots.has_acknowledged(node, root)
         });
         let (lagging, told_at, modified) = (lagging.clone(), change.now, change.revision());
-        self.roots.acknowledgements.insert(node, Acknowledgement { node, bundle, lagging, told_at, modified });
+        self.acknowledgements.insert(node, Acknowledgement { node, bundle, lagging, told_at, modified });
         change.touch(WatchKey::Acknowledgements);
         Ok(Outcome::Done)
     }
 
     pub(in crate::state) fn remove_acknowledgement(&mut self, change: &mut ApplyContext, node: NodeId) {
-        if self.roots.acknowledgements.remove(&node).is_some() {
+        if self.acknowledgements.remove(&node).is_some() {
             change.touch(WatchKey::Acknowledgements);
         }
     }

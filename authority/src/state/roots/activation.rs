@@ -1,5 +1,6 @@
 //! Switches a CA to another root.
 
+use super::RootsState;
 use crate::{
     exposure::RootWarning,
     id::{KeyId, Revision},
@@ -7,24 +8,73 @@ use crate::{
     outcome::{Outcome, Rejection},
     root::{Ca, NewRoot, Root, RootPhase},
     rotation::{PendingActivation, Rotation, RotationCause, TaintedRoot},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, State, check},
     x509::public_key::names_itself_as_issuer,
 };
 
-impl State {
+impl RootsState {
     /// Returns the root activation (switch to a new signing root) that this secondary has received from the primary but
     /// has not applied yet.
     pub const fn pending_activation(&self) -> Option<&PendingActivation> {
-        self.roots.pending_activation.as_ref()
+        self.pending_activation.as_ref()
     }
 
     /// Returns the sequence number for the next root activation, which is higher than any that a datacenter has
     /// reported.
     fn next_activation(&self, ca: Ca) -> u64 {
-        let told = self.roots.standings.values().map(|heard| heard.standing.activation).filter(|_| ca == Ca::Mesh);
-        told.fold(self.roots(ca).activation, u64::max) + 1
+        let told = self.standings.values().map(|heard| heard.standing.activation).filter(|_| ca == Ca::Mesh);
+        told.fold(self.for_ca(ca).activation, u64::max) + 1
     }
 
+    /// Checks that the current rotation allows a mesh CA root to be activated, independently of the proposer's own
+    /// checks.
+    fn check_rotation_activates(&self, root: &Root) -> Result<(), Rejection> {
+        if self.mesh.active().is_none() {
+            return Ok(());
+        }
+        let id = root.made.id;
+        let refused = |reason: String| {
+            let phase = root.phase.as_str().into();
+            Err(Rejection::WrongPhase { root: id, phase, reason })
+        };
+        let Some(rotation) = self.rotation.as_ref().filter(|rotation| rotation.root == Some(id)) else {
+            return refused("the root is not the target of a rotation in progress".into());
+        };
+        if rotation.is_paused {
+            return refused(format!("rotation {} is paused", rotation.id));
+        }
+        if rotation.is_cross_signed && root.bridge.is_none() {
+            return refused("the root has not been cross-signed yet".into());
+        }
+        Ok(())
+    }
+
+    fn note_activation(&mut self, change: &mut ApplyContext, cluster: &ClusterState, root: &KeyId) {
+        let rotation = self.rotation.clone().filter(|rotation| rotation.root == Some(*root));
+        if let Some(rotation) = rotation {
+            self.put_rotation(change, Rotation { activated_at: Some(change.now), ..Rotation::clone(&rotation) });
+            if rotation.cause == RotationCause::Compromise {
+                let has_parent = |id| {
+                    let made = self.mesh.find(id).map(|root| &root.made);
+                    made.is_some_and(|made| {
+                        !made.chain.is_empty() || !names_itself_as_issuer(made.certificate.as_bytes())
+                    })
+                };
+                if has_parent(&rotation.former) && !has_parent(root) {
+                    self.warn(cluster, *root, RootWarning::ReplacedCompanyRoot);
+                }
+                let (root, reason) = (rotation.former, rotation.cause.as_str().to_owned());
+                self.put_tainted(
+                    change,
+                    cluster,
+                    TaintedRoot { root, reason, tainted_at: change.now, is_compromised: true },
+                );
+            }
+        }
+    }
+}
+
+impl State {
     /// Switches issuance from the active root to `to`, and records the activation number. For the mesh CA, the command
     /// must then release the issuers under `to` that wait for CRL subscribers.
     pub(in crate::state) fn switch_active_root(
@@ -34,19 +84,19 @@ impl State {
         to: &Root,
         activation: u64,
     ) {
-        if let Some(active) = self.roots(ca).active().cloned() {
+        if let Some(active) = self.roots.for_ca(ca).active().cloned() {
             if ca == Ca::Mesh {
                 self.record_fence(&active, activation);
             }
             let (phase, phase_since) = (RootPhase::Retired, change.now);
-            self.put_root(change, ca, Root { phase, phase_since, ..Root::clone(&active) });
+            self.roots.put_root(change, &self.cluster, ca, Root { phase, phase_since, ..Root::clone(&active) });
         }
-        self.roots_mut(ca).activation = activation;
+        self.roots.for_ca_mut(ca).activation = activation;
         if ca == Ca::Mesh {
             self.roots.fences.remove(&to.made.id);
         }
         let (phase, phase_since) = (RootPhase::Active, change.now);
-        self.put_root(change, ca, Root { phase, phase_since, activation, ..to.clone() });
+        self.roots.put_root(change, &self.cluster, ca, Root { phase, phase_since, activation, ..to.clone() });
     }
 
     /// Switches a secondary to the root that the primary has activated. The leader proposes this once the local agents
@@ -69,7 +119,7 @@ impl State {
                 found,
             });
         };
-        let root = self.require_root(Ca::Mesh, &heard.root)?;
+        let root = self.roots.require_root(Ca::Mesh, &heard.root)?;
         self.switch_active_root(change, Ca::Mesh, &root, activation);
         self.roots.pending_activation = None;
         Ok(Some(root.made.id))
@@ -83,13 +133,13 @@ impl State {
         expected: Revision,
         expected_active: Option<&KeyId>,
     ) -> Result<bool, Rejection> {
-        let root = self.require_root(ca, id)?;
+        let root = self.roots.require_root(ca, id)?;
         if root.phase == RootPhase::Active {
             return Ok(false);
         }
-        self.require_root_ownership(ca)?;
+        self.roots.require_root_ownership(&self.cluster, ca)?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
-        let active = self.roots(ca).active().cloned();
+        let active = self.roots.for_ca(ca).active().cloned();
         if active.as_ref().map(|active| &active.made.id) != expected_active {
             let found = active.map_or_else(Revision::default, |active| active.modified);
             return Err(Rejection::Conflict { what: "the active root".into(), expected, found });
@@ -99,13 +149,13 @@ impl State {
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
         if ca == Ca::Mesh {
-            self.check_rotation_activates(&root)?;
+            self.roots.check_rotation_activates(&root)?;
             self.carry_over_linkerd_anchors();
         }
-        let activation = self.next_activation(ca);
+        let activation = self.roots.next_activation(ca);
         self.switch_active_root(change, ca, &root, activation);
         if ca == Ca::Mesh {
-            self.note_activation(change, id);
+            self.roots.note_activation(change, &self.cluster, id);
         }
         Ok(true)
     }
@@ -136,56 +186,13 @@ impl State {
                  wait an hour if it is correct";
             return Err(Rejection::WrongPhase { root: active.made.id, phase: "active".into(), reason: reason.into() });
         }
-        self.add_prepared_root(change, Ca::Server, made)?;
-        let root = self.require_root(Ca::Server, &made.id)?;
+        self.roots.add_prepared_root(change, &self.cluster, Ca::Server, made)?;
+        let root = self.roots.require_root(Ca::Server, &made.id)?;
         self.switch_active_root(change, Ca::Server, &root, self.roots.server.activation + 1);
         // A compromised server could have installed a succession key of its own.
         if self.has_own_compromised_server() {
-            self.discard_succession_key(change);
+            self.roots.discard_succession_key(change);
         }
         Ok(Outcome::Done)
-    }
-
-    /// Checks that the current rotation allows a mesh CA root to be activated, independently of the proposer's own
-    /// checks.
-    fn check_rotation_activates(&self, root: &Root) -> Result<(), Rejection> {
-        if self.roots.mesh.active().is_none() {
-            return Ok(());
-        }
-        let id = root.made.id;
-        let refused = |reason: String| {
-            let phase = root.phase.as_str().into();
-            Err(Rejection::WrongPhase { root: id, phase, reason })
-        };
-        let Some(rotation) = self.roots.rotation.as_ref().filter(|rotation| rotation.root == Some(id)) else {
-            return refused("the root is not the target of a rotation in progress".into());
-        };
-        if rotation.is_paused {
-            return refused(format!("rotation {} is paused", rotation.id));
-        }
-        if rotation.is_cross_signed && root.bridge.is_none() {
-            return refused("the root has not been cross-signed yet".into());
-        }
-        Ok(())
-    }
-
-    fn note_activation(&mut self, change: &mut ApplyContext, root: &KeyId) {
-        let rotation = self.roots.rotation.clone().filter(|rotation| rotation.root == Some(*root));
-        if let Some(rotation) = rotation {
-            self.put_rotation(change, Rotation { activated_at: Some(change.now), ..Rotation::clone(&rotation) });
-            if rotation.cause == RotationCause::Compromise {
-                let has_parent = |id| {
-                    let made = self.roots.mesh.find(id).map(|root| &root.made);
-                    made.is_some_and(|made| {
-                        !made.chain.is_empty() || !names_itself_as_issuer(made.certificate.as_bytes())
-                    })
-                };
-                if has_parent(&rotation.former) && !has_parent(root) {
-                    self.warn(*root, RootWarning::ReplacedCompanyRoot);
-                }
-                let (root, reason) = (rotation.former, rotation.cause.as_str().to_owned());
-                self.put_tainted(change, TaintedRoot { root, reason, tainted_at: change.now, is_compromised: true });
-            }
-        }
     }
 }

@@ -3,49 +3,51 @@
 
 use std::{sync::Arc, time::Duration};
 
+use super::RootsState;
 use crate::{
     ca_config::{CaConfig, StoredCaConfig, WRITTEN_BYTES_MAX, WrittenCaConfig},
     id::Revision,
     key::KeyKind,
     outcome::{Outcome, Rejection, WatchKey},
     rotation::{ROTATION_PERIOD_LEAVES_MIN, ROTATION_PERIOD_MAX, RotationRequest},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, State, check},
     time::format_go_duration,
 };
 
-impl State {
+impl RootsState {
     pub const fn ca_config(&self) -> &StoredCaConfig {
-        &self.roots.config
+        &self.config
     }
 
     /// Returns the interval between a root's activation and the next scheduled rotation, or `None` if rotations are
     /// only started manually.
     pub const fn rotation_period(&self) -> Option<Duration> {
-        self.roots.rotation_period
+        self.rotation_period
     }
 
     /// Returns the configuration keys as the client wrote them, or `None` if they no longer match the effective
     /// configuration.
     pub fn written_ca_config(&self) -> Option<&str> {
-        let written = self.roots.written_config.as_ref()?;
-        let holds = written.config == self.roots.config.config && written.rotation_period == self.roots.rotation_period;
+        let written = self.written_config.as_ref()?;
+        let holds = written.config == self.config.config && written.rotation_period == self.rotation_period;
         holds.then_some(written.keys.as_str())
     }
 
     pub(in crate::state) fn set_rotation_period(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         period: Option<Duration>,
     ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("the CA configuration")?;
-        check_rotation_period(period, self.roots.config.config.leaf_ttl)?;
+        cluster.require_primary("the CA configuration")?;
+        check_rotation_period(period, self.config.config.leaf_ttl)?;
         self.put_rotation_period(change, period);
         Ok(Outcome::Done)
     }
 
     pub(super) fn put_rotation_period(&mut self, change: &mut ApplyContext, period: Option<Duration>) {
-        if self.roots.rotation_period != period {
-            self.roots.rotation_period = period;
+        if self.rotation_period != period {
+            self.rotation_period = period;
             change.touch(WatchKey::Rotation);
             // `RotationPeriod` is part of the CA configuration, which has a single revision for compare-and-set.
             self.touch_ca_config(change);
@@ -54,22 +56,42 @@ impl State {
 
     pub(in crate::state) fn describe_ca_config(
         &mut self,
+        cluster: &ClusterState,
         expected: Revision,
         keys: &str,
     ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("the CA configuration")?;
-        check::unchanged("CA configuration", expected, self.roots.config.modified)?;
+        cluster.require_primary("the CA configuration")?;
+        check::unchanged("CA configuration", expected, self.config.modified)?;
         check::text("the submitted text of the CA configuration", keys, WRITTEN_BYTES_MAX)?;
-        let (config, rotation_period) = (self.roots.config.config, self.roots.rotation_period);
-        self.roots.written_config = Some(Arc::new(WrittenCaConfig { keys: keys.into(), config, rotation_period }));
+        let (config, rotation_period) = (self.config.config, self.rotation_period);
+        self.written_config = Some(Arc::new(WrittenCaConfig { keys: keys.into(), config, rotation_period }));
         Ok(Outcome::Done)
     }
 
     fn touch_ca_config(&mut self, change: &mut ApplyContext) {
-        self.roots.config.modified = change.revision();
+        self.config.modified = change.revision();
         change.touch(WatchKey::CaConfig);
     }
 
+    pub(in crate::state) fn put_ca_config(&mut self, change: &mut ApplyContext, config: CaConfig) {
+        if self.config.config != config {
+            self.config.config = config;
+            self.touch_ca_config(change);
+        }
+    }
+
+    /// Sets `PrivateKeyType`, which tracks the key type of the active root or of the root being rotated to.
+    pub(in crate::state) fn put_key_kind(&mut self, change: &mut ApplyContext, key_kind: KeyKind) {
+        self.put_ca_config(change, CaConfig { key_kind, ..self.config.config });
+    }
+
+    /// Returns `LeafCertTTL`.
+    pub(in crate::state) const fn leaf_ttl(&self) -> Duration {
+        self.config.config.leaf_ttl
+    }
+}
+
+impl State {
     pub(in crate::state) fn set_ca_config(
         &mut self,
         change: &mut ApplyContext,
@@ -95,26 +117,9 @@ impl State {
         if let Some(request) = rotation {
             self.start_rotation(change, request)?;
         }
-        self.put_ca_config(change, *config);
-        self.put_rotation_period(change, period);
+        self.roots.put_ca_config(change, *config);
+        self.roots.put_rotation_period(change, period);
         Ok(Outcome::Done)
-    }
-
-    pub(in crate::state) fn put_ca_config(&mut self, change: &mut ApplyContext, config: CaConfig) {
-        if self.roots.config.config != config {
-            self.roots.config.config = config;
-            self.touch_ca_config(change);
-        }
-    }
-
-    /// Sets `PrivateKeyType`, which tracks the key type of the active root or of the root being rotated to.
-    pub(in crate::state) fn put_key_kind(&mut self, change: &mut ApplyContext, key_kind: KeyKind) {
-        self.put_ca_config(change, CaConfig { key_kind, ..self.roots.config.config });
-    }
-
-    /// Returns `LeafCertTTL`.
-    pub(in crate::state) const fn leaf_ttl(&self) -> Duration {
-        self.roots.config.config.leaf_ttl
     }
 }
 

@@ -3,51 +3,51 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::banned_keys::root_key_id;
+use super::{RootsState, banned_keys::root_key_id};
 use crate::{
     exposure::{CROSS_SIGNATURES_MAX, CrossSignature, IssuerSummary, RemovedDatacenter, RootWarning},
     id::KeyId,
     levels::EXPOSURE,
     outcome::WatchKey,
     root::{Ca, Root},
-    state::{ApplyContext, State},
+    state::{ApplyContext, ClusterState, State},
 };
 
-impl State {
+impl RootsState {
     /// Returns the roots whose certificates verify against the trust bundle.
-    pub fn trusted_roots(&self) -> BTreeSet<KeyId> {
-        self.roots.mesh.roots.keys().flat_map(|anchor| self.trusted_through(anchor)).collect()
+    pub fn trusted_roots(&self, cluster: &ClusterState) -> BTreeSet<KeyId> {
+        self.mesh.roots.keys().flat_map(|anchor| self.trusted_through(cluster, anchor)).collect()
     }
 
     /// Returns a revoked or compromised root that verifiers still accept because they trust `anchor`.
-    pub fn revoked_root_behind(&self, anchor: &KeyId) -> Option<KeyId> {
-        self.trusted_through(anchor).into_iter().skip(1).find(|id| self.is_root_revoked(id))
+    pub fn revoked_root_behind(&self, cluster: &ClusterState, anchor: &KeyId) -> Option<KeyId> {
+        self.trusted_through(cluster, anchor).into_iter().skip(1).find(|id| self.is_root_revoked(id))
     }
 
     pub fn cross_signatures(&self) -> impl Iterator<Item = &CrossSignature> {
-        self.roots.cross_signatures.values()
+        self.cross_signatures.values()
     }
 
     /// Returns whether a removed datacenter can sign certificates that verify against the trust bundle. `authorize`
     /// rejects them if their issuer is revoked, but other verifiers do not.
-    pub fn is_still_trusted(&self, removed: &RemovedDatacenter) -> bool {
-        !removed.roots.is_disjoint(&self.trusted_roots())
+    pub fn is_still_trusted(&self, cluster: &ClusterState, removed: &RemovedDatacenter) -> bool {
+        !removed.roots.is_disjoint(&self.trusted_roots(cluster))
     }
 
     /// Returns the roots whose certificates a verifier accepts because it trusts `anchor`, starting with `anchor`.
     ///
     /// A cross-signed certificate has path length 1, so a path can skip one root that has left the trust bundle, but
     /// not two in a row.
-    pub fn trusted_through(&self, anchor: &KeyId) -> Vec<KeyId> {
+    pub fn trusted_through(&self, cluster: &ClusterState, anchor: &KeyId) -> Vec<KeyId> {
         let recorded = self.cross_signatures().map(|it| (it.signed_by, it.root, it.not_after));
         // Below feature level 4, only the roots in the trust bundle show who cross-signed them.
-        let current = self.roots.mesh.roots.values().filter_map(|root| {
+        let current = self.mesh.roots.values().filter_map(|root| {
             root.bridge.as_ref().map(|cross_cert| (cross_cert.signed_by, root.made.id, cross_cert.not_after))
         });
-        let cutoff = self.cluster.expiry_cutoff();
+        let cutoff = cluster.expiry_cutoff();
         let edges = Vec::from_iter(recorded.chain(current).filter(|(.., not_after)| *not_after >= cutoff));
         let (mut trusted, mut expanded, mut next) = (vec![*anchor], BTreeSet::new(), vec![*anchor]);
-        let is_present = |id: &KeyId| id == anchor || self.roots.mesh.find(id).is_some();
+        let is_present = |id: &KeyId| id == anchor || self.mesh.find(id).is_some();
         while let Some(signer) = next.pop() {
             for (_, root, _) in edges.iter().filter(|(signed_by, ..)| *signed_by == signer) {
                 if !trusted.contains(root) {
@@ -67,8 +67,9 @@ impl State {
     }
 
     /// Returns whether a root with this public key would make verifiers accept a revoked root again.
-    pub(super) fn has_signed_revoked_root(&self, key: &KeyId) -> bool {
-        self.cross_signatures().any(|it| it.signer_key == *key && self.revoked_root_behind(&it.signed_by).is_some())
+    pub(super) fn has_signed_revoked_root(&self, cluster: &ClusterState, key: &KeyId) -> bool {
+        self.cross_signatures()
+            .any(|it| it.signer_key == *key && self.revoked_root_behind(cluster, &it.signed_by).is_some())
     }
 
     /// Returns the cross-signatures in the form that other datacenters receive.
@@ -82,73 +83,69 @@ impl State {
     }
 
     /// Records the cross-signature of a root, if it has one.
-    pub(in crate::state) fn record_cross_signature(&mut self, root: &Root) {
+    pub(in crate::state) fn record_cross_signature(&mut self, cluster: &ClusterState, root: &Root) {
         let Some(cross_cert) = &root.bridge else { return };
         let (signed_by, not_after) = (cross_cert.signed_by, cross_cert.not_after);
-        let signer_key = self.roots.mesh.find(&signed_by).map_or(signed_by, |signer| root_key_id(&signer.made));
+        let signer_key = self.mesh.find(&signed_by).map_or(signed_by, |signer| root_key_id(&signer.made));
         let (root, issuers) = (root.made.id, Vec::new());
-        self.merge_cross_signature(&CrossSignature {
-            root,
-            signed_by,
-            signer_key,
-            not_after,
-            is_revoked: false,
-            issuers,
-        });
+        self.merge_cross_signature(
+            cluster,
+            &CrossSignature { root, signed_by, signer_key, not_after, is_revoked: false, issuers },
+        );
     }
 
     /// Adds a cross-signature. The merge never shortens a record or undoes a revocation.
-    pub(in crate::state) fn merge_cross_signature(&mut self, new: &CrossSignature) {
-        if !self.cluster.supports(EXPOSURE) {
+    pub(in crate::state) fn merge_cross_signature(&mut self, cluster: &ClusterState, new: &CrossSignature) {
+        if !cluster.supports(EXPOSURE) {
             return;
         }
-        let all = Arc::make_mut(&mut self.roots.cross_signatures);
+        let all = Arc::make_mut(&mut self.cross_signatures);
         let record = all.entry((new.root, new.signed_by)).or_insert(CrossSignature { issuers: Vec::new(), ..*new });
         record.not_after = record.not_after.max(new.not_after);
         record.is_revoked |= new.is_revoked;
         if all.len() <= CROSS_SIGNATURES_MAX {
             return;
         }
-        let (trusted, cutoff) = (self.trusted_roots(), self.cluster.expiry_cutoff());
+        let (trusted, cutoff) = (self.trusted_roots(cluster), cluster.expiry_cutoff());
         let value = |it: &&CrossSignature| {
-            (
-                it.not_after >= cutoff && trusted.contains(&it.root),
-                self.roots.mesh.find(&it.root).is_some(),
-                it.is_revoked,
-            )
+            (it.not_after >= cutoff && trusted.contains(&it.root), self.mesh.find(&it.root).is_some(), it.is_revoked)
         };
         let Some(evicted) = self.cross_signatures().min_by_key(|it| (value(it), it.not_after)).cloned() else { return };
         let warning =
             if evicted.is_revoked { RootWarning::UnknownCrossSignatures } else { RootWarning::IncompleteHistory };
-        self.warn_signers_of(&evicted.root, warning);
-        Arc::make_mut(&mut self.roots.cross_signatures).remove(&(evicted.root, evicted.signed_by));
+        self.warn_signers_of(cluster, &evicted.root, warning);
+        Arc::make_mut(&mut self.cross_signatures).remove(&(evicted.root, evicted.signed_by));
     }
 
     /// Records that a root outside the trust bundle, or about to leave it, must no longer be accepted. The leader then
     /// replaces every root that leads to it.
     pub(in crate::state) fn mark_root_revoked(&mut self, change: &mut ApplyContext, id: &KeyId) {
         if self.cross_signatures().any(|it| it.root == *id && !it.is_revoked) {
-            let signatures = Arc::make_mut(&mut self.roots.cross_signatures).values_mut();
+            let signatures = Arc::make_mut(&mut self.cross_signatures).values_mut();
             signatures.filter(|it| it.root == *id).for_each(|it| it.is_revoked = true);
             change.touch(WatchKey::Roots(Ca::Mesh));
             change.touch(WatchKey::RevokedIssuers);
         }
     }
+}
 
+impl State {
     /// Keeps the facts about a root that still matter after it has left the trust bundle. The root counts as revoked
     /// if an attacker can sign under it. `is_compromised` covers the servers, datacenters and issuers under the root.
     pub(in crate::state) fn record_departure(&mut self, change: &mut ApplyContext, root: &Root, is_compromised: bool) {
         let id = root.made.id;
-        let is_revoked = self.is_root_revoked(&id) || is_compromised || self.revoked_root_behind(&id).is_some();
+        let is_revoked = self.roots.is_root_revoked(&id)
+            || is_compromised
+            || self.roots.revoked_root_behind(&self.cluster, &id).is_some();
         if is_revoked {
-            self.ban_root_key(change, &id);
-            self.mark_root_revoked(change, &id);
-            self.report_incomplete_histories(change, root.made.not_before);
-        } else if self.tainted(&id).is_some() {
-            self.warn_signers_of(&id, RootWarning::UnknownCrossSignatures);
+            self.roots.ban_root_key(change, &self.cluster, &id);
+            self.roots.mark_root_revoked(change, &id);
+            self.roots.report_incomplete_histories(change, &self.cluster, root.made.not_before);
+        } else if self.roots.tainted(&id).is_some() {
+            self.roots.warn_signers_of(&self.cluster, &id, RootWarning::UnknownCrossSignatures);
         }
         Arc::make_mut(&mut self.roots.root_warnings).retain(|(root, _)| *root != id);
-        if self.cluster.primary().is_none() && self.cross_signatures().any(|it| it.root == id) {
+        if self.cluster.primary().is_none() && self.roots.cross_signatures().any(|it| it.root == id) {
             let issuers = Vec::from_iter(self.current_issuers().filter(|it| it.root == id));
             let cutoff = change.ended_by;
             for signature in Arc::make_mut(&mut self.roots.cross_signatures).values_mut() {

@@ -1,5 +1,6 @@
 //! Bounds how long the leaves under a retired root can stay valid, in this datacenter and in the others.
 
+use super::RootsState;
 use crate::{
     id::KeyId,
     outcome::WatchKey,
@@ -10,13 +11,20 @@ use crate::{
     time::Timestamp,
 };
 
-impl State {
+impl RootsState {
     /// Returns the record written when this datacenter stopped issuing under a root. It holds the expiry of the last
     /// leaf under that root.
     pub fn fence_of(&self, root: &KeyId) -> Option<&Fence> {
-        self.roots.fences.get(root)
+        self.fences.get(root)
     }
 
+    /// Returns the expiry in a root's fence, or the epoch if it has none.
+    pub(in crate::state) fn fenced_until(&self, root: &KeyId) -> Timestamp {
+        self.fences.get(root).map_or(Timestamp::EPOCH, |fence| fence.last_not_after)
+    }
+}
+
+impl State {
     /// Moves the fence of each selected root back to `to`, if every remaining leaf under that root is revoked.
     pub(in crate::state) fn release_fences(
         &mut self,
@@ -41,7 +49,7 @@ impl State {
     /// in the issuance log are assumed to be valid for one more `LeafCertTTL`.
     pub(super) fn record_fence(&mut self, root: &Root, activation: u64) {
         let root = root.made.id;
-        let last_not_after = self.leaves_under(&root).last_not_after.max(self.fenced_until(&root));
+        let last_not_after = self.leaves_under(&root).last_not_after.max(self.roots.fenced_until(&root));
 
         let unlogged =
             self.roots.unlogged_roots.contains(&root).then(|| self.now().plus(self.roots.config.config.leaf_ttl));
@@ -73,10 +81,5 @@ impl State {
         let expiries = issuers.map(|issuer| issuer.not_after).chain(unrecorded.map(|root| root.made.not_after));
         let until = expiries.max()?.plus(CLOCK_SKEW);
         (until >= now).then(|| RootDependency::NoFence { datacenter: name.clone(), until })
-    }
-
-    /// Returns the expiry in a root's fence, or the epoch if it has none.
-    pub(in crate::state) fn fenced_until(&self, root: &KeyId) -> Timestamp {
-        self.roots.fences.get(root).map_or(Timestamp::EPOCH, |fence| fence.last_not_after)
     }
 }

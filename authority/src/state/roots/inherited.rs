@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::root_sets::check_root_form;
+use super::{RootsState, root_sets::check_root_form};
 use crate::{
     federation::{CaTable, EmergencyControls},
     id::KeyId,
@@ -13,11 +13,11 @@ use crate::{
     revocation::REASON_BYTES_MAX,
     root::{BUILTIN, Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
     rotation::{ACK_TIMEOUT, FORGOTTEN_ACTIVATIONS_MAX, RootSource, Rotation, RotationCause, RotationRequest},
-    state::{ApplyContext, State, check, cluster::recipients::check_sealed_key},
+    state::{ApplyContext, ClusterState, State, check, cluster::recipients::check_sealed_key},
     takeover::RootKeyLocation,
 };
 
-impl State {
+impl RootsState {
     pub(in crate::state) fn check_handed_back_ca(
         &self,
         table: &CaTable,
@@ -27,8 +27,8 @@ impl State {
         table.roots.iter().try_for_each(|root| check_root_form(&root.made))?;
         let mut reasons = controls.tainted.iter().map(|tainted| &tainted.reason);
         reasons.try_for_each(|reason| check::text("the reason for tainting a root", reason, REASON_BYTES_MAX))?;
-        if table.activation > self.roots.mesh.activation.saturating_add(FORGOTTEN_ACTIVATIONS_MAX) {
-            let reason = format!("the primary's latest root activation is number {}", self.roots.mesh.activation);
+        if table.activation > self.mesh.activation.saturating_add(FORGOTTEN_ACTIVATIONS_MAX) {
+            let reason = format!("the primary's latest root activation is number {}", self.mesh.activation);
             return Err(check::invalid(format!("root activation {}", table.activation), reason));
         }
         Ok(())
@@ -38,10 +38,11 @@ impl State {
     pub(in crate::state) fn put_restored_key(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         id: &KeyId,
         key: &RootKeyLocation,
     ) -> Result<Option<Arc<Rotation>>, Rejection> {
-        self.cluster.require_primary("the mesh CA's roots")?;
+        cluster.require_primary("the mesh CA's roots")?;
         let root = self.require_root(Ca::Mesh, id)?;
         if !root.made.is_key_lost() {
             return Ok(None);
@@ -49,10 +50,10 @@ impl State {
         let (provider, sealed_key) = match key {
             RootKeyLocation::Sealed(sealed) => {
                 check_sealed_key(sealed)?;
-                self.cluster.check_recipients(sealed)?;
+                cluster.check_recipients(sealed)?;
                 (BUILTIN.into(), Some(sealed.clone()))
             }
-            RootKeyLocation::Provider(provider) if self.roots.outside_providers.contains_key(provider) => {
+            RootKeyLocation::Provider(provider) if self.outside_providers.contains_key(provider) => {
                 (provider.clone(), None)
             }
             RootKeyLocation::Provider(provider) => {
@@ -60,12 +61,42 @@ impl State {
             }
         };
         let made = NewRoot { provider, sealed_key, ..root.made.clone() };
-        self.put_root(change, Ca::Mesh, Root { made, ..Root::clone(&root) });
+        self.put_root(change, cluster, Ca::Mesh, Root { made, ..Root::clone(&root) });
         change.touch(WatchKey::CaConfig);
         let is_needless = |it: &Arc<Rotation>| it.cause == RotationCause::LostKey && root.phase == RootPhase::Active;
-        Ok(self.roots.rotation.clone().filter(|rotation| rotation.former == *id && is_needless(rotation)))
+        Ok(self.rotation.clone().filter(|rotation| rotation.former == *id && is_needless(rotation)))
     }
 
+    /// Keeps `active` as the active root, with an activation number of at least `minimum`.
+    pub(in crate::state) fn raise_activation(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        active: &Root,
+        minimum: u64,
+    ) {
+        let activation = self.mesh.activation.max(minimum);
+
+        self.mesh.activation = activation;
+        self.put_root(change, cluster, Ca::Mesh, Root { activation, ..active.clone() });
+    }
+
+    pub(in crate::state) fn put_retired_root(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        root: &NewRoot,
+    ) -> Result<(), Rejection> {
+        check_root_form(root)?;
+        self.check_not_banned(cluster, root)?;
+        check::has_capacity("roots", self.mesh.roots.len(), ROOTS_MAX)?;
+
+        self.put_root(change, cluster, Ca::Mesh, change.new_root(root, RootPhase::Retired));
+        Ok(())
+    }
+}
+
+impl State {
     /// Records that a root may have certificates that are not in the issuance log.
     pub(in crate::state) fn mark_unlogged(&mut self, id: &KeyId) {
         let Some(root) = self.roots.mesh.find(id).filter(|_| self.cluster.supports(UNLOGGED_ROOTS)).cloned() else {
@@ -86,7 +117,11 @@ impl State {
         original: &NewRoot,
     ) -> Result<Outcome, Rejection> {
         let is_lost = self.roots.mesh.active().is_some_and(|active| active.made.is_key_lost());
-        if !is_lost || original.provider != BUILTIN || !original.chain.is_empty() || self.check_may_rotate().is_err() {
+        if !is_lost
+            || original.provider != BUILTIN
+            || !original.chain.is_empty()
+            || self.roots.check_may_rotate(&self.cluster).is_err()
+        {
             return Ok(Outcome::Done);
         }
         let request = RotationRequest {
@@ -98,26 +133,5 @@ impl State {
             ack_timeout: ACK_TIMEOUT,
         };
         self.start_rotation(change, &request)
-    }
-
-    /// Keeps `active` as the active root, with an activation number of at least `minimum`.
-    pub(in crate::state) fn raise_activation(&mut self, change: &mut ApplyContext, active: &Root, minimum: u64) {
-        let activation = self.roots.mesh.activation.max(minimum);
-
-        self.roots.mesh.activation = activation;
-        self.put_root(change, Ca::Mesh, Root { activation, ..active.clone() });
-    }
-
-    pub(in crate::state) fn put_retired_root(
-        &mut self,
-        change: &mut ApplyContext,
-        root: &NewRoot,
-    ) -> Result<(), Rejection> {
-        check_root_form(root)?;
-        self.check_not_banned(root)?;
-        check::has_capacity("roots", self.roots.mesh.roots.len(), ROOTS_MAX)?;
-
-        self.put_root(change, Ca::Mesh, change.new_root(root, RootPhase::Retired));
-        Ok(())
     }
 }

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use super::RootsState;
 use crate::{
     id::{KeyId, Revision},
     levels::MESH_TRUST,
@@ -12,24 +13,16 @@ use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, ROOTS_MAX, Root},
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, FederationState, State, check},
     time::Timestamp,
 };
 
-impl State {
-    /// Returns whether a mesh has an unexpired certificate in any datacenter.
-    pub fn has_mesh(&self, mesh: MeshKind, now: Timestamp) -> bool {
-        let reported = self.reported_proxies(now, |it| if mesh == MeshKind::Linkerd { it.linkerd } else { it.istio });
-        reported.count > 0 || self.issuances().of_mesh(mesh).rev().any(|record| record.issuance.not_after >= now)
-    }
-
+impl RootsState {
     /// Returns the roots that Linkerd proxies trust, or `None` if they are unknown.
     pub fn linkerd_anchors(&self) -> Option<BTreeSet<KeyId>> {
-        match &self.roots.mesh_trust.linkerd {
+        match &self.mesh_trust.linkerd {
             LinkerdAnchors::Confirmed(anchors) => Some(anchors.clone()),
-            LinkerdAnchors::Unrecorded if self.roots.mesh.activation == 1 => {
-                self.roots.mesh.active().map(|it| [it.made.id].into())
-            }
+            LinkerdAnchors::Unrecorded if self.mesh.activation == 1 => self.mesh.active().map(|it| [it.made.id].into()),
             LinkerdAnchors::Unrecorded | LinkerdAnchors::Overridden => None,
         }
     }
@@ -37,8 +30,75 @@ impl State {
     /// Returns the roots that each verify a chain that is issued under `root` at time `at`. A leaf is served without a
     /// cross-signed certificate that expires before it.
     pub fn chain_anchors(&self, root: &Root, at: Timestamp) -> Vec<KeyId> {
-        let cross_cert = root.bridge.iter().filter(|it| it.not_after >= at.plus(self.roots.config.config.leaf_ttl));
+        let cross_cert = root.bridge.iter().filter(|it| it.not_after >= at.plus(self.config.config.leaf_ttl));
         std::iter::once(root.made.id).chain(cross_cert.map(|it| it.signed_by)).collect()
+    }
+
+    /// Adds up one count from the report of each secondary. An unreachable secondary's certificates expire too.
+    pub(in crate::state) fn reported_proxies(
+        &self,
+        now: Timestamp,
+        select: impl Fn(&ProxyReport) -> ProxyCount,
+    ) -> ProxyCount {
+        self.proxy_reports.values().map(|report| select(report)).filter(|it| it.until >= now).collect()
+    }
+
+    pub(in crate::state) fn announce_proxies(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        ProxyAnnouncement { datacenter: name, cluster: cluster_id, report }: &ProxyAnnouncement,
+    ) -> Result<Outcome, Rejection> {
+        federation.announcing_datacenter(cluster, name, cluster_id)?;
+        check::at_most("roots in a datacenter's report of its proxies", report.roots.len(), ROOTS_MAX)?;
+        self.proxy_reports.insert(name.clone(), Arc::new(report.clone()));
+        change.touch(WatchKey::Rotation);
+        Ok(Outcome::Done)
+    }
+
+    pub(in crate::state) fn confirm_mesh(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        confirmation: &MeshConfirmation,
+    ) -> Result<Outcome, Rejection> {
+        cluster.require_primary("the trust anchors of a mesh")?;
+        let bundle = BTreeSet::from_iter(self.for_ca(Ca::Mesh).roots.keys().copied());
+        match confirmation {
+            MeshConfirmation::Linkerd(anchors) => {
+                let anchors = anchors.clone().unwrap_or(bundle);
+                check::at_most("trust anchors of Linkerd", anchors.len(), ANCHORS_MAX)?;
+                Arc::make_mut(&mut self.mesh_trust).linkerd = LinkerdAnchors::Confirmed(anchors);
+            }
+            MeshConfirmation::Istio => Arc::make_mut(&mut self.mesh_trust).istio = Some((bundle, change.revision())),
+        }
+        change.touch(WatchKey::Rotation);
+        Ok(Outcome::Done)
+    }
+
+    /// Records that the trust bundles in the earlier responses to Istio proxies can have a revoked root.
+    pub(in crate::state) fn note_revoked_root(&mut self, change: &ApplyContext, cluster: &ClusterState) {
+        if cluster.supports(MESH_TRUST) {
+            Arc::make_mut(&mut self.mesh_trust).root_revoked_at = change.revision();
+        }
+    }
+
+    pub(in crate::state) fn mesh_trust(&self) -> &MeshTrust {
+        &self.mesh_trust
+    }
+
+    pub(in crate::state) fn proxy_report(&self, datacenter: &Name) -> Option<&Arc<ProxyReport>> {
+        self.proxy_reports.get(datacenter)
+    }
+}
+
+impl State {
+    /// Returns whether a mesh has an unexpired certificate in any datacenter.
+    pub fn has_mesh(&self, mesh: MeshKind, now: Timestamp) -> bool {
+        let reported =
+            self.roots.reported_proxies(now, |it| if mesh == MeshKind::Linkerd { it.linkerd } else { it.istio });
+        reported.count > 0 || self.issuances().of_mesh(mesh).rev().any(|record| record.issuance.not_after >= now)
     }
 
     pub(in crate::state) fn istio_proxies_without(&self, anchors: &[KeyId], now: Timestamp) -> ProxyCount {
@@ -48,53 +108,11 @@ impl State {
             return ProxyCount::default();
         }
         let first = published.iter().map(|root| root.created).min().unwrap_or(Revision(u64::MAX));
-        let reported = self.reported_proxies(now, |report| {
+        let reported = self.roots.reported_proxies(now, |report| {
             let without = published.iter().filter_map(|root| report.for_root(&root.made.id));
             without.map(|it| it.istio_without_root).min_by_key(|it| it.count).unwrap_or(report.istio)
         });
         [self.istio_issued_before(first, now), reported].into_iter().collect()
-    }
-
-    /// Adds up one count from the report of each secondary. An unreachable secondary's certificates expire too.
-    pub(in crate::state) fn reported_proxies(
-        &self,
-        now: Timestamp,
-        select: impl Fn(&ProxyReport) -> ProxyCount,
-    ) -> ProxyCount {
-        self.roots.proxy_reports.values().map(|report| select(report)).filter(|it| it.until >= now).collect()
-    }
-
-    pub(in crate::state) fn announce_proxies(
-        &mut self,
-        change: &mut ApplyContext,
-        ProxyAnnouncement { datacenter: name, cluster, report }: &ProxyAnnouncement,
-    ) -> Result<Outcome, Rejection> {
-        self.federation.announcing_datacenter(&self.cluster, name, cluster)?;
-        check::at_most("roots in a datacenter's report of its proxies", report.roots.len(), ROOTS_MAX)?;
-        self.roots.proxy_reports.insert(name.clone(), Arc::new(report.clone()));
-        change.touch(WatchKey::Rotation);
-        Ok(Outcome::Done)
-    }
-
-    pub(in crate::state) fn confirm_mesh(
-        &mut self,
-        change: &mut ApplyContext,
-        confirmation: &MeshConfirmation,
-    ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("the trust anchors of a mesh")?;
-        let bundle = BTreeSet::from_iter(self.roots(Ca::Mesh).roots.keys().copied());
-        match confirmation {
-            MeshConfirmation::Linkerd(anchors) => {
-                let anchors = anchors.clone().unwrap_or(bundle);
-                check::at_most("trust anchors of Linkerd", anchors.len(), ANCHORS_MAX)?;
-                Arc::make_mut(&mut self.roots.mesh_trust).linkerd = LinkerdAnchors::Confirmed(anchors);
-            }
-            MeshConfirmation::Istio => {
-                Arc::make_mut(&mut self.roots.mesh_trust).istio = Some((bundle, change.revision()))
-            }
-        }
-        change.touch(WatchKey::Rotation);
-        Ok(Outcome::Done)
     }
 
     /// Records Linkerd's anchors just before an activation. Without Linkerd certificates they become unknown, because a
@@ -104,24 +122,9 @@ impl State {
             return;
         }
         Arc::make_mut(&mut self.roots.mesh_trust).linkerd = if self.has_mesh(MeshKind::Linkerd, self.now()) {
-            self.linkerd_anchors().map_or(LinkerdAnchors::Overridden, LinkerdAnchors::Confirmed)
+            self.roots.linkerd_anchors().map_or(LinkerdAnchors::Overridden, LinkerdAnchors::Confirmed)
         } else {
             LinkerdAnchors::Unrecorded
         };
-    }
-
-    /// Records that the trust bundles in the earlier responses to Istio proxies can have a revoked root.
-    pub(in crate::state) fn note_revoked_root(&mut self, change: &ApplyContext) {
-        if self.cluster.supports(MESH_TRUST) {
-            Arc::make_mut(&mut self.roots.mesh_trust).root_revoked_at = change.revision();
-        }
-    }
-
-    pub(in crate::state) fn mesh_trust(&self) -> &MeshTrust {
-        &self.roots.mesh_trust
-    }
-
-    pub(in crate::state) fn proxy_report(&self, datacenter: &Name) -> Option<&Arc<ProxyReport>> {
-        self.roots.proxy_reports.get(datacenter)
     }
 }

@@ -5,38 +5,41 @@ use std::{sync::Arc, time::Duration};
 
 use sha2::{Digest as _, Sha256};
 
+use super::RootsState;
 use crate::{
     id::{Digest, NodeId},
     levels::TRUST,
     outcome::{Outcome, Rejection, WatchKey},
     partners::{BundleHost, PartnerPolling, REFRESH_HINT_MAX},
     root::{Ca, Root, RootPhase},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, FederationState, State, check},
     trust::BundleVersion,
 };
 
-impl State {
+impl RootsState {
     /// Returns the state that tracks how federated trust domains poll for the trust bundle. A rotation uses it to delay
     /// a new root's activation until they have had time to fetch that root.
     pub fn partner_polling(&self) -> &PartnerPolling {
-        &self.roots.partner_polling
+        &self.partner_polling
     }
 
     /// Returns the longest SPIFFE bundle refresh hint (polling interval) among the servers and datacenters that
     /// federated trust domains poll, or `None` if none is polled.
     pub fn longest_refresh_hint(&self) -> Option<Duration> {
-        self.roots.partner_polling.refresh_hints.values().copied().max()
+        self.partner_polling.refresh_hints.values().copied().max()
     }
 
     /// Returns the sequence number of this trust domain's bundle. It increases exactly when the set of roots or JWT
     /// keys changes.
     pub fn bundle_sequence(&self) -> u64 {
-        self.roots.bundle_version.map_or(1, |version| version.sequence)
+        self.bundle_version.map_or(1, |version| version.sequence)
     }
 
     pub(in crate::state) fn announce_refresh_hint(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
         proposer: NodeId,
         host: &BundleHost,
         refresh_hint: Option<Duration>,
@@ -44,11 +47,11 @@ impl State {
         let key = match host {
             BundleHost::Server(node) => {
                 check::proposed_by_self(*node, proposer)?;
-                self.cluster.require_member(*node)?;
+                cluster.require_member(*node)?;
                 WatchKey::Members
             }
-            BundleHost::Datacenter(name, cluster) => {
-                self.federation.announcing_datacenter(&self.cluster, name, cluster)?;
+            BundleHost::Datacenter(name, identity) => {
+                federation.announcing_datacenter(cluster, name, identity)?;
                 WatchKey::Rotation
             }
         };
@@ -56,8 +59,8 @@ impl State {
             let reason = format!("the maximum is {} seconds", REFRESH_HINT_MAX.as_secs());
             return Err(check::invalid(format!("a SPIFFE bundle refresh hint of {} seconds", hint.as_secs()), reason));
         }
-        if self.roots.partner_polling.refresh_hints.get(host).copied() != refresh_hint {
-            let hints = &mut Arc::make_mut(&mut self.roots.partner_polling).refresh_hints;
+        if self.partner_polling.refresh_hints.get(host).copied() != refresh_hint {
+            let hints = &mut Arc::make_mut(&mut self.partner_polling).refresh_hints;
             match refresh_hint {
                 Some(hint) => hints.insert(host.clone(), hint),
                 None => hints.remove(host),
@@ -68,7 +71,7 @@ impl State {
     }
 
     pub(in crate::state) fn remove_refresh_hint(&mut self, host: &BundleHost) {
-        Arc::make_mut(&mut self.roots.partner_polling).refresh_hints.remove(host);
+        Arc::make_mut(&mut self.partner_polling).refresh_hints.remove(host);
     }
 
     /// Restarts the delay before a new root's activation if `host` has just received that root and federated trust
@@ -79,7 +82,7 @@ impl State {
         host: &BundleHost,
         has_arrived: impl FnOnce(&Self, &Root) -> bool,
     ) {
-        let is_polled = self.roots.partner_polling.refresh_hints.contains_key(host);
+        let is_polled = self.partner_polling.refresh_hints.contains_key(host);
         if is_polled && self.awaited_root().is_some_and(|root| has_arrived(self, root)) {
             self.restart_partner_wait(change);
         }
@@ -89,18 +92,20 @@ impl State {
     /// activated. Below the feature level [`PARTNER_WAIT`] no refresh hints are recorded, so this writes nothing.
     pub(in crate::state) fn restart_partner_wait(&mut self, change: &mut ApplyContext) {
         let is_waiting = self.awaited_root().is_some() && self.longest_refresh_hint().is_some();
-        if let Some(id) = self.roots.rotation.as_ref().filter(|_| is_waiting).map(|rotation| rotation.id) {
-            Arc::make_mut(&mut self.roots.partner_polling).restarted = Some((id, change.now));
+        if let Some(id) = self.rotation.as_ref().filter(|_| is_waiting).map(|rotation| rotation.id) {
+            Arc::make_mut(&mut self.partner_polling).restarted = Some((id, change.now));
             change.touch(WatchKey::Rotation);
         }
     }
 
     /// Returns the root that the current rotation has published but not yet activated.
     fn awaited_root(&self) -> Option<&Root> {
-        let root = self.roots.mesh.find(&self.roots.rotation.as_ref()?.root?)?;
+        let root = self.mesh.find(&self.rotation.as_ref()?.root?)?;
         (root.phase == RootPhase::Prepared).then_some(root)
     }
+}
 
+impl State {
     pub(in crate::state) fn update_bundle_sequence(&mut self, change: &ApplyContext) {
         let is_touched = change.has_touched(&WatchKey::Roots(Ca::Mesh)) || change.has_touched(&WatchKey::JwtKeys);
         if !is_touched || !self.cluster.supports(TRUST) {

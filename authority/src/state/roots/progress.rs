@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+use super::RootsState;
 use crate::{
     agent::Acknowledgement,
     id::Revision,
@@ -13,14 +14,14 @@ use crate::{
     root::ROOTS_MAX,
     rotation::{FORGOTTEN_ACTIVATIONS_MAX, ReportedStanding, Standing},
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, FederationState, check},
     time::Timestamp,
 };
 
-impl State {
+impl RootsState {
     /// Returns the rotation status that another datacenter last reported.
     pub fn standing_of(&self, datacenter: &Name) -> Option<&ReportedStanding> {
-        self.roots.standings.get(datacenter).map(|heard| &**heard)
+        self.standings.get(datacenter).map(|heard| &**heard)
     }
 
     /// Returns the sequence number of the root activation that `datacenter` reports, if this primary has lost that
@@ -28,52 +29,54 @@ impl State {
     /// activation.
     pub fn forgotten_activation(&self, datacenter: &Name) -> Option<u64> {
         let told = self.standing_of(datacenter).map(|heard| heard.standing.activation);
-        told.filter(|told| *told > self.roots.mesh.activation)
+        told.filter(|told| *told > self.mesh.activation)
     }
 
     pub(in crate::state) fn announce_standing(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
         name: &Name,
-        cluster: &Uuid,
+        cluster_id: &Uuid,
         standing: &Standing,
     ) -> Result<Outcome, Rejection> {
-        self.federation.announcing_datacenter(&self.cluster, name, cluster)?;
+        federation.announcing_datacenter(cluster, name, cluster_id)?;
         check::at_most("roots in a datacenter's status report", standing.roots.len(), ROOTS_MAX)?;
-        let forgotten_max = if self.cluster.supports(FORGOTTEN_ACTIVATIONS) { FORGOTTEN_ACTIVATIONS_MAX } else { 0 };
-        if standing.activation > self.roots.mesh.activation.saturating_add(forgotten_max) {
-            let (told, last) = (standing.activation, self.roots.mesh.activation);
+        let forgotten_max = if cluster.supports(FORGOTTEN_ACTIVATIONS) { FORGOTTEN_ACTIVATIONS_MAX } else { 0 };
+        if standing.activation > self.mesh.activation.saturating_add(forgotten_max) {
+            let (told, last) = (standing.activation, self.mesh.activation);
             let reason = format!("the primary's latest root activation is number {last}");
             return Err(check::invalid(format!("root activation {told} reported by datacenter `{name}`"), reason));
         }
-        let former = self.roots.standings.get(name);
+        let former = self.standings.get(name);
         // Reject a delayed report from a deposed leader. A previously reported activation that is unknown here cannot
         // be used to order the reports.
-        let known = |former: &ReportedStanding| former.standing.activation.min(self.roots.mesh.activation);
+        let known = |former: &ReportedStanding| former.standing.activation.min(self.mesh.activation);
         if let Some(former) = former.filter(|former| known(former) > standing.activation) {
             let what = format!("the root activation reported by datacenter `{name}`");
             let (expected, found) = (Revision(standing.activation), Revision(former.standing.activation));
             return Err(Rejection::Conflict { what, expected, found });
         }
-        self.note_root_arrival(change, &BundleHost::Datacenter(name.clone(), *cluster), |roots, root| {
+        self.note_root_arrival(change, &BundleHost::Datacenter(name.clone(), *cluster_id), |roots, root| {
             let has_root = |standing: &Standing| standing.for_root(&root.made.id).is_some();
             has_root(standing) && !roots.standing_of(name).is_some_and(|former| has_root(&former.standing))
         });
         let heard = ReportedStanding { standing: standing.clone(), heard_at: change.now };
-        self.roots.standings.insert(name.clone(), Arc::new(heard));
+        self.standings.insert(name.clone(), Arc::new(heard));
         change.touch(WatchKey::Rotation);
         Ok(Outcome::Done)
     }
 
     /// Limits the times at which the reports of datacenters and servers were received to `now`.
     pub(in crate::state) fn clamp_report_times(&mut self, now: Timestamp) {
-        for (name, mut report) in self.roots.standings.clone() {
+        for (name, mut report) in self.standings.clone() {
             Arc::make_mut(&mut report).heard_at = report.heard_at.min(now);
-            self.roots.standings.insert(name, report);
+            self.standings.insert(name, report);
         }
 
-        for (node, report) in self.roots.acknowledgements.clone() {
-            self.roots.acknowledgements.insert(node, Acknowledgement { told_at: report.told_at.min(now), ..report });
+        for (node, report) in self.acknowledgements.clone() {
+            self.acknowledgements.insert(node, Acknowledgement { told_at: report.told_at.min(now), ..report });
         }
     }
 }

@@ -3,43 +3,45 @@
 
 use std::{sync::Arc, time::Duration};
 
+use super::RootsState;
 use crate::{
     external_ca::{EXTERNAL_PROVIDERS_MAX, ExternalProvider, LOCATION_BYTES_MAX, RequestedRoot},
     id::{KeyId, Revision},
     key::REQUEST_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
     root::PROVIDER_BYTES_MAX,
-    state::{ApplyContext, State, check, cluster::recipients::check_sealed_key},
+    state::{ApplyContext, ClusterState, check, cluster::recipients::check_sealed_key},
 };
 
 /// How long the record of an unused external CA provider is retained. The record is written before the root rotation to
 /// that provider starts, so it needs this grace period.
 const UNUSED_PROVIDER_RETENTION: Duration = Duration::from_secs(3600);
 
-impl State {
+impl RootsState {
     /// Returns the external CA providers, ordered by ID.
     pub fn external_providers(&self) -> impl Iterator<Item = &Arc<ExternalProvider>> {
-        self.roots.outside_providers.values()
+        self.outside_providers.values()
     }
 
     pub fn external_provider(&self, id: &str) -> Option<&Arc<ExternalProvider>> {
-        self.roots.outside_providers.get(id)
+        self.outside_providers.get(id)
     }
 
     /// Returns the pending root, whose CSR awaits an external CA's signature.
     pub const fn requested_root(&self) -> Option<&Arc<RequestedRoot>> {
-        self.roots.requested_root.as_ref()
+        self.requested_root.as_ref()
     }
 
     pub(in crate::state) fn put_external_provider(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         expected: Revision,
         provider: &ExternalProvider,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("the CA provider `{}`", provider.id);
-        self.cluster.require_primary("a CA provider")?;
-        let former = self.roots.outside_providers.get(&provider.id).cloned();
+        cluster.require_primary("a CA provider")?;
+        let former = self.outside_providers.get(&provider.id).cloned();
         let mut provider = provider.clone();
         provider.created = former.as_ref().map_or(change.revision(), |former| former.created);
         provider.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
@@ -51,7 +53,7 @@ impl State {
         check::text("CA provider type", &provider.kind, PROVIDER_BYTES_MAX)?;
         check::text("CA provider location", &provider.place, LOCATION_BYTES_MAX)?;
         check_sealed_key(&provider.settings)?;
-        self.cluster.check_recipients(&provider.settings)?;
+        cluster.check_recipients(&provider.settings)?;
         match former {
             Some(former) if former.kind != provider.kind => {
                 return Err(check::invalid(
@@ -62,11 +64,11 @@ impl State {
             Some(_) => {}
             None => {
                 self.remove_unused_providers(change);
-                check::has_capacity("CA providers", self.roots.outside_providers.len(), EXTERNAL_PROVIDERS_MAX)?;
+                check::has_capacity("CA providers", self.outside_providers.len(), EXTERNAL_PROVIDERS_MAX)?;
             }
         }
         provider.modified = change.revision();
-        Arc::make_mut(&mut self.roots.outside_providers).insert(provider.id.clone(), Arc::new(provider));
+        Arc::make_mut(&mut self.outside_providers).insert(provider.id.clone(), Arc::new(provider));
         change.touch(WatchKey::CaConfig);
         Ok(Outcome::Done)
     }
@@ -74,19 +76,19 @@ impl State {
     /// Removes providers that hold no root and are not the target of a rotation or a pending root, once their grace
     /// period has passed.
     pub(super) fn remove_unused_providers(&mut self, change: &mut ApplyContext) {
-        let to_make = self.roots.rotation.as_ref().and_then(|rotation| rotation.to_make.as_ref()).map(|(id, _)| id);
-        let requested = self.roots.requested_root.as_ref().map(|requested| &requested.provider);
+        let to_make = self.rotation.as_ref().and_then(|rotation| rotation.to_make.as_ref()).map(|(id, _)| id);
+        let requested = self.requested_root.as_ref().map(|requested| &requested.provider);
         let is_used = |provider: &ExternalProvider| {
             let id = &provider.id;
             to_make == Some(id)
                 || requested == Some(id)
-                || self.roots.mesh.roots.values().any(|root| root.made.provider == *id)
+                || self.mesh.roots.values().any(|root| root.made.provider == *id)
                 || provider.written_at.plus(UNUSED_PROVIDER_RETENTION) > change.now
         };
-        let unused = self.roots.outside_providers.values().filter(|provider| !is_used(provider));
+        let unused = self.outside_providers.values().filter(|provider| !is_used(provider));
         let unused: Vec<String> = unused.map(|provider| provider.id.clone()).collect();
         for id in unused {
-            Arc::make_mut(&mut self.roots.outside_providers).remove(&id);
+            Arc::make_mut(&mut self.outside_providers).remove(&id);
             change.touch(WatchKey::CaConfig);
         }
     }
@@ -94,11 +96,12 @@ impl State {
     pub(in crate::state) fn put_requested_root(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         expected: Revision,
         requested: &RequestedRoot,
     ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("the mesh CA's roots")?;
-        let former = self.roots.requested_root.clone();
+        cluster.require_primary("the mesh CA's roots")?;
+        let former = self.requested_root.clone();
         let mut requested = requested.clone();
         requested.created = former.as_ref().map_or(change.revision(), |former| former.created);
         requested.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
@@ -113,16 +116,16 @@ impl State {
         check::der("the root CSR", &requested.csr, REQUEST_BYTES_MAX)?;
         if let Some(sealed) = &requested.sealed_key {
             check_sealed_key(sealed)?;
-            self.cluster.check_recipients(sealed)?;
+            cluster.check_recipients(sealed)?;
         }
         requested.modified = change.revision();
-        self.roots.requested_root = Some(Arc::new(requested));
+        self.requested_root = Some(Arc::new(requested));
         change.touch(WatchKey::Rotation);
         Ok(Outcome::Done)
     }
 
     pub(in crate::state) fn delete_requested_root(&mut self, change: &mut ApplyContext, key: &KeyId) -> Outcome {
-        if self.roots.requested_root.take_if(|requested| requested.key == *key).is_some() {
+        if self.requested_root.take_if(|requested| requested.key == *key).is_some() {
             change.touch(WatchKey::Rotation);
         }
         Outcome::Done

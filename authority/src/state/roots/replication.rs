@@ -1,21 +1,21 @@
 //! Applies the primary's roots and taints in a secondary.
 
-use super::root_sets::check_root_form;
+use super::{RootsState, root_sets::check_root_form};
 use crate::{
     federation::{CaTable, EmergencyControls},
     id::KeyId,
     outcome::Rejection,
     root::{Ca, ROOTS_MAX, Root, RootPhase},
     rotation::PendingActivation,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, State, check},
 };
 
-impl State {
-    pub(in crate::state) fn check_ca(&self, ca: &CaTable) -> Result<(), Rejection> {
-        if let Some(cluster) = self.cluster.identity()
-            && cluster.trust_domain != ca.trust_domain
+impl RootsState {
+    pub(in crate::state) fn check_ca(&self, cluster: &ClusterState, ca: &CaTable) -> Result<(), Rejection> {
+        if let Some(identity) = cluster.identity()
+            && identity.trust_domain != ca.trust_domain
         {
-            let reason = format!("this datacenter's trust domain is `{}` and cannot be changed", cluster.trust_domain);
+            let reason = format!("this datacenter's trust domain is `{}` and cannot be changed", identity.trust_domain);
             return Err(check::invalid(format!("the primary's trust domain `{}`", ca.trust_domain), reason));
         }
         ca.config.validate().map_err(Rejection::BadCaConfig)?;
@@ -46,12 +46,30 @@ impl State {
     /// The first root is activated immediately, because no agent trusts an earlier one. A new root is also activated
     /// immediately if the locally active root has left the trust bundle, because no other root could issue.
     fn must_defer_activation(&self, ca: &CaTable) -> bool {
-        let is_news = ca.activation > self.roots.mesh.activation && self.roots.mesh.activation > 0;
+        let is_news = ca.activation > self.mesh.activation && self.mesh.activation > 0;
         let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.made.id);
-        let is_other = self.roots.mesh.active().is_some_and(|root| Some(root.made.id) != active);
+        let is_other = self.mesh.active().is_some_and(|root| Some(root.made.id) != active);
         is_news && is_other
     }
 
+    pub(in crate::state) fn replicate_taints(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        switches: &EmergencyControls,
+    ) {
+        let untainted: Vec<KeyId> = self.tainted.keys().copied().collect();
+        let untainted = untainted.into_iter().filter(|id| switches.tainted.iter().all(|tainted| tainted.root != *id));
+        untainted.for_each(|id| self.untaint(change, &id));
+        for tainted in &switches.tainted {
+            if self.mesh.find(&tainted.root).is_some() && self.tainted.get(&tainted.root) != Some(tainted) {
+                self.put_tainted(change, cluster, tainted.clone());
+            }
+        }
+    }
+}
+
+impl State {
     fn replicate_root(&mut self, change: &mut ApplyContext, heard: &Root) {
         let found = self.roots.mesh.find(&heard.made.id).cloned();
         let mut root = Root { created: change.revision(), phase_since: change.now, ..heard.clone() };
@@ -79,25 +97,14 @@ impl State {
             }
         }
         if found.as_deref() != Some(&root) {
-            self.put_root(change, Ca::Mesh, root);
-        }
-    }
-
-    pub(in crate::state) fn replicate_taints(&mut self, change: &mut ApplyContext, switches: &EmergencyControls) {
-        let untainted: Vec<KeyId> = self.roots.tainted.keys().copied().collect();
-        let untainted = untainted.into_iter().filter(|id| switches.tainted.iter().all(|tainted| tainted.root != *id));
-        untainted.for_each(|id| self.untaint(change, &id));
-        for tainted in &switches.tainted {
-            if self.roots.mesh.find(&tainted.root).is_some() && self.roots.tainted.get(&tainted.root) != Some(tainted) {
-                self.put_tainted(change, tainted.clone());
-            }
+            self.roots.put_root(change, &self.cluster, Ca::Mesh, root);
         }
     }
 
     /// Stores the primary's roots, and applies or defers its latest activation.
     pub(in crate::state) fn replicate_roots(&mut self, change: &mut ApplyContext, ca: &CaTable) {
         let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active);
-        let deferred = active.filter(|_| self.must_defer_activation(ca));
+        let deferred = active.filter(|_| self.roots.must_defer_activation(ca));
 
         self.roots.pending_activation =
             deferred.map(|root| PendingActivation { activation: ca.activation, root: root.made.id });

@@ -2,19 +2,20 @@
 
 use std::sync::Arc;
 
+use super::RootsState;
 use crate::{
     id::Revision,
     levels::{CLOCKS, EXPOSURE, PERMISSIONS, ROTATIONS},
     outcome::Rejection,
     root::{Ca, Root, RootPhase},
     rotation::{LastRotation, Rotation, RotationCause, RotationEnd},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, check},
 };
 
-impl State {
+impl RootsState {
     /// Returns the most recently rolled back rotation, whether or not it had activated its root.
     pub const fn last_rolled_back(&self) -> Option<&Arc<LastRotation>> {
-        self.roots.taken_back.as_ref()
+        self.taken_back.as_ref()
     }
 
     /// Rolls back a rotation. `seen` is the ID of the rotation that the operator selected, either the current or the
@@ -22,20 +23,21 @@ impl State {
     pub(in crate::state) fn request_roll_back(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         seen: Revision,
     ) -> Result<Option<Arc<Rotation>>, Rejection> {
-        self.cluster.require_primary("the root")?;
-        let Some(rotation) = self.roots.rotation.clone() else {
-            let last = self.roots.last_rotation.clone().filter(|last| last.rotation.id == seen);
+        cluster.require_primary("the root")?;
+        let Some(rotation) = self.rotation.clone() else {
+            let last = self.last_rotation.clone().filter(|last| last.rotation.id == seen);
             if last.is_none() && self.was_rolled_back(seen) {
                 return Ok(None);
             }
             let last = last.ok_or_else(|| check::not_found(format!("rotation {seen}")))?;
-            self.check_can_reactivate(&last.rotation)?;
+            self.check_can_reactivate(cluster, &last.rotation)?;
             return match last.end {
                 RotationEnd::Abandoned => Ok(None),
                 RotationEnd::Finished | RotationEnd::RolledBack => {
-                    self.begin_roll_back(change, &last.rotation)?;
+                    self.begin_roll_back(change, cluster, &last.rotation)?;
                     self.disable_triggering_schedule(change, &last.rotation);
                     Ok(None)
                 }
@@ -50,39 +52,45 @@ impl State {
         }
         // A rotation to a root that is not yet valid cannot succeed, so abandon it regardless of its cause. The
         // schedule or compromise that triggered it remains and starts the next rotation.
-        if self.is_rotation_to_future_root(change.now) {
+        if self.is_rotation_to_future_root(cluster, change.now) {
             return Ok(Some(rotation));
         }
-        self.check_can_reactivate(&rotation)?;
+        self.check_can_reactivate(cluster, &rotation)?;
         if rotation.activated_at.is_some() {
-            self.begin_roll_back(change, &rotation)?;
+            self.begin_roll_back(change, cluster, &rotation)?;
             self.disable_triggering_schedule(change, &rotation);
             return Ok(None);
         }
         self.disable_triggering_schedule(change, &rotation);
         // Below the `ROTATIONS` feature level, a repeated rollback request carried the ID of the rollback that the
         // first request had started, so it must not cancel that rollback.
-        let must_abandon = rotation.cause != RotationCause::RollBack || self.cluster.supports(ROTATIONS);
+        let must_abandon = rotation.cause != RotationCause::RollBack || cluster.supports(ROTATIONS);
         Ok(must_abandon.then_some(rotation))
     }
 
     /// Returns whether this rotation was already rolled back. This makes the request idempotent when two operators send
     /// it.
     fn was_rolled_back(&self, rotation: Revision) -> bool {
-        self.roots.taken_back.as_ref().is_some_and(|taken| taken.rotation.id == rotation)
+        self.taken_back.as_ref().is_some_and(|taken| taken.rotation.id == rotation)
     }
 
-    fn record_rolled_back(&mut self, change: &ApplyContext, rotation: &Rotation, end: RotationEnd) {
-        if self.cluster.supports(ROTATIONS) {
+    fn record_rolled_back(
+        &mut self,
+        change: &ApplyContext,
+        cluster: &ClusterState,
+        rotation: &Rotation,
+        end: RotationEnd,
+    ) {
+        if cluster.supports(ROTATIONS) {
             let rotation = rotation.clone();
-            self.roots.taken_back = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
+            self.taken_back = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
         }
     }
 
     /// Rejects a rollback to a root that is tainted or whose key was compromised. Such a root must never become active
     /// again.
-    fn check_can_reactivate(&self, rotation: &Rotation) -> Result<(), Rejection> {
-        if !self.cluster.supports(PERMISSIONS) {
+    fn check_can_reactivate(&self, cluster: &ClusterState, rotation: &Rotation) -> Result<(), Rejection> {
+        if !cluster.supports(PERMISSIONS) {
             return Ok(());
         }
         let former = rotation.former;
@@ -99,21 +107,26 @@ impl State {
 
     /// Cancels a rotation that has not activated its root. The previous rotation remains the one that can be rolled
     /// back.
-    pub(in crate::state) fn end_abandoned_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>) {
+    pub(in crate::state) fn end_abandoned_rotation(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        rotation: &Arc<Rotation>,
+    ) {
         let is_roll_back = rotation.cause == RotationCause::RollBack;
 
         // The root of a rollback was active before and may have leaves in use, so it continues to drain.
-        if let Some(root) = rotation.root.and_then(|root| self.roots.mesh.find(&root)).filter(|_| is_roll_back) {
+        if let Some(root) = rotation.root.and_then(|root| self.mesh.find(&root)).filter(|_| is_roll_back) {
             let retired = Root { phase: RootPhase::Retired, phase_since: change.now, ..Root::clone(root) };
-            self.put_root(change, Ca::Mesh, retired);
+            self.put_root(change, cluster, Ca::Mesh, retired);
         }
-        if let Some(former) = self.roots.mesh.find(&rotation.former) {
+        if let Some(former) = self.mesh.find(&rotation.former) {
             self.put_key_kind(change, former.made.key_kind);
         }
-        let active = self.roots.mesh.active().map(|root| root.made.id);
-        let last = self.roots.last_rotation.clone().filter(|last| {
+        let active = self.mesh.active().map(|root| root.made.id);
+        let last = self.last_rotation.clone().filter(|last| {
             let was_activated = last.end != RotationEnd::Abandoned && last.rotation.root == active;
-            was_activated && self.roots.mesh.find(&last.rotation.former).is_some()
+            was_activated && self.mesh.find(&last.rotation.former).is_some()
         });
         // The rollback is canceled, so the rotation that it would have undone counts as finished again.
         let last = last.map(|last| match last.end {
@@ -122,9 +135,9 @@ impl State {
             }
             _ => last,
         });
-        self.record_rolled_back(change, rotation, RotationEnd::Abandoned);
+        self.record_rolled_back(change, cluster, rotation, RotationEnd::Abandoned);
         self.end_rotation(change, rotation, RotationEnd::Abandoned);
-        self.roots.last_rotation = last.or(self.roots.last_rotation.take());
+        self.last_rotation = last.or(self.last_rotation.take());
     }
 
     /// Disables the rotation schedule if it triggered this rotation. Otherwise the rotation that the operator has just
@@ -138,18 +151,25 @@ impl State {
 
     /// Starts a rotation back to the root that was active before the latest activation. It uses the same steps as any
     /// other rotation.
-    fn begin_roll_back(&mut self, change: &mut ApplyContext, rotation: &Rotation) -> Result<(), Rejection> {
+    fn begin_roll_back(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        rotation: &Rotation,
+    ) -> Result<(), Rejection> {
         let refused = |reason: String| Err(check::invalid(format!("the rollback of rotation {}", rotation.id), reason));
-        let active = self.roots.mesh.active().map(|root| root.made.id);
+        let active = self.mesh.active().map(|root| root.made.id);
         if active != rotation.root {
             return refused(
                 "only the latest activation can be rolled back, and another root has been activated since".into(),
             );
         }
-        let Some(former) = self.roots.mesh.find(&rotation.former).cloned() else {
+        let Some(former) = self.mesh.find(&rotation.former).cloned() else {
             return refused(format!("the previous root {} has already been pruned", rotation.former));
         };
-        if let Some(revoked) = self.revoked_root_behind(&rotation.former).filter(|_| self.cluster.supports(EXPOSURE)) {
+        if let Some(revoked) =
+            self.revoked_root_behind(cluster, &rotation.former).filter(|_| cluster.supports(EXPOSURE))
+        {
             return refused(format!("the previous root {} cross-signed the revoked root {revoked}", rotation.former));
         }
         if former.made.is_key_lost() {
@@ -158,25 +178,25 @@ impl State {
                 rotation.former
             ));
         }
-        if former.made.not_after <= change.now.plus(self.roots.config.config.leaf_ttl) {
+        if former.made.not_after <= change.now.plus(self.config.config.leaf_ttl) {
             let (id, end) = (rotation.former, former.made.not_after);
             return refused(format!(
                 "the previous root {id} expires at {end}, before the certificates that it would issue"
             ));
         }
-        if self.cluster.supports(CLOCKS) && former.made.not_before > change.now {
+        if cluster.supports(CLOCKS) && former.made.not_before > change.now {
             let (id, begin) = (rotation.former, former.made.not_before);
             return refused(format!("the previous root {id} is not valid before {begin}"));
         }
-        if self.cluster.is_halted() {
+        if cluster.is_halted() {
             return Err(Rejection::Halted);
         }
-        self.record_rolled_back(change, rotation, RotationEnd::RolledBack);
-        if self.roots.rotation.is_some() {
+        self.record_rolled_back(change, cluster, rotation, RotationEnd::RolledBack);
+        if self.rotation.is_some() {
             self.end_rotation(change, &Arc::new(rotation.clone()), RotationEnd::RolledBack);
         }
         let (phase, phase_since) = (RootPhase::Prepared, change.now);
-        self.put_root(change, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&former) });
+        self.put_root(change, cluster, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&former) });
         self.put_key_kind(change, former.made.key_kind);
         self.untaint(change, &rotation.former);
         let back = Rotation {

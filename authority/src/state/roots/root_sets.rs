@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::banned_keys::root_key_id;
+use super::{RootsState, banned_keys::root_key_id};
 use crate::{
     ca_config::StoredCaConfig,
     command::Bootstrap,
@@ -12,56 +12,56 @@ use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, NewRoot, PROVIDER_BYTES_MAX, ROOT_CHAIN_MAX, ROOTS_MAX, Root, RootPhase, RootSet, SealedKey},
     state::{
-        ApplyContext, State, check, cluster::recipients::check_sealed_key,
+        ApplyContext, ClusterState, check, cluster::recipients::check_sealed_key,
         federation::datacenters::check_server_roots_bytes,
     },
 };
 
-impl State {
-    pub const fn roots(&self, ca: Ca) -> &RootSet {
+impl RootsState {
+    pub const fn for_ca(&self, ca: Ca) -> &RootSet {
         match ca {
-            Ca::Mesh => &self.roots.mesh,
-            Ca::Server => &self.roots.server,
+            Ca::Mesh => &self.mesh,
+            Ca::Server => &self.server,
         }
     }
 
     /// Returns the root in the trust bundle that has this public key.
     pub fn root_with_key(&self, key: &KeyId) -> Option<&Arc<Root>> {
-        self.roots.mesh.roots.values().find(|root| root_key_id(&root.made) == *key)
+        self.mesh.roots.values().find(|root| root_key_id(&root.made) == *key)
     }
 
     /// Returns the roots of the mesh CA, which form the trust bundle of workloads.
     pub const fn mesh(&self) -> &RootSet {
-        &self.roots.mesh
+        &self.mesh
     }
 
     /// Returns the roots of this datacenter's server CA.
     pub const fn server(&self) -> &RootSet {
-        &self.roots.server
+        &self.server
     }
 
-    pub(in crate::state) const fn roots_mut(&mut self, ca: Ca) -> &mut RootSet {
+    pub(in crate::state) const fn for_ca_mut(&mut self, ca: Ca) -> &mut RootSet {
         match ca {
-            Ca::Mesh => &mut self.roots.mesh,
-            Ca::Server => &mut self.roots.server,
+            Ca::Mesh => &mut self.mesh,
+            Ca::Server => &mut self.server,
         }
     }
 
     pub(in crate::state) fn is_active(&self, root: &KeyId) -> bool {
-        self.roots.mesh.active().is_some_and(|active| active.made.id == *root)
+        self.mesh.active().is_some_and(|active| active.made.id == *root)
     }
 
     /// Returns the key type for a new issuer under `root`. During a rotation, the configuration already has the next
     /// root's type, but an issuer must neither add ML-DSA to a classical chain nor weaken an ML-DSA chain.
     pub fn issuer_key_kind(&self, root: &KeyId) -> KeyKind {
-        let configured = self.roots.config.config.key_kind;
-        let of_root = self.roots.mesh.find(root).map(|root| root.made.key_kind);
+        let configured = self.config.config.key_kind;
+        let of_root = self.mesh.find(root).map(|root| root.made.key_kind);
         of_root.filter(|kind| kind.is_post_quantum() || configured.is_post_quantum()).unwrap_or(configured)
     }
 
     /// Returns the root if it may sign issuers, which requires it to be prepared or active.
     pub(in crate::state) fn signing_root(&self, id: &KeyId) -> Result<Arc<Root>, Rejection> {
-        let root = self.roots.mesh.find(id).cloned().ok_or_else(|| check::not_found(format!("root {id}")))?;
+        let root = self.mesh.find(id).cloned().ok_or_else(|| check::not_found(format!("root {id}")))?;
         match root.phase {
             RootPhase::Prepared | RootPhase::Active => Ok(root),
             RootPhase::Retired => {
@@ -77,7 +77,7 @@ impl State {
         made: &ServerCertificate,
     ) -> Result<(), Rejection> {
         check::der("the server certificate", &made.certificate, CERTIFICATE_BYTES_MAX)?;
-        let root = self.roots.server.find(&made.root);
+        let root = self.server.find(&made.root);
         let root = root.ok_or_else(|| check::not_found(format!("the server CA root {}", made.root)))?;
         if root.phase == RootPhase::Retired {
             let phase = root.phase.as_str().into();
@@ -99,10 +99,11 @@ impl State {
     pub(in crate::state) fn publish_root(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         ca: Ca,
         made: &NewRoot,
     ) -> Result<Outcome, Rejection> {
-        if let Some(found) = self.roots(ca).find(&made.id) {
+        if let Some(found) = self.for_ca(ca).find(&made.id) {
             let is_duplicate = found.made.certificate == made.certificate;
             return if is_duplicate {
                 Ok(Outcome::Done)
@@ -110,12 +111,12 @@ impl State {
                 Err(Rejection::AlreadyExists { what: format!("the root {}", made.id) })
             };
         }
-        self.require_root_ownership(ca)?;
-        if ca == Ca::Mesh && self.roots.mesh.active().is_some() {
+        self.require_root_ownership(cluster, ca)?;
+        if ca == Ca::Mesh && self.mesh.active().is_some() {
             let reason = "an active root already exists; run `carrack ca rotate` to replace it".into();
             return Err(Rejection::Invalid { what: format!("the root {}", made.id), reason });
         }
-        self.add_prepared_root(change, ca, made)?;
+        self.add_prepared_root(change, cluster, ca, made)?;
         Ok(Outcome::Done)
     }
 
@@ -123,33 +124,35 @@ impl State {
     pub(super) fn add_prepared_root(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         ca: Ca,
         made: &NewRoot,
     ) -> Result<(), Rejection> {
-        if self.roots(ca).find(&made.id).is_some() {
+        if self.for_ca(ca).find(&made.id).is_some() {
             return Err(Rejection::AlreadyExists { what: format!("the root {}", made.id) });
         }
-        check::has_capacity("roots", self.roots(ca).roots.len(), ROOTS_MAX)?;
-        if self.roots(ca).roots.values().any(|root| root.phase == RootPhase::Prepared) {
+        check::has_capacity("roots", self.for_ca(ca).roots.len(), ROOTS_MAX)?;
+        if self.for_ca(ca).roots.values().any(|root| root.phase == RootPhase::Prepared) {
             return Err(Rejection::AlreadyExists { what: "a prepared root".into() });
         }
         check_root(change, made)?;
         if ca == Ca::Mesh {
-            self.check_not_banned(made)?;
+            self.check_not_banned(cluster, made)?;
         }
         if ca == Ca::Server {
             check_server_roots_bytes(self.server_trust_anchors().iter().chain([&made.certificate]))?;
         }
         if let Some(sealed) = &made.sealed_key {
-            self.cluster.check_recipients(sealed)?;
+            cluster.check_recipients(sealed)?;
         }
-        self.put_root(change, ca, change.new_root(made, RootPhase::Prepared));
+        self.put_root(change, cluster, ca, change.new_root(made, RootPhase::Prepared));
         Ok(())
     }
 
     pub(in crate::state) fn prune_server_root(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         id: &KeyId,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
@@ -159,8 +162,8 @@ impl State {
             let reason = "only a retired root can be removed from the trust bundle".into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
-        self.roots.server.roots.remove(id);
-        self.remember_server_root(*id);
+        self.server.roots.remove(id);
+        self.remember_server_root(cluster, *id);
         change.touch(WatchKey::Roots(Ca::Server));
         Ok(Outcome::Done)
     }
@@ -168,6 +171,7 @@ impl State {
     pub(in crate::state) fn reseal_root(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         ca: Ca,
         id: &KeyId,
         expected: Revision,
@@ -182,52 +186,58 @@ impl State {
         }
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         check_sealed_key(sealed)?;
-        self.cluster.check_recipients(sealed)?;
+        cluster.check_recipients(sealed)?;
         let mut root = Root::clone(&root);
         root.made.sealed_key = Some(sealed.clone());
-        self.put_root(change, ca, root);
+        self.put_root(change, cluster, ca, root);
         Ok(Outcome::Done)
     }
 
     /// Rejects changes to mesh CA roots in a secondary. Server CA roots can be changed anywhere, because each
     /// datacenter has its own server CA.
-    pub(super) fn require_root_ownership(&self, ca: Ca) -> Result<(), Rejection> {
-        if ca == Ca::Mesh { self.cluster.require_primary("the mesh CA's roots") } else { Ok(()) }
+    pub(super) fn require_root_ownership(&self, cluster: &ClusterState, ca: Ca) -> Result<(), Rejection> {
+        if ca == Ca::Mesh { cluster.require_primary("the mesh CA's roots") } else { Ok(()) }
     }
 
     pub(in crate::state) fn require_root(&self, ca: Ca, id: &KeyId) -> Result<Arc<Root>, Rejection> {
-        self.roots(ca).find(id).cloned().ok_or_else(|| check::not_found(format!("root {id}")))
+        self.for_ca(ca).find(id).cloned().ok_or_else(|| check::not_found(format!("root {id}")))
     }
 
-    pub(in crate::state) fn put_root(&mut self, change: &mut ApplyContext, ca: Ca, mut root: Root) {
+    pub(in crate::state) fn put_root(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        ca: Ca,
+        mut root: Root,
+    ) {
         root.modified = change.revision();
         if ca == Ca::Mesh {
-            self.record_cross_signature(&root);
+            self.record_cross_signature(cluster, &root);
         }
-        self.roots_mut(ca).roots.insert(root.made.id, Arc::new(root));
+        self.for_ca_mut(ca).roots.insert(root.made.id, Arc::new(root));
         change.touch(WatchKey::Roots(ca));
     }
 
     /// Stores the first server CA root and the CA configuration of a new datacenter.
     pub(in crate::state) fn create_server_ca(&mut self, change: &mut ApplyContext, bootstrap: &Bootstrap) {
         let root = Root { activation: 1, ..change.new_root(&bootstrap.server_root, RootPhase::Active) };
-        self.roots.server.activation = 1;
-        self.roots.server.roots.insert(root.made.id, Arc::new(root));
+        self.server.activation = 1;
+        self.server.roots.insert(root.made.id, Arc::new(root));
         change.touch(WatchKey::Roots(Ca::Server));
 
         let revision = change.revision();
-        self.roots.config = StoredCaConfig { config: bootstrap.config, created: revision, modified: revision };
+        self.config = StoredCaConfig { config: bootstrap.config, created: revision, modified: revision };
         change.touch(WatchKey::CaConfig);
     }
 
     /// Deletes a mesh CA root, with its fence, its taint and a provider that no other root uses.
     pub(in crate::state) fn remove_mesh_root(&mut self, change: &mut ApplyContext, id: &KeyId) {
-        self.roots.mesh.roots.remove(id);
+        self.mesh.roots.remove(id);
         change.touch(WatchKey::Roots(Ca::Mesh));
 
-        self.roots.unlogged_roots.remove(id);
-        self.roots.fences.remove(id);
-        self.roots.pending_activation.take_if(|pending| pending.root == *id);
+        self.unlogged_roots.remove(id);
+        self.fences.remove(id);
+        self.pending_activation.take_if(|pending| pending.root == *id);
         self.untaint(change, id);
         self.remove_unused_providers(change);
     }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::RootsState;
 use crate::{
     id::{KeyId, Revision},
     key::CERTIFICATE_BYTES_MAX,
@@ -14,33 +15,33 @@ use crate::{
         ACK_TIMEOUT_MAX, LastRotation, RETIRED_MAX, RootSource, Rotation, RotationCause, RotationControl, RotationEnd,
         RotationRequest,
     },
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, State, check},
     time::Timestamp,
 };
 
-impl State {
+impl RootsState {
     /// Returns the root rotation in progress.
     pub const fn rotation(&self) -> Option<&Arc<Rotation>> {
-        self.roots.rotation.as_ref()
+        self.rotation.as_ref()
     }
 
     /// Returns the previous root rotation.
     pub const fn last_rotation(&self) -> Option<&Arc<LastRotation>> {
-        self.roots.last_rotation.as_ref()
+        self.last_rotation.as_ref()
     }
 
     /// Returns whether the current rotation's prepared root is not yet valid at cluster time `now`. Only an operator
     /// can set cluster time back, so clocks that are briefly behind do not affect the result.
-    pub fn is_rotation_to_future_root(&self, now: Timestamp) -> bool {
-        let root = self.roots.rotation.as_ref().and_then(|rotation| self.roots.mesh.find(&rotation.root?));
-        self.cluster.supports(CLOCKS)
+    pub fn is_rotation_to_future_root(&self, cluster: &ClusterState, now: Timestamp) -> bool {
+        let root = self.rotation.as_ref().and_then(|rotation| self.mesh.find(&rotation.root?));
+        cluster.supports(CLOCKS)
             && root.is_some_and(|root| root.phase == RootPhase::Prepared && root.made.not_before > now)
     }
 
     /// Checks the preconditions for starting any rotation, regardless of its target root.
-    pub fn check_may_rotate(&self) -> Result<(), Rejection> {
-        self.cluster.require_primary("the root")?;
-        if let Some(rotation) = &self.roots.rotation {
+    pub fn check_may_rotate(&self, cluster: &ClusterState) -> Result<(), Rejection> {
+        cluster.require_primary("the root")?;
+        if let Some(rotation) = &self.rotation {
             let (id, began_at) = (rotation.id, rotation.began_at);
             let what = format!(
                 "rotation {id} (in progress since {began_at}; inspect it with `carrack ca status` or cancel it with \
@@ -48,18 +49,149 @@ impl State {
             );
             return Err(Rejection::AlreadyExists { what });
         }
-        if self.cluster.is_halted() {
+        if cluster.is_halted() {
             return Err(Rejection::Halted);
         }
         self.check_retired_root_limit()
     }
 
+    /// Checks that the trust bundle can hold one more retired root, because a rotation retires the active root.
+    pub(crate) fn check_retired_root_limit(&self) -> Result<(), Rejection> {
+        let retired = || self.mesh.roots.values().filter(|root| root.phase == RootPhase::Retired);
+        let Some(oldest) = retired().min_by_key(|root| root.phase_since) else { return Ok(()) };
+        if retired().count() < RETIRED_MAX {
+            return Ok(());
+        }
+        let (id, since) = (oldest.made.id, oldest.phase_since);
+        let what = format!(
+            "retired roots (the oldest is {id}, retired since {since}; `carrack ca status` shows why it is still \
+             needed)"
+        );
+        Err(Rejection::LimitReached { what, limit: RETIRED_MAX as u64 })
+    }
+
+    pub(in crate::state) fn record_cross_cert(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        id: &KeyId,
+        expected: Revision,
+        bridge: &CrossCert,
+    ) -> Result<Outcome, Rejection> {
+        let root = self.require_root(Ca::Mesh, id)?;
+        if root.bridge.as_ref() == Some(bridge) {
+            return Ok(Outcome::Done);
+        }
+        cluster.require_primary("the mesh CA's roots")?;
+        check::unchanged(format!("root {id}"), expected, root.modified)?;
+        if root.phase != RootPhase::Prepared {
+            let reason = "only a prepared root can be cross-signed".into();
+            return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
+        }
+        let former = self.require_root(Ca::Mesh, &bridge.signed_by)?;
+        if former.phase != RootPhase::Active {
+            let reason = "only the active root can cross-sign a new root".into();
+            return Err(Rejection::WrongPhase { root: bridge.signed_by, phase: former.phase.as_str().into(), reason });
+        }
+        check::der("the cross-signed certificate", &bridge.certificate, CERTIFICATE_BYTES_MAX)?;
+        let (not_before, not_after) = (bridge.not_before, bridge.not_after);
+        let refused = |reason: &str| Err(Rejection::DatesRefused { not_before, not_after, reason: reason.into() });
+        if not_before < former.made.not_before || not_after > former.made.not_after.min(root.made.not_after) {
+            return refused("a cross-signed certificate must be within the validity periods of both roots");
+        }
+        // A cross-signed certificate that expired earlier would cut off verifiers that still trust only the old root.
+        let covered = change.now.plus(self.config.config.leaf_ttl).min(former.made.not_after).min(root.made.not_after);
+        if not_after < covered {
+            return refused("the cross-signed certificate would expire before the leaf certificates that depend on it");
+        }
+        self.put_root(change, cluster, Ca::Mesh, Root { bridge: Some(bridge.clone()), ..Root::clone(&root) });
+        Ok(Outcome::Done)
+    }
+
+    pub(in crate::state) fn apply_rotation_control(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        id: Revision,
+        control: RotationControl,
+        confirms_anchors: bool,
+    ) -> Result<Outcome, Rejection> {
+        let rotation = self.require_rotation(cluster, id)?;
+        if rotation.activated_at.is_some() && control == RotationControl::Pause {
+            let reason = "the rotation has already activated the new root; use `carrack ca rollback` to undo the \
+                 activation"
+                .to_owned();
+            return Err(check::invalid(format!("pausing rotation {id}"), reason));
+        }
+        if confirms_anchors {
+            self.confirm_mesh(change, cluster, &MeshConfirmation::Linkerd(None))?;
+        }
+        let mut changed = Rotation::clone(&rotation);
+        match control {
+            RotationControl::Pause => changed.is_paused = true,
+            RotationControl::Resume => changed.is_paused = false,
+            RotationControl::Force => (changed.is_forced, changed.is_paused) = (true, false),
+            RotationControl::SkipPartnerWait => {
+                Arc::make_mut(&mut self.partner_polling).skipped = Some(id);
+                change.touch(WatchKey::Rotation);
+            }
+        }
+        if changed != *rotation {
+            self.put_rotation(change, changed);
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(in crate::state) fn finish_rotation(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        id: Revision,
+        expected: Revision,
+    ) -> Result<Outcome, Rejection> {
+        let rotation = self.require_rotation(cluster, id)?;
+        check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
+        if rotation.activated_at.is_none() {
+            return Err(check::invalid(
+                format!("finishing rotation {id}"),
+                "the rotation has not activated the new root yet",
+            ));
+        }
+        let end = match rotation.cause {
+            RotationCause::RollBack => RotationEnd::RolledBack,
+            _ => RotationEnd::Finished,
+        };
+        self.end_rotation(change, &rotation, end);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn end_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>, end: RotationEnd) {
+        let rotation = Rotation::clone(rotation);
+        self.last_rotation = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
+        self.rotation = None;
+        change.touch(WatchKey::Rotation);
+    }
+
+    pub(super) fn put_rotation(&mut self, change: &mut ApplyContext, mut rotation: Rotation) {
+        rotation.modified = change.revision();
+        self.rotation = Some(Arc::new(rotation));
+        change.touch(WatchKey::Rotation);
+    }
+
+    fn require_rotation(&self, cluster: &ClusterState, id: Revision) -> Result<Arc<Rotation>, Rejection> {
+        cluster.require_primary("the root")?;
+        let found = self.rotation.clone().filter(|rotation| rotation.id == id);
+        found.ok_or_else(|| check::not_found(format!("in-progress rotation {id}")))
+    }
+}
+
+impl State {
     pub(in crate::state) fn start_rotation(
         &mut self,
         change: &mut ApplyContext,
         request: &RotationRequest,
     ) -> Result<Outcome, Rejection> {
-        self.check_may_rotate()?;
+        self.roots.check_may_rotate(&self.cluster)?;
         let active = self.roots.mesh.active().cloned().ok_or_else(|| check::not_found("an active root"))?;
         if active.made.id != request.expected_active {
             let (expected, found) = (Revision::default(), active.modified);
@@ -89,29 +221,14 @@ impl State {
                 rotation.to_make = Some((provider.clone(), *key_kind));
             }
             RootSource::Supplied(made) => {
-                self.add_prepared_root(change, Ca::Mesh, made)?;
+                self.roots.add_prepared_root(change, &self.cluster, Ca::Mesh, made)?;
                 self.mark_unlogged(&made.id);
                 rotation.root = Some(made.id);
             }
         }
-        self.put_key_kind(change, request.wanted.key_kind());
-        self.put_rotation(change, rotation);
+        self.roots.put_key_kind(change, request.wanted.key_kind());
+        self.roots.put_rotation(change, rotation);
         Ok(Outcome::Done)
-    }
-
-    /// Checks that the trust bundle can hold one more retired root, because a rotation retires the active root.
-    pub(crate) fn check_retired_root_limit(&self) -> Result<(), Rejection> {
-        let retired = || self.roots.mesh.roots.values().filter(|root| root.phase == RootPhase::Retired);
-        let Some(oldest) = retired().min_by_key(|root| root.phase_since) else { return Ok(()) };
-        if retired().count() < RETIRED_MAX {
-            return Ok(());
-        }
-        let (id, since) = (oldest.made.id, oldest.phase_since);
-        let what = format!(
-            "retired roots (the oldest is {id}, retired since {since}; `carrack ca status` shows why it is still \
-             needed)"
-        );
-        Err(Rejection::LimitReached { what, limit: RETIRED_MAX as u64 })
     }
 
     pub(in crate::state) fn publish_rotation_root(
@@ -121,7 +238,7 @@ impl State {
         expected: Revision,
         made: &NewRoot,
     ) -> Result<Outcome, Rejection> {
-        let rotation = self.require_rotation(id)?;
+        let rotation = self.roots.require_rotation(&self.cluster, id)?;
         if let Some(root) = &rotation.root {
             let is_duplicate = self.roots.mesh.find(root).is_some_and(|root| root.made.certificate == made.certificate);
             let found = rotation.modified;
@@ -129,143 +246,31 @@ impl State {
             return if is_duplicate { Ok(Outcome::Done) } else { Err(raced()) };
         }
         check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
-        self.add_prepared_root(change, Ca::Mesh, made)?;
+        self.roots.add_prepared_root(change, &self.cluster, Ca::Mesh, made)?;
         // The provider may have signed certificates under this root before carrack used it.
         if self.roots.outside_providers.contains_key(&made.provider) {
             self.mark_unlogged(&made.id);
         }
         if self.cluster.supports(EXTERNAL_ROOTS) {
             // A root that already existed in an external provider determines the key type.
-            self.put_key_kind(change, made.key_kind);
+            self.roots.put_key_kind(change, made.key_kind);
         }
         let root = Some(made.id);
-        self.put_rotation(change, Rotation { root, to_make: None, ..Rotation::clone(&rotation) });
-        Ok(Outcome::Done)
-    }
-
-    pub(in crate::state) fn record_cross_cert(
-        &mut self,
-        change: &mut ApplyContext,
-        id: &KeyId,
-        expected: Revision,
-        bridge: &CrossCert,
-    ) -> Result<Outcome, Rejection> {
-        let root = self.require_root(Ca::Mesh, id)?;
-        if root.bridge.as_ref() == Some(bridge) {
-            return Ok(Outcome::Done);
-        }
-        self.cluster.require_primary("the mesh CA's roots")?;
-        check::unchanged(format!("root {id}"), expected, root.modified)?;
-        if root.phase != RootPhase::Prepared {
-            let reason = "only a prepared root can be cross-signed".into();
-            return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
-        }
-        let former = self.require_root(Ca::Mesh, &bridge.signed_by)?;
-        if former.phase != RootPhase::Active {
-            let reason = "only the active root can cross-sign a new root".into();
-            return Err(Rejection::WrongPhase { root: bridge.signed_by, phase: former.phase.as_str().into(), reason });
-        }
-        check::der("the cross-signed certificate", &bridge.certificate, CERTIFICATE_BYTES_MAX)?;
-        let (not_before, not_after) = (bridge.not_before, bridge.not_after);
-        let refused = |reason: &str| Err(Rejection::DatesRefused { not_before, not_after, reason: reason.into() });
-        if not_before < former.made.not_before || not_after > former.made.not_after.min(root.made.not_after) {
-            return refused("a cross-signed certificate must be within the validity periods of both roots");
-        }
-        // A cross-signed certificate that expired earlier would cut off verifiers that still trust only the old root.
-        let covered =
-            change.now.plus(self.roots.config.config.leaf_ttl).min(former.made.not_after).min(root.made.not_after);
-        if not_after < covered {
-            return refused("the cross-signed certificate would expire before the leaf certificates that depend on it");
-        }
-        self.put_root(change, Ca::Mesh, Root { bridge: Some(bridge.clone()), ..Root::clone(&root) });
-        Ok(Outcome::Done)
-    }
-
-    pub(in crate::state) fn apply_rotation_control(
-        &mut self,
-        change: &mut ApplyContext,
-        id: Revision,
-        control: RotationControl,
-        confirms_anchors: bool,
-    ) -> Result<Outcome, Rejection> {
-        let rotation = self.require_rotation(id)?;
-        if rotation.activated_at.is_some() && control == RotationControl::Pause {
-            let reason = "the rotation has already activated the new root; use `carrack ca rollback` to undo the \
-                 activation"
-                .to_owned();
-            return Err(check::invalid(format!("pausing rotation {id}"), reason));
-        }
-        if confirms_anchors {
-            self.confirm_mesh(change, &MeshConfirmation::Linkerd(None))?;
-        }
-        let mut changed = Rotation::clone(&rotation);
-        match control {
-            RotationControl::Pause => changed.is_paused = true,
-            RotationControl::Resume => changed.is_paused = false,
-            RotationControl::Force => (changed.is_forced, changed.is_paused) = (true, false),
-            RotationControl::SkipPartnerWait => {
-                Arc::make_mut(&mut self.roots.partner_polling).skipped = Some(id);
-                change.touch(WatchKey::Rotation);
-            }
-        }
-        if changed != *rotation {
-            self.put_rotation(change, changed);
-        }
-        Ok(Outcome::Done)
-    }
-
-    pub(in crate::state) fn finish_rotation(
-        &mut self,
-        change: &mut ApplyContext,
-        id: Revision,
-        expected: Revision,
-    ) -> Result<Outcome, Rejection> {
-        let rotation = self.require_rotation(id)?;
-        check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
-        if rotation.activated_at.is_none() {
-            return Err(check::invalid(
-                format!("finishing rotation {id}"),
-                "the rotation has not activated the new root yet",
-            ));
-        }
-        let end = match rotation.cause {
-            RotationCause::RollBack => RotationEnd::RolledBack,
-            _ => RotationEnd::Finished,
-        };
-        self.end_rotation(change, &rotation, end);
+        self.roots.put_rotation(change, Rotation { root, to_make: None, ..Rotation::clone(&rotation) });
         Ok(Outcome::Done)
     }
 
     /// Abandons the rotation in progress, if there is one. Its prepared root is retired, because lost servers may have
     /// activated it.
     pub(in crate::state) fn cancel_rotation(&mut self, change: &mut ApplyContext) {
-        let Some(rotation) = self.rotation().cloned() else { return };
+        let Some(rotation) = self.roots.rotation().cloned() else { return };
         let root = rotation.root.and_then(|root| self.roots.mesh.find(&root)).cloned();
         if let Some(root) = root.filter(|root| root.phase == RootPhase::Prepared) {
             self.record_fence(&root, self.roots.mesh.activation);
             let (phase, phase_since) = (RootPhase::Retired, change.now);
-            self.put_root(change, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&root) });
+            self.roots.put_root(change, &self.cluster, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&root) });
         }
         let end = if rotation.activated_at.is_some() { RotationEnd::Finished } else { RotationEnd::Abandoned };
-        self.end_rotation(change, &rotation, end);
-    }
-
-    pub(super) fn end_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>, end: RotationEnd) {
-        let rotation = Rotation::clone(rotation);
-        self.roots.last_rotation = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
-        self.roots.rotation = None;
-        change.touch(WatchKey::Rotation);
-    }
-
-    pub(super) fn put_rotation(&mut self, change: &mut ApplyContext, mut rotation: Rotation) {
-        rotation.modified = change.revision();
-        self.roots.rotation = Some(Arc::new(rotation));
-        change.touch(WatchKey::Rotation);
-    }
-
-    fn require_rotation(&self, id: Revision) -> Result<Arc<Rotation>, Rejection> {
-        self.cluster.require_primary("the root")?;
-        let found = self.roots.rotation.clone().filter(|rotation| rotation.id == id);
-        found.ok_or_else(|| check::not_found(format!("in-progress rotation {id}")))
+        self.roots.end_rotation(change, &rotation, end);
     }
 }

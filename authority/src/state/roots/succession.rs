@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::root_sets::check_root;
+use super::{RootsState, root_sets::check_root};
 use crate::{
     id::KeyId,
     key::Der,
@@ -11,30 +11,31 @@ use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     restore::FORMER_SERVER_ROOTS_MAX,
     root::{Ca, NewRoot},
-    state::{ApplyContext, State, federation::datacenters::check_server_roots_bytes},
+    state::{ApplyContext, ClusterState, federation::datacenters::check_server_roots_bytes},
 };
 
-impl State {
+impl RootsState {
     /// Returns the succession key: a server CA root whose private key is sealed only to the recovery recipients.
     pub const fn succession_key(&self) -> Option<&Arc<NewRoot>> {
-        self.roots.succession_key.as_ref()
+        self.succession_key.as_ref()
     }
 
     /// Returns the certificates with which clients, agents and other datacenters authenticate this datacenter's
     /// servers: the server CA's roots, followed by the succession key.
     pub fn server_trust_anchors(&self) -> Vec<Der> {
-        let roots = self.roots.server.bundle().into_iter().map(|root| root.made.certificate.clone());
-        roots.chain(self.roots.succession_key.iter().map(|key| key.certificate.clone())).collect()
+        let roots = self.server.bundle().into_iter().map(|root| root.made.certificate.clone());
+        roots.chain(self.succession_key.iter().map(|key| key.certificate.clone())).collect()
     }
 
     /// Returns whether this is the key of a current or former root of this datacenter's server CA, which signs backups.
     pub fn is_backup_signer(&self, key: &KeyId) -> bool {
-        self.roots.server.find(key).is_some() || self.roots.former_server_roots.contains(key)
+        self.server.find(key).is_some() || self.former_server_roots.contains(key)
     }
 
     pub(in crate::state) fn set_succession_key(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         key: Option<&NewRoot>,
     ) -> Result<Outcome, Rejection> {
         let Some(key) = key else {
@@ -42,29 +43,29 @@ impl State {
             return Ok(Outcome::Done);
         };
         check_root(change, key)?;
-        let roots = self.roots.server.roots.values().map(|root| &root.made.certificate);
+        let roots = self.server.roots.values().map(|root| &root.made.certificate);
         check_server_roots_bytes(roots.chain([&key.certificate]))?;
-        let recovery = self.cluster.identity().and_then(|cluster| cluster.recovery.as_ref());
+        let recovery = cluster.identity().and_then(|identity| identity.recovery.as_ref());
         let sealed = key.sealed_key.as_ref().filter(|sealed| sealed.slots.is_empty());
         if recovery.is_none() || sealed.and_then(|sealed| sealed.recovery.as_ref()) != recovery {
             return Err(Rejection::WrongRecipients);
         }
-        self.roots.succession_key = Some(Arc::new(key.clone()));
+        self.succession_key = Some(Arc::new(key.clone()));
         change.touch(WatchKey::Roots(Ca::Server));
         Ok(Outcome::Done)
     }
 
     /// Withdraws the succession key from all peers. The leader then generates a new one.
     pub(in crate::state) fn discard_succession_key(&mut self, change: &mut ApplyContext) {
-        if self.roots.succession_key.take().is_some() {
+        if self.succession_key.take().is_some() {
             change.touch(WatchKey::Roots(Ca::Server));
         }
     }
 
     /// Records the key of a pruned server CA root, so that the backups that it signed can still be restored.
-    pub(super) fn remember_server_root(&mut self, key: KeyId) {
-        if self.cluster.supports(BACKUPS) && self.roots.former_server_roots.len() < FORMER_SERVER_ROOTS_MAX {
-            self.roots.former_server_roots.insert(key);
+    pub(super) fn remember_server_root(&mut self, cluster: &ClusterState, key: KeyId) {
+        if cluster.supports(BACKUPS) && self.former_server_roots.len() < FORMER_SERVER_ROOTS_MAX {
+            self.former_server_roots.insert(key);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::RootsState;
 use crate::{
     exposure::RootWarning,
     id::{FeatureLevel, KeyId},
@@ -9,58 +10,72 @@ use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, Root, RootPhase},
     rotation::{RotationCause, RotationEnd},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, Revisions, check},
     time::Timestamp,
 };
 
-impl State {
-    pub(in crate::state) fn warn(&mut self, root: KeyId, warning: RootWarning) {
-        if self.cluster.supports(EXPOSURE) {
-            Arc::make_mut(&mut self.roots.root_warnings).insert((root, warning));
+impl RootsState {
+    pub(in crate::state) fn warn(&mut self, cluster: &ClusterState, root: KeyId, warning: RootWarning) {
+        if cluster.supports(EXPOSURE) {
+            Arc::make_mut(&mut self.root_warnings).insert((root, warning));
         }
     }
 
     /// Adds a warning to every other root in the trust bundle that leads to the root `id`.
-    pub(in crate::state) fn warn_signers_of(&mut self, id: &KeyId, warning: RootWarning) {
+    pub(in crate::state) fn warn_signers_of(&mut self, cluster: &ClusterState, id: &KeyId, warning: RootWarning) {
         let signers =
-            self.roots.mesh.roots.keys().filter(|anchor| *anchor != id && self.trusted_through(anchor).contains(id));
-        Vec::from_iter(signers.copied()).into_iter().for_each(|signer| self.warn(signer, warning));
+            self.mesh.roots.keys().filter(|anchor| *anchor != id && self.trusted_through(cluster, anchor).contains(id));
+        Vec::from_iter(signers.copied()).into_iter().for_each(|signer| self.warn(cluster, signer, warning));
     }
 
     /// Reports the roots with an incomplete history that are old enough to have cross-signed a root that is now
     /// revoked. `not_before` is an upper bound on the start of that root's validity.
-    pub(in crate::state) fn report_incomplete_histories(&mut self, change: &mut ApplyContext, not_before: Timestamp) {
-        for root in self.roots.mesh.bundle().iter().filter(|root| root.made.not_before <= not_before) {
-            if self.roots.root_warnings.contains(&(root.made.id, RootWarning::IncompleteHistory)) {
-                self.warn(root.made.id, RootWarning::UnknownCrossSignatures);
+    pub(in crate::state) fn report_incomplete_histories(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        not_before: Timestamp,
+    ) {
+        for root in self.mesh.bundle().iter().filter(|root| root.made.not_before <= not_before) {
+            if self.root_warnings.contains(&(root.made.id, RootWarning::IncompleteHistory)) {
+                self.warn(cluster, root.made.id, RootWarning::UnknownCrossSignatures);
                 change.touch(WatchKey::Rotation);
             }
         }
     }
 
     /// Starts the record of cross-signatures when the datacenter is raised from `former` to feature level 4.
-    pub(in crate::state) fn start_recording_exposure(&mut self, former: FeatureLevel) {
-        for root in self.roots.mesh.bundle() {
-            self.record_cross_signature(&root);
-            if let Some(warning) = self.history_warning(&root, former) {
-                self.warn(root.made.id, RootWarning::IncompleteHistory);
-                self.warn(root.made.id, warning);
+    pub(in crate::state) fn start_recording_exposure(
+        &mut self,
+        cluster: &ClusterState,
+        revisions: &Revisions,
+        former: FeatureLevel,
+    ) {
+        for root in self.mesh.bundle() {
+            self.record_cross_signature(cluster, &root);
+            if let Some(warning) = self.history_warning(revisions, &root, former) {
+                self.warn(cluster, root.made.id, RootWarning::IncompleteHistory);
+                self.warn(cluster, root.made.id, warning);
             }
         }
     }
 
     /// Infers from the records of feature levels 1 to 3 whether a root may have cross-signed a root that has left the
     /// trust bundle. `level` is the feature level at which the latest records were written.
-    pub(in crate::state) fn history_warning(&self, root: &Root, level: FeatureLevel) -> Option<RootWarning> {
+    pub(in crate::state) fn history_warning(
+        &self,
+        revisions: &Revisions,
+        root: &Root,
+        level: FeatureLevel,
+    ) -> Option<RootWarning> {
         let id = root.made.id;
         let is_successor = |other: &Arc<Root>| {
             other.activation == root.activation + 1 || other.bridge.as_ref().is_some_and(|it| it.signed_by == id)
         };
-        let lacks_successor = root.phase == RootPhase::Retired
-            && root.activation > 0
-            && !self.roots.mesh.roots.values().any(is_successor);
+        let lacks_successor =
+            root.phase == RootPhase::Retired && root.activation > 0 && !self.mesh.roots.values().any(is_successor);
         // After a rollback, a root can have cross-signed more roots than its successor.
-        let has_seen_rollback = self.roots.taken_back.iter().chain(&self.roots.last_rotation).any(|last| {
+        let has_seen_rollback = self.taken_back.iter().chain(&self.last_rotation).any(|last| {
             let is_rollback = last.end != RotationEnd::Finished || last.rotation.cause == RotationCause::RollBack;
             is_rollback && last.rotation.id > root.created
         });
@@ -69,31 +84,32 @@ impl State {
         }
         // Below feature level 3, the revocation of a root left no trace.
         let predates_bans = level < BANNED_ROOT_KEYS
-            || root.created < self.revisions.last_change(&WatchKey::FeatureLevel(BANNED_ROOT_KEYS)).unwrap_or_default();
+            || root.created < revisions.last_change(&WatchKey::FeatureLevel(BANNED_ROOT_KEYS)).unwrap_or_default();
         let may_have_revoked = predates_bans
             || self.has_banned_key_outside_bundle()
-            || self.revisions.last_change(&WatchKey::RevokedIssuers).is_some();
+            || revisions.last_change(&WatchKey::RevokedIssuers).is_some();
         Some(if may_have_revoked { RootWarning::UnknownCrossSignatures } else { RootWarning::IncompleteHistory })
     }
 
     pub(in crate::state) fn dismiss_root_warnings(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         id: &KeyId,
     ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("the mesh CA's roots")?;
+        cluster.require_primary("the mesh CA's roots")?;
         self.require_root(Ca::Mesh, id)?;
-        if let Some(revoked) = self.revoked_root_behind(id) {
+        if let Some(revoked) = self.revoked_root_behind(cluster, id) {
             let reason = format!("verifiers accept the revoked root {revoked} through it; run `carrack status`");
             return Err(check::invalid(format!("dismissing root {id}"), reason));
         }
         let is_reported = |warning: &RootWarning| *warning != RootWarning::IncompleteHistory;
-        Arc::make_mut(&mut self.roots.root_warnings).retain(|(root, warning)| root != id || !is_reported(warning));
+        Arc::make_mut(&mut self.root_warnings).retain(|(root, warning)| root != id || !is_reported(warning));
         change.touch(WatchKey::Rotation);
         Ok(Outcome::Done)
     }
 
     pub(in crate::state) fn has_recorded_warning(&self, root: &Root, warning: RootWarning) -> bool {
-        self.roots.root_warnings.contains(&(root.made.id, warning))
+        self.root_warnings.contains(&(root.made.id, warning))
     }
 }

@@ -15,7 +15,7 @@ use crate::world::*;
 
 impl Chooser<'_> {
     pub(super) fn configuration_command(&mut self, state: &State) -> Command {
-        let expected = self.expected(Some(state.ca_config().modified));
+        let expected = self.expected(Some(state.roots().ca_config().modified));
         match self.below(8) {
             0..2 => {
                 let leaf_ttl = self.of(&[DAY * 3, DAY, HOUR, Duration::ZERO, Duration::MAX]);
@@ -43,7 +43,7 @@ impl Chooser<'_> {
         };
         self.spoil(&mut provider.kind, &["pkcs11".into(), "x".repeat(1 << 12)]);
 
-        let expected = self.expected(state.external_provider(&provider.id).map(|found| found.modified));
+        let expected = self.expected(state.roots().external_provider(&provider.id).map(|found| found.modified));
         Command::PutExternalProvider { expected, provider: Box::new(provider) }
     }
 
@@ -60,7 +60,7 @@ impl Chooser<'_> {
         };
         self.spoil(&mut requested.csr, &[der(""), der("x")]);
 
-        let expected = self.expected(state.requested_root().map(|found| found.modified));
+        let expected = self.expected(state.roots().requested_root().map(|found| found.modified));
         Command::PutRequestedRoot { expected, requested: Box::new(requested) }
     }
 }

@@ -49,7 +49,7 @@ impl Chooser<'_> {
     fn crl(&mut self, state: &State, signer: KeyId) -> CrlCommand {
         let root = match state.issuer(&signer) {
             Some(issuer) => issuer.root,
-            None if state.roots(Ca::Mesh).find(&signer).is_some() => signer,
+            None if state.roots().mesh().find(&signer).is_some() => signer,
             None => self.any_root(state, Ca::Mesh),
         };
         let mut crl = Crl {

@@ -37,7 +37,7 @@ impl Chooser<'_> {
     }
 
     fn replication(&mut self, state: &State, primary: &State) -> Command {
-        if let Some(pending) = state.pending_activation()
+        if let Some(pending) = state.roots().pending_activation()
             && self.once_in(3)
         {
             let mut activation = pending.activation;

@@ -8,7 +8,7 @@ use carrack_authority::{
     id::{NodeId, Serial},
     issuance::{Grant, Holder, Issuance, Keeper, Review, ServiceAccount},
     issuer::{Issuer, IssuerPhase, SignedIssuer},
-    root::{Ca, RootPhase},
+    root::RootPhase,
     service_names::NameAssignment,
     spiffe::{Identity, SpiffeId, SpiffePath},
     time::Timestamp,
@@ -54,7 +54,7 @@ impl Chooser<'_> {
     }
 
     fn can_sign(&self, state: &State, issuer: &Issuer) -> bool {
-        let has_active_root = state.roots(Ca::Mesh).active().is_some_and(|root| root.made.id == issuer.root);
+        let has_active_root = state.roots().mesh().active().is_some_and(|root| root.made.id == issuer.root);
         has_active_root
             && issuer.phase == IssuerPhase::Live
             && issuer.node == self.leader
@@ -64,7 +64,7 @@ impl Chooser<'_> {
     pub(super) fn issuance(&mut self, state: &State, service_name: &str) -> Issuance {
         let mut leaf = issuance(self.below(200) as u64, service_name, self.now);
         leaf.identity = service(datacenter_name(state).as_str(), service_name);
-        leaf.not_after = self.now.plus(state.ca_config().config.leaf_ttl.min(DAY));
+        leaf.not_after = self.now.plus(state.roots().ca_config().config.leaf_ttl.min(DAY));
 
         let allows_any_issuer = self.once_in(8);
         let issuers: Vec<_> =
@@ -154,7 +154,7 @@ impl Chooser<'_> {
     }
 
     fn issuer_request(&mut self, state: &State) -> Command {
-        let roots = state.roots(Ca::Mesh).bundle();
+        let roots = state.roots().mesh().bundle();
         let roots: Vec<_> = roots.into_iter().filter(|root| root.phase != RootPhase::Retired).collect();
         let mut request = issuer_request(self.leader.0, "root 1", &self.fresh_label("issuer"));
         if !roots.is_empty() {

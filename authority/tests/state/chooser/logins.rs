@@ -10,7 +10,6 @@ use carrack_authority::{
     login::{
         AuthMethod, BindKind, BindingRule, KUBERNETES, Login, LoginGrant, NamespaceRule, NewLogin, PodBundle, UNIX,
     },
-    root::Ca,
     spiffe::Name,
     time::Timestamp,
 };
@@ -122,7 +121,7 @@ impl Chooser<'_> {
     fn pod_bundle(&mut self, state: &State) -> Command {
         let method = self.method_name(state);
         let expected = self.expected(state.logins().method(&method).map(|found| found.modified));
-        let roots = state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.id).collect();
+        let roots = state.roots().mesh().bundle().iter().map(|root| root.made.id).collect();
         Command::RecordPodBundle(PodBundle { method, expected, roots: (!self.once_in(5)).then_some(roots) })
     }
 }

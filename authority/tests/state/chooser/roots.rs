@@ -15,7 +15,7 @@ use crate::world::*;
 
 impl Chooser<'_> {
     pub(super) fn root_command(&mut self, state: &State) -> Command {
-        let has_active_root = state.roots(Ca::Mesh).active().is_some();
+        let has_active_root = state.roots().mesh().active().is_some();
         match self.below(16) {
             0 => self.publish(state),
             1 => self.activate(state),
@@ -24,7 +24,7 @@ impl Chooser<'_> {
             _ if !has_active_root && self.once_in(2) => self.publish(state),
             _ if !has_active_root => self.activate(state),
             5..8 => self.retired_root(state),
-            _ => match state.rotation() {
+            _ => match state.roots().rotation() {
                 Some(rotation) => self.rotation_step(state, rotation),
                 None => Command::StartRotation(Box::new(self.rotation_request(state))),
             },
@@ -55,12 +55,12 @@ impl Chooser<'_> {
         let ca = if self.once_in(8) { Ca::Server } else { Ca::Mesh };
         let mut root = self.any_root(state, ca);
         let prepared = |root: &&Arc<Root>| root.phase == RootPhase::Prepared;
-        if let Some(found) = state.roots(ca).bundle().iter().find(prepared) {
+        if let Some(found) = state.roots().for_ca(ca).bundle().iter().find(prepared) {
             root = found.made.id;
         }
 
-        let expected = self.expected(state.roots(ca).find(&root).map(|root| root.modified));
-        let mut expected_active = state.roots(ca).active().map(|root| root.made.id);
+        let expected = self.expected(state.roots().for_ca(ca).find(&root).map(|root| root.modified));
+        let mut expected_active = state.roots().for_ca(ca).active().map(|root| root.made.id);
         self.spoil(&mut expected_active, &[None, Some(key_id("x"))]);
         Command::ActivateRoot { ca, root, expected, expected_active }
     }
@@ -68,13 +68,13 @@ impl Chooser<'_> {
     fn reseal(&mut self, state: &State) -> Command {
         let ca = if self.once_in(3) { Ca::Server } else { Ca::Mesh };
         let root = self.any_root(state, ca);
-        let expected = self.expected(state.roots(ca).find(&root).map(|root| root.modified));
+        let expected = self.expected(state.roots().for_ca(ca).find(&root).map(|root| root.modified));
         Command::ResealRoot { ca, root, expected, sealed: self.sealed(state) }
     }
 
     fn server_root(&mut self, state: &State) -> Command {
         let root = self.any_root(state, Ca::Server);
-        let found = state.roots(Ca::Server).find(&root);
+        let found = state.roots().server().find(&root);
 
         let is_active = found.is_some_and(|found| found.phase == RootPhase::Active);
         if is_active != self.once_in(8) {
@@ -86,21 +86,23 @@ impl Chooser<'_> {
 
     fn retired_root(&mut self, state: &State) -> Command {
         let retired =
-            self.pick(state.roots(Ca::Mesh).bundle().into_iter().filter(|root| root.phase == RootPhase::Retired));
+            self.pick(state.roots().mesh().bundle().into_iter().filter(|root| root.phase == RootPhase::Retired));
         let root = retired.map_or_else(|| self.any_root(state, Ca::Mesh), |root| root.made.id);
-        let expected = self.expected(state.roots(Ca::Mesh).find(&root).map(|root| root.modified));
+        let expected = self.expected(state.roots().mesh().find(&root).map(|root| root.modified));
 
         match self.below(6) {
             0..2 => Command::PruneRoot { root, expected },
             2 => Command::TaintRoot { root, reason: self.reason() },
             3..5 => Command::RevokeRoot { root, reason: self.reason(), is_forced: self.once_in(2) },
-            _ => Command::RollBack { rotation: state.last_rotation().map_or(Revision(1), |last| last.rotation.id) },
+            _ => Command::RollBack {
+                rotation: state.roots().last_rotation().map_or(Revision(1), |last| last.rotation.id),
+            },
         }
     }
 
     pub(super) fn rotation_request(&mut self, state: &State) -> RotationRequest {
         let mut request = rotation_from("x");
-        if let Some(active) = state.roots(Ca::Mesh).active() {
+        if let Some(active) = state.roots().mesh().active() {
             request.expected_active = active.made.id;
         }
         self.spoil(&mut request.expected_active, &[key_id("x")]);
@@ -116,7 +118,7 @@ impl Chooser<'_> {
     fn rotation_step(&mut self, state: &State, rotation: &Rotation) -> Command {
         let id = rotation.id;
         let expected = self.expected(Some(rotation.modified));
-        let Some(root) = rotation.root.and_then(|root| state.roots(Ca::Mesh).find(&root)) else {
+        let Some(root) = rotation.root.and_then(|root| state.roots().mesh().find(&root)) else {
             return Command::PublishRotationRoot { rotation: id, expected, root: Box::new(self.new_root(state)) };
         };
 
@@ -138,7 +140,7 @@ impl Chooser<'_> {
     }
 
     fn cross_sign(&mut self, state: &State, root: &Root) -> Command {
-        let active = &state.roots(Ca::Mesh).active().unwrap().made;
+        let active = &state.roots().mesh().active().unwrap().made;
         let mut cross_cert = CrossCert {
             certificate: der("cross-signed"),
             signed_by: active.id,

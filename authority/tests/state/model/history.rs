@@ -8,7 +8,7 @@ use carrack_authority::{
     issuance::{BACKDATING, EMPTY_HEAD, Grant, Issuance, link},
     issuer::IssuerPhase,
     login::KUBERNETES,
-    root::{Ca, RootPhase},
+    root::RootPhase,
     spiffe::{Identity, SpiffePath},
     x509::leaf_name::LeafName,
 };
@@ -104,7 +104,7 @@ impl History {
 
 fn check_dates(before: &State, issuance: &Issuance) {
     let issuer = before.issuer(&issuance.issuer).unwrap();
-    let root = before.roots(Ca::Mesh).find(&issuer.root).unwrap();
+    let root = before.roots().mesh().find(&issuer.root).unwrap();
     assert_eq!(root.phase, RootPhase::Active);
     assert!(root.made.not_before <= issuer.not_before && issuer.not_before <= issuance.not_before);
     assert!(issuance.not_after <= issuer.not_after && issuer.not_after <= root.made.not_after);
@@ -112,7 +112,7 @@ fn check_dates(before: &State, issuance: &Issuance) {
 
     // While cluster time is ahead of the clocks, a leaf is valid for one TTL of cluster time.
     let signed_at = if before.cluster().clock().ahead.is_zero() { issuance.not_before } else { before.now() };
-    let ttl = before.ca_config().config.leaf_ttl + BACKDATING;
+    let ttl = before.roots().ca_config().config.leaf_ttl + BACKDATING;
     assert!(issuance.not_after <= signed_at.plus(ttl));
     assert!(before.now() <= issuance.deadline);
 }

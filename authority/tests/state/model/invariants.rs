@@ -22,7 +22,7 @@ pub(super) fn check_state(state: &State) {
     assert_eq!(too_new, None, "a server at the datacenter's feature level cannot read this record");
 
     for ca in [Ca::Mesh, Ca::Server] {
-        assert!(state.roots(ca).bundle().iter().filter(|root| root.phase == RootPhase::Active).count() <= 1);
+        assert!(state.roots().for_ca(ca).bundle().iter().filter(|root| root.phase == RootPhase::Active).count() <= 1);
     }
     for request in state.issuer_requests() {
         assert!(state.issuer(&request.key).is_none(), "the request of a signed issuer is still pending");

@@ -14,7 +14,6 @@ use carrack_authority::{
     federation::{Datacenter, Table},
     id::{FeatureLevel, NodeId, Revision},
     issuer::IssuerPhase,
-    root::Ca,
     state::StateRecord,
     time::Timestamp,
 };
@@ -142,7 +141,7 @@ impl Recorder {
         propose(&mut primary, START, Command::SetHalt { halted: true });
         let halt = Command::ReplicateFromPrimary(Box::new(replication_update(&primary, secondary, Table::Ca)));
 
-        let context = (secondary.cluster().feature_level().0, secondary.pending_activation().is_some());
+        let context = (secondary.cluster().feature_level().0, secondary.roots().pending_activation().is_some());
         for commands in [vec![halt.clone()], vec![halt, Command::Promote { root_key: None }]] {
             let behavior = hash(("halt", context, commands.len()));
             self.keep_trial_if_new(position, Operation::from_commands(START, commands), [behavior]);
@@ -200,7 +199,7 @@ impl Recorder {
 /// Returns whether a step removes an obstacle to other commands. Such a step is worth repeating.
 fn is_progress(before: &State, after: &State) -> bool {
     let obstacles = |state: &State| {
-        let active = state.roots(Ca::Mesh).active().map(|root| root.made.id);
+        let active = state.roots().mesh().active().map(|root| root.made.id);
         let has_issuer = state.issuers().any(|issuer| Some(issuer.root) == active && issuer.phase == IssuerPhase::Live);
         let has_all_peers = state.federation().datacenters().count() == 2;
         [
@@ -209,10 +208,10 @@ fn is_progress(before: &State, after: &State) -> bool {
             !has_issuer,
             !has_issuer && state.issuer_requests().next().is_none(),
             !has_all_peers,
-            state.rotation().is_some(),
-            state.rotation().is_some_and(|rotation| rotation.root.is_none()),
-            state.rotation().is_some_and(|rotation| rotation.activated_at.is_none()),
-            state.pending_activation().is_some(),
+            state.roots().rotation().is_some(),
+            state.roots().rotation().is_some_and(|rotation| rotation.root.is_none()),
+            state.roots().rotation().is_some_and(|rotation| rotation.activated_at.is_none()),
+            state.roots().pending_activation().is_some(),
         ]
     };
 

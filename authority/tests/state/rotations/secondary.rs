@@ -16,7 +16,7 @@ fn a_secondary_flips_when_its_own_agents_and_servers_can_and_not_before() {
     let agents = LocalPrerequisite::Agents { servers: servers.clone(), lagging: 0, named: Vec::new() };
     assert_eq!(activation_blockers(&secondary, &nobody()), [agents, LocalPrerequisite::Issuers { servers }]);
     let restored = State::from_records(secondary.to_records()).unwrap();
-    assert_eq!(restored.pending_activation(), secondary.pending_activation());
+    assert_eq!(restored.roots().pending_activation(), secondary.roots().pending_activation());
     acknowledge(&mut secondary);
     issuer_under(&mut secondary, "root 2", "own issuer");
     assert_eq!(ready_activation(&secondary, &nobody()), Some(2));
@@ -25,10 +25,10 @@ fn a_secondary_flips_when_its_own_agents_and_servers_can_and_not_before() {
     done(&mut secondary, Command::FollowActivation { activation: 2 });
     done(&mut secondary, Command::FollowActivation { activation: 2 });
     assert_eq!(phases(&secondary), [("active", 2), ("retired", 1)]);
-    assert!(secondary.fence_of(&key_id("root 1")).is_some_and(|fence| fence.activation == 2));
+    assert!(secondary.roots().fence_of(&key_id("root 1")).is_some_and(|fence| fence.activation == 2));
 
     // It is away for a roll back and the next rotation.
-    let id = primary.last_rotation().unwrap().rotation.id;
+    let id = primary.roots().last_rotation().unwrap().rotation.id;
     done(&mut primary, Command::RollBack { rotation: id });
     acknowledge(&mut primary);
     while let Some(command) = planned(&primary) {
@@ -40,7 +40,7 @@ fn a_secondary_flips_when_its_own_agents_and_servers_can_and_not_before() {
     acknowledge(&mut secondary);
     issuer_under(&mut secondary, "root 3", "own issuer 3");
     done(&mut secondary, Command::FollowActivation { activation: 4 });
-    assert_eq!(secondary.roots(Ca::Mesh).activation(), 4);
+    assert_eq!(secondary.roots().mesh().activation(), 4);
 }
 
 /// Its issuers have ended, as the primary knows: the root that was active there has left the bundle while it was away.
@@ -55,10 +55,10 @@ fn a_secondary_whose_root_was_pruned_meanwhile_goes_on_under_the_active_one_at_o
             hear(&mut secondary, &primary);
             assert_eq!(phases(&secondary), [("active", 1), ("prepared", 0)]);
         }
-        let pruned = primary.roots(Ca::Mesh).find(&key_id("root 1")).unwrap().modified;
+        let pruned = primary.roots().mesh().find(&key_id("root 1")).unwrap().modified;
         done(&mut primary, Command::PruneRoot { root: key_id("root 1"), expected: pruned });
         hear(&mut secondary, &primary);
-        assert_eq!((phases(&secondary), secondary.pending_activation()), (vec![("active", 2)], None));
+        assert_eq!((phases(&secondary), secondary.roots().pending_activation()), (vec![("active", 2)], None));
     }
 }
 

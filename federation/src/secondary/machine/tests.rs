@@ -100,7 +100,7 @@ async fn every_table_is_followed_and_what_is_heard_goes_into_the_log_before_more
     let actions = take(&mut machine, &state, now, Input::Received(Table::Ca, ca(5)));
     let [Action::CommitUpdate(Table::Ca, command)] = actions.as_slice() else { panic!("{actions:?}") };
     propose(&mut state, command.clone());
-    assert_eq!(state.roots(carrack_authority::root::Ca::Mesh).bundle().len(), 1);
+    assert_eq!(state.roots().mesh().bundle().len(), 1);
     let actions = take(&mut machine, &state, now, Input::UpdateCommitted(Table::Ca, Ok(())));
     assert_eq!(actions, [Action::Continue(Table::Ca)]);
     let actions = take(&mut machine, &state, now, Input::Received(Table::Ca, alive(5)));
@@ -125,7 +125,7 @@ async fn a_table_that_is_not_what_the_primary_has_is_forgotten_and_read_from_its
     assert!(matches!(machine.status().streams[&Table::Ca].trouble, Some(StreamError::Other(_))));
     propose(&mut state, command.clone());
     assert_eq!(state.federation().replication_progress(Table::Ca).cursor, Cursor::default());
-    assert_eq!(state.roots(carrack_authority::root::Ca::Mesh).bundle().len(), 1, "what is here stays meanwhile");
+    assert_eq!(state.roots().mesh().bundle().len(), 1, "what is here stays meanwhile");
     let actions = take(&mut machine, &state, now, Input::UpdateCommitted(Table::Ca, Ok(())));
     assert_eq!(actions, [Action::Close(Table::Ca), Action::Open(Table::Ca, Cursor::default())]);
 }
@@ -413,7 +413,7 @@ async fn the_roots_are_read_anew_after_an_activation_was_followed() {
         assert!(!actions.contains(&Action::Close(Table::Ca)), "{actions:?}");
     }
     propose(&mut state, Command::FollowActivation { activation: 2 });
-    assert_eq!(state.roots(Ca::Mesh).find(&ROOT).map(|root| root.phase), Some(RootPhase::Retired));
+    assert_eq!(state.roots().mesh().find(&ROOT).map(|root| root.phase), Some(RootPhase::Retired));
     let actions = machine.poll(&state, now).actions;
     assert_eq!(actions[..2], [Action::Close(Table::Ca), Action::Open(Table::Ca, Cursor::default())]);
 }

@@ -9,7 +9,6 @@ use carrack_authority::{
     audit::Actor,
     id::{FeatureLevel, NodeId, StoreId},
     member::{Addresses, AdmitServer},
-    root::Ca,
     spiffe::Name,
     x509::csr::{CsrLimits, VerifiedServerCsr},
 };
@@ -205,7 +204,7 @@ fn join_response(state: &State, node: NodeId) -> Option<JoinResponse> {
         raft_address: member.addresses.raft.clone(),
         grpc_address: member.addresses.grpc.clone(),
     };
-    let roots = state.roots(Ca::Server).bundle();
+    let roots = state.roots().server().bundle();
     Some(JoinResponse {
         node_id: node.0,
         cluster_id: cluster.id.as_bytes().to_vec().into(),

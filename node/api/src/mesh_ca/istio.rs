@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     State,
-    root::{Ca, RootPhase},
+    root::RootPhase,
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::{csr::CSR_BYTES_MAX, pem},
 };
@@ -95,7 +95,7 @@ impl IstioCa {
 /// Returns all trusted roots as one PEM string, with the active root first. Proxies treat the last element of the chain
 /// as the root bundle, and some read only its first root.
 fn roots(state: &State) -> String {
-    let mut roots = state.roots(Ca::Mesh).bundle();
+    let mut roots = state.roots().mesh().bundle();
     roots.sort_by_key(|root| root.phase != RootPhase::Active);
     pem::encode_certificates(roots.iter().map(|root| &root.made.certificate))
 }

@@ -4,7 +4,7 @@ use carrack_authority::{
     State,
     id::KeyId,
     levels::BANNED_ROOT_KEYS,
-    root::{Ca, NewRoot},
+    root::NewRoot,
     rotation::{RotationCause, RotationEnd},
     x509::CertificateFacts,
 };
@@ -35,9 +35,9 @@ pub struct RootHistory {
 impl RootHistory {
     /// Reads the root history from the state. The cause of the rotation in progress, if any, sets the adoption policy.
     pub fn new(state: &State) -> Self {
-        let cause = state.rotation().map(|rotation| rotation.cause);
+        let cause = state.roots().rotation().map(|rotation| rotation.cause);
         Self {
-            active: state.roots(Ca::Mesh).active().map(|root| root.made.clone()),
+            active: state.roots().mesh().active().map(|root| root.made.clone()),
             adoption: match cause {
                 None | Some(RotationCause::Operator | RotationCause::Configuration) => Adoption::Preferred,
                 Some(RotationCause::FollowsProvider) => Adoption::Required,
@@ -52,16 +52,17 @@ impl RootHistory {
 
     /// Returns whether the key of this CA was revoked or tainted.
     pub fn is_banned(&self, ca: &CertificateFacts) -> bool {
-        self.state.is_root_key_banned(&ca.public_key.id)
+        self.state.roots().is_root_key_banned(&ca.public_key.id)
     }
 
     /// Returns whether this CA was once the active root and must not be adopted again, even if it is no longer in the
     /// trust bundle.
     pub fn is_former_root(&self, ca: &CertificateFacts) -> bool {
         let id = root_id(ca);
-        let rolled_back = self.state.last_rolled_back().filter(|last| last.end == RotationEnd::RolledBack);
+        let rolled_back = self.state.roots().last_rolled_back().filter(|last| last.end == RotationEnd::RolledBack);
         // Without the list of banned keys, a pruned root is indistinguishable from a revoked one.
-        let unknown_fate = self.state.last_rotation().filter(|_| !self.state.cluster().supports(BANNED_ROOT_KEYS));
+        let unknown_fate =
+            self.state.roots().last_rotation().filter(|_| !self.state.cluster().supports(BANNED_ROOT_KEYS));
         self.is_banned(ca)
             || rolled_back.is_some_and(|last| last.rotation.root == Some(id))
             || unknown_fate.is_some_and(|last| last.rotation.former == id)

@@ -11,7 +11,7 @@ use carrack_authority::{
     State,
     external_ca::RequestedRoot,
     key::Der,
-    root::{Ca, CrossCert, NewRoot, Root},
+    root::{CrossCert, NewRoot, Root},
     spiffe::TrustDomain,
     x509::authority::SignedCertificate,
     x509::crl::CrlContents,
@@ -59,10 +59,10 @@ impl Providers {
         if let Some(own) = self.own.get(name) {
             return Ok(own.clone());
         }
-        if let Some(record) = state.external_provider(name) {
+        if let Some(record) = state.roots().external_provider(name) {
             return Ok(Arc::new(TimeoutProvider(self.outside.open(record)?)));
         }
-        let outside = state.external_providers().map(|record| &record.id);
+        let outside = state.roots().external_providers().map(|record| &record.id);
         let known: Vec<String> = self.own.keys().chain(outside).map(|name| format!("`{name}`")).collect();
         Err(ProviderError::Unknown { provider: name.to_owned(), known: known.join(", ") })
     }
@@ -78,9 +78,9 @@ impl Providers {
     /// Returns the reason why the active root's provider cannot perform scheduled rotations. Returns `None` if it can,
     /// or if no rotation is scheduled.
     pub fn schedule_blocker(&self, state: &State) -> Option<&'static str> {
-        state.rotation_period()?;
+        state.roots().rotation_period()?;
         // The provider health task reports a provider that cannot be opened.
-        let provider = self.for_root(state, state.roots(Ca::Mesh).active()?).ok()?;
+        let provider = self.for_root(state, state.roots().mesh().active()?).ok()?;
         (provider.needs_cross_sign_csr() && !provider.supports_cross_sign_csr()).then_some(
             "AWS Private CA cannot cross-sign its own next root; run `carrack ca rotate --without-cross-signing`, \
              or move the root to another provider",

@@ -11,7 +11,6 @@ use carrack_authority::{
     issuance::Issuance,
     key::Der,
     plan::reissue::needs_early_renewal,
-    root::Ca,
     x509::{CertificateFacts, pem, served_chain::ParentCertificates},
 };
 use carrack_base::jwt::{flattened::account_key, token::BASE64_URL};
@@ -41,7 +40,7 @@ pub(super) async fn download(request: &AcmeRequest<'_>, id: &str) -> Result<Acme
 }
 
 fn chain(state: &State, serial: &Serial) -> Option<Vec<Der>> {
-    let (issuance, roots) = (&state.issuances().find(serial)?.issuance, state.roots(Ca::Mesh));
+    let (issuance, roots) = (&state.issuances().find(serial)?.issuance, state.roots().mesh());
     let issuer = state.issuer(&issuance.issuer)?;
     let parents = ParentCertificates::among(roots, roots.find(&issuer.root)?).ok()?;
     Some(parents.chain_for_leaf(&issuer.certificate, issuance.not_after))
@@ -115,7 +114,7 @@ fn parse_certificate_id(id: &str) -> Option<(KeyId, Option<Serial>)> {
 
 /// Returns whether agents would replace this leaf early too.
 fn needs_replacement(state: &State, leaf: &Issuance) -> bool {
-    let issuer = state.issuer(&leaf.issuer).filter(|issuer| state.roots(Ca::Mesh).find(&issuer.root).is_some());
+    let issuer = state.issuer(&leaf.issuer).filter(|issuer| state.roots().mesh().find(&issuer.root).is_some());
     issuer.is_none_or(|issuer| needs_early_renewal(state, issuer))
         || state.revocations().find_by_serial(&leaf.serial).is_some()
         || state.revoked_issuers().find(&leaf.issuer).is_some()
@@ -130,7 +129,7 @@ pub(super) async fn renewal_information(request: &AcmeRequest<'_>, id: &str) -> 
     let (state, now) = (&applied.state, request.context.now());
     let leaf = serial.and_then(|serial| state.issuances().find(&serial)).map(|record| &record.issuance);
     let leaf = leaf.filter(|leaf| leaf.issuer == issuer);
-    let lifetime = leaf.map_or(state.ca_config().config.leaf_ttl, |leaf| leaf.not_after.since(leaf.not_before));
+    let lifetime = leaf.map_or(state.roots().ca_config().config.leaf_ttl, |leaf| leaf.not_after.since(leaf.not_before));
     let window = match leaf.filter(|leaf| !needs_replacement(state, leaf)) {
         Some(leaf) => [45, 55].map(|percent| leaf.not_before.plus(lifetime * percent / 100)),
         // An unknown serial may have been lost in a recovery, together with its revocation.

@@ -6,7 +6,6 @@ use carrack_authority::{
     State,
     acme::AcmeCredential,
     issuance::{Grant, IssuanceRecord},
-    root::Ca,
     time::Timestamp,
 };
 use carrack_base::telemetry::problems::{Problem, ProblemCode};
@@ -84,7 +83,7 @@ fn exposed_leaves(state: &State) -> impl Iterator<Item = String> {
 
 pub fn rotation_warning(state: &State) -> Option<Warning> {
     // A datacenter without the key has never had a credential, so its issuance log need not be scanned.
-    let roots = state.acme().key().map(|_| state.roots(Ca::Mesh).bundle())?;
+    let roots = state.acme().key().map(|_| state.roots().mesh().bundle())?;
     let leaves = roots.iter().flat_map(|root| state.in_use_under(root.made.id));
     let count = leaves.filter(|leaf| leaf.issuance.acme_owner().is_some()).count();
     let message = format!(

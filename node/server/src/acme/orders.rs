@@ -122,7 +122,7 @@ fn parse_validity(fields: &OrderFields, state: &State, now: Timestamp) -> Result
             ProblemType::Malformed.with("a certificate is valid from the time of its issuance; omit `notBefore`")
         );
     }
-    let (not_after, ttl) = (parse(&fields.not_after)?, state.ca_config().config.leaf_ttl);
+    let (not_after, ttl) = (parse(&fields.not_after)?, state.roots().ca_config().config.leaf_ttl);
     if not_after.is_some_and(|at| at <= now || at > now.plus(ttl + CLOCK_SKEW)) {
         let ttl = format_go_duration(ttl);
         let detail =

@@ -84,7 +84,7 @@ async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) ->
     if memory.newest.0 != newest {
         (memory.newest, memory.holders) = ((newest, Instant::now()), BTreeSet::new());
     }
-    let is_owed = state.acknowledgement(node).is_none_or(|acknowledged| acknowledged.bundle < newest);
+    let is_owed = state.roots().acknowledgement(node).is_none_or(|acknowledged| acknowledged.bundle < newest);
     let awaits_all = awaits_every_agent(&state);
     let is_waiting = is_owed && (awaits_all || Instant::now() < memory.unknown_until);
     let missing = if is_waiting { agents_without_bundle(context, &state, memory).await } else { Vec::new() };

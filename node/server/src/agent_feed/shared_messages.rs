@@ -118,8 +118,8 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
         cluster: cluster.id,
         trust_domain: cluster.trust_domain.clone(),
         primary: state.cluster().primary().unwrap_or(&cluster.datacenter).clone(),
-        roots: state.roots(Ca::Mesh).bundle().iter().map(bare).collect(),
-        server_roots: state.server_trust_anchors(),
+        roots: state.roots().mesh().bundle().iter().map(bare).collect(),
+        server_roots: state.roots().server_trust_anchors(),
         servers: state.cluster().members().filter(stays).map(|member| member.addresses.grpc.clone()).collect(),
         revoked_issuers: state.revoked_issuers().clone(),
         issuers: state.shared_issuer_certificates(),
@@ -138,7 +138,7 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
             .filter(|bundle| !bundle.document.is_empty())
             .map(|bundle| (bundle.trust_domain.clone(), bundle.document.clone()))
             .collect(),
-        sequence: state.bundle_sequence(),
+        sequence: state.roots().bundle_sequence(),
         revoked_keys: state.revoked_keys().collect(),
         expiry_cutoff: Some(state.cluster().expiry_cutoff()),
     })

@@ -5,7 +5,6 @@ use carrack_authority::{
     audit::{Actor, Transition},
     id::Digest,
     levels::AUDIT,
-    root::Ca,
     spiffe::DEFAULT_NAMESPACE,
     state::{RecordChange, StateRecord},
 };
@@ -71,7 +70,7 @@ pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Recor
 fn has_unlisted_effect(command: &Command, Transition { before, after, .. }: &Transition) -> bool {
     match command {
         Command::SetTimeBack { .. } => true,
-        Command::ControlRotation { .. } => before.partner_polling() != after.partner_polling(),
+        Command::ControlRotation { .. } => before.roots().partner_polling() != after.roots().partner_polling(),
         Command::PutAnnotated { object, .. } => {
             before.acl().annotations(&object.object.id()) != after.acl().annotations(&object.object.id())
         }
@@ -141,7 +140,7 @@ fn main_target(changes: &[ChangeEntry], action: &str, command: &Command, after: 
         Command::ReplaceServerRoot { root, .. } => Some(root.id),
         Command::CommitRestore { .. } => return Some("backup".into()),
         Command::Import(_) => return Some("import".into()),
-        Command::FollowActivation { .. } => after.roots(Ca::Mesh).active().map(|root| root.made.id),
+        Command::FollowActivation { .. } => after.roots().mesh().active().map(|root| root.made.id),
         _ => None,
     };
     let (root, kind) = (root.map(|root| format!("root/{root}")), action.split('.').next());

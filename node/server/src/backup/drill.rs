@@ -4,7 +4,7 @@ use carrack_authority::{
     State,
     key::{Der, KeyKind},
     leaf::{LeafIssuer, LeafProfile},
-    root::{BUILTIN, Ca, Root},
+    root::{BUILTIN, Root},
     spiffe::Identity,
     x509::{
         CertificateFacts, CsrLimits, RequestedName, Usage, VerifiedCsr, VerifiedIssuerCsr, build_csr, verify_chain,
@@ -38,11 +38,11 @@ pub async fn issue_test_certificate(
     state: &State,
     key_factory: &dyn KeyFactory,
 ) -> Result<TestCertificate, StepError> {
-    let mesh_root = state.roots(Ca::Mesh).active().filter(|root| root.made.provider == BUILTIN);
+    let mesh_root = state.roots().mesh().active().filter(|root| root.made.provider == BUILTIN);
     if let Some(root) = mesh_root.filter(|_| state.cluster().primary().is_none()) {
         return issue_leaf(server, state, root, key_factory).await;
     }
-    let root = state.roots(Ca::Server).active().ok_or("the server CA has no root")?;
+    let root = state.roots().server().active().ok_or("the server CA has no root")?;
     let own = state.cluster().member(server.identity.node).and_then(|member| member.certificate.as_ref());
     let own = &own.ok_or("the recovered server has no certificate")?.certificate;
     let id = verify_server_chain(own.as_bytes(), &[], &[root.made.certificate.as_bytes()], server.now, Usage::Server)?;
@@ -55,7 +55,7 @@ async fn issue_leaf(
     root: &Root,
     key_factory: &dyn KeyFactory,
 ) -> Result<TestCertificate, StepError> {
-    let (own, now, ttl) = (server.identity, server.now, state.ca_config().config.leaf_ttl);
+    let (own, now, ttl) = (server.identity, server.now, state.roots().ca_config().config.leaf_ttl);
     let new_signer = || key_factory.generate(KeyKind::EcP256).and_then(|key| key_factory.signer(&key));
     let issuer_key = new_signer()?;
     let csr = build_csr(&*issuer_key, &RequestedName::Issuer(&own.trust_domain))?;

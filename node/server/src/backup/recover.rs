@@ -6,7 +6,7 @@ use carrack_authority::{
     login::AuthMethod,
     member::Addresses,
     plan::seal::{SealedRecord, sealed_records},
-    root::{Ca, NewRoot},
+    root::NewRoot,
     takeover::{GenerationCertificate, Recovery},
     time::Timestamp,
     x509::CertificateAuthority,
@@ -104,9 +104,10 @@ impl RecoveredServer<'_> {
         server_root: &mut NewRoot,
     ) -> Result<Option<GenerationCertificate>, StepError> {
         let (cluster, first_node) = (&self.identity.cluster, self.identity.node);
-        let succession = backup.state.succession_key().map(|key| &**key).zip(backup.secrets.succession_key.as_deref());
+        let succession =
+            backup.state.roots().succession_key().map(|key| &**key).zip(backup.secrets.succession_key.as_deref());
         let succession = succession.map(|(root, key)| (root, key.as_slice()));
-        let former = backup.state.roots(Ca::Server).active().map(|root| &root.made);
+        let former = backup.state.roots().server().active().map(|root| &root.made);
         let former = former.and_then(|root| Some((root, backup.root_key(root)?)));
         for (root, key) in succession.into_iter().chain(former).filter(|(root, _)| root.not_after > self.now) {
             let authority =

@@ -8,7 +8,6 @@ use carrack_authority::{
     login::AuthMethod,
     plan::restore::{self, RestorePlan},
     restore::{RestoreChange, RestoreChunk},
-    root::Ca,
 };
 use carrack_integrations::auth::kubernetes::{Kubernetes, settings::Settings};
 use carrack_proto::stored::{backup::BackupHead, encoded_length};
@@ -27,8 +26,8 @@ pub fn load(archive: &[u8], current: &State) -> Result<(BackupHead, State), Back
         return Err(BackupError::OtherCluster { datacenter: head.datacenter.clone(), found: head.cluster, expected });
     }
     // Roots that were pruned before feature level 3 are not recorded, but the last two are in the active root's chain.
-    let is_in_chain = current.roots(Ca::Server).active().is_some_and(|root| root.made.chain.contains(&head.signer));
-    if !current.is_backup_signer(&backup.signer) && !is_in_chain {
+    let is_in_chain = current.roots().server().active().is_some_and(|root| root.made.chain.contains(&head.signer));
+    if !current.roots().is_backup_signer(&backup.signer) && !is_in_chain {
         return Err(BackupError::UnknownSigner);
     }
     let state = backup.state()?;

@@ -134,7 +134,7 @@ impl Task for BackupTask {
         async move {
             let state = &observed.state;
             // A new datacenter has no root or succession key to back up yet, and a new server cannot sign a backup yet.
-            let is_incomplete = state.roots(Ca::Mesh).active().is_none() || lacks_succession_key(state);
+            let is_incomplete = state.roots().mesh().active().is_none() || lacks_succession_key(state);
             if is_incomplete || !can_unseal_everything(state, self.context.identity.node) {
                 return Ok(Step::Idle(self.settings.interval.min(CHECK_INTERVAL)));
             }

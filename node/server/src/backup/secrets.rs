@@ -85,7 +85,7 @@ pub fn recover(
     if !recovered.keys.iter().any(has_signer) {
         return Err(BackupError::Forged { secret: "the key of the server CA".into() });
     }
-    let succession_key = state.succession_key().and_then(|key| key.sealed_key.as_ref());
+    let succession_key = state.roots().succession_key().and_then(|key| key.sealed_key.as_ref());
     recovered.succession_key = succession_key.map(|sealed| unseal(sealed, "the succession key".into())).transpose()?;
     for method in state.logins().methods() {
         let Some(sealed) = settings_with_token(method).and_then(|settings| settings.token) else { continue };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{State, clock::AHEAD_MIN, issuance::BACKDATING, levels::CLOCKS, root::Ca, time::Timestamp};
+use carrack_authority::{State, clock::AHEAD_MIN, issuance::BACKDATING, levels::CLOCKS, time::Timestamp};
 use carrack_base::config::duration;
 use carrack_raft::Status;
 
@@ -33,7 +33,7 @@ pub fn not_yet_valid_problem(state: &State, now: Timestamp, status: &Status) -> 
         ));
     }
     let clocks = now.minus(ahead);
-    let root = state.roots(Ca::Mesh).active().filter(|root| root.made.not_before > clocks)?;
+    let root = state.roots().mesh().active().filter(|root| root.made.not_before > clocks)?;
     Some(format!(
         "the active root is not valid before {}, but the servers' clocks show {clocks}, so leaves are not valid yet \
          either; the leader rotates to a root that is valid now, unless the active root is signed by your own CA, in \

@@ -138,7 +138,7 @@ impl MemberRecordTask {
     fn install_certificate(&self, state: &State) -> Result<bool, StepError> {
         let Some(member) = state.cluster().member(self.node) else { return Ok(true) };
         let Some(recorded) = &member.certificate else { return Ok(true) };
-        let chain = chain_pem(&recorded.certificate, &served_ca_chain(state.roots(Ca::Server)));
+        let chain = chain_pem(&recorded.certificate, &served_ca_chain(state.roots().server()));
         if self.transport.is_presenting(&chain) {
             return Ok(true);
         }

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use carrack_authority::{State, id::Digest, key::Der, member::Member, root::Ca, x509::pem};
+use carrack_authority::{State, id::Digest, key::Der, member::Member, x509::pem};
 use carrack_base::{
     data_directory::{DataDirectory, NodeIdentity},
     keys::server_keys::ServerCredential,
@@ -66,13 +66,13 @@ impl Transport {
     pub fn update_trust(&self, state: &State) -> Result<(), StepError> {
         self.peers.update(state);
         self.update_wan_trust(state);
-        let roots = state.roots(Ca::Server);
+        let roots = state.roots().server();
         let trusted = peer_trust_roots(roots);
         if !trusted.is_empty() {
             // Update the trust store before writing the file, so that a disk failure cannot keep a removed peer
             // trusted.
             self.trust.replace(self.trusted_servers(trusted, state))?;
-            self.data.write_server_ca(&pem::encode_certificates(&state.server_trust_anchors()))?;
+            self.data.write_server_ca(&pem::encode_certificates(&state.roots().server_trust_anchors()))?;
         }
         Ok(())
     }

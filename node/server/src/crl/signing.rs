@@ -84,7 +84,7 @@ impl IssuerCrlTask {
 
     async fn sign(&self, state: &State, issuer: &Issuer, contents: &CrlContents) -> Result<(), StepError> {
         let key = self.keys.held_issuer(issuer.id)?.ok_or("the issuer's key has been deleted")?;
-        let root = state.roots(Ca::Mesh).find(&issuer.root).ok_or("the issuer's root has left the trust bundle")?;
+        let root = state.roots().mesh().find(&issuer.root).ok_or("the issuer's root has left the trust bundle")?;
         let crl = contents.sign(&CertificateFacts::read(issuer.certificate.as_bytes())?, &*self.keys.signer(&key)?)?;
         let record = CrlRecord::verify(&root.made, Some(issuer.certificate.clone()), crl)?;
         commit(&self.context.replica, Command::Crl(CrlCommand::Publish(record.into()))).await
@@ -109,7 +109,7 @@ impl Task for RootCrlTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let (state, mut failures) = (&observed.state, ItemFailures::default());
-            for root in state.roots(Ca::Mesh).bundle() {
+            for root in state.roots().mesh().bundle() {
                 let has_key = state.cluster().primary().is_none() && !root.made.is_key_lost();
                 if let Some(contents) = next_root_crl(state, &root, self.0.now()).filter(|_| has_key) {
                     failures.check(format!("root {}", root.made.id), self.sign(state, &root, contents).await);

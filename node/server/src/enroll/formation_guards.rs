@@ -50,7 +50,7 @@ impl Task for MarkerTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            if self.is_done.load(Ordering::Relaxed) || observed.state.roots(Ca::Mesh).active().is_none() {
+            if self.is_done.load(Ordering::Relaxed) || observed.state.roots().mesh().active().is_none() {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
             let path = self.path.display();

@@ -6,7 +6,6 @@ use carrack_agent::enroll::token_format::{SECRET_BYTES, TokenKind, TokenSecret};
 use carrack_authority::{
     Command, Rejection, State,
     id::Digest,
-    root::Ca,
     time::{Timestamp, format_go_duration},
 };
 use carrack_raft::ProposeError;
@@ -60,7 +59,7 @@ impl NewToken {
         if ttl < Duration::from_secs(1) || ttl > max {
             return Err(CreateTokenError::BadTtl { kind: kind.kind, ttl, max });
         }
-        let root = state.roots(Ca::Server).active().ok_or(CreateTokenError::NoServerCa)?;
+        let root = state.roots().server().active().ok_or(CreateTokenError::NoServerCa)?;
         let mut secret = Zeroizing::new([0; SECRET_BYTES]);
         context.entropy.fill(&mut *secret);
         Ok(Self {

@@ -290,7 +290,7 @@ impl OwnIssuerTask {
             return Ok(());
         }
         let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
-        let key = self.keys.new_issuer_key(state.issuer_key_kind(&root))?;
+        let key = self.keys.new_issuer_key(state.roots().issuer_key_kind(&root))?;
         let signer = self.keys.signer(&key)?;
         let csr = build_csr(&*signer, &RequestedName::Issuer(&cluster.trust_domain))?;
         let public_key = signer.public_key();
@@ -313,7 +313,7 @@ impl OwnIssuerTask {
     /// Activates the newest live issuer under the active root for which this server has the key. An issuer whose key is
     /// lost is skipped, and gets replaced.
     fn activate_newest_issuer(&self, state: &State, held: &BTreeSet<KeyId>) -> Result<(), StepError> {
-        let (active, now) = (state.roots(Ca::Mesh).active(), self.replica.cluster_time());
+        let (active, now) = (state.roots().mesh().active(), self.replica.cluster_time());
         let newest = active.and_then(|root| {
             let own = state.issuers().filter(|issuer| self.is_own(issuer) && issuer.root == root.made.id);
             // An expired issuer stays in the state for a while after a long outage of the datacenter. A not-yet-valid
@@ -327,7 +327,7 @@ impl OwnIssuerTask {
             self.issuance_service.clear_issuer();
             return Ok(());
         };
-        let above = ParentCertificates::among(state.roots(Ca::Mesh), root)?;
+        let above = ParentCertificates::among(state.roots().mesh(), root)?;
         if self.issuance_service.is_active_issuer(&issuer.id, &above) {
             return Ok(());
         }

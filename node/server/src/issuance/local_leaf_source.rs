@@ -12,7 +12,7 @@ use carrack_authority::{
     issuance::{Issuance, Keeper},
     key::KeyKind,
     plan::reissue::early_renewal_window,
-    root::{Ca, RootPhase},
+    root::RootPhase,
     spiffe::{Name, SpiffeId},
     time::Timestamp,
 };
@@ -92,7 +92,7 @@ impl LeafSource for LocalLeafSource {
         }
         let is_revoked = applied.state.revoked_issuers().find(&leaf.issuer).is_some();
         let root =
-            applied.state.issuer(&leaf.issuer).and_then(|issuer| applied.state.roots(Ca::Mesh).find(&issuer.root));
+            applied.state.issuer(&leaf.issuer).and_then(|issuer| applied.state.roots().mesh().find(&issuer.root));
         match root.map(|root| root.phase) {
             Some(RootPhase::Active) if !is_revoked => LeafTrust::Active,
             Some(_) => LeafTrust::Retiring,

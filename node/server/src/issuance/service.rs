@@ -28,7 +28,7 @@ use carrack_authority::{
     issuer::Issuer,
     key::{Der, Signer},
     leaf::LeafIssuer,
-    root::{Ca, Root},
+    root::Root,
     spiffe::{Identity, Name, SpiffeId, SpiffePath, TrustDomain},
     time::Timestamp,
     x509::{dns_constraints::DnsConstraints, facts::CertificateFacts, served_chain::ParentCertificates},
@@ -277,7 +277,7 @@ impl IssuanceService {
         if let IssuanceCredential::ServiceAccount(account) = &request.granted {
             self.check_limits(state, Grant::ServiceAccount(account.clone()))?;
         }
-        let leaf_ttl = state.ca_config().config.leaf_ttl;
+        let leaf_ttl = state.roots().ca_config().config.leaf_ttl;
         let ttl = request.ttl.map_or(leaf_ttl, |ttl| ttl.min(leaf_ttl));
         let order = if let LeafSubject::AcmeOrder { order, .. } = request.subject { Some(order) } else { None };
         let SignedLeaf { issuance, names, certificate, key } =
@@ -346,7 +346,7 @@ impl IssuanceService {
     }
 
     fn admit(&self, state: &State) -> Result<IssuancePermit<'_>, IssueError> {
-        let config = &state.ca_config().config;
+        let config = &state.roots().ca_config().config;
         let servers = u32::try_from(state.cluster().members().count()).unwrap_or(u32::MAX).max(1);
         self.admission.try_acquire(config.csr_max_per_second, servers, Instant::now()).map_err(|retry_after| {
             let reason = format!(
@@ -422,14 +422,14 @@ pub fn missing_issuer_reason(state: &State, node: NodeId) -> String {
         return "a new issuer, which waits until the CRL subscribers have loaded its CRL".into();
     }
     let what = "no valid issuer under the active root";
-    let has_ended = state.roots(Ca::Mesh).active().is_some_and(|root| root.made.not_after <= state.now());
+    let has_ended = state.roots().mesh().active().is_some_and(|root| root.made.not_after <= state.now());
     match (has_ended, state.cluster().primary()) {
         (true, None) => format!("{what}, which has expired: replace it with `carrack ca rotate`"),
         (true, Some(primary)) => {
             format!("{what}, which has expired: replace it with `carrack ca rotate` in the primary `{primary}`")
         }
         (false, Some(primary)) => format!("{what}, and only the primary datacenter `{primary}` can sign a new issuer"),
-        (false, None) if state.roots(Ca::Mesh).active().is_some_and(|root| root.made.is_key_lost()) => {
+        (false, None) if state.roots().mesh().active().is_some_and(|root| root.made.is_key_lost()) => {
             format!("{what}, whose key is lost: `carrack ca status` shows the rotation that replaces it")
         }
         (false, None) => what.into(),

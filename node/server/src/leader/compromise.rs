@@ -118,8 +118,8 @@ impl CompromiseTask {
 /// Returns the command that starts a rotation without cross-signing, so that no chain leads from the current root to
 /// the new one.
 pub fn compromise_rotation(state: &State) -> Result<Command, StepError> {
-    let active = state.roots(Ca::Mesh).active().ok_or("there is no active root")?;
-    let (provider, key_kind) = (active.made.next_provider(), state.ca_config().config.key_kind);
+    let active = state.roots().mesh().active().ok_or("there is no active root")?;
+    let (provider, key_kind) = (active.made.next_provider(), state.roots().ca_config().config.key_kind);
     Ok(Command::StartRotation(Box::new(RotationRequest {
         cause: RotationCause::Compromise,
         expected_active: active.made.id,

@@ -9,7 +9,6 @@ use carrack_authority::{
     Command, State, WatchKey,
     key::Der,
     plan::renew::RECHECK_INTERVAL,
-    root::Ca,
     spiffe::{SpiffeUri, TrustDomain},
     trust::{BundleEndpoint, BundleProfile, FederatedBundle},
 };
@@ -197,7 +196,7 @@ impl FederatedBundlesTask {
 /// (SPIFFE Federation section 5.2.2.4).
 fn endpoint_roots(state: &State, domain: &TrustDomain) -> Result<Vec<Der>, String> {
     if state.cluster().identity().is_some_and(|cluster| cluster.trust_domain == *domain) {
-        return Ok(state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect());
+        return Ok(state.roots().mesh().bundle().iter().map(|root| root.made.certificate.clone()).collect());
     }
     let bundle = state.federation().federated_bundle(domain).and_then(|bundle| document::read(&bundle.document).ok());
     bundle.map(|bundle| bundle.roots).filter(|roots| !roots.is_empty()).ok_or_else(|| {

@@ -52,8 +52,8 @@ impl Task for ProviderHealthTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let state = &observed.state;
-            let active = state.roots(Ca::Mesh).active();
-            let active = active.filter(|active| state.external_provider(&active.made.provider).is_some());
+            let active = state.roots().mesh().active();
+            let active = active.filter(|active| state.roots().external_provider(&active.made.provider).is_some());
             let others = standby_providers(state);
             if active.is_none() {
                 lock(&self.providers.credentials).clear();
@@ -132,7 +132,7 @@ impl ProviderHealthTask {
             )
             .into());
         }
-        let (provider, key_kind) = (active.made.provider.clone(), state.ca_config().config.key_kind);
+        let (provider, key_kind) = (active.made.provider.clone(), state.roots().ca_config().config.key_kind);
         let request = RotationRequest {
             cause: RotationCause::FollowsProvider,
             expected_active: active.made.id,
@@ -150,13 +150,14 @@ impl ProviderHealthTask {
 /// Returns the external providers, other than the active root's, that hold a root in the trust bundle or are the target
 /// of a rotation.
 fn standby_providers(state: &State) -> BTreeSet<&str> {
-    let roots = state.roots(Ca::Mesh);
+    let roots = state.roots().mesh();
     let active = roots.active().map(|active| active.made.provider.as_str());
     let bundle = roots.bundle();
-    let next = state.rotation().and_then(|rotation| rotation.to_make.as_ref()).map(|(provider, _)| provider.as_str());
+    let next =
+        state.roots().rotation().and_then(|rotation| rotation.to_make.as_ref()).map(|(provider, _)| provider.as_str());
     let is_other =
         |id: &&str| active != Some(*id) && (next == Some(*id) || bundle.iter().any(|root| root.made.provider == **id));
-    state.external_providers().map(|record| record.id.as_str()).filter(is_other).collect()
+    state.roots().external_providers().map(|record| record.id.as_str()).filter(is_other).collect()
 }
 
 /// Returns the time until which every server of this datacenter can issue leaves without the CA provider.
@@ -169,8 +170,9 @@ fn issues_until(state: &State, active: &Root) -> Timestamp {
 /// Returns whether to rotate to a root that has appeared in the provider. Roots that are already in the trust bundle,
 /// and roots that an operator has rolled back, are skipped.
 fn should_rotate_to(state: &State, active: &Root, root: &KeyId) -> bool {
-    let is_known = state.roots(Ca::Mesh).find(root).is_some();
-    let was_taken_back = state.last_rolled_back().is_some_and(|taken| taken.rotation.root == Some(*root));
-    let is_free = state.check_may_rotate().is_ok() && !state.cluster().clock().is_unreliable(state.now());
+    let is_known = state.roots().mesh().find(root).is_some();
+    let was_taken_back = state.roots().last_rolled_back().is_some_and(|taken| taken.rotation.root == Some(*root));
+    let is_free =
+        state.roots().check_may_rotate(state.cluster()).is_ok() && !state.cluster().clock().is_unreliable(state.now());
     state.cluster().supports(EXTERNAL_ROOTS) && is_free && !is_known && !was_taken_back && *root != active.made.id
 }

@@ -96,7 +96,7 @@ impl Task for PublishServerCaTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let state = &observed.state;
-            let roots = pem::encode_certificates(&state.server_trust_anchors());
+            let roots = pem::encode_certificates(&state.roots().server_trust_anchors());
             self.sent
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)

@@ -102,7 +102,7 @@ impl RotateTask {
     /// Fails if an automatic rotation needs a cross-signed certificate that the provider cannot create. Verifiers fail
     /// without one, so only an operator may decide to skip it.
     fn check_can_cross_sign(&self, state: &State, request: &RotationRequest) -> Result<(), StepError> {
-        let active = state.roots(Ca::Mesh).active().ok_or("there is no active root")?;
+        let active = state.roots().mesh().active().ok_or("there is no active root")?;
         if let Some(obstacle) = self.providers.schedule_blocker(state).filter(|_| request.is_cross_signed) {
             return Err(format!("a rotation is due ({}), but {obstacle}", request.cause.as_str()).into());
         }
@@ -170,7 +170,7 @@ impl RotateTask {
             )
         })?;
         let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
-        let active = state.roots(Ca::Mesh).active().map(|active| self.providers.for_root(state, active)).transpose();
+        let active = state.roots().mesh().active().map(|active| self.providers.for_root(state, active)).transpose();
         // If the previous provider is unavailable, cross-signing is impossible, but the root can still be created.
         let is_named_by_sha1 = active.ok().flatten().is_some_and(|active| active.needs_cross_sign_csr());
         let request = RootRequest {
@@ -192,7 +192,7 @@ impl RotateTask {
         expected: Revision,
         signed_by: KeyId,
     ) -> Result<(), StepError> {
-        let roots = state.roots(Ca::Mesh);
+        let roots = state.roots().mesh();
         let gone = "a root was removed from the trust bundle after this step was planned";
         let (former, new) = (roots.find(&signed_by).ok_or(gone)?, roots.find(&root).ok_or(gone)?);
         let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;

@@ -71,7 +71,7 @@ impl Task for ServerCaTask {
                     log::info!("generated a succession key, which only the recovery key can decrypt");
                 }
                 None => {
-                    let is_draining = state.roots(Ca::Server).bundle().len() > 1;
+                    let is_draining = state.roots().server().bundle().len() > 1;
                     return Ok(Step::Idle(if is_draining { DRAIN_CHECK_INTERVAL } else { CHECK_INTERVAL }));
                 }
             }
@@ -96,7 +96,7 @@ pub fn replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> 
 /// new root is cross-signed unless the active one has expired.
 pub fn operator_replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> Result<Command, StepError> {
     let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
-    let former = state.roots(Ca::Server).active().ok_or("the server CA has no root")?;
+    let former = state.roots().server().active().ok_or("the server CA has no root")?;
     let seal_to = SealRecipients { slots: state.cluster().sealing_slots(), recovery: cluster.recovery.clone() };
     let root = if expired_at(state, now).is_some() {
         builtin.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?

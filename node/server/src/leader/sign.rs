@@ -105,7 +105,7 @@ impl SignTask {
             )
             .into());
         }
-        let ttl = state.ca_config().config.intermediate_ttl;
+        let ttl = state.roots().ca_config().config.intermediate_ttl;
         let (now, ttl) = state.cluster().clock().ca_validity(self.replica.cluster_time(), ttl);
         let to_sign = IssuerToSign {
             csr,

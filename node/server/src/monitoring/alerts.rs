@@ -16,7 +16,7 @@ use carrack_authority::{
         crl::CrlWait,
         rotate::{LocalPrerequisite, RotationBlocker, RotationPlan, replaces_cross_signer, rotate},
     },
-    root::{Ca, Root, RootPhase},
+    root::{Root, RootPhase},
     rotation::{Rotation, RotationCause},
     spiffe::Name,
     time::Timestamp,
@@ -48,7 +48,7 @@ fn primary(state: &State) -> Option<&Datacenter> {
 pub fn compromised_roots(context: &ServerContext, state: &State) -> Vec<RootAlert> {
     // A compromised root never becomes safe again, so even an outdated report is used.
     let report = primary(state).and_then(|primary| context.reports().latest(primary, context.replica.cluster_time()));
-    let bundle = state.roots(Ca::Mesh).bundle();
+    let bundle = state.roots().mesh().bundle();
     let alerts = bundle.iter().filter_map(|root| {
         let id = root.made.id;
         let problem = match state.cluster().primary() {
@@ -67,8 +67,9 @@ pub fn compromised_roots(context: &ServerContext, state: &State) -> Vec<RootAler
 fn root_problem(state: &State, root: &Root) -> Option<String> {
     let id = root.made.id;
     let server = state.compromised_servers().find(|server| state.is_exposed(root, &server.datacenter, server.node));
-    let is_being_replaced = state.rotation().is_some_and(|it| it.cause == RotationCause::Compromise && it.former == id);
-    let (tainted, datacenter) = (state.tainted(&id), state.revoked_datacenter_under(&id));
+    let is_being_replaced =
+        state.roots().rotation().is_some_and(|it| it.cause == RotationCause::Compromise && it.former == id);
+    let (tainted, datacenter) = (state.roots().tainted(&id), state.revoked_datacenter_under(&id));
     let what = match (server, tainted) {
         (Some(server), _) => {
             let name = server.name.as_ref().map_or_else(|| server.node.to_string(), Name::to_string);
@@ -79,7 +80,7 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
         }
         _ if state.was_root_revoked(&id) => format!("root {id}, which another datacenter has revoked,"),
         _ if is_being_replaced || tainted.is_some_and(|it| it.is_compromised) => format!("compromised root {id}"),
-        _ if let Some(revoked) = state.revoked_root_behind(&id) => {
+        _ if let Some(revoked) = state.roots().revoked_root_behind(state.cluster(), &id) => {
             return Some(cross_signer_problem(state, root, revoked));
         }
         (None, Some(_)) => format!("tainted root {id}"),
@@ -88,7 +89,7 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
     let step = server.map(|server| respond(state, server));
     let step = step.or_else(|| datacenter.map(|revoked| respond_to_datacenter(state, revoked)));
     let revoke = format!("`carrack ca revoke --root {id} --force`");
-    Some(match (root.phase, state.rotation()) {
+    Some(match (root.phase, state.roots().rotation()) {
         (RootPhase::Active, _) => format!(
             "the {what} is still active, so new certificates are issued under it. {}; then remove the root with \
              {revoke}",
@@ -116,7 +117,10 @@ fn cross_signer_problem(state: &State, root: &Root, revoked: KeyId) -> String {
             "The leader removes it once its certificates are renewed (`carrack ca status` lists them). To remove it \
              now, run {revoke}"
         ),
-        _ if state.rotation().is_some() || state.cluster().is_halted() || state.cluster().primary().is_some() => {
+        _ if state.roots().rotation().is_some()
+            || state.cluster().is_halted()
+            || state.cluster().primary().is_some() =>
+        {
             format!("{}; the leader then removes the root", replacement_step(state, None, None))
         }
         _ if replaces_cross_signer(state, root) => "The leader rotates the root, and then removes it".into(),
@@ -160,7 +164,7 @@ fn replacement_step(state: &State, server: Option<NodeId>, step: Option<Compromi
                 .into();
         }
         (_, Some(CompromiseStep::Wait(CompromiseBlocker::BundleFull))) => {
-            let bundle = state.roots(Ca::Mesh).bundle();
+            let bundle = state.roots().mesh().bundle();
             if let Some(oldest) = bundle.iter().find(|root| root.phase == RootPhase::Retired) {
                 let id = oldest.made.id;
                 return format!(
@@ -170,7 +174,7 @@ fn replacement_step(state: &State, server: Option<NodeId>, step: Option<Compromi
         }
         _ => {}
     }
-    match state.rotation() {
+    match state.roots().rotation() {
         _ if state.cluster().is_halted() => {
             "Resume issuing with `carrack ca unhalt`, so that the root can be rotated".into()
         }
@@ -202,8 +206,8 @@ pub fn remote_removal_advice(datacenter: &Name, node: NodeId) -> String {
 
 /// Returns a problem if an agent of this server knows of a revocation that this datacenter has lost.
 pub fn lost_revocation(context: &ServerContext, state: &State) -> Option<String> {
-    let (agent, root) = context.agents.disputed_root(|id| state.roots(Ca::Mesh).find(id).is_some())?;
-    let is_active = state.roots(Ca::Mesh).active().is_some_and(|active| active.made.id == root);
+    let (agent, root) = context.agents.disputed_root(|id| state.roots().mesh().find(id).is_some())?;
+    let is_active = state.roots().mesh().active().is_some_and(|active| active.made.id == root);
     let rotate = if is_active { "`carrack ca rotate --without-cross-signing`, and then " } else { "" };
     Some(format!(
         "the agent `{agent}` reports that root {root} or one of its issuers was revoked, but this datacenter has \
@@ -244,11 +248,11 @@ pub fn stalled_rotation(context: &ServerContext, state: &State) -> Option<String
         Some(leader) if leader != context.identity.node => context.reports().rotation_error_of(leader),
         _ => context.troubles.error_for(ROTATE),
     };
-    let Some(rotation) = state.rotation() else {
+    let Some(rotation) = state.roots().rotation() else {
         return error.map(|error| format!("the root rotation is stalled and has not started: {error}"));
     };
     let (next, held_at) = observe_rotation(context, state);
-    let published_at = rotation.root.and_then(|id| state.roots(Ca::Mesh).find(&id)).map(|root| root.phase_since);
+    let published_at = rotation.root.and_then(|id| state.roots().mesh().find(&id)).map(|root| root.phase_since);
     let progress_at = rotation.began_at.max(published_at.unwrap_or_default()).max(held_at);
     // A stolen issuer key stays usable while the rotation waits for a mesh.
     let has_revoked_issuer = state.revoked_issuers().all().any(|revoked| revoked.root == rotation.former);

@@ -6,7 +6,6 @@ use carrack_authority::{
     id::KeyId,
     levels::MESH_TRUST,
     mesh::{MeshKind, OutdatedMesh, ProxyCount},
-    root::Ca,
     rotation::RootSource,
     time::Timestamp,
 };
@@ -103,7 +102,7 @@ pub(super) fn cut_off_problems(state: &State, now: Timestamp) -> Vec<String> {
     let current = state.cut_off_meshes(now, now);
     let mut problems =
         Vec::from_iter(current.iter().map(|mesh| format!("a mesh is cut off: {}", describe_cut_off(mesh))));
-    let imminent = match state.rotation().filter(|rotation| rotation.activated_at.is_none()) {
+    let imminent = match state.roots().rotation().filter(|rotation| rotation.activated_at.is_none()) {
         Some(rotation) if state.is_emergency(rotation) => state.meshes_behind_rotation(rotation, now),
         None if state.is_active_root_unusable() => state.meshes_without(&[], now),
         _ => Vec::new(),
@@ -111,14 +110,14 @@ pub(super) fn cut_off_problems(state: &State, now: Timestamp) -> Vec<String> {
     let is_unreported = |mesh: &&OutdatedMesh| current.iter().all(|other| other.kind() != mesh.kind());
     let imminent = imminent.iter().filter(is_unreported).map(describe_cut_off);
     problems.extend(imminent.map(|effect| format!("an emergency rotation does not wait for a mesh: {effect}")));
-    let later = now.plus(state.ca_config().config.leaf_ttl * EXPIRY_NOTICE_TTLS);
+    let later = now.plus(state.roots().ca_config().config.leaf_ttl * EXPIRY_NOTICE_TTLS);
     if state.cut_off_meshes(now, later).iter().filter(is_unreported).any(|mesh| mesh.kind() == MeshKind::Linkerd) {
         problems.push(format!(
             "Linkerd proxies verify the active root only through a cross-signed certificate that expires soon: {}",
             restart_steps(MeshKind::Linkerd)
         ));
     }
-    let post_quantum = state.roots(Ca::Mesh).active().map(|it| it.made.key_kind).filter(|it| it.is_post_quantum());
+    let post_quantum = state.roots().mesh().active().map(|it| it.made.key_kind).filter(|it| it.is_post_quantum());
     for mesh in [MeshKind::Linkerd, MeshKind::Istio].into_iter().filter(|mesh| state.has_mesh(*mesh, now)) {
         problems.extend(post_quantum.map(|kind| {
             format!(

@@ -112,7 +112,7 @@ pub fn watched_certificates(state: &State) -> Vec<WatchedCertificate> {
     let mut watched = Vec::new();
     for (ca, kind) in [(Ca::Mesh, CertificateKind::Root), (Ca::Server, CertificateKind::ServerRoot)] {
         // A retired root is pruned automatically once nothing depends on it.
-        let roots = state.roots(ca).bundle();
+        let roots = state.roots().for_ca(ca).bundle();
         let in_use = roots.iter().filter(|root| root.phase != RootPhase::Retired);
         watched.extend(in_use.map(|root| WatchedCertificate {
             kind,

@@ -45,7 +45,7 @@ fn parse_stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificat
         all
     };
     let mut watched = Vec::new();
-    for root in state.roots(Ca::Mesh).bundle().iter().filter(|root| root.phase != RootPhase::Retired) {
+    for root in state.roots().mesh().bundle().iter().filter(|root| root.phase != RootPhase::Retired) {
         let first = sorted(&root.made.chain).first().copied();
         watched.extend(first.map(|it| WatchedCertificate::new(CertificateKind::RootChain, root.made.id, it)));
     }

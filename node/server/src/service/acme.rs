@@ -85,7 +85,7 @@ fn generate_key(server: &ServerContext, state: &State) -> Result<SealedKey, Serv
 
 fn warnings(state: &State, service: &Name, has_directory: bool) -> Vec<Warning> {
     let names = state.named_services().for_service(service).into_iter().flat_map(|record| &record.names);
-    let ttl = state.ca_config().config.leaf_ttl;
+    let ttl = state.roots().ca_config().config.leaf_ttl;
     // An unknown name is not repeated, because it may be a secret that was passed as the wrong argument.
     let no_names = (names.filter_map(|name| name.as_dns()).count() == 0).then(|| {
         "The service has no DNS name to order. An operator can add one with `carrack service names SERVICE --dns NAME`."

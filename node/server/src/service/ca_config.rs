@@ -16,7 +16,7 @@ use carrack_authority::{
     id::Revision,
     key::KeyKind,
     levels::{TAKEOVER_REPAIRS, WRITTEN_CONFIG},
-    root::{Ca, NewRoot, Root, RootPhase},
+    root::{NewRoot, Root, RootPhase},
     rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
     time::format_go_duration,
     x509::{
@@ -110,7 +110,7 @@ pub async fn write_update(
         lost_keys::commit(session, commands).await?;
         view = session.committed_view().await?;
     }
-    let stored = view.state().ca_config();
+    let stored = view.state().roots().ca_config();
     let chosen = match &wanted.outside {
         Some(settings) => {
             let request = next_root(session, view.state(), wanted)?;
@@ -144,12 +144,12 @@ pub async fn write_update(
         && rotation.as_ref().is_some_and(|rotation| involves_external_provider(view.state(), rotation));
     if let Some(rotation) = rotation.as_mut().filter(|_| is_plan || is_external || chosen.moves_to.is_some()) {
         // Check first, so that a rejected rotation does not leave an unused provider record behind.
-        view.state().check_may_rotate()?;
+        view.state().roots().check_may_rotate(view.state().cluster())?;
         rotation.is_cross_signed = rotation.is_cross_signed
             && probe_cross_signing(session, view.state(), wanted.without_cross_signing, WITHOUT_CROSS_SIGNING_FIELD)
                 .await?;
     }
-    let rotation_period = wanted.rotation_period.unwrap_or(view.state().rotation_period());
+    let rotation_period = wanted.rotation_period.unwrap_or(view.state().roots().rotation_period());
     if is_plan {
         return Ok(ConfigOutcome::Planned(CaConfigPlan {
             rotates: rotation.is_some(),
@@ -167,7 +167,7 @@ pub async fn write_update(
         );
         session.propose(Command::PutExternalProvider { expected, provider }).await?;
     }
-    let is_same = config == stored.config && rotation_period == view.state().rotation_period();
+    let is_same = config == stored.config && rotation_period == view.state().roots().rotation_period();
     if is_same && rotation.is_none() {
         store_written_config(session, stored.modified, wanted).await;
         // This may repeat an earlier request whose client missed the response, so wait for the same rotation.
@@ -189,14 +189,14 @@ async fn restore_lost_key(
     wanted: &CaConfigUpdate,
 ) -> Result<Option<Vec<Command>>, ServiceError> {
     let root =
-        state.roots(Ca::Mesh).active().filter(|it| it.made.is_key_lost() && state.cluster().supports(TAKEOVER_REPAIRS));
+        state.roots().mesh().active().filter(|it| it.made.is_key_lost() && state.cluster().supports(TAKEOVER_REPAIRS));
     let key = wanted.supplied.as_ref().map(|(key, _)| KeySource::PrivateKey(key));
     let Some((root, source)) = root.zip(key.or(wanted.outside.as_ref().map(KeySource::Provider))) else {
         return Ok(None);
     };
     match lost_keys::commands(session, state, root, source).await {
         Ok(commands) => Ok(Some(commands)),
-        Err(ServiceError::Invalid(reason)) if !wanted.without_cross_signing && state.rotation().is_none() => {
+        Err(ServiceError::Invalid(reason)) if !wanted.without_cross_signing && state.roots().rotation().is_none() => {
             Err(ServiceError::Invalid(format!(
                 "the key of the active root is lost, and these settings do not supply it. Correct them, or set \
                  {WITHOUT_CROSS_SIGNING_FIELD} to replace the root; {reason}"
@@ -211,7 +211,9 @@ async fn restore_lost_key(
 /// effective without it.
 pub async fn store_written_config(session: &dyn Session, expected: Revision, wanted: &CaConfigUpdate) {
     let applied = session.server().replica.state();
-    if !applied.state.cluster().supports(WRITTEN_CONFIG) || applied.state.written_ca_config() == Some(&wanted.keys) {
+    if !applied.state.cluster().supports(WRITTEN_CONFIG)
+        || applied.state.roots().written_ca_config() == Some(&wanted.keys)
+    {
         return;
     }
     let keys = wanted.keys.clone();
@@ -224,7 +226,7 @@ pub async fn store_written_config(session: &dyn Session, expected: Revision, wan
 fn next_root(session: &dyn Session, state: &State, wanted: &CaConfigUpdate) -> Result<RootRequest, ServiceError> {
     let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     Ok(RootRequest {
-        key_kind: wanted.key(state.ca_config().config.key_kind)?.kind(),
+        key_kind: wanted.key(state.roots().ca_config().config.key_kind)?.kind(),
         ttl: wanted.config.root_ttl,
         lives_below: (wanted.config.leaf_ttl, wanted.config.intermediate_ttl),
         ..RootRequest::new(state, cluster, session.now(), format!("next-{}", state.index()))
@@ -234,7 +236,7 @@ fn next_root(session: &dyn Session, state: &State, wanted: &CaConfigUpdate) -> R
 /// Returns the id of the rotation that an earlier configuration change started, unless it has already activated its
 /// root.
 fn pending_config_rotation(state: &State) -> Option<Revision> {
-    let rotation = state.rotation()?;
+    let rotation = state.roots().rotation()?;
     let is_of_configuration = rotation.cause == RotationCause::Configuration && rotation.activated_at.is_none();
     is_of_configuration.then_some(rotation.id)
 }
@@ -314,7 +316,7 @@ fn import(
 /// Rejects an operator-supplied root whose key belongs to a revoked, tainted or compromised root, or that older
 /// servers, datacenters or agents could not read. Dry runs perform this check too.
 pub fn check_supplied_root(state: &State, root: &NewRoot) -> Result<(), ServiceError> {
-    state.check_not_banned(root)?;
+    state.roots().check_not_banned(state.cluster(), root)?;
     let facts = CertificateFacts::read(root.certificate.as_bytes());
     let facts = facts.map_err(|error| ServiceError::Internal(format!("the imported root cannot be read: {error}")))?;
     Ok(state.require_readers_of_root(&facts)?)
@@ -326,13 +328,13 @@ fn same_root_in_bundle<'a>(refused: &SuppliedRootError, root_cert: &str, state: 
     let SuppliedRootError::Certificates(SuppliedError::ConflictsWithBundle { other, .. }) = refused else {
         return None;
     };
-    let root = state.roots(Ca::Mesh).find(other)?;
+    let root = state.roots().mesh().find(other)?;
     (root_cert.trim().is_empty() || is_same_root(root_cert, &root.made, state.now())).then_some(root)
 }
 
 /// Handles an import of the already active root. This is a no-op, or an error if a rotation is replacing that root.
 fn reimport_active_root(state: &State, root: &Root) -> Result<ImportedRoot, ServiceError> {
-    match state.rotation() {
+    match state.roots().rotation() {
         Some(rotation) if rotation.former == root.made.id => Err(ServiceError::Conflict(format!(
             "the imported root is already active, but rotation {} is replacing it: cancel the rotation with \
              `carrack ca rollback`",
@@ -391,12 +393,12 @@ async fn wait_for_activation(session: &dyn Session, id: Revision, deadline: Inst
     let mut root = None;
     while Instant::now() < deadline {
         let applied = replica.state();
-        match applied.state.rotation().filter(|rotation| rotation.id == id) {
+        match applied.state.roots().rotation().filter(|rotation| rotation.id == id) {
             Some(rotation) if rotation.activated_at.is_some() => return Ok(()),
             Some(rotation) => root = rotation.root,
             None => {
-                let root = root.and_then(|id| applied.state.roots(Ca::Mesh).find(&id));
-                let last = applied.state.last_rotation().filter(|last| last.rotation.id == id);
+                let root = root.and_then(|id| applied.state.roots().mesh().find(&id));
+                let last = applied.state.roots().last_rotation().filter(|last| last.rotation.id == id);
                 let was_active = root.is_some_and(|root| root.activation > 0)
                     || last.is_some_and(|last| last.rotation.activated_at.is_some());
                 return if was_active { Ok(()) } else { Err(rolled_back_error(id)) };
@@ -432,7 +434,7 @@ fn check_index_is_of_primary(wanted: &CaConfigUpdate, state: &State) -> Result<(
 
 /// Builds the response body. `settings` are the configured provider's settings, if this server can decrypt them.
 fn config_response(state: &State, settings: Option<&Settings>) -> CaConfigResponse {
-    let (stored, config) = (state.ca_config(), &state.ca_config().config);
+    let (stored, config) = (state.roots().ca_config(), &state.roots().ca_config().config);
     let general: [(&str, Value); 7] = [
         ("CSRMaxConcurrent", config.csr_max_concurrent.into()),
         ("CSRMaxPerSecond", config.csr_max_per_second.into()),
@@ -442,10 +444,10 @@ fn config_response(state: &State, settings: Option<&Settings>) -> CaConfigRespon
         ("PrivateKeyType", config.key_kind.consul_type().into()),
         ("RootCertTTL", format_go_duration(config.root_ttl).into()),
     ];
-    let period = state.rotation_period().map(|period| ("RotationPeriod", format_go_duration(period).into()));
+    let period = state.roots().rotation_period().map(|period| ("RotationPeriod", format_go_duration(period).into()));
     let mut effective = settings.map(public_settings).unwrap_or_default();
     effective.extend(general.into_iter().chain(period).map(|(name, value)| (name.to_owned(), value)));
-    let written = state.written_ca_config().and_then(|keys| serde_json::from_str(keys).ok());
+    let written = state.roots().written_ca_config().and_then(|keys| serde_json::from_str(keys).ok());
     CaConfigResponse {
         provider: configured_provider(state).map_or_else(|| PROVIDER.to_owned(), |provider| provider.kind.clone()),
         config: written.unwrap_or_else(|| effective.clone()),

@@ -15,7 +15,7 @@ use carrack_authority::{
     member::Member,
     mesh::{MeshKind, OutdatedMesh},
     plan::rotate::{activation_blockers, rotate, schedule_blocker},
-    root::{Ca, Root, RootPhase},
+    root::{Root, RootPhase},
     rotation::{LastRotation, Rotation, RotationCause, Standing},
     spiffe::Name,
     time::{Timestamp, format_go_duration},
@@ -86,22 +86,25 @@ fn status(
     let others = state
         .federation()
         .datacenters()
-        .filter_map(|other| Some((other.name.clone(), state.standing_of(&other.name)?.standing.clone())));
+        .filter_map(|other| Some((other.name.clone(), state.roots().standing_of(&other.name)?.standing.clone())));
     let reports: Vec<(Name, Standing)> = std::iter::once(own).chain(others).collect();
     Ok(CaStatus {
         datacenter: cluster.datacenter.to_string(),
         primary: state.cluster().primary().unwrap_or(&cluster.datacenter).to_string(),
         halted: state.cluster().is_halted(),
         halt_unknown: None,
-        activation: state.roots(Ca::Mesh).activation(),
-        rotation: state.rotation().map(|rotation| current_rotation_entry(state, rotation, now, absent, own_hint)),
+        activation: state.roots().mesh().activation(),
+        rotation: state
+            .roots()
+            .rotation()
+            .map(|rotation| current_rotation_entry(state, rotation, now, absent, own_hint)),
         following: pending_activation(state, absent),
         leader: None,
-        last_rotation: state.last_rotation().map(|last| finished_rotation_entry(last)),
-        last_rolled_back: state.last_rolled_back().map(|taken| finished_rotation_entry(taken)),
+        last_rotation: state.roots().last_rotation().map(|last| finished_rotation_entry(last)),
+        last_rolled_back: state.roots().last_rolled_back().map(|taken| finished_rotation_entry(taken)),
         schedule_held: schedule_blocker(state).map(|blocker| descriptions::describe_schedule_block(blocker).into()),
-        rotation_period: state.rotation_period().map(format_go_duration),
-        roots: state.roots(Ca::Mesh).bundle().iter().map(|root| root_entry(state, root, now, &reports)).collect(),
+        rotation_period: state.roots().rotation_period().map(format_go_duration),
+        roots: state.roots().mesh().bundle().iter().map(|root| root_entry(state, root, now, &reports)).collect(),
         datacenters: datacenters(state, &reports, now),
         compromised_servers: state.compromised_servers().map(|server| compromised_entry(state, server)).collect(),
         removed_datacenters: trusted_removed_datacenters(state)
@@ -110,9 +113,9 @@ fn status(
         trust_problems: None,
         compromise_warning: company_root_warning(state),
         linkerd_anchors: (state.cluster().primary().is_none() && state.has_mesh(MeshKind::Linkerd, now))
-            .then(|| Some(state.linkerd_anchors()?.iter().map(KeyId::to_string).collect()))
+            .then(|| Some(state.roots().linkerd_anchors()?.iter().map(KeyId::to_string).collect()))
             .flatten(),
-        server_roots: state.roots(Ca::Server).bundle().iter().map(|root| server_root(state, root)).collect(),
+        server_roots: state.roots().server().bundle().iter().map(|root| server_root(state, root)).collect(),
         log_time: now.to_string(),
     })
 }
@@ -170,7 +173,7 @@ fn current_rotation_entry(
 }
 
 fn pending_activation(state: &State, absent: &BTreeSet<NodeId>) -> Option<PendingActivationEntry> {
-    let pending = state.pending_activation()?;
+    let pending = state.roots().pending_activation()?;
     let wait_details = Vec::from_iter(activation_blockers(state, absent).iter().map(descriptions::local_wait));
     let waits = wait_details.iter().map(|wait| wait.message.clone()).collect();
     Some(PendingActivationEntry { activation: pending.activation, root: pending.root.to_string(), waits, wait_details })
@@ -234,7 +237,7 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, reports: &[(Name, Stan
             signed_by: cross_cert.signed_by.to_string(),
             not_after: cross_cert.not_after.to_string(),
         }),
-        tainted: state.tainted(&id).map(|tainted| tainted.reason.clone()),
+        tainted: state.roots().tainted(&id).map(|tainted| tainted.reason.clone()),
         revoked_issuer_advice: revoked_issuer_advice(state, root),
         leaves: leaves.collect(),
         waits: depends.iter().map(descriptions::describe_dependency).collect(),
@@ -314,7 +317,7 @@ fn datacenters(state: &State, reports: &[(Name, Standing)], now: Timestamp) -> V
         halted: report.is_halted,
         absent_servers: report.absent,
         lagging_agents: report.lagging,
-        reported_at: Some(state.standing_of(name).map_or(now, |last| last.heard_at).to_string()),
+        reported_at: Some(state.roots().standing_of(name).map_or(now, |last| last.heard_at).to_string()),
     });
     let has_no_report =
         |name: &Name| state.cluster().primary().is_none() && reports.iter().all(|(other, _)| other != name);

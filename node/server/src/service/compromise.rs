@@ -10,7 +10,6 @@ use carrack_authority::{
     levels::COMPROMISE,
     plan::compromise::{CompromiseBlocker, CompromiseStep as Next, respond},
     redacted::Redacted,
-    root::Ca,
     rotation::{RETIRED_MAX, RotationCause, RotationEnd},
     spiffe::Name,
     x509::CertificateFacts,
@@ -76,7 +75,7 @@ pub async fn revoke_server(
         }
     }
     let is_member = server.is_member(state);
-    let is_exposed = state.roots(Ca::Mesh).active().is_some_and(|root| state.is_exposed(root, &its_datacenter, node));
+    let is_exposed = state.roots().mesh().active().is_some_and(|root| state.is_exposed(root, &its_datacenter, node));
     let rotation = match is_exposed && !is_member {
         true => match start_compromise_rotation(session, state).await {
             Ok(rotation) => Some(rotation),
@@ -137,7 +136,7 @@ fn find_datacenter<'a>(state: &'a State, name: &str) -> Result<&'a Datacenter, S
 /// Starts a rotation away from the root whose key the server may have had, and returns its id. Reuses a running
 /// rotation that was started for a compromise.
 async fn start_compromise_rotation(session: &dyn Session, state: &State) -> Result<u64, ServiceError> {
-    if let Some(rotation) = state.rotation().filter(|rotation| rotation.cause == RotationCause::Compromise) {
+    if let Some(rotation) = state.roots().rotation().filter(|rotation| rotation.cause == RotationCause::Compromise) {
         return Ok(rotation.id.0);
     }
     let command = compromise_rotation(state).map_err(|error| ServiceError::Unavailable(format_chain(&*error)))?;
@@ -147,9 +146,9 @@ async fn start_compromise_rotation(session: &dyn Session, state: &State) -> Resu
 /// Returns the id of the rotation, started because of a compromise, that replaces the root that was active in the
 /// earlier state `before`. The rotation may already have finished.
 fn rotation_started_since(before: &State, now: &State) -> Option<u64> {
-    let former = before.roots(Ca::Mesh).active()?.made.id;
-    let last = now.last_rotation().filter(|last| last.end == RotationEnd::Finished).map(|last| &last.rotation);
-    let mut rotations = now.rotation().map(|rotation| &**rotation).into_iter().chain(last);
+    let former = before.roots().mesh().active()?.made.id;
+    let last = now.roots().last_rotation().filter(|last| last.end == RotationEnd::Finished).map(|last| &last.rotation);
+    let mut rotations = now.roots().rotation().map(|rotation| &**rotation).into_iter().chain(last);
     rotations.find(|it| it.cause == RotationCause::Compromise && it.former == former).map(|it| it.id.0)
 }
 

@@ -14,7 +14,6 @@ use carrack_authority::{
         crl::{MissingDeliveries, gap, start_gap},
         sign_crl::{is_withdrawn, unlisted_revocations},
     },
-    root::Ca,
     time::Timestamp,
     x509::crl::CRL_ENTRIES_MAX,
 };
@@ -122,10 +121,10 @@ fn unlisted_reason(state: &State, issuer: &KeyId) -> String {
 /// Describes the revoked certificates that no CRL lists, and whose issuer this datacenter does not know.
 fn untraced_revocations(state: &State, now: Timestamp) -> Option<String> {
     // Any of them may belong to a revoked issuer, which the status reports until its root is replaced.
-    if state.revoked_issuers().all().any(|issuer| state.roots(Ca::Mesh).find(&issuer.root).is_some()) {
+    if state.revoked_issuers().all().any(|issuer| state.roots().mesh().find(&issuer.root).is_some()) {
         return None;
     }
-    let oldest_root = state.roots(Ca::Mesh).bundle().iter().map(|root| root.created).min()?;
+    let oldest_root = state.roots().mesh().bundle().iter().map(|root| root.created).min()?;
     let reports =
         Vec::from_iter(state.federation().datacenters().filter_map(|other| state.crls().report_of(&other.name)));
     let mut untraced = state.revocations().all().filter(|it| {

@@ -15,7 +15,7 @@ use carrack_authority::{
     key::KeyKind,
     levels::{PARTNER_WAIT, ROTATIONS},
     plan::partner_wait::partner_wait,
-    root::{Ca, Root},
+    root::Root,
     rotation::{ACK_TIMEOUT, RootSource, Rotation, RotationCause, RotationControl, RotationRequest},
     time::{Timestamp, format_go_duration},
     x509::{CertificateFacts, crl::check_crl_signer, supplied::has_parent_ca},
@@ -63,7 +63,7 @@ pub async fn start(
     let warnings = review_next_root(session, view.state(), &request.wanted, request.is_cross_signed, mode)?.into();
     if involves_external_provider(view.state(), &request) {
         ensure_no_rotation(view.state())?;
-        view.state().check_may_rotate()?;
+        view.state().roots().check_may_rotate(view.state().cluster())?;
         check_providers(session, view.state(), &request, allows_self_signed).await?;
     }
     log::warn!(accessor = view.accessor.map(log::display), "an operator is starting a rotation of the root");
@@ -128,7 +128,7 @@ fn require_skippable_wait(state: &State) -> Result<(), ServiceError> {
 }
 
 fn ensure_no_rotation(state: &State) -> Result<(), ServiceError> {
-    let Some(rotation) = state.rotation() else { return Ok(()) };
+    let Some(rotation) = state.roots().rotation() else { return Ok(()) };
     let (id, began_at) = (rotation.id, rotation.began_at);
     Err(ServiceError::Conflict(format!(
         "rotation {id}, started at {began_at}, is still in progress: see `carrack ca status`, or cancel it with \
@@ -145,7 +145,7 @@ pub async fn plan(
 ) -> Result<RotationPlan, ServiceError> {
     let wanted = ValidatedOptions::new(options)?;
     ensure_no_rotation(state)?;
-    state.check_may_rotate()?;
+    state.roots().check_may_rotate(state.cluster())?;
     let (partner_wait, allows_self_signed) = (wanted.partner_wait(session, state)?, wanted.allows_self_signed);
     let request = wanted.request(state, &session.server().providers, session.now())?;
     let warnings = review_next_root(session, state, &request.wanted, request.is_cross_signed, Mode::Plan)?.into();
@@ -163,8 +163,8 @@ pub async fn plan(
 
 /// Returns whether an external provider holds the active root or the next one.
 pub fn involves_external_provider(state: &State, request: &RotationRequest) -> bool {
-    let is_external = |provider: &str| state.external_provider(provider).is_some();
-    state.roots(Ca::Mesh).active().is_some_and(|active| is_external(&active.made.provider))
+    let is_external = |provider: &str| state.roots().external_provider(provider).is_some();
+    state.roots().mesh().active().is_some_and(|active| is_external(&active.made.provider))
         || matches!(&request.wanted, RootSource::Generated { provider, .. } if is_external(provider))
 }
 
@@ -233,7 +233,7 @@ impl ValidatedOptions {
 
     fn request(self, state: &State, providers: &Providers, now: Timestamp) -> Result<RotationRequest, ServiceError> {
         let active = active_root(state)?;
-        let leaf_ttl = state.ca_config().config.leaf_ttl;
+        let leaf_ttl = state.roots().ca_config().config.leaf_ttl;
         let is_cross_signed = will_cross_sign(
             state,
             active,
@@ -242,7 +242,7 @@ impl ValidatedOptions {
             !self.is_cross_signed,
             WITHOUT_CROSS_SIGNING_OPTION,
         )? && self.is_cross_signed;
-        let key_kind = self.key_kind.unwrap_or(state.ca_config().config.key_kind);
+        let key_kind = self.key_kind.unwrap_or(state.roots().ca_config().config.key_kind);
         let provider = self.provider.unwrap_or_else(|| active.made.next_provider());
         providers.by_name(state, &provider).map_err(|error| ServiceError::Invalid(format!("Provider: {error}")))?;
         let wanted = RootSource::Generated { provider, key_kind };
@@ -265,7 +265,7 @@ fn parse_key_type(text: Option<String>) -> Result<Option<KeyKind>, ServiceError>
 
 /// Returns the active root, which a rotation replaces.
 pub fn active_root(state: &State) -> Result<&Root, ServiceError> {
-    let active = state.roots(Ca::Mesh).active().map(|root| &**root);
+    let active = state.roots().mesh().active().map(|root| &**root);
     active
         .ok_or_else(|| ServiceError::Unavailable("there is no active root to rotate yet: see `carrack status`".into()))
 }
@@ -309,7 +309,7 @@ pub async fn roll_back(session: &dyn Session, request: RollbackRequest) -> Resul
     let view = session.committed_view().await?;
     let is_roll_back =
         |it: &&Arc<Rotation>| it.id == rotation && it.cause == RotationCause::RollBack && it.activated_at.is_none();
-    if view.state().rotation().filter(is_roll_back).is_some() {
+    if view.state().roots().rotation().filter(is_roll_back).is_some() {
         if !request.cancels_rollback {
             return Ok(());
         }

@@ -13,7 +13,7 @@ use carrack_authority::{
     issuer::{Issuer, IssuerPhase},
     member::Member,
     plan::upgrade::{UpgradeProgress, upgrade},
-    root::{Ca, Root},
+    root::Root,
 };
 use carrack_base::telemetry::problems::Problem;
 use carrack_client::status::{
@@ -74,7 +74,7 @@ pub fn read(context: &ServerContext, state: &State) -> StatusResponse {
 
 fn bundle(state: &State) -> BundleStatus {
     let entry = |member: &std::sync::Arc<Member>| {
-        let report = state.acknowledgement(member.node);
+        let report = state.roots().acknowledgement(member.node);
         BundleAcknowledgementEntry {
             node_name: member.name.to_string(),
             acknowledged: report.map(|report| report.bundle.0),
@@ -92,7 +92,7 @@ fn bundle(state: &State) -> BundleStatus {
 }
 
 fn ca(state: &State, last_error: Option<String>) -> CaSummary {
-    let roots = state.roots(Ca::Mesh);
+    let roots = state.roots().mesh();
     CaSummary {
         initialized: roots.active().is_some(),
         active_root_id: roots.active().map(|root| root.made.id.to_string()),

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use carrack_authority::root::{Ca, LOST_PROVIDER, NewRoot};
+use carrack_authority::root::{LOST_PROVIDER, NewRoot};
 use carrack_client::{ca::RootKeyRequest, endpoints};
 use carrack_server::backup::recover::UnlockedBackup;
 use serde_json::json;
@@ -74,7 +74,7 @@ async fn roots_without_key(client: &Client) -> Result<Vec<String>, CliError> {
 
 /// Returns the root with this ID in the backup's trust bundle.
 fn find_root(backup: &UnlockedBackup, id: &str) -> Option<NewRoot> {
-    let root = backup.state.roots(Ca::Mesh).bundle().into_iter().find(|root| root.made.id.to_string() == id);
+    let root = backup.state.roots().mesh().bundle().into_iter().find(|root| root.made.id.to_string() == id);
     root.map(|root| root.made.clone())
 }
 

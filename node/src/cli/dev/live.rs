@@ -86,7 +86,7 @@ type RotationIds = (Option<u64>, Option<u64>);
 /// Reads the rotation IDs from the same server that handles the status requests.
 fn rotation_ids(server: &Server) -> RotationIds {
     let state = server.context().replica.state();
-    (state.state.rotation().map(|it| it.id.0), state.state.last_rotation().map(|it| it.rotation.id.0))
+    (state.state.roots().rotation().map(|it| it.id.0), state.state.roots().last_rotation().map(|it| it.rotation.id.0))
 }
 
 /// Tracks the output already printed for one rotation.

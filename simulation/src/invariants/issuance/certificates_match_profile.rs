@@ -10,7 +10,7 @@ use carrack_authority::{
     Command, Outcome, State,
     id::{Digest, KeyId},
     key::Der,
-    root::{Ca, Root},
+    root::Root,
     time::Timestamp,
     x509::{
         CertificateFacts,
@@ -58,7 +58,7 @@ impl CertificatesMatchProfile {
             Command::PublishRoot { root, .. } => self.root(&root.certificate),
             Command::PublishRotationRoot { root, .. } => self.root(&root.certificate),
             Command::CrossSignRoot { root, bridge, .. } => {
-                let roots = before.roots(Ca::Mesh);
+                let roots = before.roots().mesh();
                 let (Some(root), Some(former)) = (roots.find(root), roots.find(&bridge.signed_by)) else {
                     return violation(format!(
                         "root {root} was cross-signed, but it or the signing root is not in the trust bundle"
@@ -69,7 +69,7 @@ impl CertificatesMatchProfile {
             Command::RecordIssuer(signed) => {
                 // The same entry may have added or removed the issuer's root.
                 let root = read(&signed.certificate)?.authority_key_id;
-                let of = |state: &State| root.and_then(|root| state.roots(Ca::Mesh).find(&root).cloned());
+                let of = |state: &State| root.and_then(|root| state.roots().mesh().find(&root).cloned());
                 let Some(root) = &of(before).or_else(|| of(after)) else {
                     return violation(format!(
                         "the root of server {}'s issuer is not in the trust bundle",
@@ -79,7 +79,7 @@ impl CertificatesMatchProfile {
                 self.issuer(&signed.certificate, root)
             }
             Command::RecordRemoteIssuer(issuer) => {
-                let Some(root) = before.roots(Ca::Mesh).find(&issuer.root) else {
+                let Some(root) = before.roots().mesh().find(&issuer.root) else {
                     return violation(format!(
                         "the root of issuer {} in {} is not in the trust bundle",
                         issuer.id, issuer.datacenter
@@ -92,7 +92,7 @@ impl CertificatesMatchProfile {
                 Ok(())
             }
             Command::RecordServerCertificate { certificate, node, .. } => {
-                let Some(root) = before.roots(Ca::Server).find(&certificate.root) else {
+                let Some(root) = before.roots().server().find(&certificate.root) else {
                     return violation(format!("the certificate of server {node} names an unknown server CA root"));
                 };
                 check_server_certificate(&certificate.certificate, root)

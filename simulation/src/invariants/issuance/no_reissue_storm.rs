@@ -10,7 +10,7 @@ use carrack_authority::{
     Command, Outcome, State,
     id::{KeyId, NodeId, Serial},
     issuance::{Holder, Issuance, Keeper},
-    root::{Ca, RootPhase},
+    root::RootPhase,
     spiffe::Name,
     time::Timestamp,
 };
@@ -123,12 +123,12 @@ impl NoReissueStorm {
         // Do not count an issuer under a retired root as phased out: the allowance for root rotations already covers
         // it.
         let is_under_active = |id: &KeyId| {
-            let root = after.issuer(id).and_then(|issuer| after.roots(Ca::Mesh).find(&issuer.root));
+            let root = after.issuer(id).and_then(|issuer| after.roots().mesh().find(&issuer.root));
             root.is_some_and(|root| root.phase == RootPhase::Active)
         };
         let phased_out = bundle.map_or(0, |bundle| bundle.told.leaving.keys().filter(|id| is_under_active(id)).count());
         let lost = usize::try_from(agent.starts() + agent.all_connections()).unwrap_or(usize::MAX);
-        let rotations = usize::try_from(after.roots(Ca::Mesh).activation()).unwrap_or(usize::MAX).saturating_sub(1);
+        let rotations = usize::try_from(after.roots().mesh().activation()).unwrap_or(usize::MAX).saturating_sub(1);
         let renamed = service_of(issuance).and_then(|service| self.renamed.get(service)).copied().unwrap_or_default();
         let (count, excused) = (recorded.len(), lost.saturating_add(phased_out + renamed).saturating_add(rotations));
         if self.skewed_agents.contains(node) || count <= AGENT_LEAVES_MAX.saturating_add(excused) {

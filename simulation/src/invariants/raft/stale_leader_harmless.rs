@@ -54,14 +54,14 @@ type RevisionReader = fn(&Command, &State) -> Option<Revision>;
 fn derived_from(command: &Command) -> Option<(Revision, RevisionReader)> {
     let root: RevisionReader = |command, state| match command {
         Command::ActivateRoot { ca, root, .. } | Command::ResealRoot { ca, root, .. } => {
-            state.roots(*ca).find(root).map(|root| root.modified)
+            state.roots().for_ca(*ca).find(root).map(|root| root.modified)
         }
         Command::CrossSignRoot { root, .. } | Command::PruneRoot { root, .. } => {
-            state.roots(carrack_authority::root::Ca::Mesh).find(root).map(|root| root.modified)
+            state.roots().mesh().find(root).map(|root| root.modified)
         }
         _ => None,
     };
-    let rotation: RevisionReader = |_, state| state.rotation().map(|rotation| rotation.modified);
+    let rotation: RevisionReader = |_, state| state.roots().rotation().map(|rotation| rotation.modified);
     let removed: RevisionReader = |command, state| match command {
         Command::RemoveServer { node, .. } => state.cluster().member(*node).map(|member| member.modified),
         _ => None,

@@ -9,7 +9,7 @@ use carrack_authority::{
     Command, Outcome, State,
     id::{KeyId, NodeId},
     levels::COMPROMISE,
-    root::{Ca, RootPhase},
+    root::RootPhase,
 };
 
 use crate::{
@@ -59,14 +59,14 @@ impl Invariant for CompromisedKeysRetired {
 
 /// Returns the root keys that are in use. A mesh root counts until it is both retired and marked as compromised.
 fn keys_in_use(state: &State) -> BTreeSet<KeyId> {
-    let mut mesh = state.roots(Ca::Mesh).bundle();
+    let mut mesh = state.roots().mesh().bundle();
     mesh.retain(|root| {
-        root.phase != RootPhase::Retired || !state.tainted(&root.made.id).is_some_and(|it| it.is_compromised)
+        root.phase != RootPhase::Retired || !state.roots().tainted(&root.made.id).is_some_and(|it| it.is_compromised)
     });
     // The servers of a secondary datacenter hold no private keys of mesh roots.
     mesh.retain(|_| state.cluster().primary().is_none());
-    let roots = mesh.iter().map(|root| root.made.id).chain(state.roots(Ca::Server).active().map(|root| root.made.id));
-    roots.chain(state.requested_root().filter(|it| it.sealed_key.is_some()).map(|it| it.key)).collect()
+    let roots = mesh.iter().map(|root| root.made.id).chain(state.roots().server().active().map(|root| root.made.id));
+    roots.chain(state.roots().requested_root().filter(|it| it.sealed_key.is_some()).map(|it| it.key)).collect()
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use carrack_authority::{
     id::NodeId,
     issuer::{Issuer, IssuerPhase},
     plan::renew::issuer_renewal_time,
-    root::{Ca, Root},
+    root::Root,
     time::Timestamp,
 };
 
@@ -65,10 +65,10 @@ pub(in crate::invariants) fn record_exemptions(
     is_detached: bool,
 ) {
     let (before, after) = (&applied.before, &applied.after);
-    let [was_active, active] = [before, after].map(|state| state.roots(Ca::Mesh).active().map(|root| root.made.id));
+    let [was_active, active] = [before, after].map(|state| state.roots().mesh().active().map(|root| root.made.id));
     let is_enforced = model.verifiers.values().any(Verifier::is_protected);
     let activated = active.filter(|_| active != was_active && after.cluster().primary().is_none());
-    if let Some(root) = activated.and_then(|id| before.roots(Ca::Mesh).find(&id)) {
+    if let Some(root) = activated.and_then(|id| before.roots().mesh().find(&id)) {
         let must_wait = must_rotation_wait(before, root, after.now());
         if is_enforced && must_wait {
             shared.mark(CoveragePoint::RotationWaitedForCrls);
@@ -89,7 +89,7 @@ pub(in crate::invariants) fn record_exemptions(
             !must_issuer_wait(shared, applied, issuer, history)
         } else {
             // A recovered secondary gets its first issuer before it replicates an activation that its backup lacks.
-            let mut active_roots = model.states.values().filter_map(|state| state.roots(Ca::Mesh).active());
+            let mut active_roots = model.states.values().filter_map(|state| state.roots().mesh().active());
             let is_first = !before.issuers().any(|old| may_sign(before, old));
             (is_first && active_roots.any(|root| root.made.id == issuer.root))
                 || (active == Some(issuer.root) && model.exempt_roots.contains(&issuer.root))
@@ -112,9 +112,9 @@ fn may_sign(state: &State, issuer: &Issuer) -> bool {
 }
 
 fn must_rotation_wait(state: &State, new: &Root, now: Timestamp) -> bool {
-    let Some((rotation, old)) = state.rotation().zip(state.roots(Ca::Mesh).active()) else { return false };
+    let Some((rotation, old)) = state.roots().rotation().zip(state.roots().mesh().active()) else { return false };
     let is_urgent = state.revoked_issuers().all().any(|revoked| revoked.root == old.made.id)
-        || state.revoked_root_behind(&old.made.id).is_some();
+        || state.roots().revoked_root_behind(state.cluster(), &old.made.id).is_some();
     let wait = if is_urgent { rotation.ack_timeout.min(HOUR) } else { rotation.ack_timeout };
     !state.is_emergency(rotation) && now < old.made.not_after && now < new.phase_since.plus(wait)
 }
@@ -126,7 +126,7 @@ fn must_issuer_wait(shared: &RunContext, applied: &AppliedEntry, new: &Issuer, h
         // A server replaces an issuer before its renewal time only if it cannot sign with it.
         let is_replaced = siblings().any(|it| it.node == old.node && it.created > old.created);
         may_sign(state, old)
-            && old.not_after >= now.plus(state.ca_config().config.leaf_ttl)
+            && old.not_after >= now.plus(state.roots().ca_config().config.leaf_ttl)
             && !(is_replaced && now < issuer_renewal_time(old))
             && (shared.clock.micros() < UNREACHABLE_AFTER_MICROS
                 || is_reachable(shared, history.datacenter, old.node, &applied.host))

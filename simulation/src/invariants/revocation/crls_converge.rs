@@ -2,7 +2,7 @@
 //! and removed roots (docs/internals/crls.md). A revoked leaf is exempt if its issuer's server is down or has lost its
 //! disk. At no time does a verifier load a withdrawn CRL again after it has dropped it.
 
-use carrack_authority::{State, id::KeyId, root::Ca};
+use carrack_authority::{State, id::KeyId};
 
 use crate::{
     coverage::CoveragePoint,
@@ -71,7 +71,7 @@ fn check_verifier(shared: &RunContext, model: &CrlModel, verifier: &Verifier, st
 fn is_withdrawn(model: &CrlModel, state: &State, signer: &KeyId) -> bool {
     let root = model.issuers.get(signer).map_or(signer, |issuer| &issuer.root);
     state.revoked_issuers().find(signer).is_some()
-        || (model.withdrawn.contains(root) && state.roots(Ca::Mesh).find(root).is_none())
+        || (model.withdrawn.contains(root) && state.roots().mesh().find(root).is_none())
 }
 
 #[cfg(test)]

@@ -3,12 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use carrack_authority::{
-    Command, Outcome, State,
-    id::KeyId,
-    levels::BANNED_ROOT_KEYS,
-    root::{Ca, RootPhase},
-};
+use carrack_authority::{Command, Outcome, State, id::KeyId, levels::BANNED_ROOT_KEYS, root::RootPhase};
 
 use crate::{
     invariants::{Invariant, InvariantContext, observations::AppliedEntry},
@@ -27,17 +22,17 @@ impl Invariant for RevokedRootStaysRevoked {
             return;
         }
         if applied.before.cluster().supports(BANNED_ROOT_KEYS) {
-            self.0.extend(applied.after.tainted_roots().map(|tainted| tainted.root));
+            self.0.extend(applied.after.roots().tainted_roots().map(|tainted| tainted.root));
             for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
                 if let (Command::RevokeRoot { root, .. }, Outcome::Done) = (&proposal.command, outcome) {
                     self.0.insert(*root);
                 }
             }
-            let has = |state: &State, root| state.roots(Ca::Mesh).find(root).is_some();
+            let has = |state: &State, root| state.roots().mesh().find(root).is_some();
             let removed = self.0.iter().filter(|root| has(&applied.before, root) && !has(&applied.after, root));
             context.shared.book().revoked_roots.extend(removed);
         }
-        let bundle = applied.after.roots(Ca::Mesh).bundle();
+        let bundle = applied.after.roots().mesh().bundle();
         if let Some(root) =
             bundle.iter().find(|root| root.phase != RootPhase::Retired && self.0.contains(&root.made.id))
         {

@@ -29,7 +29,7 @@ impl Invariant for AcknowledgementCoversAgents {
         }
         for member in applied.after.cluster().members() {
             let has_acknowledged =
-                |state: &State| state.acknowledgement(member.node).is_some_and(|it| it.bundle == bundle);
+                |state: &State| state.roots().acknowledgement(member.node).is_some_and(|it| it.bundle == bundle);
             if has_acknowledged(&applied.before) || !has_acknowledged(&applied.after) {
                 continue;
             }

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     id::{Revision, Serial},
-    root::Ca,
     time::Timestamp,
     x509::{
         CertificateFacts,
@@ -81,7 +80,7 @@ fn check(context: &InvariantContext<'_>, leaf: &Leaf) {
         !context.shared.book().generations.is_too_old_for(at, revision, &leaf.chain)
     };
     let views = context.views.iter().filter(|(host, view)| is_current(host, view));
-    let bundles: Vec<_> = views.map(|(host, view)| (host, view.state.roots(Ca::Mesh).bundle())).collect();
+    let bundles: Vec<_> = views.map(|(host, view)| (host, view.state.roots().mesh().bundle())).collect();
     let chain: Vec<&[u8]> = leaf.chain.iter().map(|der| der.as_bytes()).collect();
     let mut verified: BTreeSet<Vec<&[u8]>> = BTreeSet::new();
     for (host, bundle) in &bundles {

@@ -21,9 +21,9 @@ impl Invariant for ExactlyOneActiveRoot {
             if applied.after.modified(&WatchKey::Roots(ca)).0 != applied.index {
                 continue;
             }
-            let bundle = applied.after.roots(ca).bundle();
+            let bundle = applied.after.roots().for_ca(ca).bundle();
             let after = active(bundle.iter().map(|root| &**root));
-            let before = applied.before.roots(ca).active().map(|root| root.made.id);
+            let before = applied.before.roots().for_ca(ca).active().map(|root| root.made.id);
             if let Err(text) = check(before, &after, &activations(applied, ca)) {
                 context.shared.violate(NAME, format!("entry {}, {ca:?}: {text}", applied.index));
             }
@@ -46,7 +46,7 @@ enum ExpectedActiveRoot {
 
 /// Returns the roots that the entry's accepted commands activated.
 fn activations(applied: &AppliedEntry, ca: Ca) -> Vec<(KeyId, ExpectedActiveRoot)> {
-    let after = applied.after.roots(ca).active().map(|root| root.made.id);
+    let after = applied.after.roots().for_ca(ca).active().map(|root| root.made.id);
     let accepted = applied.commands.proposals.iter().zip(&*applied.outcomes);
     let accepted = accepted.filter(|(_, outcome)| **outcome == Outcome::Done);
     let made = accepted.filter_map(|(proposal, _)| match &proposal.command {

@@ -4,13 +4,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::{
-    State,
-    id::KeyId,
-    root::{Ca, RootPhase},
-    rotation::RotationCause,
-    time::Timestamp,
-};
+use carrack_authority::{State, id::KeyId, root::RootPhase, rotation::RotationCause, time::Timestamp};
 
 use crate::{
     coverage::CoveragePoint,
@@ -41,7 +35,7 @@ impl Invariant for PartnerWaitObserved {
         let hint = scenario.polled_refresh_hint(scenario.datacenters() - 1);
         let Some(hint) = hint.filter(|_| context.datacenter == PRIMARY) else { return };
         let (wait, state, now) = (hint * 3, &applied.after, applied.after.now());
-        let roots = state.roots(Ca::Mesh);
+        let roots = state.roots().mesh();
         let Some(prepared) = roots.bundle().into_iter().find(|root| root.phase == RootPhase::Prepared) else {
             let is_active = |it: &Publication| roots.active().is_some_and(|root| root.made.id == it.root);
             let Some(activated) = self.0.take().filter(|it| is_active(it) && !it.is_exempt) else { return };
@@ -65,7 +59,7 @@ impl Invariant for PartnerWaitObserved {
             self.0.take().filter(|it| it.root == root).unwrap_or(Publication { root, at: now, is_exempt: false });
         // The primary knows that a federated trust domain polls a secondary's trust bundle only after that secondary
         // has announced its refresh interval.
-        let is_polled = scenario.datacenters() == 1 || state.longest_refresh_hint().is_some();
+        let is_polled = scenario.datacenters() == 1 || state.roots().longest_refresh_hint().is_some();
         let was_time_set_back = now < applied.before.now();
         publication.is_exempt |= !is_polled || was_time_set_back || is_exempt(state, wait);
         self.0 = Some(publication);
@@ -73,11 +67,11 @@ impl Invariant for PartnerWaitObserved {
 }
 
 fn is_exempt(state: &State, wait: Duration) -> bool {
-    let (Some(rotation), Some(active)) = (state.rotation(), state.roots(Ca::Mesh).active()) else { return true };
+    let (Some(rotation), Some(active)) = (state.roots().rotation(), state.roots().mesh().active()) else { return true };
     matches!(rotation.cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)
         || rotation.is_forced
         || state.compromised_servers().next().is_some()
-        || state.revoked_root_behind(&active.made.id).is_some()
+        || state.roots().revoked_root_behind(state.cluster(), &active.made.id).is_some()
         || state.revoked_issuers().all().any(|revoked| revoked.root == active.made.id)
         || active.made.not_after < state.now().plus(wait * 2)
 }

@@ -9,7 +9,6 @@ use carrack_authority::{
     Command, Outcome, State,
     id::{KeyId, Serial},
     issuer::IssuerPhase,
-    root::Ca,
     time::Timestamp,
     x509::CertificateFacts,
 };
@@ -44,8 +43,8 @@ impl Invariant for PruneAfterDependants {
                 context.shared.violate(NAME, text);
             }
         }
-        let mut removed = applied.before.roots(Ca::Mesh).bundle();
-        removed.retain(|root| applied.after.roots(Ca::Mesh).find(&root.made.id).is_none());
+        let mut removed = applied.before.roots().mesh().bundle();
+        removed.retain(|root| applied.after.roots().mesh().find(&root.made.id).is_none());
         // A secondary also removes a root when it replicates the primary's revocation of it.
         removed.retain(|root| !context.shared.book().generations.is_removed_as_compromised(&root.made.id));
         let is_revoked_leaf =
@@ -73,7 +72,7 @@ fn pruned(applied: &AppliedEntry) -> Vec<KeyId> {
 
 /// Returns whether the root is still active in a datacenter and has a live, unexpired issuer there.
 fn may_issue_under(state: &State, root: &KeyId, now: Timestamp) -> bool {
-    let is_active = state.roots(Ca::Mesh).active().is_some_and(|active| active.made.id == *root);
+    let is_active = state.roots().mesh().active().is_some_and(|active| active.made.id == *root);
     let signs = |phase: IssuerPhase, not_after: Timestamp| phase == IssuerPhase::Live && not_after > now;
     is_active && state.issuers().any(|it| it.root == *root && signs(it.phase, it.not_after))
 }

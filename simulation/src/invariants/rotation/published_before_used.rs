@@ -2,8 +2,6 @@
 //! reachable server in the datacenter must have an issuer under the root, and must have committed an acknowledgement
 //! that its reachable agents have the root. The first root is exempt, because no agents exist yet.
 
-use carrack_authority::root::Ca;
-
 use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
 
 const NAME: &str = "published_before_used";
@@ -12,12 +10,12 @@ pub(crate) struct PublishedBeforeUsed;
 
 impl Invariant for PublishedBeforeUsed {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let active = |state: &carrack_authority::State| state.roots(Ca::Mesh).active().map(|root| root.made.id);
+        let active = |state: &carrack_authority::State| state.roots().mesh().active().map(|root| root.made.id);
         let (Some(former), Some(new)) = (active(&applied.before), active(&applied.after)) else { return };
-        let Some(root) = applied.before.roots(Ca::Mesh).find(&new).filter(|_| former != new) else { return };
+        let Some(root) = applied.before.roots().mesh().find(&new).filter(|_| former != new) else { return };
         // A secondary activates the new root without waiting if it was disconnected until all certificates under the
         // previous root had expired.
-        if applied.after.roots(Ca::Mesh).find(&former).is_none() {
+        if applied.after.roots().mesh().find(&former).is_none() {
             return;
         }
         for member in applied.before.cluster().members() {
@@ -25,7 +23,7 @@ impl Invariant for PublishedBeforeUsed {
             // bundle before it serves requests again.
             let mut views = context.views.values();
             let has_root = views.any(|view| view.node == member.node.0 && view.applied >= root.created.0);
-            let is_acknowledged = applied.before.has_acknowledged(member.node, root);
+            let is_acknowledged = applied.before.roots().has_acknowledged(member.node, root);
             if has_root && !(is_acknowledged && applied.before.has_issuer(member.node, &new)) {
                 let what =
                     if is_acknowledged { "had an issuer under it" } else { "acknowledged that its agents have it" };

@@ -6,7 +6,6 @@
 use carrack_authority::{
     Command, Outcome, State,
     id::KeyId,
-    root::Ca,
     rotation::{LastRotation, Rotation, RotationCause, RotationEnd},
 };
 
@@ -29,12 +28,12 @@ impl Invariant for RotationResumes {
         let text = match context.datacenter {
             PRIMARY
                 if is_repeated_rollback(applied)
-                    && before.rotation().map(|it| it.id) != after.rotation().map(|it| it.id) =>
+                    && before.roots().rotation().map(|it| it.id) != after.roots().rotation().map(|it| it.id) =>
             {
                 Some("a repeated rollback of an earlier rotation changed the current rotation".to_owned())
             }
             PRIMARY => check(&RotationSnapshot::from_state(before), &RotationSnapshot::from_state(after)).err(),
-            _ => after.rotation().map(|rotation| format!("a secondary runs its own rotation {}", rotation.id)),
+            _ => after.roots().rotation().map(|rotation| format!("a secondary runs its own rotation {}", rotation.id)),
         };
         if let Some(text) = text {
             context.shared.violate(NAME, format!("entry {}: {text}", applied.index));
@@ -46,8 +45,10 @@ impl Invariant for RotationResumes {
 /// or latest rotation.
 fn is_repeated_rollback(applied: &AppliedEntry) -> bool {
     let before = &applied.before;
-    let current = before.rotation().map(|it| it.id).or(before.last_rotation().map(|last| last.rotation.id));
+    let current =
+        before.roots().rotation().map(|it| it.id).or(before.roots().last_rotation().map(|last| last.rotation.id));
     let rolled_back = before
+        .roots()
         .last_rolled_back()
         .map(|rolled_back| rolled_back.rotation.id)
         .filter(|rolled_back| current != Some(*rolled_back));
@@ -97,10 +98,10 @@ struct RotationSnapshot {
 
 impl RotationSnapshot {
     fn from_state(state: &State) -> Self {
-        let roots = state.roots(Ca::Mesh);
+        let roots = state.roots().mesh();
         Self {
-            rotation: state.rotation().map(|rotation| Rotation::clone(rotation)),
-            last: state.last_rotation().map(|last| LastRotation::clone(last)),
+            rotation: state.roots().rotation().map(|rotation| Rotation::clone(rotation)),
+            last: state.roots().last_rotation().map(|last| LastRotation::clone(last)),
             active: roots.active().map(|root| root.made.id),
             bundle: roots.bundle().iter().map(|root| root.made.id).collect(),
             cross_signed: roots.bundle().iter().filter(|root| root.bridge.is_some()).map(|root| root.made.id).collect(),

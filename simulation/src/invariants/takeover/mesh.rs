@@ -6,7 +6,7 @@ use std::{
 };
 
 use carrack_agent::state_cache::CachedBundle;
-use carrack_authority::{State, id::KeyId, key::Der, root::Ca, rotation::RotationCause, x509::CertificateFacts};
+use carrack_authority::{State, id::KeyId, key::Der, rotation::RotationCause, x509::CertificateFacts};
 
 use super::Subject;
 use crate::{
@@ -38,9 +38,9 @@ struct Verifier {
 
 impl Verifiers {
     pub(super) fn observe(&mut self, state: &State) {
-        self.banned_roots.extend(state.tainted_roots().map(|tainted| tainted.root));
+        self.banned_roots.extend(state.roots().tainted_roots().map(|tainted| tainted.root));
         self.banned_roots.extend(state.revoked_keys().map(|(id, _)| id));
-        let replacement = state.rotation().filter(|rotation| rotation.cause == RotationCause::LostKey);
+        let replacement = state.roots().rotation().filter(|rotation| rotation.cause == RotationCause::LostKey);
         self.replacement_roots.extend(replacement.and_then(|rotation| rotation.root));
     }
 
@@ -109,7 +109,7 @@ fn verify(shared: &RunContext, chain: &[Der], bundle: &CachedBundle) -> Result<(
 /// under the active root that all of these agents accept.
 pub(crate) fn check_mesh(shared: &RunContext, datacenters: &BTreeSet<usize>, primary: &State) -> Result<(), String> {
     let agents = Vec::from_iter(shared.agents.values().filter(|agent| datacenters.contains(&agent.datacenter)));
-    let roots = BTreeSet::from_iter(primary.roots(Ca::Mesh).bundle().iter().map(|root| root.made.id));
+    let roots = BTreeSet::from_iter(primary.roots().mesh().bundle().iter().map(|root| root.made.id));
     for verifier in &agents {
         let bundle = verifier.knows().and_then(|caches| caches.followed.bundle()).filter(|bundle| {
             bundle.disputed_roots.is_empty() && BTreeSet::from_iter(bundle.roots().iter().map(|it| it.made.id)) == roots
@@ -118,7 +118,7 @@ pub(crate) fn check_mesh(shared: &RunContext, datacenters: &BTreeSet<usize>, pri
         for holder in &agents {
             let chain = shared.book().takeover.certificates.get(&holder.host).cloned();
             let chain =
-                chain.filter(|it| primary.roots(Ca::Mesh).active().is_some_and(|root| root.made.id == root_of(it)));
+                chain.filter(|it| primary.roots().mesh().active().is_some_and(|root| root.made.id == root_of(it)));
             let chain = chain.ok_or_else(|| format!("{} has no certificate under the active root", holder.host))?;
             verify(shared, &chain, &bundle)?;
         }

@@ -2,11 +2,7 @@
 //! primary's trust bundle, enforce the current intentions, and hold certificates with more than a third of their
 //! lifetime left.
 
-use carrack_authority::{
-    State,
-    root::{Ca, RootPhase},
-    time::Timestamp,
-};
+use carrack_authority::{State, root::RootPhase, time::Timestamp};
 use tokio::time::sleep;
 
 use super::{AgentWorker, leaves};
@@ -54,7 +50,7 @@ pub(crate) fn has_reconnected(shared: &RunContext, agent: &AgentHost) -> bool {
     let Some((caches, primary)) = agent.knows().zip(primary) else { return false };
     let bundle = caches.followed.bundle();
     let held = bundle.map(|bundle| bundle.roots().iter().map(|root| (root.made.id, root.phase)).collect::<Vec<_>>());
-    let in_primary: Vec<_> = primary.roots(Ca::Mesh).bundle().iter().map(|root| (root.made.id, root.phase)).collect();
+    let in_primary: Vec<_> = primary.roots().mesh().bundle().iter().map(|root| (root.made.id, root.phase)).collect();
     agent.connection().is_some() && held == Some(in_primary)
 }
 
@@ -72,7 +68,7 @@ async fn check_converged(worker: &mut AgentWorker) -> Result<(), String> {
     let roots = worker.fetch("/v1/agent/connect/ca/roots").await;
     let roots = require_success(&roots)?.json();
     let state = state_of(&shared, PRIMARY).ok_or("no server of the primary is running")?;
-    let active = state.roots(Ca::Mesh).bundle().iter().filter(|root| root.phase == RootPhase::Active).count();
+    let active = state.roots().mesh().bundle().iter().filter(|root| root.phase == RootPhase::Active).count();
     let reported =
         roots["Roots"].as_array().map_or(0, |roots| roots.iter().filter(|root| root["Active"] == true).count());
     if reported != active {

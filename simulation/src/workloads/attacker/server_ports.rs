@@ -5,7 +5,7 @@ use std::{error::Error as _, sync::Arc};
 
 use carrack_authority::{
     id::Serial,
-    root::{Ca, Root},
+    root::Root,
     x509::{
         CertificateAuthority, ServerId, VerifiedServerCsr,
         server::{ServerProfile, ServerRootProfile, create_server_root, sign_server_cert},
@@ -71,14 +71,14 @@ impl Attacker {
         let datacenter = self.worker.datacenter;
         let Some(stolen) = &self.stolen_root else {
             let server = self.worker.shared.members(datacenter).into_iter().next()?;
-            let root = server.context()?.replica.state().state.roots(Ca::Server).active()?.clone();
+            let root = server.context()?.replica.state().state.roots().server().active()?.clone();
             self.stolen_root = Some(StolenRoot { host: server.host.clone(), root });
             return None;
         };
         let host = self.worker.any_server();
         let target = self.worker.shared.servers[&host].context()?;
         let state = target.replica.state().state.clone();
-        let active = state.roots(Ca::Server).active()?.clone();
+        let active = state.roots().server().active()?.clone();
         let is_former = active.made.id != stolen.root.made.id;
         if !is_former || state.now().since(active.phase_since) < FORMER_ROOT_GRACE {
             return None;

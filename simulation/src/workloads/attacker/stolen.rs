@@ -151,7 +151,7 @@ impl StolenMaterial {
     }
 
     fn collect_certificates(&mut self, state: &State, own: &Name) {
-        for root in state.roots(Ca::Mesh).bundle() {
+        for root in state.roots().mesh().bundle() {
             let id = root.made.id;
             self.roots.insert(id, root.made.certificate.clone());
             self.valid_from = self.valid_from.max(root.made.not_before);

@@ -3,7 +3,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{
-    root::{Ca, NewRoot},
+    root::NewRoot,
     x509::{CertificateFacts, pem},
 };
 use carrack_base::log;
@@ -16,7 +16,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<SealedRoot> {
     let view = request.committed_view().await?;
     let state = view.state();
     state.cluster().require_primary("the root key")?;
-    let active = state.roots(Ca::Mesh).active();
+    let active = state.roots().mesh().active();
     let stored = &active.ok_or_else(|| HttpError::Unavailable("there is no active root yet".into()))?.made;
     let Some(sealed) = &stored.sealed_key else {
         let text = format!(

@@ -36,7 +36,7 @@ pub(crate) async fn read_as_agent(request: RequestContext) -> Reply<RootsRespons
         let (state, index) = (view.state(), view.state().modified(&ROOTS_WATCH_KEY));
         check_not_on_hold(state)?;
         let (trust_domain, cluster) = cluster_names(state);
-        let roots = state.roots(Ca::Mesh).bundle();
+        let roots = state.roots().mesh().bundle();
         let bundle = AgentBundle {
             trust_domain,
             cluster,
@@ -96,7 +96,7 @@ impl AgentBundle<'_> {
 /// trust no peer.
 pub(crate) fn bundle_pem(state: &State) -> Result<String, HttpError> {
     check_not_on_hold(state)?;
-    let roots = state.roots(Ca::Mesh).bundle();
+    let roots = state.roots().mesh().bundle();
     if roots.is_empty() {
         return Err(no_root());
     }
@@ -115,7 +115,7 @@ fn no_root() -> HttpError {
 fn roots(state: &State) -> Result<RootsResponse, HttpError> {
     check_not_on_hold(state)?;
     let (trust_domain, cluster) = cluster_names(state);
-    let bundle = state.roots(Ca::Mesh).bundle();
+    let bundle = state.roots().mesh().bundle();
     roots_response(trust_domain, &cluster, bundle.iter().map(|root| &**root))
 }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 use carrack_authority::{
     Command, State, WatchKey,
     id::Revision,
-    root::Ca,
     spiffe::{SpiffeUri, TrustDomain},
     time::Timestamp,
     trust::{BundleEndpoint, BundleProfile, FederatedBundle},
@@ -33,9 +32,9 @@ pub(crate) async fn read_own(request: RequestContext) -> Reply<Value> {
 }
 
 fn own_document(state: &State, refresh_hint: Duration) -> Value {
-    let roots = state.roots(Ca::Mesh).bundle();
+    let roots = state.roots().mesh().bundle();
     let roots = roots.iter().map(|root| &root.made.certificate);
-    document::write(roots, state.jwt_keys().map(|key| &key.public_key), state.bundle_sequence(), refresh_hint)
+    document::write(roots, state.jwt_keys().map(|key| &key.public_key), state.roots().bundle_sequence(), refresh_hint)
 }
 
 fn entry(bundle: &FederatedBundle, fetch_error: Option<String>) -> FederatedBundleEntry {

@@ -11,7 +11,6 @@ use carrack_authority::{
     },
     key::Der,
     redacted::Redacted,
-    root::Ca,
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, TrustDomain},
     x509::{CertificateFacts, pem},
 };
@@ -187,7 +186,7 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
     let roots = match &question.client {
         ClientId::Foreign(id) => partner_roots(state, id.trust_domain()),
         ClientId::Local(_) if question.depends_on_issuer(is_any_revoked) => {
-            state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect()
+            state.roots().mesh().bundle().iter().map(|root| root.made.certificate.clone()).collect()
         }
         ClientId::Local(_) => Vec::new(),
     };

@@ -1,6 +1,6 @@
 //! Promotes a secondary, and dismisses the lost servers of a takeover.
 
-use carrack_authority::{Command, State, federation::Table, root::Ca, spiffe::Name, takeover::LostServers};
+use carrack_authority::{Command, State, federation::Table, spiffe::Name, takeover::LostServers};
 use carrack_base::log;
 use carrack_client::backup::{PromotionRequest, PromotionResponse};
 use carrack_federation::takeover::promotion::{
@@ -70,7 +70,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
 fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse> {
     let latest = state.takeovers().next().filter(|_| state.cluster().primary().is_none())?;
     let LostServers::Primary(former_primary, cluster) = &latest.lost else { return None };
-    let root = &state.roots(Ca::Mesh).active()?.made;
+    let root = &state.roots().mesh().active()?.made;
     Some(PromotionResponse {
         datacenter: request.api_state.context.identity.datacenter.to_string(),
         former_primary: former_primary.to_string(),
@@ -81,7 +81,7 @@ fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse
         primary_reachable: false,
         root_id: root.id.to_string(),
         has_root_key: !root.is_key_lost(),
-        rotation: state.rotation().map(|rotation| rotation.id.0),
+        rotation: state.roots().rotation().map(|rotation| rotation.id.0),
         reattach: state.awaited_handbacks().map(Name::to_string).collect(),
     })
 }

@@ -2,7 +2,6 @@
 //! cert-manager's Vault issuer use it.
 
 use axum::http::StatusCode;
-use carrack_authority::root::Ca;
 use carrack_client::vault::VaultHealth;
 use carrack_server::service::status::{readiness::not_ready_reasons, replica::ReplicaSummary};
 
@@ -44,7 +43,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<VaultHealth> {
     let applied = context.replica.state();
     let state = &applied.state;
     let condition = match state.cluster().identity() {
-        Some(_) if state.roots(Ca::Mesh).active().is_some() => {
+        Some(_) if state.roots().mesh().active().is_some() => {
             let is_leader = ReplicaSummary::capture(&context.replica).is_leader();
             let can_issue = not_ready_reasons(context, state).is_empty();
             match (can_issue, is_leader) {

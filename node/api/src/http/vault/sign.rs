@@ -8,7 +8,6 @@ use carrack_authority::{
     issuance::Keeper,
     key::Der,
     redacted::Redacted,
-    root::Ca,
     spiffe::{Identity, SpiffeId},
     time::{Timestamp, format_go_duration},
     x509::{CertificateFacts, common_name, csr::CSR_BYTES_MAX, pem},
@@ -146,7 +145,7 @@ pub(crate) async fn sign(
     let unread = |error| HttpError::Internal(format!("a certificate of this CA cannot be read: {error}"));
     let facts = CertificateFacts::read(issued.certificate.as_bytes()).map_err(unread)?;
     let applied = context.replica.state();
-    let chain = chain_to_root(&issued.chain, &applied.state.roots(Ca::Mesh).bundle()).map_err(unread)?;
+    let chain = chain_to_root(&issued.chain, &applied.state.roots().mesh().bundle()).map_err(unread)?;
     let chain = chain.ok_or_else(|| {
         HttpError::Unavailable("the root was replaced while the certificate was being issued; retry the request".into())
     })?;

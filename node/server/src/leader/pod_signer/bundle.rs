@@ -40,7 +40,7 @@ impl PodSigner {
             // From now on, rotations wait for this bundle.
             record(&self.context, &self.method, Some(BTreeSet::new())).await?;
         }
-        let roots = applied.state.roots(Ca::Mesh).bundle();
+        let roots = applied.state.roots().mesh().bundle();
         if roots.is_empty() || applied.state.handback_hold().is_some() {
             return Ok(());
         }

@@ -3,12 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use carrack_authority::{
-    State,
-    external_ca::ExternalProvider,
-    id::Revision,
-    root::{Ca, Root},
-};
+use carrack_authority::{State, external_ca::ExternalProvider, id::Revision, root::Root};
 use carrack_base::{
     config::duration,
     json_body::{BodyError, Object, is_name},
@@ -45,16 +40,16 @@ pub struct ProviderChoice {
 /// `None` for the built-in provider.
 pub(super) fn configured_provider(state: &State) -> Option<&ExternalProvider> {
     let to_make =
-        state.rotation().and_then(|rotation| rotation.to_make.as_ref()).map(|(provider, _)| provider.as_str());
+        state.roots().rotation().and_then(|rotation| rotation.to_make.as_ref()).map(|(provider, _)| provider.as_str());
     let provider = to_make.or_else(|| configured_root(state).map(|root| root.made.provider.as_str()))?;
-    state.external_provider(provider).map(|provider| &**provider)
+    state.roots().external_provider(provider).map(|provider| &**provider)
 }
 
 /// Returns the root that a rotation is moving to, or else the active root. Returns `None` if the rotation has not
 /// generated its root yet.
 fn configured_root(state: &State) -> Option<&Root> {
-    let roots = state.roots(Ca::Mesh);
-    let next = match state.rotation() {
+    let roots = state.roots().mesh();
+    let next = match state.roots().rotation() {
         Some(rotation) if rotation.to_make.is_some() => return None,
         Some(rotation) => rotation.root.and_then(|id| roots.find(&id)),
         None => None,
@@ -79,7 +74,7 @@ impl ProviderChoice {
         let (recorded, settings) =
             Self::record(session, moved.or_else(|| provider_at_location(state, settings)), &request, settings)?;
         let stays = configured_provider(state).is_some_and(|it| it.id == recorded.id);
-        let changes_key = request.key_kind != state.ca_config().config.key_kind;
+        let changes_key = request.key_kind != state.roots().ca_config().config.key_kind;
         if stays && recorded.new.is_none() && !changes_key {
             return Ok(Self::default());
         }
@@ -107,8 +102,9 @@ impl ProviderChoice {
         state: &'a State,
         settings: &Settings,
     ) -> Option<&'a ExternalProvider> {
-        let active = state.roots(Ca::Mesh).active()?;
-        let record = state.external_provider(&active.made.provider).filter(|record| record.kind == settings.kind())?;
+        let active = state.roots().mesh().active()?;
+        let record =
+            state.roots().external_provider(&active.made.provider).filter(|record| record.kind == settings.kind())?;
         if provider_at_location(state, settings).is_some() || settings.check().is_err() {
             return None;
         }
@@ -155,7 +151,7 @@ impl ProviderChoice {
 
 /// Returns the record of the provider at the same location as `settings`.
 fn provider_at_location<'a>(state: &'a State, settings: &Settings) -> Option<&'a ExternalProvider> {
-    let mut records = state.external_providers().map(|record| &**record);
+    let mut records = state.roots().external_providers().map(|record| &**record);
     records.find(|it| it.kind == settings.kind() && it.place == settings.location())
 }
 

@@ -4,7 +4,7 @@ use carrack_authority::{
     Command, State,
     id::KeyId,
     levels::TAKEOVER_REPAIRS,
-    root::{Ca, Root, SealedKey},
+    root::{Root, SealedKey},
     takeover::RootKeyLocation,
 };
 use carrack_base::log;
@@ -45,7 +45,7 @@ pub async fn restore(session: &dyn Session, request: RootKeyRequest) -> Result<(
     if state.cluster().primary().is_some() {
         return Err(bad(NOT_FORWARDED));
     }
-    let root = state.roots(Ca::Mesh).find(&id);
+    let root = state.roots().mesh().find(&id);
     let root = root.ok_or_else(|| ServiceError::NotFound(format!("root {id} is not in the trust bundle")))?;
     if root.made.is_key_lost() {
         state.cluster().require(TAKEOVER_REPAIRS)?;

@@ -8,7 +8,7 @@ use carrack_authority::{
     levels::EXPOSURE,
     plan::compromise::respond_to_datacenter,
     redacted::Redacted,
-    root::{Ca, Root, RootPhase},
+    root::{Root, RootPhase},
     spiffe::Name,
     x509::supplied::has_parent_ca,
 };
@@ -46,12 +46,12 @@ pub fn removed_datacenter_entry(removed: &RemovedDatacenter) -> RemovedDatacente
 
 /// Returns the removed datacenters that can sign certificates that verify against the trust bundle.
 pub fn trusted_removed_datacenters(state: &State) -> impl Iterator<Item = RemovedDatacenter> {
-    state.removed_datacenters().into_iter().filter(|removed| state.is_still_trusted(removed))
+    state.removed_datacenters().into_iter().filter(|removed| state.roots().is_still_trusted(state.cluster(), removed))
 }
 
 /// Returns the problems that an operator must assess, because carrack cannot know whether they are harmless.
 pub fn problems(state: &State) -> Vec<Problem> {
-    let bundle = state.roots(Ca::Mesh).bundle();
+    let bundle = state.roots().mesh().bundle();
     let with = |warning| bundle.iter().filter(move |root| state.has_root_warning(root, warning));
     let unknown = with(RootWarning::UnknownCrossSignatures).map(|root| unknown_cross_signatures(state, root));
     let replaced = with(RootWarning::ReplacedCompanyRoot).filter(|root| root.phase == RootPhase::Active).map(|root| {
@@ -100,7 +100,7 @@ fn removed_datacenter_trusted(state: &State, removed: &RemovedDatacenter) -> Str
 
 /// Explains what a compromise response does to the active root, if a company's CA has signed that root.
 pub fn company_root_warning(state: &State) -> Option<String> {
-    let id = state.roots(Ca::Mesh).active().filter(|root| has_parent_ca(&root.made))?.made.id;
+    let id = state.roots().mesh().active().filter(|root| has_parent_ca(&root.made))?.made.id;
     Some(format!(
         "your company's CA signed the active root {id}. If the compromised keys can sign under that root, the response \
          replaces it with a self-signed root, and verifiers that trust only the company's CA reject new certificates. \
@@ -184,10 +184,12 @@ pub fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
     let id = root.made.id;
     state.revoked_issuers().all().find(|revoked| revoked.root == id)?;
     let revoke = format!("`carrack ca revoke --root {id} --force`");
-    let is_being_replaced = state.rotation().is_some_and(|rotation| rotation.former == id);
-    let is_compromised = state.tainted(&id).is_some_and(|tainted| tainted.is_compromised);
+    let is_being_replaced = state.roots().rotation().is_some_and(|rotation| rotation.former == id);
+    let is_compromised = state.roots().tainted(&id).is_some_and(|tainted| tainted.is_compromised);
     let steps = match root.phase {
-        RootPhase::Active | RootPhase::Prepared if state.rotation().is_some_and(|rotation| rotation.is_paused) => {
+        RootPhase::Active | RootPhase::Prepared
+            if state.roots().rotation().is_some_and(|rotation| rotation.is_paused) =>
+        {
             format!("Continue the paused rotation with `carrack ca resume`. Once this root is retired, run {revoke}")
         }
         RootPhase::Active if is_being_replaced => {

@@ -52,7 +52,7 @@ pub async fn finish(session: &dyn Session, _: EmptyRequest) -> Result<FinishedIm
     let unreached = secondaries.iter().zip(ttls).filter_map(|(name, ttl)| {
         Some(UnreachedSecondary { datacenter: name.to_string(), reason: ttl.err()?.to_string() })
     });
-    let roots = Vec::from_iter(migration.roots.iter().filter_map(|key| view.state().root_with_key(key)));
+    let roots = Vec::from_iter(migration.roots.iter().filter_map(|key| view.state().roots().root_with_key(key)));
     Ok(FinishedImport {
         certificates_expire_at: expiry.floor_to_second().to_string(),
         root_trusted: !roots.is_empty(),

@@ -85,13 +85,13 @@ impl RootPlan {
         (self.key, self.leaf_ttl) = (Some(key), common_config(state, &wanted)?.leaf_ttl);
         for root in export.roots.iter().filter(|root| root["Active"] != true) {
             if !parse_root(text(root, "RootCert"))
-                .is_ok_and(|(_, facts)| state.root_with_key(&facts.public_key.id).is_some())
+                .is_ok_and(|(_, facts)| state.roots().root_with_key(&facts.public_key.id).is_some())
             {
                 let reason = "skipped: Consul has retired it; move no service while a certificate under it is in use";
                 report.losses.push(Finding::new("CA", &format!("root {}", text(root, "ID")), reason));
             }
         }
-        let is_trusted = state.root_with_key(&key).is_some();
+        let is_trusted = state.roots().root_with_key(&key).is_some();
         if state.cluster().primary().is_some() {
             report.losses.extend((!is_trusted).then(|| skip("import into the primary datacenter first")));
             return Ok(());
@@ -106,7 +106,7 @@ impl RootPlan {
         fit_issuers_into_root(session.now(), state, (pem, is_trusted), &mut wanted, report)?;
         let common = common_config(state, &wanted)?;
         common.validate().map_err(|error| ServiceError::Invalid(error.to_string()))?;
-        let (old, new) = (common_values(&state.ca_config().config), common_values(&common));
+        let (old, new) = (common_values(&state.roots().ca_config().config), common_values(&common));
         let changed = COMMON_SETTINGS.iter().zip(old.iter().zip(new)).filter(|(_, (old, new))| *old != new);
         let changed = Vec::from_iter(changed.map(|(name, _)| (*name).to_owned()));
         if !changed.is_empty() {
@@ -115,9 +115,9 @@ impl RootPlan {
         }
         let provider = text(&export.ca_config, "Provider");
         let read_all = || read_used_settings(provider, wanted, report);
-        if let Some(root) = state.root_with_key(&key) {
+        if let Some(root) = state.roots().root_with_key(&key) {
             // With an external provider, carrack may have other credentials than Consul.
-            let is_built_in = provider == "consul" && state.external_provider(&root.made.provider).is_none();
+            let is_built_in = provider == "consul" && state.roots().external_provider(&root.made.provider).is_none();
             self.written = (is_built_in && root.phase == RootPhase::Active).then(read_all).transpose()?;
             return Ok(());
         }
@@ -161,7 +161,7 @@ impl RootPlan {
     }
 
     fn status(&self, state: &State) -> RootStatus {
-        match self.key.and_then(|key| state.root_with_key(&key)).map(|root| root.phase) {
+        match self.key.and_then(|key| state.roots().root_with_key(&key)).map(|root| root.phase) {
             Some(RootPhase::Active) => RootStatus::Active,
             Some(RootPhase::Retired) => RootStatus::Retired,
             None if self.takeover.is_none() => RootStatus::Missing,
@@ -174,7 +174,7 @@ impl RootPlan {
             write_update(session, update, None, Mode::Apply { allows_post_quantum: false }).await?;
         } else if let Some(settings) = self.settings {
             let view = session.committed_view().await?;
-            let (stored, rotation_period) = (view.state().ca_config(), view.state().rotation_period());
+            let (stored, rotation_period) = (view.state().roots().ca_config(), view.state().roots().rotation_period());
             let config = CaConfig { key_kind: stored.config.key_kind, ..settings };
             session
                 .propose(Command::SetCaConfig { expected: stored.modified, config, rotation_period, rotation: None })
@@ -182,10 +182,10 @@ impl RootPlan {
         }
         let view = session.committed_view().await?;
         if let Some(written) = &self.written {
-            store_written_config(session, view.state().ca_config().modified, written).await;
+            store_written_config(session, view.state().roots().ca_config().modified, written).await;
         }
         // Once the provider has supplied a root, only the trust bundle shows whether it is Consul's.
-        self.takeover.take_if(|_| view.state().rotation().is_none_or(|rotation| rotation.root.is_some()));
+        self.takeover.take_if(|_| view.state().roots().rotation().is_none_or(|rotation| rotation.root.is_some()));
         Ok(self.status(view.state()))
     }
 }
@@ -208,7 +208,7 @@ fn is_any(name: &str, names: &[&str]) -> bool {
 fn common_config(state: &State, settings: &Settings) -> Result<CaConfig, ServiceError> {
     let mut common = settings.clone();
     common.retain(|name, _| is_any(name, &COMMON_SETTINGS));
-    Ok(read_config("consul", common)?.config_with(state.ca_config().config.key_kind))
+    Ok(read_config("consul", common)?.config_with(state.roots().ca_config().config.key_kind))
 }
 
 /// Returns the values of [`COMMON_SETTINGS`], in the same order.
@@ -220,7 +220,7 @@ fn common_values(config: &CaConfig) -> [Value; 5] {
 
 /// Adds carrack's value of each setting that Consul does not set, unless the result would be invalid.
 fn keep_own_settings(state: &State, settings: &mut Settings) -> Result<(), ServiceError> {
-    let values = common_values(&state.ca_config().config).into_iter().zip(common_values(&CaConfig::default()));
+    let values = common_values(&state.roots().ca_config().config).into_iter().zip(common_values(&CaConfig::default()));
     let mut merged = settings.clone();
     for (name, (own, default)) in COMMON_SETTINGS.into_iter().zip(values) {
         if own != default && !settings.keys().any(|other| is_any(other, &[name])) {
@@ -250,7 +250,7 @@ fn fit_issuers_into_root(
         return Ok(());
     }
     // A repeated import keeps the value, although less time remains. No issuer outlives its root in any case.
-    let fitting = if is_trusted { state.ca_config().config.intermediate_ttl } else { remaining };
+    let fitting = if is_trusted { state.roots().ca_config().config.intermediate_ttl } else { remaining };
     let shortest = (leaf_ttl * 3).max(INTERMEDIATE_TTL_MIN);
     if fitting < shortest && !is_trusted {
         return Err(ServiceError::Invalid(format!(

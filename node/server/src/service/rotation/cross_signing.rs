@@ -73,7 +73,7 @@ pub fn provider_accepts_next_root(
     flag: &str,
 ) -> Result<bool, ServiceError> {
     // An HSM signs any bytes, but the other external CAs parse the key that they certify.
-    let parser = state.external_provider(&active.made.provider).filter(|provider| provider.kind != HSM);
+    let parser = state.roots().external_provider(&active.made.provider).filter(|provider| provider.kind != HSM);
     if let Some(provider) = parser.filter(|_| next.key_kind().is_post_quantum()) {
         return may_be_without.then_some(false).ok_or_else(|| {
             ServiceError::Invalid(format!(

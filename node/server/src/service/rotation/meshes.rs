@@ -6,7 +6,6 @@ use carrack_authority::{
     Command, State,
     id::KeyId,
     mesh::{MeshConfirmation, MeshKind},
-    root::Ca,
     x509::{CertificateFacts, pem},
 };
 use carrack_client::ca::{MeshConfirmationRequest, MeshConfirmationResponse};
@@ -42,7 +41,7 @@ pub async fn confirm(
     }
     let index = session.propose(Command::ConfirmMesh(confirmation)).await?.index;
     let after = session.latest_state_after(index).await;
-    let roots = anchors.unwrap_or_else(|| after.state.roots(Ca::Mesh).bundle().iter().map(|it| it.made.id).collect());
+    let roots = anchors.unwrap_or_else(|| after.state.roots().mesh().bundle().iter().map(|it| it.made.id).collect());
     Ok(MeshConfirmationResponse { roots: roots.iter().map(KeyId::to_string).collect() })
 }
 
@@ -51,7 +50,7 @@ fn root_ids(state: &State, text: &str) -> Result<BTreeSet<KeyId>, ServiceError> 
     let invalid = |error: &dyn std::error::Error| {
         ServiceError::Invalid(format!("Anchors must be Linkerd's trust anchors as PEM certificates: {error}"))
     };
-    let bundle = state.roots(Ca::Mesh).bundle();
+    let bundle = state.roots().mesh().bundle();
     let certificates = pem::decode_certificates(text).map_err(|error| invalid(&error))?;
     let ids = certificates.iter().map(|certificate| {
         if let Some(root) = bundle.iter().find(|root| root.made.certificate == *certificate) {

@@ -65,6 +65,7 @@ pub(super) fn review(
         RootSource::Supplied(root) => has_ml_dsa(root),
         RootSource::Generated { provider, key_kind } => {
             state
+                .roots()
                 .external_provider(provider)
                 .map_or(Ok(()), |provider| check_external_key(&provider.kind, *key_kind))?;
             key_kind.is_post_quantum()
@@ -94,7 +95,7 @@ fn consumers(session: &dyn Session, state: &State) -> Result<Vec<String>, Servic
     let context = session.server();
     let mut consumers = Vec::new();
     let partners = Vec::from_iter(state.federation().federated_bundles().map(|bundle| bundle.trust_domain.to_string()));
-    if !partners.is_empty() || state.longest_refresh_hint().or(context.polled_refresh_hint).is_some() {
+    if !partners.is_empty() || state.roots().longest_refresh_hint().or(context.polled_refresh_hint).is_some() {
         let names = if partners.is_empty() { "that poll the bundle endpoint".into() } else { partners.join(", ") };
         consumers.push(format!(
             "May break: the federated partners {names}. go-spiffe rejects the whole SPIFFE bundle as soon as the root \

@@ -6,7 +6,6 @@ use carrack_authority::{
     external_ca::RequestedRoot,
     id::Revision,
     levels::EXTERNAL_ROOTS,
-    root::Ca,
     rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
     x509::{CertificateFacts, pem, supplied::SuppliedError},
 };
@@ -31,7 +30,7 @@ use crate::service::{
 const ON_SERVERS: &str = "the servers";
 
 fn csr_response(requested: &RequestedRoot, state: &State) -> RootCsrResponse {
-    let config = &state.ca_config().config;
+    let config = &state.roots().ca_config().config;
     RootCsrResponse {
         key: requested.key.to_string(),
         key_type: requested.key_kind.to_string(),
@@ -49,7 +48,7 @@ pub fn read(state: &State) -> Result<RootCsrResponse, ServiceError> {
 }
 
 fn pending_request(state: &State) -> Result<&RequestedRoot, ServiceError> {
-    let requested = state.requested_root().map(|requested| &**requested);
+    let requested = state.roots().requested_root().map(|requested| &**requested);
     requested.ok_or_else(|| {
         ServiceError::NotFound("there is no pending root CSR: create a key and a CSR with `carrack ca csr`".into())
     })
@@ -71,11 +70,11 @@ pub async fn create(session: &dyn Session, request: RootCsrRequest) -> Result<Ro
     let state = view.state();
     state.cluster().require_primary("the mesh CA's roots")?;
     state.cluster().require(EXTERNAL_ROOTS)?;
-    if let Some(waiting) = state.requested_root().filter(|waiting| !is_in_bundle(state, waiting)) {
+    if let Some(waiting) = state.roots().requested_root().filter(|waiting| !is_in_bundle(state, waiting)) {
         let other_key = key_kind.filter(|kind| *kind != waiting.key_kind).map(|kind| kind.to_string());
         let waits_in = key_location(state, waiting);
         let location = named.map(|_| settings.as_ref().map_or_else(|| ON_SERVERS.to_owned(), Settings::location));
-        let kind = state.external_provider(&waiting.provider).map(|provider| provider.kind.as_str());
+        let kind = state.roots().external_provider(&waiting.provider).map(|provider| provider.kind.as_str());
         // A provider name without valid settings refers to the provider that already holds the key.
         let is_meant = settings.as_ref().is_some_and(|it| Some(it.kind()) == kind && it.check().is_err());
         let other_location = location.filter(|location| *location != waits_in && !is_meant);
@@ -107,7 +106,7 @@ pub async fn create(session: &dyn Session, request: RootCsrRequest) -> Result<Ro
     };
     let requested = provider.request_root(wanted).await;
     let requested = requested.map_err(|error| ServiceError::Invalid(format_chain(&error)))?;
-    if let Some(former) = state.requested_root() {
+    if let Some(former) = state.roots().requested_root() {
         session.propose(Command::DeleteRequestedRoot { key: former.key }).await?;
     }
     log::warn!(key = %requested.key, accessor = view.accessor.map(log::display), "an operator is creating a CSR for a root");
@@ -119,6 +118,7 @@ pub async fn create(session: &dyn Session, request: RootCsrRequest) -> Result<Ro
 /// Returns the human-readable location of the CSR's private key.
 fn key_location(state: &State, requested: &RequestedRoot) -> String {
     state
+        .roots()
         .external_provider(&requested.provider)
         .map_or_else(|| ON_SERVERS.to_owned(), |provider| provider.place.clone())
 }
@@ -126,7 +126,7 @@ fn key_location(state: &State, requested: &RequestedRoot) -> String {
 /// Returns whether a root with the CSR's key is in the trust bundle, which means that the CSR is no longer pending.
 fn is_in_bundle(state: &State, requested: &RequestedRoot) -> bool {
     let facts = |certificate: &carrack_authority::key::Der| CertificateFacts::read(certificate.as_bytes());
-    let bundle = state.roots(Ca::Mesh).bundle();
+    let bundle = state.roots().mesh().bundle();
     bundle.iter().any(|root| facts(&root.made.certificate).is_ok_and(|facts| facts.public_key.id == requested.key))
 }
 
@@ -154,10 +154,10 @@ pub async fn import(
     })?;
     let view = session.committed_view().await?;
     let state = view.state();
-    state.check_may_rotate()?;
+    state.roots().check_may_rotate(state.cluster())?;
     let requested = pending_request(state)?;
     let (active, providers) = (active_root(state)?, &session.server().providers);
-    let times = (session.now(), state.ca_config().config.leaf_ttl);
+    let times = (session.now(), state.roots().ca_config().config.leaf_ttl);
     let can_cross_sign =
         will_cross_sign(state, active, providers, times, is_forced, WITHOUT_CROSS_SIGNING_OPTION)? && !is_forced;
     let provider = providers.by_name(state, &requested.provider);

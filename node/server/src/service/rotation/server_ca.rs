@@ -8,7 +8,6 @@ use carrack_authority::{
         compromise::had_server_root,
         server_ca::{expired_at, is_just_replaced},
     },
-    root::Ca,
 };
 use carrack_base::log;
 use carrack_client::ca::{ServerCaRotationRequest, ServerCaRotationResponse};
@@ -40,7 +39,7 @@ pub async fn rotate(
     let warning = expired_at(state, session.now()).filter(|_| is_new).map(|_| NOT_CROSS_SIGNED);
     if is_new {
         // The removed server could have installed a succession key that an attacker controls.
-        if removed.is_some() && state.succession_key().is_some() {
+        if removed.is_some() && state.roots().succession_key().is_some() {
             session.propose(Command::SetSuccessionKey(None)).await?;
         }
         let command = operator_replacement(&session.server().builtin, state, session.now());
@@ -70,7 +69,7 @@ pub async fn rotate(
 }
 
 fn active_root_id(state: &State) -> Result<String, ServiceError> {
-    let active = state.roots(Ca::Server).active().map(|root| root.made.id.to_string());
+    let active = state.roots().server().active().map(|root| root.made.id.to_string());
     active.ok_or_else(ServiceError::uninitialized)
 }
 

@@ -221,7 +221,7 @@ fn secondary_contact_problems(state: &State, now: Timestamp) -> Vec<String> {
 
 /// Returns when a secondary last reported its status to the primary, or when it joined if it never has.
 fn last_report_at(state: &State, other: &Datacenter) -> Timestamp {
-    state.standing_of(&other.name).map_or(other.joined_at, |report| report.heard_at)
+    state.roots().standing_of(&other.name).map_or(other.joined_at, |report| report.heard_at)
 }
 
 /// Returns, in the primary, each secondary and the time since its last status report.

@@ -8,7 +8,6 @@ use carrack_authority::{
     leaf::NamesInUse,
     member::Member,
     plan::acknowledge::awaits_every_agent,
-    root::Ca,
     spiffe::Name,
     time::{Timestamp, format_short_duration},
 };
@@ -94,7 +93,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::ServerUnreachable.each(unreachable_servers(context, state, summary.leader.is_some())));
     problems.extend(federation::problems(context, state));
     problems.extend(Code::RemovalPending.each(pending_removals(&summary, state)));
-    let roots = state.roots(Ca::Mesh).bundle();
+    let roots = state.roots().mesh().bundle();
     problems
         .extend(Code::RevokedIssuerTrusted.each(roots.iter().filter_map(|root| revoked_issuer_advice(state, root))));
     problems.extend(Code::DnsNameNotPermitted.each(NamesInUse::from_services(state).check_roots(state).err()));
@@ -302,7 +301,7 @@ fn overdue_certificates(state: &State, now: Timestamp) -> Vec<String> {
 
 /// Returns a problem if any of a server's agents still use an outdated trust bundle.
 fn lagging_agents_problem(state: &State, member: &Member, now: Timestamp) -> Option<String> {
-    let report = state.acknowledgement(member.node).filter(|report| report.lagging.count > 0)?;
+    let report = state.roots().acknowledgement(member.node).filter(|report| report.lagging.count > 0)?;
     let named: Vec<_> = report.lagging.named.iter().map(ToString::to_string).collect();
     let more = report.lagging.count.saturating_sub(named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };

@@ -1,6 +1,6 @@
 //! Decides whether this server can issue certificates.
 
-use carrack_authority::{State, root::Ca, spiffe::Name};
+use carrack_authority::{State, spiffe::Name};
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 
 use super::replica::ReplicaSummary;
@@ -22,7 +22,7 @@ const SHARED_CONDITIONS: [Code; 6] = [
 
 /// Returns whether no other server of the datacenter can be ready either.
 pub fn is_shared(code: Code, state: &State) -> bool {
-    let active = state.roots(Ca::Mesh).active();
+    let active = state.roots().mesh().active();
     let has_issuer = |node| active.is_some_and(|root| state.has_issuer(node, &root.made.id));
     let can_any_server_sign = state.cluster().members().any(|member| has_issuer(member.node));
     SHARED_CONDITIONS.contains(&code) || (code == Code::NoIssuer && !can_any_server_sign)
@@ -74,7 +74,7 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
         &context.replica.status(),
     )));
     reasons.extend(Code::DiskFull.each(context.replica.disk_shortage_error()));
-    if state.roots(Ca::Mesh).active().is_none() {
+    if state.roots().mesh().active().is_none() {
         reasons.push(Code::NotInitialized.with("the CA has no active root yet"));
     } else if context.issuance_service.issuer().is_none() {
         reasons.push(

@@ -3,7 +3,6 @@
 use carrack_authority::{
     State,
     plan::rotate::agent_wait_ends_at,
-    root::Ca,
     spiffe::Name,
     takeover::{LostServers, NO_MANAGEMENT_TOKEN, Takeover},
 };
@@ -29,15 +28,16 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
              remove {name}`"
         )
     });
-    let keyless = state.roots(Ca::Mesh).active().filter(|root| root.made.is_key_lost());
-    let keyless = keyless.filter(|_| state.cluster().primary().is_none() && state.rotation().is_none()).map(|root| {
-        format!(
-            "the key of the active root {} is lost, so no server can get a new issuer. If a backup or a CA \
+    let keyless = state.roots().mesh().active().filter(|root| root.made.is_key_lost());
+    let keyless =
+        keyless.filter(|_| state.cluster().primary().is_none() && state.roots().rotation().is_none()).map(|root| {
+            format!(
+                "the key of the active root {} is lost, so no server can get a new issuer. If a backup or a CA \
              provider has the key, run `carrack ca restore-key` or configure that provider. Otherwise run `carrack ca \
              rotate --without-cross-signing`, or configure a CA provider or import a root without cross-signing",
-            root.made.id
-        )
-    });
+                root.made.id
+            )
+        });
     let problems = Code::LostServersTrusted.each(lost_servers).chain(Code::HandbackPending.each(awaited));
     let no_management = state.has_lost_management().then(|| NO_MANAGEMENT_TOKEN.to_owned());
     problems.chain(Code::RootKeyLost.each(keyless)).chain(Code::NoManagementToken.each(no_management)).collect()
@@ -45,7 +45,7 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
 
 /// Returns a problem if a rotation away from a lost key waits for agents.
 pub(super) fn missing_agents_problem(state: &State) -> Option<String> {
-    let reports = state.cluster().members().filter_map(|member| state.acknowledgement(member.node));
+    let reports = state.cluster().members().filter_map(|member| state.roots().acknowledgement(member.node));
     let missing = &reports.max_by_key(|it| it.lagging.count).filter(|it| it.lagging.count > 0)?.lagging;
     let more = missing.count.saturating_sub(missing.named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };

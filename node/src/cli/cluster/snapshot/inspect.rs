@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_authority::{State, root::Ca, time::format_short_duration};
+use carrack_authority::{State, time::format_short_duration};
 use carrack_base::{
     keys::{
         aws_lc::AwsLcKeyFactory,
@@ -91,7 +91,7 @@ pub(super) fn read_recovery_key(path: &Path) -> Result<Vec<SealingIdentity>, Cli
 
 /// Returns a warning if the backup has recovery recipients but no succession key.
 pub(super) fn succession_warning(state: &State) -> Option<String> {
-    (state.succession_key().is_none() && state.cluster().recovery_recipients().next().is_some()).then(|| {
+    (state.roots().succession_key().is_none() && state.cluster().recovery_recipients().next().is_some()).then(|| {
         "the backup has no succession key, which needs feature level 3. After a recovery, returning servers are not \
          fenced, and peers need new tokens if the server CA was rotated after the backup"
             .into()
@@ -100,7 +100,7 @@ pub(super) fn succession_warning(state: &State) -> Option<String> {
 
 fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSecrets>) -> Summary {
     let (head, acl) = (&backup.head, state.acl());
-    let roots = state.roots(Ca::Mesh).bundle().into_iter().map(|root| RootSummary {
+    let roots = state.roots().mesh().bundle().into_iter().map(|root| RootSummary {
         id: root.made.id.to_string(),
         phase: root.phase.as_str(),
         provider: root.made.provider.clone(),

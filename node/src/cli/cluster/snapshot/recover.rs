@@ -8,7 +8,7 @@ use std::{
 };
 
 use carrack_authority::{
-    root::{Ca, LOST_PROVIDER, NewRoot},
+    root::{LOST_PROVIDER, NewRoot},
     time::format_short_duration,
     x509::{CertificateFacts, pem},
 };
@@ -219,7 +219,7 @@ fn print_recovery(
 ) -> Result<(), CliError> {
     let (state, identity, taken_at) = (&backup.state, &recovered.identity, backup.head.taken_at.floor_to_second());
     let age = SystemClock.now().since(taken_at).as_secs();
-    let root = state.roots(Ca::Mesh).active().map(|root| root.made.id.to_string());
+    let root = state.roots().mesh().active().map(|root| root.made.id.to_string());
     let lost = losses(backup);
     if output.format() == Format::Json {
         return output.json(&json!({

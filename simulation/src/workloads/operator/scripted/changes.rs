@@ -3,12 +3,7 @@
 
 use std::sync::Arc;
 
-use carrack_authority::{
-    acl::AccessorId,
-    id::KeyId,
-    root::{Ca, RootPhase},
-    x509::CertificateFacts,
-};
+use carrack_authority::{acl::AccessorId, id::KeyId, root::RootPhase, x509::CertificateFacts};
 use carrack_base::keys::{aws_lc::AwsLcKeyFactory, sealing::AgeSealer};
 use carrack_server::backup::{file::Backup, recover::UnlockedBackup, secrets};
 use rand::{RngExt, seq::IteratorRandom};
@@ -117,7 +112,7 @@ impl ScriptedOperator {
     /// Replaces the active root and revokes all other roots, which is the last step of the manual's procedure.
     pub(super) async fn replace_all_roots(&mut self) -> Outcome {
         self.rotate(false).await?;
-        let roots = state_of(&self.shared, self.primary)?.roots(Ca::Mesh).bundle();
+        let roots = state_of(&self.shared, self.primary)?.roots().mesh().bundle();
         for root in roots.iter().filter(|root| root.phase == RootPhase::Retired) {
             self.withdraw(self.primary, Subject::Root(root.made.id)).await?;
         }
@@ -137,7 +132,11 @@ impl ScriptedOperator {
     pub(super) async fn back_up(&mut self, datacenter: usize) -> Outcome {
         let has_succession_key = |shared: &_| {
             let name = datacenter_name(datacenter);
-            state_of(shared, datacenter)?.succession_key().map(drop).ok_or(format!("{name} has no succession key"))
+            state_of(shared, datacenter)?
+                .roots()
+                .succession_key()
+                .map(drop)
+                .ok_or(format!("{name} has no succession key"))
         };
         self.wait(COMPLETES, has_succession_key).await?;
         let deadline = Instant::now() + STEP_TIMEOUT;

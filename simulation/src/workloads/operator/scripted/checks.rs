@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use carrack_authority::{
     State,
-    root::Ca,
     state::{StateRecord, survival::Survival},
     x509::pem,
 };
@@ -184,7 +183,7 @@ impl ScriptedOperator {
             self.replace_all_roots().await?;
             return Ok(Err(format!("the status still reports the problems {}", Value::from(problems))));
         }
-        let roots = state_of(&self.shared, self.primary)?.roots(Ca::Mesh).bundle();
+        let roots = state_of(&self.shared, self.primary)?.roots().mesh().bundle();
         let anchors = Vec::from_iter(roots.iter().map(|root| &root.made.certificate));
         let owed = self.shared.book().takeover.owed();
         if let Some(subject) = owed.iter().find(|subject| has_forged_path(&self.shared, subject, &anchors)) {

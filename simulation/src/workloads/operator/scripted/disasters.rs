@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{root::Ca, takeover::HANDBACK_HOLD_MAX, x509::pem};
+use carrack_authority::{takeover::HANDBACK_HOLD_MAX, x509::pem};
 use carrack_server::backup::recover::UnlockedBackup;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
@@ -84,7 +84,7 @@ impl ScriptedOperator {
         let late = Vec::from_iter(self.secondaries().into_iter().flat_map(|it| self.shared.members(it)));
         let late = if datacenter == self.primary && self.chance(2) { late } else { Vec::new() };
         self.stop(&late).await;
-        let anchors = pem::encode_certificates(&backup.state.server_trust_anchors());
+        let anchors = pem::encode_certificates(&backup.state.roots().server_trust_anchors());
         self.operator.clients[datacenter] = Client::new(&self.shared, &anchors, self.shared.operator_token());
         self.start(std::slice::from_ref(&server));
         if !late.is_empty() {
@@ -213,7 +213,7 @@ impl ScriptedOperator {
             let state = state_of(shared, datacenter)?;
             let is_attached =
                 state.cluster().primary().is_some_and(|it| it.as_str() == primary) && !state.is_reattaching();
-            let has_root = state.roots(Ca::Mesh).active().is_some();
+            let has_root = state.roots().mesh().active().is_some();
             (is_attached && has_root).then_some(()).ok_or(format!("{name} has not reattached to {primary}"))
         };
         self.wait("former_primary_reattaches", is_attached).await

@@ -6,7 +6,6 @@ use carrack_authority::{
     State,
     key::Der,
     mesh::{MeshKind, OutdatedMesh},
-    root::Ca,
 };
 use rand::{RngExt, seq::IteratorRandom};
 use serde_json::{Value, json};
@@ -35,7 +34,7 @@ const PODS_PER_MESH: usize = 2;
 const ISTIO_PATIENCE: Duration = Duration::from_secs(60);
 
 fn bundle(state: &State) -> Vec<Der> {
-    state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect()
+    state.roots().mesh().bundle().iter().map(|root| root.made.certificate.clone()).collect()
 }
 
 impl ScriptedOperator {
@@ -134,7 +133,7 @@ impl ScriptedOperator {
     }
 
     async fn roll_back_under(&mut self, pods: &mut [Pod]) -> Outcome {
-        let Some(last) = state_of(&self.shared, PRIMARY)?.last_rotation().cloned() else { return Ok(()) };
+        let Some(last) = state_of(&self.shared, PRIMARY)?.roots().last_rotation().cloned() else { return Ok(()) };
         let body = json!({"ID": last.rotation.id.0});
         let response = self.attempt(PRIMARY, "PUT", "/v1/carrack/ca/rollback", Some(body)).await?;
         self.note(format!("rolls back: {} {}", response.status, response.text()));

@@ -7,7 +7,6 @@ use carrack_authority::{
     State,
     federation::{Cursor, Datacenter, Table, next_update},
     id::Revision,
-    root::Ca,
     rotation::STANDING_REPORT_INTERVAL,
 };
 use carrack_client::federation::{ConfirmationResponse, UnconfirmedDatacenter};
@@ -91,7 +90,7 @@ fn confirmed_halt_state(
     other: &Datacenter,
     subject: Subject,
 ) -> Option<bool> {
-    let status = now.standing_of(&other.name);
+    let status = now.roots().standing_of(&other.name);
     let Some(report) = request.api_state.context.reports().current(other, request.now()) else {
         // Older releases send no replication report, but their periodic status includes whether they are halted.
         let status =
@@ -108,6 +107,6 @@ fn confirmed_halt_state(
     let is_replicated = next_update(target, table, &cursor).is_none();
     // A secondary keeps a revoked root for as long as it still issues certificates under that root.
     let has_no_revoked_root =
-        || status.is_some_and(|it| it.standing.roots.iter().all(|root| now.roots(Ca::Mesh).find(&root.root).is_some()));
+        || status.is_some_and(|it| it.standing.roots.iter().all(|root| now.roots().mesh().find(&root.root).is_some()));
     (is_replicated && (subject != Subject::Roots || has_no_revoked_root())).then_some(report.is_halted)
 }

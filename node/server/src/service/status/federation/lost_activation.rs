@@ -26,7 +26,7 @@ pub(super) fn refusing_datacenter_problems(state: &State) -> impl Iterator<Item 
 }
 
 fn refusing_problem(state: &State, other: &Datacenter) -> Option<String> {
-    let follows = state.forgotten_activation(&other.name)?;
+    let follows = state.roots().forgotten_activation(&other.name)?;
     let name = &other.name;
     Some(format!(
         "datacenter `{name}` rejects this datacenter's roots. `{name}` issues certificates under a root \
