@@ -106,7 +106,7 @@ impl State {
         self.maintain_crls(change);
         self.mark_exposed_acme_credentials();
         self.release_hold_if_synced(change);
-        self.update_bundle_sequence(change);
+        self.roots.update_bundle_sequence(change, &self.cluster, &self.issuance);
 
         self.store_pending(change);
         self.revisions.record_touched(change, &self.cluster);
@@ -137,6 +137,10 @@ impl State {
 
     pub const fn roots(&self) -> &RootsState {
         &self.roots
+    }
+
+    pub const fn issuance(&self) -> &IssuanceState {
+        &self.issuance
     }
 
     pub const fn revisions(&self) -> &Revisions {

@@ -260,7 +260,7 @@ fn existing_issuer_response(
     asked: &IssuerSigningRequest,
     csr: &VerifiedIssuerCsr,
 ) -> Option<Result<Der, PrimaryError>> {
-    let found = state.remote_issuer(&csr.public_key().id)?;
+    let found = state.issuance().remote_issuer(&csr.public_key().id)?;
     let is_same = found.datacenter == *datacenter && found.node == asked.node && found.root == asked.root;
     Some(match is_same {
         true => Ok(found.certificate.clone()),

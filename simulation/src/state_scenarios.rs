@@ -39,7 +39,7 @@ fn restore(seed: Seed) -> Result<(), Violation> {
     let primary = &mut Datacenter::new(random, START)?;
     let mut backups = vec![primary.state.clone()];
     let names = |state: &State| {
-        let named = state.named_services().all().filter(|record| !record.names.is_empty());
+        let named = state.issuance().named_services().all().filter(|record| !record.names.is_empty());
         Vec::from_iter(named.map(|record| (record.service.clone(), record.names.clone())))
     };
     for _ in 0..RESTORE_STEPS {

@@ -190,7 +190,7 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
             let state = replica.state().state.clone();
             let active = state.roots().mesh().active().map(|root| root.made.id);
             let issuer = place.running().context().issuance_service.issuer();
-            issuer.and_then(|id| state.issuer(&id).map(|issuer| issuer.root)) == active
+            issuer.and_then(|id| state.issuance().issuer(&id).map(|issuer| issuer.root)) == active
         })
         .await?;
         assert_validity_period(&issue(place.running(), &token).await?, now);

@@ -270,7 +270,7 @@ async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_lifetime() -> any
     })
     .await?;
     let state = context.replica.state().state.clone();
-    let live = state.issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).map(|issuer| issuer.id);
+    let live = state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).map(|issuer| issuer.id);
     assert_eq!(live.collect::<Vec<_>>(), context.issuance_service.issuer().into_iter().collect::<Vec<_>>());
     Ok(())
 }

@@ -201,7 +201,8 @@ impl Datacenter {
             self.nodes.iter().filter_map(|node| node.server.as_ref()).all(|server| {
                 let context = server.context();
                 let applied = context.replica.state();
-                let live = applied.state.issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
+                let live =
+                    applied.state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
                 context.replica.status().leadership.membership.voters.len() == size
                     && live >= size
                     && context.issuance_service.issuer().is_some()

@@ -286,9 +286,14 @@ impl Record for PolicyRecord {
     fn find(state: &State, key: Uuid) -> Option<Self> {
         let policy = state.acl().policy(PolicyId(key)).map(|policy| Self::Policy(Policy::clone(policy)));
         let role = || state.acl().role(RoleId(key)).map(|role| Self::Role(Role::clone(role)));
-        let names =
-            || state.named_services().find_by_key(ServiceNamesKey(key)).map(|it| Self::Names(AssignedNames::clone(it)));
-        let key_of_jwts = || state.jwt_keys_by_key().get(&key).map(|it| Self::Key(JwtKey::clone(it)));
+        let names = || {
+            state
+                .issuance()
+                .named_services()
+                .find_by_key(ServiceNamesKey(key))
+                .map(|it| Self::Names(AssignedNames::clone(it)))
+        };
+        let key_of_jwts = || state.issuance().jwt_keys_by_key().get(&key).map(|it| Self::Key(JwtKey::clone(it)));
         let bundle = || {
             state.federation().federated_bundles_by_key().get(&key).map(|it| Self::Bundle(FederatedBundle::clone(it)))
         };
@@ -299,10 +304,10 @@ impl Record for PolicyRecord {
         let policies = state.acl().policies_after(key.map(PolicyId));
         let policies = policies.map(|policy| (policy.id.0, Self::Policy(Policy::clone(policy))));
         let roles = state.acl().roles_after(key.map(RoleId)).map(|role| (role.id.0, Self::Role(Role::clone(role))));
-        let names = state.named_services().after(key.map(ServiceNamesKey));
+        let names = state.issuance().named_services().after(key.map(ServiceNamesKey));
         let names = names.map(|it| (it.key().0, Self::Names(AssignedNames::clone(it))));
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
-        let keys = state.jwt_keys_by_key().range((start, Bound::Unbounded));
+        let keys = state.issuance().jwt_keys_by_key().range((start, Bound::Unbounded));
         let keys = keys.map(|(key, it)| (*key, Self::Key(JwtKey::clone(it))));
         let bundles = state.federation().federated_bundles_by_key().range((start, Bound::Unbounded));
         let bundles = bundles.map(|(key, it)| (*key, Self::Bundle(FederatedBundle::clone(it))));

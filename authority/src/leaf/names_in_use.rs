@@ -23,7 +23,7 @@ impl NamesInUse {
     /// Collects the registered DNS names of services.
     pub fn from_services(state: &State) -> Self {
         let mut names = BTreeMap::new();
-        for record in state.named_services().all() {
+        for record in state.issuance().named_services().all() {
             names.extend(record.names.iter().map(|name| (name.to_string(), Some(record.service.clone()))));
         }
         Self(names)
@@ -33,7 +33,7 @@ impl NamesInUse {
     pub fn from_state(state: &State) -> Self {
         let mut names = Self::from_services(state);
         for root in state.roots().mesh().bundle() {
-            for record in state.in_use_under(root.made.id) {
+            for record in state.issuance().in_use_under(root.made.id) {
                 if let Identity::LinkerdDns(name) = &*record.issuance.identity {
                     names.0.insert(name.to_string(), None);
                 }

@@ -157,9 +157,11 @@ fn issuers_to_revoke(state: &State, server: &CompromisedServer, is_own: bool) ->
         return all.filter(|it| it.datacenter == server.datacenter && it.node == server.node).map(|it| it.id).collect();
     }
     if is_own {
-        let own = state.issuers().filter(|issuer| issuer.node == server.node && issuer.phase == IssuerPhase::Live);
+        let own =
+            state.issuance().issuers().filter(|issuer| issuer.node == server.node && issuer.phase == IssuerPhase::Live);
         return own.map(|issuer| issuer.id).collect();
     }
-    let theirs = state.remote_issuers().filter(|it| it.datacenter == server.datacenter && it.node == server.node);
+    let theirs =
+        state.issuance().remote_issuers().filter(|it| it.datacenter == server.datacenter && it.node == server.node);
     theirs.map(|issuer| issuer.id).collect()
 }

@@ -93,8 +93,12 @@ fn may_sign(state: &State, issuer: &Issuer) -> bool {
 }
 
 fn issuers_in_use(state: &State) -> impl Iterator<Item = &Issuer> {
-    let is_used = |issuer: &Issuer| may_sign(state, issuer) || state.issuances().counts(&issuer.id).unexpired > 0;
-    state.issuers().map(|issuer| &**issuer).filter(move |issuer| issuer.not_after > state.now() && is_used(issuer))
+    let is_used = |issuer: &Issuer| may_sign(state, issuer) || state.issuance().log().counts(&issuer.id).unexpired > 0;
+    state
+        .issuance()
+        .issuers()
+        .map(|issuer| &**issuer)
+        .filter(move |issuer| issuer.not_after > state.now() && is_used(issuer))
 }
 
 /// Returns whether every subscriber of this datacenter has loaded a CRL of `signer`.
@@ -109,7 +113,8 @@ fn is_delivered(state: &State, signer: &KeyId) -> bool {
 
 /// Returns whether every reachable server has an issuer under `root` that may sign.
 fn is_ready(state: &State, root: &KeyId, absent: &BTreeSet<NodeId>) -> bool {
-    let can_sign = |node| state.issuers().any(|it| it.node == node && it.root == *root && may_sign(state, it));
+    let can_sign =
+        |node| state.issuance().issuers().any(|it| it.node == node && it.root == *root && may_sign(state, it));
     state.cluster().members().all(|member| absent.contains(&member.node) || can_sign(member.node))
 }
 
@@ -120,7 +125,7 @@ pub fn own_report(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> C
     let confirmed = state.subscribed_datacenters().filter_map(|(name, it)| Some((name.clone(), it.subscribed_since?)));
     let roots = state.roots().mesh().bundle();
     let prepared = roots.iter().filter(|root| root.phase == RootPhase::Prepared && state.has_crl_subscribers());
-    let revoked = state.has_crl_subscribers().then(|| state.issuances().revoked().rev()).into_iter().flatten();
+    let revoked = state.has_crl_subscribers().then(|| state.issuance().log().revoked().rev()).into_iter().flatten();
     let withdrawn = revoked.map(|record| &record.issuance).filter(|leaf| is_withdrawn(state, &leaf.issuer));
     CrlReport {
         subscribed_since,
@@ -147,7 +152,9 @@ pub enum Release {
 /// Returns the pending issuers that may sign now.
 pub fn releases(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Vec<(KeyId, Release)> {
     let pending = state.crls().delivery.pending_issuers.iter();
-    pending.filter_map(|(id, since)| Some((*id, release(state, state.issuer(id)?, *since, now, absent)?))).collect()
+    pending
+        .filter_map(|(id, since)| Some((*id, release(state, state.issuance().issuer(id)?, *since, now, absent)?)))
+        .collect()
 }
 
 fn release(
@@ -170,10 +177,14 @@ fn release(
         let needed_until = now.plus(state.roots().ca_config().config.leaf_ttl).min(new.not_after);
         // A server replaces an issuer early only if it cannot sign with it, for example because the key is lost.
         let is_abandoned = issuer_renewal_time(old) > now
-            && state.issuers().any(|it| (it.node, it.root) == (old.node, old.root) && state.crls().is_pending(&it.id));
+            && state
+                .issuance()
+                .issuers()
+                .any(|it| (it.node, it.root) == (old.node, old.root) && state.crls().is_pending(&it.id));
         may_sign(state, old) && !absent.contains(&old.node) && old.not_after >= needed_until && !is_abandoned
     };
-    let signers = Vec::from_iter(state.issuers().filter(|it| it.root == new.root && is_usable(it)).map(|it| it.node));
+    let signers =
+        Vec::from_iter(state.issuance().issuers().filter(|it| it.root == new.root && is_usable(it)).map(|it| it.node));
     if signers.is_empty() {
         return Some(Release::NoOtherIssuer);
     }

@@ -17,7 +17,7 @@ pub fn is_jwt_key_due(state: &State, node: NodeId, now: Timestamp, is_held: impl
     let is_member = state.cluster().member(node).is_some_and(|member| !member.is_leaving);
     // In a secondary, wait for an issuer, which proves that the primary knows this server. Issuer and key requests also
     // share a rate limit in the primary.
-    let is_known = state.cluster().primary().is_none() || state.issuers().any(|issuer| issuer.node == node);
+    let is_known = state.cluster().primary().is_none() || state.issuance().issuers().any(|issuer| issuer.node == node);
     if !state.cluster().supports(TRUST)
         || !is_member
         || !is_known
@@ -25,7 +25,7 @@ pub fn is_jwt_key_due(state: &State, node: NodeId, now: Timestamp, is_held: impl
     {
         return false;
     }
-    let own = || state.jwt_keys().filter(|key| key.node == node && key.datacenter == *datacenter);
+    let own = || state.issuance().jwt_keys().filter(|key| key.node == node && key.datacenter == *datacenter);
     let newest = own().filter(|key| is_held(&key.public_key.id)).max_by_key(|key| (key.created, key.signs_until));
     // Stay one key below the per-server limit. The last key is reserved for a request that finds no usable key, so a
     // wrong clock cannot use up the quota.

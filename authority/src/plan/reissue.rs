@@ -23,13 +23,16 @@ const REMOVED_SERVER_RENEWAL_WINDOW: Duration = Duration::from_secs(60);
 /// `ca.renewals_per_second`.
 pub fn early_renewal_windows(state: &State, rate: u64) -> BTreeMap<KeyId, Duration> {
     let within = retired_roots_renewal_window(state, rate);
-    let issuers = state.issuers().filter_map(|issuer| Some((issuer.id, issuer_renewal_window(state, issuer, within)?)));
+    let issuers = state
+        .issuance()
+        .issuers()
+        .filter_map(|issuer| Some((issuer.id, issuer_renewal_window(state, issuer, within)?)));
     issuers.collect()
 }
 
 /// Returns the renewal window for one issuer's leaves, or `None` if they need no early renewal.
 pub fn early_renewal_window(state: &State, issuer: &KeyId, rate: u64) -> Option<Duration> {
-    issuer_renewal_window(state, state.issuer(issuer)?, retired_roots_renewal_window(state, rate))
+    issuer_renewal_window(state, state.issuance().issuer(issuer)?, retired_roots_renewal_window(state, rate))
 }
 
 /// Returns whether an issuer's leaves must be renewed before they expire.
@@ -49,8 +52,8 @@ fn issuer_renewal_window(state: &State, issuer: &Issuer, within: Duration) -> Op
 
 /// Returns the time needed to reissue all current leaves under retired roots at the paced rate.
 fn retired_roots_renewal_window(state: &State, rate: u64) -> Duration {
-    let issuers = state.issuers().filter(|issuer| is_retired(state, &issuer.root));
-    let outstanding: u64 = issuers.map(|issuer| state.issuances().counts(&issuer.id).current).sum();
+    let issuers = state.issuance().issuers().filter(|issuer| is_retired(state, &issuer.root));
+    let outstanding: u64 = issuers.map(|issuer| state.issuance().log().counts(&issuer.id).current).sum();
     let rate = reissue_rate(state.roots().ca_config().config.csr_max_per_second, rate);
     Duration::from_millis(outstanding.saturating_mul(1000) / rate)
 }

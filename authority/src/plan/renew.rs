@@ -102,11 +102,11 @@ fn own_issuer(
     root: &KeyId,
     has_key: impl Fn(&KeyId) -> bool,
 ) -> OwnIssuerStatus {
-    let request = state.issuer_requests().find(|request| request.node == node && request.root == *root);
+    let request = state.issuance().issuer_requests().find(|request| request.node == node && request.root == *root);
     if let Some(request) = request.filter(|request| has_key(&request.key)) {
         return OwnIssuerStatus::Wait { key: request.key };
     }
-    let live = state.issuers().filter(|issuer| {
+    let live = state.issuance().issuers().filter(|issuer| {
         issuer.node == node && issuer.root == *root && issuer.phase == IssuerPhase::Live && has_key(&issuer.id)
     });
     // A server has two live issuers while the newer one waits for the CRL subscribers.

@@ -204,12 +204,12 @@ impl Planner<'_> {
     fn dns_names(&mut self) {
         let current = self.current;
         let [found, mut wanted] = [current, self.backup].map(|state| {
-            let named = state.named_services().all().filter(|record| !record.names.is_empty());
+            let named = state.issuance().named_services().all().filter(|record| !record.names.is_empty());
             let named = named.filter(|record| self.is_restored(record.service.namespace()));
             named.map(|record| DnsNames(record.service.clone(), record.names.clone())).collect::<Vec<_>>()
         });
         for DnsNames(service, names) in &mut wanted {
-            names.retain(|name| match current.named_services().owner(name) {
+            names.retain(|name| match current.issuance().named_services().owner(name) {
                 Some(owner) if !self.is_restored(owner.service.namespace()) => {
                     let reason = format!("{name} now belongs to {}, whose namespace is not restored", owner.service);
                     self.skip(DnsNames::KIND, service.to_string(), reason);

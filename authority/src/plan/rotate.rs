@@ -267,7 +267,10 @@ fn before_activation(
 /// is lost and no local server has an issuer under that root.
 pub fn agent_wait_ends_at(state: &State) -> Option<Timestamp> {
     let active = state.roots().mesh().active().filter(|root| root.made.is_key_lost())?;
-    let can_issue = state.cluster().members().any(|member| state.has_issuer(member.node, &active.made.id));
+    let can_issue = state
+        .cluster()
+        .members()
+        .any(|member| state.issuance().has_issuer(state.cluster(), member.node, &active.made.id));
     let rotation = state.roots().rotation().filter(|_| !can_issue && awaits_every_agent(state))?;
     Some(rotation.began_at.plus(LOST_KEY_AGENT_WAIT))
 }
@@ -291,7 +294,7 @@ fn missing_local_prerequisites(state: &State, root: &Root, absent: &BTreeSet<Nod
     if !methods.is_empty() {
         lacks.push(LocalPrerequisite::PodBundles { methods });
     }
-    let without = there().filter(|member| !state.has_issuer(member.node, &root.made.id));
+    let without = there().filter(|member| !state.issuance().has_issuer(state.cluster(), member.node, &root.made.id));
     let servers: Vec<Name> = without.map(|member| member.name.clone()).collect();
     if !servers.is_empty() {
         lacks.push(LocalPrerequisite::Issuers { servers });

@@ -51,7 +51,7 @@ pub fn issuers(state: &State) -> Vec<SignIssuer> {
 
 /// Returns the pending issuer requests of this datacenter's servers, regardless of which datacenter signs them.
 pub fn requested_issuers(state: &State) -> Vec<SignIssuer> {
-    let waiting = state.issuer_requests().filter_map(|request| {
+    let waiting = state.issuance().issuer_requests().filter_map(|request| {
         let root = state.roots().mesh().find(&request.root)?;
         let member = state.cluster().member(request.node)?;
         let signs = matches!(root.phase, RootPhase::Prepared | RootPhase::Active) && !root.made.is_key_lost();

@@ -23,7 +23,9 @@ pub type RevokedSerials = BTreeMap<Serial, Timestamp>;
 pub fn unlisted_revocations(state: &State) -> BTreeMap<KeyId, RevokedSerials> {
     let mut unlisted = BTreeMap::<_, RevokedSerials>::new();
     for revocation in state.revocations().all() {
-        let Some(issuer) = state.issuances().find(&revocation.serial).map(|it| it.issuance.issuer) else { continue };
+        let Some(issuer) = state.issuance().log().find(&revocation.serial).map(|it| it.issuance.issuer) else {
+            continue;
+        };
         let is_listed = state.crls().find(&issuer).is_some_and(|it| it.serials.contains_key(&revocation.serial));
         if !is_listed && !is_withdrawn(state, &issuer) {
             unlisted.entry(issuer).or_default().insert(revocation.serial, revocation.revoked_at);
@@ -34,7 +36,7 @@ pub fn unlisted_revocations(state: &State) -> BTreeMap<KeyId, RevokedSerials> {
 
 /// Returns whether an issuer of this datacenter is revoked, has expired, or has left with its root.
 pub fn is_withdrawn(state: &State, issuer: &KeyId) -> bool {
-    state.issuer(issuer).is_none() || state.revoked_issuers().find(issuer).is_some()
+    state.issuance().issuer(issuer).is_none() || state.revoked_issuers().find(issuer).is_some()
 }
 
 /// Returns the CRL that `root` must sign, or `None` if its CRL is usable.

@@ -67,9 +67,14 @@ impl State {
             Command::Bootstrap(_) | Command::BootstrapSecondary { .. } => Err(Rejection::AlreadyBootstrapped),
             Command::RaiseFeatureLevel { expected, level } => self.raise_feature_level(change, *expected, *level),
             Command::SetHalt { halted } => Ok(self.cluster.set_halt(change, *halted)),
-            Command::SetCaConfig { expected, config, rotation_period, rotation } => {
-                self.set_ca_config(change, *expected, (config, *rotation_period), rotation.as_deref())
-            }
+            Command::SetCaConfig { expected, config, rotation_period, rotation } => self.roots.set_ca_config(
+                change,
+                &self.cluster,
+                &self.issuance,
+                *expected,
+                (config, *rotation_period),
+                rotation.as_deref(),
+            ),
             Command::CreateJoinToken(token) => self.cluster.create_join_token(change, token),
             Command::AdmitServer(server) => self.cluster.admit_server(change, server),
             Command::AnnounceServer { node, addresses, supports } => {
@@ -148,9 +153,11 @@ impl State {
             Command::RevokeIssuer { issuer, reason, is_forced } => {
                 self.revoke_issuer(change, issuer, reason, *is_forced)
             }
-            Command::StartRotation(request) => self.start_rotation(change, request),
+            Command::StartRotation(request) => {
+                self.roots.start_rotation(change, &self.cluster, &self.issuance, request)
+            }
             Command::PublishRotationRoot { rotation, expected, root } => {
-                self.publish_rotation_root(change, *rotation, *expected, root)
+                self.roots.publish_rotation_root(change, &self.cluster, &self.issuance, *rotation, *expected, root)
             }
             Command::CrossSignRoot { root, expected, bridge } => {
                 self.roots.record_cross_cert(change, &self.cluster, root, *expected, bridge)
@@ -202,9 +209,9 @@ impl State {
             Command::PublishJwtKey(key) => self.publish_jwt_key(change, proposer, key),
             Command::ConfirmJwtKey { key, datacenter } => {
                 self.cluster.require_primary("a JWT-SVID signing key")?;
-                Ok(self.confirm_jwt_key(change, key, datacenter))
+                Ok(self.issuance.confirm_jwt_key(change, key, datacenter))
             }
-            Command::DeleteJwtKey { key } => self.delete_jwt_key(change, key),
+            Command::DeleteJwtKey { key } => self.issuance.delete_jwt_key(change, &self.cluster, key),
             Command::PutFederatedBundle { expected, bundle } => {
                 self.federation.put_federated_bundle(change, &self.cluster, *expected, bundle)
             }

@@ -134,17 +134,17 @@ fn a_herd_of_leaves_that_ends_at_once_does_not_stall_one_entry() {
     let record = |number: u64| Command::RecordIssuance(issuance(number, &format!("service-{}", number % 10), START));
     let proposals = (0..10_000).map(|number| Proposal { proposer: NodeId(1), command: record(number) }).collect();
     state.apply(state.index() + 1, &Entry { stamp: START, proposals });
-    assert_eq!(state.issuances().unexpired(), 10_000);
+    assert_eq!(state.issuance().log().unexpired(), 10_000);
     let end = START.plus(DAY + Duration::from_secs(1));
     let mut left = Vec::new();
-    while state.issuances().unexpired() > 0 {
+    while state.issuance().log().unexpired() > 0 {
         let before = state.clone();
         state.apply(state.index() + 1, &Entry { stamp: end, proposals: Vec::new() });
-        left.push(state.issuances().unexpired());
-        assert!(before.issuances().unexpired() > state.issuances().unexpired(), "an older view is as it was");
+        left.push(state.issuance().log().unexpired());
+        assert!(before.issuance().log().unexpired() > state.issuance().log().unexpired(), "an older view is as it was");
     }
     assert!(left.len() == 3 && left[0] > 5000, "{left:?}");
-    assert_eq!((state.issuances().length(), state.issuances().current()), (10_000, 0));
+    assert_eq!((state.issuance().log().length(), state.issuance().log().current()), (10_000, 0));
     let again = Issuance { deadline: end, ..issuance(1, "web", START) };
     assert!(matches!(propose(&mut state, end, Command::RecordIssuance(again)), Outcome::Rejected(_)));
 }

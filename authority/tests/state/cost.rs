@@ -32,7 +32,7 @@ fn with_records(services: u64) -> State {
 }
 
 fn records(state: &State) -> impl Iterator<Item = &IssuanceRecord> {
-    (0..RECORDS).map(|number| state.issuances().find(&serial(number)).unwrap())
+    (0..RECORDS).map(|number| state.issuance().log().find(&serial(number)).unwrap())
 }
 
 fn count_allocations<T>(state: &State, field: impl Fn(&Issuance) -> &Arc<T>) -> usize {
@@ -67,11 +67,11 @@ fn the_check_before_signing_refuses_the_same_request_as_the_state_machine() {
         let proposals = numbers.iter().map(|number| Proposal { proposer: NodeId(1), command: command(*number) });
         state.apply(state.index() + 1, &Entry { stamp: START, proposals: proposals.collect() });
     }
-    assert_eq!(state.check_issuance_limits(&template.grant), Ok(()));
+    assert_eq!(state.issuance().check_issuance_limits(state.cluster(), &template.grant), Ok(()));
     record(&mut state, 0, 0);
-    let rejection = state.check_issuance_limits(&template.grant).unwrap_err();
+    let rejection = state.issuance().check_issuance_limits(state.cluster(), &template.grant).unwrap_err();
     assert_eq!(propose(&mut state, START, command(ISSUANCES_PER_TOKEN_MAX)), Outcome::Rejected(rejection));
-    assert_eq!(state.check_issuance_limits(&Arc::new(Grant::Token(accessor(2)))), Ok(()));
+    assert_eq!(state.issuance().check_issuance_limits(state.cluster(), &Arc::new(Grant::Token(accessor(2)))), Ok(()));
 }
 
 /// Consul rewrites all sources of a destination when one of them changes.

@@ -343,9 +343,9 @@ fn an_issuer_for_another_datacenter_is_recorded_once_and_only_under_a_root_that_
     let first = RemoteIssuer { node: NodeId(2), ..first };
     let issuer = |key: &str, root: &str| RemoteIssuer { node: NodeId(2), ..issuer(key, root) };
     assert_eq!(propose(&mut primary, START, record(&first)), Outcome::Done);
-    let index = primary.remote_issuer(&first.id).unwrap().created;
+    let index = primary.issuance().remote_issuer(&first.id).unwrap().created;
     assert_eq!(propose(&mut primary, START, record(&first)), Outcome::Done, "an answer that was lost");
-    assert_eq!(primary.remote_issuer(&first.id).unwrap().created, index);
+    assert_eq!(primary.issuance().remote_issuer(&first.id).unwrap().created, index);
     let again = RemoteIssuer { certificate: der("another"), ..first };
     assert!(matches!(rejection(propose(&mut primary, START, record(&again))), Rejection::AlreadyExists { .. }));
     let mut revoked = primary.clone();
@@ -363,7 +363,7 @@ fn an_issuer_for_another_datacenter_is_recorded_once_and_only_under_a_root_that_
     assert!(matches!(rejection(propose(&mut primary, START, record(&retired))), Rejection::WrongPhase { .. }));
     let ended = START.plus(DAY * 366);
     propose(&mut primary, ended, Command::SetHalt { halted: true });
-    assert_eq!(primary.remote_issuers().count(), 0, "it is forgotten when it has ended");
+    assert_eq!(primary.issuance().remote_issuers().count(), 0, "it is forgotten when it has ended");
     let halted = issuer("w", "root 2");
     assert!(matches!(rejection(propose(&mut primary, ended, record(&halted))), Rejection::Halted));
 }

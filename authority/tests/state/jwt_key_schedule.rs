@@ -41,7 +41,7 @@ fn a_server_that_keeps_losing_its_key_leaves_one_slot_for_a_request() {
         let key = format!("key {}", state.index());
         done(&mut state, publish("dc1", 1, &key));
     }
-    assert_eq!(state.jwt_keys().count(), KEYS_PER_SERVER_MAX - 1);
+    assert_eq!(state.issuance().jwt_keys().count(), KEYS_PER_SERVER_MAX - 1);
 }
 
 #[test]
@@ -50,6 +50,6 @@ fn a_compromised_server_does_not_replace_its_deleted_key() {
     raise(&mut state);
     done(&mut state, publish("dc1", 1, "first"));
     done(&mut state, Command::ReportCompromise { datacenter: name("dc1"), node: NodeId(1), reason: String::new() });
-    assert_eq!((state.jwt_keys().count(), is_due(&state)), (0, false));
+    assert_eq!((state.issuance().jwt_keys().count(), is_due(&state)), (0, false));
     assert!(refused(&mut state, publish("dc1", 1, "second")).contains("has revoked the server"));
 }

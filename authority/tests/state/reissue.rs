@@ -41,8 +41,8 @@ fn with_rate(mut state: State, csr_max_per_second: u32) -> State {
 #[test]
 fn what_is_under_a_retired_root_is_renewed_within_the_time_that_all_of_it_takes() {
     let state = rotated(50);
-    let former = state.issuers().find(|issuer| issuer.root == key_id("root 1")).unwrap().id;
-    let new = state.issuers().find(|issuer| issuer.root == key_id("root 2")).unwrap().id;
+    let former = state.issuance().issuers().find(|issuer| issuer.root == key_id("root 1")).unwrap().id;
+    let new = state.issuance().issuers().find(|issuer| issuer.root == key_id("root 2")).unwrap().id;
     let milliseconds =
         |state: &State| early_renewal_window(state, &former, DEFAULT_RENEWAL_RATE).map(|within| within.as_millis());
     assert_eq!(milliseconds(&state), Some(50), "1,000 each second");
@@ -92,7 +92,7 @@ fn a_compromised_root_leaves_the_bundle_when_no_leaf_in_use_is_under_it() {
     assert!(state.roots().tainted(&key_id("root 1")).is_none(), "leaves are issued under it");
     let command = activate(&state, "root 2");
     done(&mut state, command);
-    let former = state.issuers().find(|issuer| issuer.root == key_id("root 1")).unwrap().id;
+    let former = state.issuance().issuers().find(|issuer| issuer.root == key_id("root 1")).unwrap().id;
     assert_eq!(early_renewal_window(&state, &former, DEFAULT_RENEWAL_RATE), Some(Duration::ZERO), "not paced");
     assert!(state.roots().mesh().active().unwrap().bridge.is_none());
     let (id, mut raised) = (state.roots().rotation().unwrap().id, state.clone());
@@ -103,7 +103,7 @@ fn a_compromised_root_leaves_the_bundle_when_no_leaf_in_use_is_under_it() {
     let forget = |is_forced| Command::RevokeRoot { root: key_id("root 1"), reason: String::new(), is_forced };
     assert!(refused(&mut state, forget(false)).contains("has 1 certificate in use"));
     // The same service has another one.
-    let issuer = state.issuers().find(|issuer| issuer.root == key_id("root 2")).unwrap().id;
+    let issuer = state.issuance().issuers().find(|issuer| issuer.root == key_id("root 2")).unwrap().id;
     let next = Issuance { issuer, ..issuance(1, "service", START) };
     assert!(matches!(propose(&mut state, START, Command::RecordIssuance(next)), Outcome::Recorded { .. }));
     assert_eq!(

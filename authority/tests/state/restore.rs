@@ -42,7 +42,7 @@ fn put_role(state: &mut State, role: Role) {
 
 fn put_names(state: &mut State, service: &str, names: &[&str]) {
     let service = Name::parse_service("service", service).unwrap();
-    let found = state.named_services().for_service(&service).filter(|found| !found.names.is_empty());
+    let found = state.issuance().named_services().for_service(&service).filter(|found| !found.names.is_empty());
     let (expected, names) = (found.map_or(Revision(0), |it| it.modified), names.iter().map(|it| it.parse().unwrap()));
     apply(state, Command::PutServiceNames { expected, service, names: names.collect(), takes_over: true });
 }

@@ -48,7 +48,7 @@ fn a_leaf_that_is_recorded_after_its_revocation_is_counted_as_one_that_was_revok
     propose(&mut state, START, revoke(1, START.plus(DAY), "lost")).into_result().unwrap();
     propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).into_result().unwrap();
     let restored = State::from_records(state.to_records()).unwrap();
-    let counts = |state: &State| state.issuances().counts(&key_id("issuer a"));
+    let counts = |state: &State| state.issuance().log().counts(&key_id("issuer a"));
     assert_eq!((counts(&state).revoked, counts(&state)), (1, counts(&restored)));
 }
 

@@ -33,7 +33,7 @@ fn an_issuer_in_use_is_revoked_by_force_alone_and_signs_nothing_more() {
     let bundle = state.revisions().bundle_revision();
     assert_eq!(revoke(&mut state, issuer, true), Ok(Outcome::Done));
     assert!(state.revisions().bundle_revision() > bundle, "agents are told");
-    assert_eq!(state.issuer(&issuer).unwrap().phase, IssuerPhase::Retired);
+    assert_eq!(state.issuance().issuer(&issuer).unwrap().phase, IssuerPhase::Retired);
     let refused = propose(&mut state, START, Command::RecordIssuance(issuance(2, "web", START))).into_result();
     assert!(matches!(refused, Err(Rejection::IssuerRefused { .. })), "{refused:?}");
     let seen = state.modified(&WatchKey::RevokedIssuers);

@@ -47,7 +47,7 @@ fn a_revoked_leaf_keeps_no_root_waiting() {
     let mut state = issuing();
     raise(&mut state);
     propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).into_result().unwrap();
-    let record = state.issuances().after(0).next().expect("a leaf").issuance.clone();
+    let record = state.issuance().log().after(0).next().expect("a leaf").issuance.clone();
     rotate_to(&mut state, "root 2", "issuer 2");
     let left = |state: &State| state.own_standing(|_| false).for_root(&key_id("root 1")).unwrap().current;
     let before = left(&state);
@@ -57,7 +57,7 @@ fn a_revoked_leaf_keeps_no_root_waiting() {
     assert_eq!(left(&state), before - 1);
     let restored = State::from_records(state.to_records()).unwrap();
     assert_eq!(left(&restored), before - 1);
-    assert!(state.in_use_under(key_id("root 1")).all(|left| left.issuance.serial != record.serial));
+    assert!(state.issuance().in_use_under(key_id("root 1")).all(|left| left.issuance.serial != record.serial));
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_leaf_that_outlives_its_revocation_is_in_use_again_on_every_server() {
     let mut state = issuing();
     raise(&mut state);
     propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).into_result().unwrap();
-    let serial = state.issuances().after(0).next().expect("a leaf").issuance.serial;
+    let serial = state.issuance().log().after(0).next().expect("a leaf").issuance.serial;
     rotate_to(&mut state, "root 2", "issuer 2");
     let left = |state: &State| state.own_standing(|_| false).for_root(&key_id("root 1")).unwrap().current;
     let before = left(&state);

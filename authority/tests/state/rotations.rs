@@ -285,7 +285,7 @@ fn a_retired_root_stays_until_nothing_anywhere_depends_on_it() {
     assert_eq!(prune(&state, state.now()).0.len(), 1);
     done(&mut state, command);
     assert_eq!(phases(&state), [("active", 2)]);
-    assert!(state.issuers().all(|issuer| issuer.root == key_id("root 2")), "its issuers are forgotten");
+    assert!(state.issuance().issuers().all(|issuer| issuer.root == key_id("root 2")), "its issuers are forgotten");
     assert_eq!(state.roots().fence_of(&key_id("root 1")), None);
 }
 
@@ -328,7 +328,7 @@ fn a_rotation_is_rolled_back_before_and_after_it_activates() {
     let id = state.roots().rotation().unwrap().id;
     done(&mut state, Command::RollBack { rotation: id });
     assert_eq!((phases(&state), state.roots().rotation()), (vec![("active", 1)], None));
-    assert_eq!(state.issuers().count(), 1, "the issuer under the root that is gone is forgotten");
+    assert_eq!(state.issuance().issuers().count(), 1, "the issuer under the root that is gone is forgotten");
     assert_eq!(state.roots().last_rotation().unwrap().end, RotationEnd::Abandoned);
 
     rotate_to(&mut state, "root 3", "issuer 3");

@@ -25,7 +25,7 @@ fn dns(names: &[&str]) -> BTreeSet<LeafName> {
 }
 
 fn put(state: &State, service: &str, names: &[&str], takes_over: bool) -> Command {
-    let found = state.named_services().for_service(&name(service)).filter(|found| !found.names.is_empty());
+    let found = state.issuance().named_services().for_service(&name(service)).filter(|found| !found.names.is_empty());
     let expected = found.map_or_else(Revision::default, |found| found.modified);
     NameAssignment { expected, service: name(service), names: dns(names), takes_over }.into()
 }
@@ -61,7 +61,9 @@ fn a_name_is_one_services_until_another_takes_it_over() {
 
     let taken = put(&state, "db", &["web.internal"], true);
     done(&mut state, taken);
-    let names = |service: &str| state.named_services().for_service(&name(service)).map(|record| record.names.clone());
+    let names = |service: &str| {
+        state.issuance().named_services().for_service(&name(service)).map(|record| record.names.clone())
+    };
     assert_eq!((names("web"), names("db")), (Some(dns(&["shop.internal"])), Some(dns(&["web.internal"]))));
 }
 
@@ -79,8 +81,8 @@ fn a_leaf_has_the_names_of_its_service_and_no_others() {
             "{refusal}"
         );
     }
-    assert_eq!(state.issuances().names_of(1), Some(&dns(&["web.internal"])));
-    assert_ne!(state.issuances().head(), EMPTY_HEAD);
+    assert_eq!(state.issuance().log().names_of(1), Some(&dns(&["web.internal"])));
+    assert_ne!(state.issuance().log().head(), EMPTY_HEAD);
 }
 
 #[test]
@@ -101,10 +103,10 @@ fn a_name_that_was_given_up_is_free_when_the_last_leaf_with_it_ends_or_is_revoke
     }
     let taken = put(&later, "cache", &["unused.internal"], false);
     assert!(matches!(propose(&mut later, at, taken), Outcome::Rejected(_)));
-    assert!(later.named_services().for_service(&name("web")).is_some(), "a refusal changes nothing");
+    assert!(later.issuance().named_services().for_service(&name("web")).is_some(), "a refusal changes nothing");
     let command = put(&later, "cache", &["web.internal"], false);
     assert_eq!(propose(&mut later, at, command), Outcome::Done);
-    assert!(later.named_services().for_service(&name("web")).is_none(), "there is nothing left to know");
+    assert!(later.issuance().named_services().for_service(&name("web")).is_none(), "there is nothing left to know");
 
     // The same service has it back at once, and gives it up after its leaf was revoked.
     give(&mut state, "web", &["web.internal"]);
@@ -140,7 +142,7 @@ fn what_is_remembered_of_former_names_is_bounded() {
     for number in 0..RELEASED_MAX + 10 {
         give(&mut state, "web", &[&format!("n{number}.internal")]);
     }
-    assert_eq!(state.named_services().for_service(&name("web")).unwrap().released.len(), RELEASED_MAX);
+    assert_eq!(state.issuance().named_services().for_service(&name("web")).unwrap().released.len(), RELEASED_MAX);
 }
 
 #[test]
@@ -155,8 +157,9 @@ fn secondaries_follow_names_and_decide_by_them() {
     let mut dc2 = secondary();
     raise(&mut dc2);
     while follow(&primary, &mut dc2, Table::Policies) {}
-    let names =
-        |state: &State, service: &str| state.named_services().for_service(&name(service)).map(|it| it.names.clone());
+    let names = |state: &State, service: &str| {
+        state.issuance().named_services().for_service(&name(service)).map(|it| it.names.clone())
+    };
     assert_eq!(names(&dc2, "web"), Some(dns(&["web.internal"])));
     assert!(dc2.modified(&WatchKey::ServiceNames) > Revision(0));
     let written_there = put(&dc2, "db", &["db.internal"], false);
@@ -165,7 +168,8 @@ fn secondaries_follow_names_and_decide_by_them() {
     let moved = put(&primary, "db", &["web.internal"], true);
     done(&mut primary, moved);
     while follow(&primary, &mut dc2, Table::Policies) {}
-    let owner = dc2.named_services().owner(&"web.internal".parse().unwrap()).map(|owner| owner.service.clone());
+    let owner =
+        dc2.issuance().named_services().owner(&"web.internal".parse().unwrap()).map(|owner| owner.service.clone());
     assert_eq!((owner, names(&dc2, "web")), (Some(name("db")), Some(dns(&[]))));
 }
 
@@ -189,7 +193,7 @@ fn a_common_name_is_owned_and_released_like_the_dns_name_with_its_text() {
     assert!(refused(&mut state, early).contains("may contain the name until"));
     let moved = put(&state, "db", &["CN=web.internal"], true);
     done(&mut state, moved);
-    assert_eq!(state.named_services().for_service(&name("web")).unwrap().names, dns(&[]));
+    assert_eq!(state.issuance().named_services().for_service(&name("web")).unwrap().names, dns(&[]));
 }
 
 #[test]
@@ -209,5 +213,5 @@ fn a_common_name_needs_level_4_in_every_datacenter_and_is_withheld_from_an_older
     assert!(is_readable(&older, FeatureLevel(3)));
     assert_eq!(older.assigned_names()[0].names, dns(&["web.internal"]));
     let restored = State::from_records(primary.to_records()).unwrap();
-    assert!(restored.named_services().all().eq(primary.named_services().all()));
+    assert!(restored.issuance().named_services().all().eq(primary.issuance().named_services().all()));
 }

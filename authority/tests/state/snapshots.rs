@@ -82,7 +82,7 @@ fn what_is_restored_is_the_same_and_goes_on_the_same() {
         propose(&mut restored, stamp, Command::SetHalt { halted: false });
         assert_eq!(restored.to_records().collect::<Vec<_>>(), state.to_records().collect::<Vec<_>>());
     }
-    assert_eq!((state.issuances().unexpired(), state.issuances().current()), (0, 0));
+    assert_eq!((state.issuance().log().unexpired(), state.issuance().log().current()), (0, 0));
 }
 
 #[test]

@@ -281,7 +281,7 @@ fn issuers_answer_requests() {
     story.step_of(9, "a request of a server that is not there", request(9, "root 1", "k1"));
     story.step("a request", request(1, "root 1", "k1"));
     story.step("again", request(1, "root 1", "k1"));
-    let seen = story.state.issuer_requests().next().unwrap().revision.0;
+    let seen = story.state.issuance().issuer_requests().next().unwrap().revision.0;
     let sign = |expected: u64| SignedIssuer { certificate: der("certificate 1"), ..signed_issuer(1, expected, START) };
     let record = Command::RecordIssuer;
 
@@ -300,7 +300,7 @@ fn issuers_answer_requests() {
     story.title("a newer issuer replaces the former");
     story.step("a request with the same key", request(1, "root 1", "k1"));
     story.step("a request with a new key", request(1, "root 1", "k2"));
-    let seen = story.state.issuer_requests().next().unwrap().revision.0;
+    let seen = story.state.issuance().issuer_requests().next().unwrap().revision.0;
     story.step("it is signed", record(SignedIssuer { certificate: der("certificate 2"), ..sign(seen) }));
     story.show();
     story.wait(DAY * 366);
@@ -449,7 +449,7 @@ fn issuing_follows_roots_issuers_and_configuration() {
     story.step("root 2 is published", publish_rotation_root(&story.state, "root 2"));
     story.step("root 2 has a bridge", bridge_to(&story.state, "root 2"));
     story.step("an issuer under it", Command::RequestIssuer(issuer_request(1, "root 2", "issuer 2")));
-    let expected = story.state.issuer_requests().next().unwrap().revision.0;
+    let expected = story.state.issuance().issuer_requests().next().unwrap().revision.0;
     let signed = SignedIssuer { certificate: der("2"), ..signed_issuer(1, expected, START.minus(HOUR)) };
     story.step("it is signed", Command::RecordIssuer(signed));
     let leaf = |number, issuer: &str| {

@@ -13,7 +13,12 @@ use crate::{rotations::done, world::*};
 /// A leaf under the root that was rotated to last.
 fn issue(state: &mut State, number: u64) {
     let active = state.roots().mesh().active().unwrap().made.id;
-    let live = state.issuers().find(|issuer| issuer.root == active && issuer.phase == IssuerPhase::Live).unwrap().id;
+    let live = state
+        .issuance()
+        .issuers()
+        .find(|issuer| issuer.root == active && issuer.phase == IssuerPhase::Live)
+        .unwrap()
+        .id;
     let now = state.now();
     let record = Issuance { issuer: live, ..issuance(number, &format!("service-{}", number % 3), now) };
     let recorded = propose(state, now, Command::RecordIssuance(record));

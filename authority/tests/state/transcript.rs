@@ -76,14 +76,14 @@ impl Transcript {
             );
             lines.push(format!("{name} roots: {phases:?}, activation {}", state.roots().for_ca(ca).activation()));
         }
-        for issuer in state.issuers() {
-            let counts = state.issuances().counts(&issuer.id);
+        for issuer in state.issuance().issuers() {
+            let counts = state.issuance().log().counts(&issuer.id);
             let (current, unexpired) = (counts.current, counts.unexpired);
             let (node, phase) = (issuer.node, issuer.phase);
             lines
                 .push(format!("issuer of server {node}: {phase:?}, {current} current of {unexpired} unexpired leaves"));
         }
-        let log = state.issuances();
+        let log = state.issuance().log();
         let (length, unexpired, current) = (log.length(), log.unexpired(), log.current());
         lines.push(format!(
             "issuance log: {length} long, {unexpired} unexpired, {current} current, head {}",

@@ -48,15 +48,15 @@ fn a_key_signs_once_every_datacenter_publishes_it() {
     let (mut primary, mut dc2) = federated();
     done(&mut primary, publish("dc1", 1, "a"));
     done(&mut primary, publish("dc2", 1, "b"));
-    let signs = |state: &State, key: &str| state.jwt_key(&key_id(key)).map(|it| it.can_sign(state.now()));
+    let signs = |state: &State, key: &str| state.issuance().jwt_key(&key_id(key)).map(|it| it.can_sign(state.now()));
     assert_eq!((signs(&primary, "a"), signs(&dc2, "a")), (Some(false), None));
     while follow(&primary, &mut dc2, Table::Policies) {}
-    let waiting = dc2.jwt_keys_to_confirm();
+    let waiting = dc2.issuance().jwt_keys_to_confirm(dc2.cluster());
     assert_eq!((waiting.len(), signs(&dc2, "b")), (2, Some(false)), "the primary does not know that it is published");
     for key in waiting {
-        let confirmed = primary.jwt_key_confirmation(&key, &name("dc2")).unwrap();
+        let confirmed = primary.issuance().jwt_key_confirmation(&key, &name("dc2")).unwrap();
         done(&mut primary, confirmed);
-        assert_eq!(primary.jwt_key_confirmation(&key, &name("dc2")), None, "it is said once");
+        assert_eq!(primary.issuance().jwt_key_confirmation(&key, &name("dc2")), None, "it is said once");
     }
     while follow(&primary, &mut dc2, Table::Policies) {}
     assert_eq!([signs(&primary, "a"), signs(&primary, "b"), signs(&dc2, "a"), signs(&dc2, "b")], [Some(true); 4]);
@@ -86,23 +86,23 @@ fn a_key_is_published_for_longer_than_it_signs_and_one_of_a_stolen_server_no_mor
     let (mut primary, mut dc2) = federated();
     done(&mut primary, publish("dc1", 1, "a"));
     done(&mut primary, publish("dc2", 1, "b"));
-    let key = primary.jwt_key(&key_id("a")).unwrap().clone();
+    let key = primary.issuance().jwt_key(&key_id("a")).unwrap().clone();
     assert_eq!(key.signs_until, primary.now().plus(JWT_KEY_SIGNING_PERIOD));
     assert_eq!(key.not_after, key.signs_until.plus(JWT_KEY_GRACE_PERIOD));
 
     // A server that is removed signs no more, and what it has signed ends by itself.
     let servers = KnownServers { present: [NodeId(2)].into(), next: NodeId(3) };
     done(&mut primary, Command::AnnounceServersOf { datacenter: name("dc2"), cluster: SECONDARY, servers });
-    let removed = primary.jwt_key(&key_id("b")).unwrap();
+    let removed = primary.issuance().jwt_key(&key_id("b")).unwrap();
     assert_eq!((removed.signs_until, removed.not_after), (primary.now(), primary.now().plus(JWT_SVID_TTL_MAX)));
     while follow(&primary, &mut dc2, Table::Policies) {}
-    assert_eq!(dc2.jwt_keys().count(), 2);
+    assert_eq!(dc2.issuance().jwt_keys().count(), 2);
 
     // Of one that is in other hands nothing counts, at once and everywhere.
     let reason = "stolen".to_owned();
     done(&mut primary, Command::ReportCompromise { datacenter: name("dc2"), node: NodeId(1), reason });
     while follow(&primary, &mut dc2, Table::Policies) {}
-    assert_eq!((primary.jwt_keys().count(), dc2.jwt_keys().count()), (1, 1));
+    assert_eq!((primary.issuance().jwt_keys().count(), dc2.issuance().jwt_keys().count()), (1, 1));
 
     // By a jump nothing ends before the servers have run for an hour.
     let end = key.not_after.plus(HOUR);
@@ -110,9 +110,9 @@ fn a_key_is_published_for_longer_than_it_signs_and_one_of_a_stolen_server_no_mor
         let stamp = end.minus(std::time::Duration::from_secs(60 * minute));
         propose(&mut primary, stamp, Command::SetHalt { halted: false });
     }
-    assert_eq!(primary.jwt_keys().count(), 0);
+    assert_eq!(primary.issuance().jwt_keys().count(), 0);
     while follow(&primary, &mut dc2, Table::Policies) {}
-    assert_eq!(dc2.jwt_keys().count(), 0);
+    assert_eq!(dc2.issuance().jwt_keys().count(), 0);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_datacenter_that_is_gone_keeps_no_key_waiting() {
     let (mut primary, _) = federated();
     done(&mut primary, publish("dc1", 1, "a"));
     done(&mut primary, Command::RemoveDatacenter { name: name("dc2") });
-    assert!(primary.jwt_key(&key_id("a")).unwrap().can_sign(primary.now()));
+    assert!(primary.issuance().jwt_key(&key_id("a")).unwrap().can_sign(primary.now()));
 }
 
 #[test]
@@ -210,5 +210,5 @@ fn a_repeated_request_does_not_publish_a_revoked_key_again() {
     done(&mut state, publish("dc1", 1, "a"));
     done(&mut state, Command::DeleteJwtKey { key: key_id("a") });
     let refusal = refused(&mut state, publish("dc1", 1, "a")).to_string();
-    assert!(refusal.contains("has been revoked") && state.jwt_key(&key_id("a")).is_none(), "{refusal}");
+    assert!(refusal.contains("has been revoked") && state.issuance().jwt_key(&key_id("a")).is_none(), "{refusal}");
 }

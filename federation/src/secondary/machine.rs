@@ -508,7 +508,7 @@ impl SecondaryMachine {
             servers: state.cluster().own_servers(),
             reads: state.cluster().feature_level(),
             deleted_namespaces: state.namespaces_to_confirm(),
-            jwt_keys: state.jwt_keys_to_confirm(),
+            jwt_keys: state.issuance().jwt_keys_to_confirm(state.cluster()),
             refresh_hint: state.roots().longest_refresh_hint(),
         };
         if self.announcing.is_due(now, verdict, |told, at| (*told == to_tell).then(|| at + ANNOUNCE_INTERVAL)) {

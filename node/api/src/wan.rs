@@ -214,7 +214,7 @@ impl WanService {
         }
         for key in &message.jwt_keys {
             let key = key_id_from_wire("JWT signing key", key).map_err(malformed)?;
-            if let Some(confirmed) = self.parts.log.state().jwt_key_confirmation(&key, &peer.datacenter) {
+            if let Some(confirmed) = self.parts.log.state().issuance().jwt_key_confirmation(&key, &peer.datacenter) {
                 self.record(confirmed).await?;
             }
         }

@@ -40,7 +40,7 @@ async fn a_leaf_comes_with_its_key_and_chain_and_then_from_the_cache() {
     assert!(!again.header("age").is_empty());
     let record = datacenter.server.context().replica.state();
     let serial: Serial = leaf["SerialNumber"].as_str().unwrap().parse().unwrap();
-    let record = record.state.issuances().find(&serial).unwrap();
+    let record = record.state.issuance().log().find(&serial).unwrap();
     assert_eq!(record.index, first.index());
 }
 
@@ -52,7 +52,7 @@ async fn each_token_has_its_own_leaf_and_none_supersedes_another_s() {
     let second = datacenter.get(PATH).token(&two).ok().await;
     assert_ne!(first["SerialNumber"], second["SerialNumber"]);
     assert_ne!(first["PrivateKeyPEM"], second["PrivateKeyPEM"]);
-    assert_eq!(datacenter.server.context().replica.state().state.issuances().current(), 2);
+    assert_eq!(datacenter.server.context().replica.state().state.issuance().log().current(), 2);
     assert_eq!(datacenter.get(PATH).token(&one).ok().await, first);
 }
 
@@ -89,7 +89,7 @@ async fn a_leaf_needs_a_token_that_may_be_the_service() {
     for name in ["we%20b", "..%2Fweb", "web%00", "w%C3%A9b", "web%27", &"a".repeat(129)] {
         datacenter.get(&format!("/v1/agent/connect/ca/leaf/{name}")).managed().expect(400).await;
     }
-    assert_eq!(datacenter.server.context().replica.state().state.issuances().length(), 0);
+    assert_eq!(datacenter.server.context().replica.state().state.issuance().log().length(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

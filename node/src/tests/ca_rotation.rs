@@ -270,7 +270,8 @@ async fn a_ca_that_a_company_has_signed_is_not_rotated_away_from_by_itself() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_jwt_key_is_published_once_the_feature_level_allows_it() {
-    let count = |datacenter: &Datacenter| datacenter.server.context().replica.state().state.jwt_keys().count();
+    let count =
+        |datacenter: &Datacenter| datacenter.server.context().replica.state().state.issuance().jwt_keys().count();
     let datacenter = Datacenter::begin_at(FeatureLevel(1)).await;
     assert_eq!(count(&datacenter), 0);
     datacenter.upgrade().await.until(|datacenter| count(datacenter) == 1).await;

@@ -27,7 +27,7 @@ pub fn state_digest(state: &State) -> Result<Digest, EncodeError> {
 pub fn summary_digest(state: &State) -> Result<Digest, EncodeError> {
     let schema = Schema::for_level(state.cluster().feature_level());
     let (mut sum, mut bytes) = (UnorderedDigest::default(), Vec::new());
-    sum.add(&state.issuances().unexpired().to_le_bytes());
+    sum.add(&state.issuance().log().unexpired().to_le_bytes());
     for record in state.to_records_with_issuances_after(u64::MAX) {
         bytes.clear();
         encode_with(&mut bytes, Kind::SnapshotRecords, schema, &record)?;

@@ -80,14 +80,14 @@ async fn a_directory_of_format_2_opens_whole() {
     let (state, _) = replay(&place.path().join("data")).await;
     assert_eq!(state.cluster().feature_level().0, 2);
     assert_eq!(
-        state.issuances().head().to_string(),
+        state.issuance().log().head().to_string(),
         "3fd5fb80d95fe5f198f9957fb6efe4215bddd0da7de10fed1ad22777dc2a773a"
     );
     assert_eq!(state.count_namespace_contents(state.namespace("team-a").unwrap()).map(|(_, count)| count), [1; 4]);
     assert_eq!(state.deleted_namespaces().collect::<Vec<_>>(), ["team-b"]);
     let bound: Vec<&str> = state.logins().rules().map(|rule| rule.name.as_str()).collect();
     assert_eq!(bound, ["team-a/web", "team-b/web"], "replaying level 2 must not apply the cleanup of level 3");
-    assert_eq!((state.acl().policies().count(), state.jwt_keys().count()), (101, 1));
+    assert_eq!((state.acl().policies().count(), state.issuance().jwt_keys().count()), (101, 1));
 }
 
 /// The digest covers every record, so a change to the behavior of `apply` at level 3 fails this test.
@@ -97,7 +97,7 @@ async fn a_directory_of_format_3_opens_whole() {
     let (state, last) = replay(&directory.path().join("data")).await;
     assert_eq!((state.cluster().feature_level().0, last), (3, 143));
     assert_eq!(
-        state.issuances().head().to_string(),
+        state.issuance().log().head().to_string(),
         "f985842a8a4f08e46574f0df0eadcf2fdbd125197c58e6a9e148092510bb8052"
     );
     assert_eq!(
@@ -123,7 +123,7 @@ async fn a_directory_of_format_4_opens_completely() {
 
     assert_eq!((state.cluster().feature_level().0, last_index), (4, 140));
     assert_eq!(
-        state.issuances().head().to_string(),
+        state.issuance().log().head().to_string(),
         "31ecae89992f2876918faf9b987346bc8a799ed5bff6395f98f7da2862aa53de"
     );
     assert_eq!(state.crls().subscribers().count(), 2);
@@ -141,7 +141,7 @@ async fn a_directory_of_a_secondary_of_format_4_opens_completely() {
 
     assert_eq!((state.cluster().feature_level().0, last_index), (4, 80));
     assert_eq!(
-        state.issuances().head().to_string(),
+        state.issuance().log().head().to_string(),
         "387f35dddf639a5a00378b6829d567bd9bbfc4970e13db2980a77933b4e6a6a4"
     );
     assert_eq!(

@@ -57,7 +57,11 @@ impl Invariant for CoverageObserver {
             context.shared.book().generations.note(context.datacenter, &applied.before, &applied.after);
         }
         if context.datacenter != PRIMARY {
-            let new = applied.after.issuers().filter(|issuer| applied.before.issuer(&issuer.id).is_none());
+            let new = applied
+                .after
+                .issuance()
+                .issuers()
+                .filter(|issuer| applied.before.issuance().issuer(&issuer.id).is_none());
             context.shared.book().issuers_came_at.extend(new.map(|issuer| (issuer.id, context.shared.clock.now())));
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
@@ -136,7 +140,11 @@ impl CoverageObserver {
                 }
             }
             (Command::RecordIssuer(signed), Outcome::Done) => {
-                if before.issuers().any(|issuer| issuer.node == signed.node && issuer.phase == IssuerPhase::Live) {
+                if before
+                    .issuance()
+                    .issuers()
+                    .any(|issuer| issuer.node == signed.node && issuer.phase == IssuerPhase::Live)
+                {
                     context.shared.mark(CoveragePoint::IssuerRenewed);
                 } else if self.had_issuer.contains(&signed.node) && context.datacenter != PRIMARY {
                     context.shared.mark(CoveragePoint::IssuerAfterOutage);

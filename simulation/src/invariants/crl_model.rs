@@ -156,7 +156,7 @@ impl CrlModel {
         let roots = before.roots().mesh().bundle().into_iter().map(|root| root.made.id);
         self.withdrawn.extend(roots.filter(|root| after.roots().mesh().find(root).is_none()));
         self.withdrawn.extend(after.revoked_issuers().all().map(|revoked| revoked.issuer));
-        for issuer in after.issuers() {
+        for issuer in after.issuance().issuers() {
             let history = self.issuers.entry(issuer.id).or_insert_with(|| {
                 let facts = CertificateFacts::read(issuer.certificate.as_bytes()).expect("an issuer is unreadable");
                 self.issuer_ids.extend(facts.key_id.map(|key_id| (key_id, issuer.id)));

@@ -76,7 +76,7 @@ impl Operator<'_> {
         let service = name(&format!("service-{}", self.random.random_range(0..3)));
         let dns_name = format!("name-{}.example.org", self.random.random_range(0..4));
         let names = BTreeSet::from([dns_name.parse().expect("the generated DNS name is invalid")]);
-        let current = self.primary.state.named_services().all().find(|record| record.service == service);
+        let current = self.primary.state.issuance().named_services().all().find(|record| record.service == service);
         let expected =
             current.filter(|record| !record.names.is_empty()).map(|record| record.modified).unwrap_or_default();
         match self.apply(Command::PutServiceNames { expected, service, names, takes_over: true }) {

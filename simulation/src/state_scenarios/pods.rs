@@ -74,7 +74,7 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
         })?;
         let pending = primary.state.roots().rotation().filter(|rotation| rotation.activated_at.is_none());
         let Some(next) = pending.and_then(|rotation| rotation.root) else { continue };
-        if !primary.state.has_issuer(node, &next) {
+        if !primary.state.issuance().has_issuer(primary.state.cluster(), node, &next) {
             let bundle = primary.revision();
             primary.apply(now, Command::AcknowledgeBundle { node, bundle, lagging: LaggingAgents::default() })?;
             primary.add_issuer(random, now, next)?;

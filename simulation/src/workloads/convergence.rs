@@ -137,7 +137,7 @@ pub(crate) fn first_difference(
             let policy =
                 first_differing_key(&policies(primary), &policies(secondary)).map(|policy| format!("policy {policy}"));
             let names = |state: &State| -> BTreeMap<_, _> {
-                let named = state.named_services().all().filter(|_| level >= SERVICE_NAMES);
+                let named = state.issuance().named_services().all().filter(|_| level >= SERVICE_NAMES);
                 named
                     .map(|it| (it.service.clone(), AssignedNames { created, modified, ..AssignedNames::clone(it) }))
                     .collect()

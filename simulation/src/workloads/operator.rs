@@ -182,7 +182,7 @@ impl Operator {
         servers.iter().all(|server| {
             server.context().is_some_and(|context| {
                 let state = context.replica.state();
-                let live = state.state.issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
+                let live = state.state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
                 let voters = context.replica.subscribe().borrow().membership.voters.len();
                 voters == servers.len() && live >= servers.len() && context.issuance_service.issuer().is_some()
             })

@@ -131,7 +131,7 @@ fn are_rotations_done(state: &State) -> bool {
 /// renewed halfway through their lifetimes.
 fn has_renewed(shared: &RunContext, context: &ServerContext) -> bool {
     let (applied, now) = (context.replica.state(), shared.clock.now());
-    let issuer = context.issuance_service.issuer().and_then(|id| applied.state.issuer(&id).cloned());
+    let issuer = context.issuance_service.issuer().and_then(|id| applied.state.issuance().issuer(&id).cloned());
     let member = applied.state.cluster().member(context.identity.node);
     let certificate = member.and_then(|member| member.certificate.as_ref());
     let has_third_left =

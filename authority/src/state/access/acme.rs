@@ -167,7 +167,7 @@ impl State {
 
     /// Bans the key of an ACME leaf if it is revoked as compromised, because several clients renew with the same key.
     pub(in crate::state) fn ban_compromised_acme_key(&mut self, serial: &Serial, reason: &str) {
-        let record = self.acme_revocation(serial, reason).filter(|it| it.compromised_key.is_some());
+        let record = self.issuance.acme_revocation(serial, reason).filter(|it| it.compromised_key.is_some());
         if let Some(record) = record.filter(|_| self.cluster.supports(ACME)) {
             self.put_acme_revocation(record);
         }

@@ -34,7 +34,7 @@ impl State {
         finalization: &Finalization,
     ) -> Result<Outcome, Rejection> {
         let Finalization { issuance, names, .. } = finalization;
-        if self.issuances().find(&issuance.serial).is_some() {
+        if self.issuance.log().find(&issuance.serial).is_some() {
             return self.record_issuance(change, proposer, issuance, names);
         }
 
@@ -46,9 +46,10 @@ impl State {
     }
 
     fn revoke_acme_leaf(&mut self, change: &mut ApplyContext, serial: &Serial, reason: &str) -> Result<(), Rejection> {
-        let record = self.acme_revocation(serial, reason).ok_or_else(|| check::not_found("the ACME certificate"))?;
+        let record =
+            self.issuance.acme_revocation(serial, reason).ok_or_else(|| check::not_found("the ACME certificate"))?;
         let bans_key = record.compromised_key.is_some_and(|key| !self.acme().is_compromised(key));
-        let requested = self.issuances().find(serial).map(|leaf| &leaf.issuance);
+        let requested = self.issuance.log().find(serial).map(|leaf| &leaf.issuance);
         let requested = requested.filter(|_| bans_key || self.revocations().find_by_serial(serial).is_none());
         let with_same_key = record.compromised_key.iter().flat_map(|key| {
             self.valid_acme_leaves(&record.service)
@@ -59,7 +60,7 @@ impl State {
         let batch = Vec::from_iter(leaves.map(|leaf| Revocation::new(leaf.serial, leaf.not_after, reason)));
         self.check_acme_capacity(&Owner::new(record.credential, &record.service), Resource::Revocations, batch.len())?;
         self.revoke_leaves(change, &batch)?;
-        for record in Vec::from_iter(batch.iter().filter_map(|it| self.acme_revocation(&it.serial, reason))) {
+        for record in Vec::from_iter(batch.iter().filter_map(|it| self.issuance.acme_revocation(&it.serial, reason))) {
             self.put_acme_revocation(record);
         }
         Ok(())

@@ -28,7 +28,7 @@ impl State {
         }
         self.check_compromised_capacity()?;
         self.put_compromised(change, datacenter, node, reason);
-        self.distrust_jwt_keys(change, datacenter, node);
+        self.issuance.distrust_jwt_keys(change, datacenter, node);
         let former =
             self.roots.former_issuers().filter(|issuer| issuer.datacenter == *datacenter && issuer.node == node);
         for root in Vec::from_iter(former.filter(|issuer| issuer.not_after >= change.ended_by).map(|it| it.root)) {

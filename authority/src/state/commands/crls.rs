@@ -36,8 +36,11 @@ impl State {
     fn release_issuers(&mut self, change: &mut ApplyContext, issuers: &BTreeSet<KeyId>) {
         for id in issuers {
             let was_pending = self.end_wait_for_crl(id);
-            if let Some(new) = self.issuer(id).filter(|it| was_pending && it.phase == IssuerPhase::Live).cloned() {
-                self.retire_issuers(change, |old| (old.node, old.root) == (new.node, new.root) && old.id != new.id);
+            if let Some(new) =
+                self.issuance.issuer(id).filter(|it| was_pending && it.phase == IssuerPhase::Live).cloned()
+            {
+                self.issuance
+                    .retire_issuers(change, |old| (old.node, old.root) == (new.node, new.root) && old.id != new.id);
                 change.touch(WatchKey::Issuers);
             }
         }
@@ -45,7 +48,7 @@ impl State {
 
     /// Releases the issuers under a root that was just activated, if none of them could sign otherwise.
     pub(super) fn release_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
-        let live = self.issuers().filter(|issuer| issuer.root == *root && issuer.phase == IssuerPhase::Live);
+        let live = self.issuance.issuers().filter(|issuer| issuer.root == *root && issuer.phase == IssuerPhase::Live);
         let live = BTreeSet::from_iter(live.map(|issuer| issuer.id));
         if live.iter().all(|issuer| self.crls().is_pending(issuer)) {
             self.release_issuers(change, &live);

@@ -30,7 +30,7 @@ impl State {
             Some(gone) => {
                 self.cluster.readers.remove(&Reader::Datacenter(name.clone(), gone.cluster));
                 self.roots.remove_refresh_hint(&BundleHost::Datacenter(name.clone(), gone.cluster));
-                self.remove_jwt_publisher(change, name);
+                self.issuance.remove_jwt_publisher(change, name);
                 change.touch(WatchKey::Datacenters);
             }
             None => return Err(check::not_found(format!("the datacenter `{}`", Redacted::new(name.as_str())))),
@@ -93,7 +93,7 @@ impl State {
             self.remove_and_record_datacenter(change, name)?;
         }
         for removed in self.decide_removal(change, name, &RemovalDecision::Revoked(reason.to_owned()))? {
-            self.remove_jwt_keys(change, |key| key.datacenter == *name && key.created <= removed.created);
+            self.issuance.remove_jwt_keys(change, |key| key.datacenter == *name && key.created <= removed.created);
             // If the table is full, the other issuers are rejected once the leader has replaced their roots.
             let capacity = REVOKED_ISSUERS_MAX.saturating_sub(self.revoked_issuers().count());
             for issuer in self.accepted_issuers_of(&removed).into_iter().take(capacity) {

@@ -5,24 +5,24 @@ use crate::state::{ApplyContext, State};
 impl State {
     /// Deletes the records that have expired. This runs before the commands of every log entry.
     pub(in crate::state) fn expire(&mut self, change: &mut ApplyContext) {
-        if self.expire_leaves(change) {
+        if self.issuance.expire_leaves(change) {
             // The leaves that have just expired still get the allowance for clock skew.
-            self.release_fences(change, change.now, |_| true);
+            self.roots.release_fences(change, &self.cluster, &self.issuance, change.now, |_| true);
         }
 
         self.expire_tokens(change);
         self.cluster.expire_join_tokens(change);
-        self.expire_issuers(change);
+        self.issuance.expire_issuers(change);
         self.federation.expire_federation_tokens(change);
-        self.expire_remote_issuers(change);
+        self.issuance.expire_remote_issuers(change);
         self.cluster.expire_agent_tokens(change);
 
         for serial in self.expire_revocations(change) {
-            self.note_revocation_expired(&serial);
+            self.issuance.note_revocation_expired(&serial);
         }
 
         self.expire_revoked_issuers(change);
-        self.expire_jwt_keys(change);
+        self.issuance.expire_jwt_keys(change, &self.cluster);
         self.expire_flows(change);
         self.expire_staged_restore(change);
         self.expire_takeover(change);

@@ -56,7 +56,7 @@ impl State {
         servers: &KnownServers,
     ) -> Result<Outcome, Rejection> {
         if let Some(servers) = self.federation.record_servers_of(change, &self.cluster, name, cluster, servers)? {
-            self.retire_jwt_keys(change, |key| key.datacenter == *name && servers.is_removed(key.node));
+            self.issuance.retire_jwt_keys(change, |key| key.datacenter == *name && servers.is_removed(key.node));
         }
         Ok(Outcome::Done)
     }

@@ -40,7 +40,7 @@ impl State {
             HandbackPart::RemovedDatacenter(removed) => self.merge_removal(change, cluster, removed)?,
             HandbackPart::RevokedServers(all) => self.merge_revoked_servers(change, all)?,
             HandbackPart::Tombstones(all) => self.merge_tombstones(change, all)?,
-            HandbackPart::Issuers(issuers) => self.merge_issuers(change, name, issuers)?,
+            HandbackPart::Issuers(issuers) => self.issuance.merge_issuers(change, &self.roots, name, issuers)?,
             HandbackPart::RevokedIssuers(all) => {
                 self.check_replicated_revoked_issuers(all)?;
                 self.replicate_revoked_issuers(change, all);
@@ -88,7 +88,7 @@ impl State {
         let (mut merged, mut merging) = (self.clone(), change.clone());
         merged.advance_ca_position(position);
         if merged.roots.rotation().is_some_and(|rotation| rotation.id < takeover.revision) {
-            merged.cancel_rotation(&mut merging);
+            merged.roots.cancel_rotation(&mut merging, &merged.cluster, &merged.issuance);
         }
         merged.merge_roots(&mut merging, &takeover.roots, table, &self.lineage_of_copy(position))?;
         for tainted in &controls.tainted {
@@ -100,7 +100,7 @@ impl State {
             merged.cluster.set_halt(&mut merging, true);
         }
         if let Some(active) = table.roots.iter().find(|root| merged.roots.is_active(&root.made.id)) {
-            merged.rotate_if_key_is_lost(&mut merging, &active.made)?;
+            merged.roots.rotate_if_key_is_lost(&mut merging, &merged.cluster, &merged.issuance, &active.made)?;
         }
         (*self, *change) = (merged, merging);
         Ok(Outcome::Done)
@@ -149,9 +149,9 @@ impl State {
         // A root that this primary has activated since the takeover stays active, with a higher activation number.
         match theirs.filter(|_| inherited.contains(&active.made.id)).cloned() {
             Some(root) if root.made.id != active.made.id => {
-                self.cancel_rotation(change);
+                self.roots.cancel_rotation(change, &self.cluster, &self.issuance);
                 let activation = table.activation.max(self.roots.mesh().activation + 1);
-                self.switch_active_root(change, Ca::Mesh, &root, activation);
+                self.roots.switch_active_root(change, &self.cluster, &self.issuance, Ca::Mesh, &root, activation);
                 self.release_issuers_under(change, &root.made.id);
                 self.roots.put_key_kind(change, root.made.key_kind);
                 drop_missing(self, change);

@@ -22,7 +22,7 @@ impl State {
         issuance: &Issuance,
         names: &BTreeSet<LeafName>,
     ) -> Result<Outcome, Rejection> {
-        if let Some(found) = self.issuances().find(&issuance.serial) {
+        if let Some(found) = self.issuance.log().find(&issuance.serial) {
             let is_duplicate = found.issuance.certificate == issuance.certificate;
             let taken = Rejection::SerialTaken { serial: issuance.serial };
             return if is_duplicate { Ok(Outcome::Recorded { sequence: found.sequence }) } else { Err(taken) };
@@ -30,8 +30,8 @@ impl State {
 
         self.check_leaf(change, proposer, issuance)?;
         self.check_grant(issuance)?;
-        self.check_names_of_leaf(issuance, names)?;
-        self.check_quota(&issuance.grant)?;
+        self.issuance.check_names_of_leaf(&self.cluster, issuance, names)?;
+        self.issuance.check_quota(&self.cluster, &issuance.grant)?;
 
         let sequence = self.append_leaf(change, issuance, names);
         self.extend_login_token(change, &issuance.grant);
@@ -49,7 +49,7 @@ impl State {
         let what = || format!("the DNS name list of service `{service}`");
         self.cluster.require_primary("a service's DNS names")?;
         self.cluster.require_readers(&self.federation, SERVICE_NAMES)?;
-        let former = self.named_services().for_service(service).cloned();
+        let former = self.issuance.named_services().for_service(service).cloned();
         let has = former.as_ref().map(|former| &former.names);
         if has == Some(names) || (has.is_none() && names.is_empty()) {
             return Ok(Outcome::Done);
@@ -62,19 +62,19 @@ impl State {
         if former.is_none() {
             change.check_not_recreated(&what(), ServiceNamesKey::new(service).0)?;
         }
-        self.check_name_list(service, names)?;
+        self.issuance.check_name_list(&self.cluster, &self.federation, service, names)?;
         if !names.is_empty() {
             self.check_namespace(service.namespace())?;
         }
         let new: Vec<&LeafName> = names.iter().filter(|name| !has.is_some_and(|has| has.contains(*name))).collect();
         for name in &new {
-            self.check_new_name(change, service, name, takes_over)?;
+            self.issuance.check_new_name(change, service, name, takes_over)?;
         }
         // This must be the last check, so that a rejected command changes nothing. If the cleanup removes any record,
         // the limit check passes.
         if former.is_none() {
-            self.prune_released_names(change);
-            check::has_capacity("services with DNS names", self.named_services().count(), NAMED_SERVICES_MAX)?;
+            self.issuance.prune_released_names(change);
+            check::has_capacity("services with DNS names", self.issuance.named_services().count(), NAMED_SERVICES_MAX)?;
         }
 
         let remote_expiry = self.federation.remote_leaf_expiry(&self.cluster, &self.roots);
@@ -92,11 +92,11 @@ impl State {
         self.cluster.require_primary("a service's DNS names")?;
         self.cluster.require_readers(&self.federation, SERVICE_NAMES)?;
         self.check_namespace(service.namespace())?;
-        self.check_name_list(service, names)?;
+        self.issuance.check_name_list(&self.cluster, &self.federation, service, names)?;
 
         let remote_expiry = self.federation.remote_leaf_expiry(&self.cluster, &self.roots);
         self.assign_names(change, service, names, remote_expiry);
-        check::at_most("services with DNS names", self.named_services().count(), NAMED_SERVICES_MAX)
+        check::at_most("services with DNS names", self.issuance.named_services().count(), NAMED_SERVICES_MAX)
     }
 
     pub(super) fn record_issuer(

@@ -73,8 +73,8 @@ impl State {
     pub(super) fn drop_member(&mut self, change: &mut ApplyContext, member: &Member) {
         self.cluster.delete_member(change, member);
 
-        self.retire_issuers_of(change, member.node);
-        self.retire_own_jwt_keys(change, member.node);
+        self.issuance.retire_issuers_of(change, member.node);
+        self.issuance.retire_own_jwt_keys(change, &self.cluster, member.node);
 
         self.roots.remove_acknowledgement(change, member.node);
         self.roots.remove_refresh_hint(&BundleHost::Server(member.node));

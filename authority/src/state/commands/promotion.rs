@@ -84,6 +84,6 @@ impl State {
         let lost = LostServers::Primary(former.name.clone(), former.cluster);
         self.begin_takeover(change, lost, former.wan_addresses.clone(), position);
         self.roots.share_banned_keys(change, &self.cluster);
-        self.rotate_if_key_is_lost(change, &root.made)
+        self.roots.rotate_if_key_is_lost(change, &self.cluster, &self.issuance, &root.made)
     }
 }

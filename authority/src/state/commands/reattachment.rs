@@ -82,7 +82,7 @@ impl State {
         for name in self.federation.datacenters.clone().keys() {
             self.remove_datacenter(change, name)?;
         }
-        self.cancel_rotation(change);
+        self.roots.cancel_rotation(change, &self.cluster, &self.issuance);
         self.retire_takeover();
         (self.roots.last_rotation, self.roots.taken_back) = (None, None);
         (self.roots.requested_root, self.roots.rotation_period, self.roots.written_config) = (None, None, None);

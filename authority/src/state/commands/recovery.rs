@@ -110,7 +110,7 @@ impl State {
         change.touched.extend(tables);
         change.touch(WatchKey::Roots(Ca::Mesh));
         self.roots.bundle_version.iter_mut().for_each(|version| version.content = Digest([0; 32]));
-        self.update_bundle_sequence(change);
+        self.roots.update_bundle_sequence(change, &self.cluster, &self.issuance);
         self.revisions.modified.extend(change.touched.iter().map(|key| (*key, Revision(change.index))));
     }
 }

@@ -47,14 +47,14 @@ impl State {
             federation::Change::Policies { page, put, deleted } => {
                 self.replicate_policies(change, page.as_ref(), put, deleted);
                 self.replicate_roles(change, page.as_ref(), &[], deleted)?;
-                self.replicate_names(change, page.as_ref(), &[], deleted);
+                self.issuance.replicate_names(change, page.as_ref(), &[], deleted);
                 self.replicate_trust(change, page.as_ref(), (&[], &[]), deleted);
             }
             federation::Change::PoliciesAndRoles { page, put, roles, keys, bundles, deleted, .. }
             | federation::Change::PoliciesAndNames { page, put, roles, keys, bundles, deleted, .. } => {
                 self.replicate_policies(change, page.as_ref(), put, deleted);
                 self.replicate_roles(change, page.as_ref(), roles, deleted)?;
-                self.replicate_names(change, page.as_ref(), &heard.assigned_names(), deleted);
+                self.issuance.replicate_names(change, page.as_ref(), &heard.assigned_names(), deleted);
                 self.replicate_trust(change, page.as_ref(), (keys, bundles), deleted);
             }
             federation::Change::Tokens { page, put, deleted } => {
@@ -109,7 +109,7 @@ impl State {
             ) => {
                 self.check_replicated_policies(put)?;
                 self.check_replicated_roles(roles)?;
-                self.check_replicated_names(&batch.assigned_names())?;
+                self.issuance.check_replicated_names(&batch.assigned_names())?;
                 self.check_replicated_trust(keys, bundles)
             }
             (federation::Change::Tokens { put, .. }, Table::Tokens) => self.check_replicated_tokens(put),
@@ -141,7 +141,7 @@ impl State {
         for id in Vec::from_iter(self.roots.mesh().roots.keys().copied().filter(is_pruned)) {
             self.drop_root(change, &id);
         }
-        self.replicate_roots(change, &ca);
+        self.roots.replicate_roots(change, &self.cluster, &self.issuance, &ca);
 
         // The lost servers of a recovered secondary may have had issuers under roots that its backup lacks.
         let last_sync = self.federation.replication_progress(Table::Ca).heard_at;
@@ -171,7 +171,7 @@ impl State {
     /// Checks the size limits of keys and bundles that are replicated from the primary.
     fn check_replicated_trust(&self, keys: &[JwtKey], bundles: &[FederatedBundle]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, records that the primary has deleted may still be present here.
-        check::at_most("JWT-SVID signing keys", self.jwt_keys_by_key().len() + keys.len(), 2 * JWT_KEYS_MAX)?;
+        check::at_most("JWT-SVID signing keys", self.issuance.jwt_keys_by_key().len() + keys.len(), 2 * JWT_KEYS_MAX)?;
         check::at_most(
             "bundles of other trust domains",
             self.federation.federated_bundles_by_key().len() + bundles.len(),
@@ -192,12 +192,12 @@ impl State {
     ) {
         // The primary's tombstones arrive on another stream, which may lag.
         let tombstone_of = |PolicyId(key): &PolicyId| {
-            let of_key = self.jwt_keys_by_key().get(key).map(|it| Tombstone::from(&**it));
+            let of_key = self.issuance.jwt_keys_by_key().get(key).map(|it| Tombstone::from(&**it));
             of_key.or_else(|| self.federation.federated_bundles_by_key().get(key).map(|it| Tombstone::from(&**it)))
         };
         change.add_tombstones(deleted.iter().filter_map(tombstone_of));
 
-        self.replicate_jwt_keys(change, page, keys, deleted);
+        self.issuance.replicate_jwt_keys(change, page, keys, deleted);
         self.federation.replicate_federated_bundles(change, page, bundles, deleted);
     }
 

@@ -28,7 +28,8 @@ impl State {
         let found = self.trusted_issuers().into_iter().find(|found| found.id == *issuer);
         let found = found.ok_or_else(|| check::not_found(format!("issuer {issuer}")))?;
         if !is_forced {
-            self.check_issuer_unused(issuer, self.remote_issuer(issuer).map(|remote| &remote.datacenter))?;
+            self.issuance
+                .check_issuer_unused(issuer, self.issuance.remote_issuer(issuer).map(|remote| &remote.datacenter))?;
         }
         check::has_capacity("revoked issuers", self.revoked_issuers().count(), REVOKED_ISSUERS_MAX)?;
         self.put_revoked_issuer(change, &found, reason);
@@ -42,10 +43,10 @@ impl State {
 
     fn put_revoked(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {
         // Below feature level 4, this is the only report of a compromised server that a secondary receives.
-        if self.cluster.primary().is_some() && self.issuer(&revoked.issuer).is_some() {
+        if self.cluster.primary().is_some() && self.issuance.issuer(&revoked.issuer).is_some() {
             self.cluster.retire_join_secret(change, Retirement::Compromised);
         }
-        self.retire_issuer(change, &revoked.issuer);
+        self.issuance.retire_issuer(change, &revoked.issuer);
         if self.cluster.primary().is_none() && self.roots.mesh().find(&revoked.root).is_none() {
             self.roots.mark_root_revoked(change, &revoked.root);
         }
@@ -95,8 +96,9 @@ impl State {
     /// A revoked leaf is no longer in use, does not delay the pruning of its root, and may have a compromised key.
     fn note_revoked_leaves(&mut self, change: &mut ApplyContext, revocations: &[Arc<Revocation>]) {
         for revocation in revocations {
-            if let Some(root) = self.note_revoked(&revocation.serial) {
-                self.release_fences(change, Timestamp::EPOCH, |fenced| *fenced == root);
+            if let Some(root) = self.issuance.note_revoked(&revocation.serial) {
+                self.roots
+                    .release_fences(change, &self.cluster, &self.issuance, Timestamp::EPOCH, |fenced| *fenced == root);
             }
             self.ban_compromised_acme_key(&revocation.serial, &revocation.reason);
         }

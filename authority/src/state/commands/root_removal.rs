@@ -38,7 +38,13 @@ impl State {
             let is_compromised = self.is_root_compromised(&root);
             if self.cluster.supports(EXPOSURE) {
                 let has_revoked_issuer = self.revoked_issuers().all().any(|revoked| revoked.root == *id);
-                self.record_departure(change, &root, is_compromised || has_revoked_issuer);
+                self.roots.record_departure(
+                    change,
+                    &self.cluster,
+                    &self.issuance,
+                    &root,
+                    is_compromised || has_revoked_issuer,
+                );
             }
 
             // A root whose rotation is rolled back before activation leaves the trust bundle without being tainted, so
@@ -56,8 +62,8 @@ impl State {
         }
 
         self.roots.remove_mesh_root(change, id);
-        self.remove_issuers_under(change, id);
-        self.remove_remote_issuers_under(change, id);
+        self.issuance.remove_issuers_under(change, id);
+        self.issuance.remove_remote_issuers_under(change, id);
         self.announce_crl_withdrawal(change);
         self.remove_needless_revoked_issuers(change, id, &was_trusted);
     }

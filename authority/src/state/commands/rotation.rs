@@ -16,7 +16,7 @@ impl State {
         change: &mut ApplyContext,
         activation: u64,
     ) -> Result<Outcome, Rejection> {
-        if let Some(root) = self.activate_pending_root(change, activation)? {
+        if let Some(root) = self.roots.activate_pending_root(change, &self.cluster, &self.issuance, activation)? {
             self.release_issuers_under(change, &root);
         }
         Ok(Outcome::Done)
@@ -30,7 +30,14 @@ impl State {
         expected: Revision,
         expected_active: Option<&KeyId>,
     ) -> Result<Outcome, Rejection> {
-        let has_switched = self.activate_prepared_root(change, (ca, id), expected, expected_active)?;
+        let has_switched = self.roots.activate_prepared_root(
+            change,
+            &self.cluster,
+            &self.issuance,
+            (ca, id),
+            expected,
+            expected_active,
+        )?;
 
         if has_switched && ca == Ca::Mesh {
             self.release_issuers_under(change, id);

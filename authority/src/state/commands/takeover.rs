@@ -43,7 +43,7 @@ impl State {
     /// Records that the lost servers can sign under a root, and may have issued certificates under it.
     fn inherit_root(&mut self, id: &KeyId) {
         self.add_root_of_lost_servers(id);
-        self.mark_unlogged(id);
+        self.roots.mark_unlogged(&self.cluster, &self.issuance, id);
     }
 
     pub(super) fn restore_root_key(

@@ -46,7 +46,7 @@ impl State {
                     self.delete_token(change, *accessor)?;
                 }
             }
-            Withdrawn::JwtKey(id) => self.remove_jwt_keys(change, |key| key.public_key.id == *id),
+            Withdrawn::JwtKey(id) => self.issuance.remove_jwt_keys(change, |key| key.public_key.id == *id),
             Withdrawn::Partner { trust_domain, came_at } => {
                 if self.federation.federated_bundle(trust_domain).is_some_and(|it| !self.was_added_again(it, *came_at))
                 {
@@ -58,7 +58,7 @@ impl State {
             Withdrawn::Root(id) => {
                 self.roots.ban_root_key(change, &self.cluster, id);
                 if self.roots.mesh().find(id).is_some_and(|root| root.phase == RootPhase::Prepared) {
-                    self.cancel_rotation(change);
+                    self.roots.cancel_rotation(change, &self.cluster, &self.issuance);
                 }
                 if self.roots.mesh().find(id).is_some_and(|root| root.phase != RootPhase::Active) {
                     self.drop_root(change, id);

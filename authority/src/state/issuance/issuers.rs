@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::IssuanceState;
 use crate::{
     exposure::IssuerSummary,
     id::{KeyId, NodeId},
@@ -10,40 +11,42 @@ use crate::{
     key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
     outcome::{Outcome, Rejection, WatchKey},
     root::Root,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, State, check},
     time::Timestamp,
 };
 
-impl State {
+impl IssuanceState {
     pub fn issuer(&self, id: &KeyId) -> Option<&Arc<Issuer>> {
-        self.issuance.issuers.get(id)
+        self.issuers.get(id)
     }
 
     /// Returns all unexpired issuers, ordered by ID.
     pub fn issuers(&self) -> impl Iterator<Item = &Arc<Issuer>> {
-        self.issuance.issuers.values()
+        self.issuers.values()
     }
 
     /// Returns the pending requests for issuers, ordered by node ID.
     pub fn issuer_requests(&self) -> impl Iterator<Item = &Arc<IssuerRequest>> {
-        self.issuance.issuer_requests.values()
+        self.issuer_requests.values()
     }
 
     /// Returns whether a server has a live, unexpired issuer under a root.
-    pub fn has_issuer(&self, node: NodeId, root: &KeyId) -> bool {
-        self.issuance.issuers.values().any(|issuer| {
+    pub fn has_issuer(&self, cluster: &ClusterState, node: NodeId, root: &KeyId) -> bool {
+        self.issuers.values().any(|issuer| {
             issuer.node == node
                 && issuer.root == *root
                 && issuer.phase == IssuerPhase::Live
-                && issuer.not_after > self.now()
+                && issuer.not_after > cluster.now()
         })
     }
 
-    pub(in crate::state) fn current_issuers(&self) -> impl Iterator<Item = IssuerSummary> {
-        let own =
-            self.cluster.identity().into_iter().flat_map(|cluster| {
-                self.issuers().map(|it| (it.id, it.root, &cluster.datacenter, it.node, it.not_after))
-            });
+    pub(in crate::state) fn current_issuers<'a>(
+        &'a self,
+        cluster: &'a ClusterState,
+    ) -> impl Iterator<Item = IssuerSummary> {
+        let own = cluster.identity().into_iter().flat_map(|identity| {
+            self.issuers().map(|it| (it.id, it.root, &identity.datacenter, it.node, it.not_after))
+        });
         let remote = self.remote_issuers().map(|it| (it.id, it.root, &it.datacenter, it.node, it.not_after));
         own.chain(remote).map(|(id, root, datacenter, node, not_after)| IssuerSummary {
             id,
@@ -54,6 +57,68 @@ impl State {
         })
     }
 
+    pub(super) fn check_issuer_dates(
+        &self,
+        change: &ApplyContext,
+        root: &Root,
+        not_before: Timestamp,
+        not_after: Timestamp,
+    ) -> Result<(), Rejection> {
+        let is_within = not_before >= root.made.not_before && not_after <= root.made.not_after;
+        if is_within && not_before <= not_after && not_after > change.now {
+            return Ok(());
+        }
+        let reason = "it is not within the root's validity period, or the certificate has expired".into();
+        Err(Rejection::DatesRefused { not_before, not_after, reason })
+    }
+
+    pub(in crate::state) fn retire_issuers_of(&mut self, change: &mut ApplyContext, node: NodeId) {
+        if self.issuer_requests.remove(&node).is_some() {
+            change.touch(WatchKey::Issuers);
+        }
+        self.retire_issuers(change, |issuer| issuer.node == node);
+    }
+
+    /// Retires a revoked issuer. The issuer stops signing, and its server requests a new one.
+    pub(in crate::state) fn retire_issuer(&mut self, change: &mut ApplyContext, id: &KeyId) {
+        self.retire_issuers(change, |issuer| issuer.id == *id);
+    }
+
+    pub(in crate::state) fn retire_issuers(&mut self, change: &mut ApplyContext, is_meant: impl Fn(&Issuer) -> bool) {
+        let live = self.issuers.values().filter(|issuer| issuer.phase == IssuerPhase::Live && is_meant(issuer));
+        let live: Vec<_> = live.cloned().collect();
+        for issuer in live {
+            let mut issuer = Issuer::clone(&issuer);
+            (issuer.phase, issuer.modified) = (IssuerPhase::Retired, change.revision());
+            self.issuers.insert(issuer.id, Arc::new(issuer));
+            change.touch(WatchKey::Issuers);
+        }
+    }
+
+    /// Removes the issuers and issuer requests under a root that is leaving the trust bundle.
+    pub(in crate::state) fn remove_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
+        let issuers: Vec<KeyId> = self.issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
+        let requests: Vec<NodeId> =
+            self.issuer_requests.values().filter(|it| it.root == *root).map(|it| it.node).collect();
+        if !issuers.is_empty() || !requests.is_empty() {
+            change.touch(WatchKey::Issuers);
+        }
+        issuers.iter().for_each(|id| drop(self.issuers.remove(id)));
+        requests.iter().for_each(|node| drop(self.issuer_requests.remove(node)));
+    }
+
+    pub(in crate::state) fn expire_issuers(&mut self, change: &mut ApplyContext) {
+        let now = change.ended_by;
+        let ended: Vec<KeyId> =
+            self.issuers.values().filter(|issuer| issuer.not_after < now).map(|issuer| issuer.id).collect();
+        for id in ended {
+            self.issuers.remove(&id);
+            change.touch(WatchKey::Issuers);
+        }
+    }
+}
+
+impl State {
     pub(in crate::state) fn request_issuer(
         &mut self,
         change: &mut ApplyContext,
@@ -105,7 +170,7 @@ impl State {
         check::der("the issuer's certificate", &signed.certificate, CERTIFICATE_BYTES_MAX)?;
         let root = self.roots.signing_root(&request.root)?;
         let (not_before, not_after) = (signed.not_before, signed.not_after);
-        self.check_issuer_dates(change, &root, not_before, not_after)?;
+        self.issuance.check_issuer_dates(change, &root, not_before, not_after)?;
         self.replace_issuers(change, &request);
         let issuer = Issuer {
             id: request.key,
@@ -125,76 +190,14 @@ impl State {
         Ok(Some(request.key))
     }
 
-    pub(super) fn check_issuer_dates(
-        &self,
-        change: &ApplyContext,
-        root: &Root,
-        not_before: Timestamp,
-        not_after: Timestamp,
-    ) -> Result<(), Rejection> {
-        let is_within = not_before >= root.made.not_before && not_after <= root.made.not_after;
-        if is_within && not_before <= not_after && not_after > change.now {
-            return Ok(());
-        }
-        let reason = "it is not within the root's validity period, or the certificate has expired".into();
-        Err(Rejection::DatesRefused { not_before, not_after, reason })
-    }
-
     /// Retires the issuers that the requested one replaces. If verifiers enforce CRLs, the new issuer is pending, and
     /// the current one keeps signing until they have the new CRL.
     fn replace_issuers(&mut self, change: &mut ApplyContext, request: &IssuerRequest) {
         let must_wait = self.has_crl_subscribers();
         let crls = self.crls().clone();
 
-        self.retire_issuers(change, |old| {
+        self.issuance.retire_issuers(change, |old| {
             (old.node, old.root) == (request.node, request.root) && (!must_wait || crls.is_pending(&old.id))
         });
-    }
-
-    pub(in crate::state) fn retire_issuers_of(&mut self, change: &mut ApplyContext, node: NodeId) {
-        if self.issuance.issuer_requests.remove(&node).is_some() {
-            change.touch(WatchKey::Issuers);
-        }
-        self.retire_issuers(change, |issuer| issuer.node == node);
-    }
-
-    /// Retires a revoked issuer. The issuer stops signing, and its server requests a new one.
-    pub(in crate::state) fn retire_issuer(&mut self, change: &mut ApplyContext, id: &KeyId) {
-        self.retire_issuers(change, |issuer| issuer.id == *id);
-    }
-
-    pub(in crate::state) fn retire_issuers(&mut self, change: &mut ApplyContext, is_meant: impl Fn(&Issuer) -> bool) {
-        let live =
-            self.issuance.issuers.values().filter(|issuer| issuer.phase == IssuerPhase::Live && is_meant(issuer));
-        let live: Vec<_> = live.cloned().collect();
-        for issuer in live {
-            let mut issuer = Issuer::clone(&issuer);
-            (issuer.phase, issuer.modified) = (IssuerPhase::Retired, change.revision());
-            self.issuance.issuers.insert(issuer.id, Arc::new(issuer));
-            change.touch(WatchKey::Issuers);
-        }
-    }
-
-    /// Removes the issuers and issuer requests under a root that is leaving the trust bundle.
-    pub(in crate::state) fn remove_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
-        let issuers: Vec<KeyId> =
-            self.issuance.issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
-        let requests: Vec<NodeId> =
-            self.issuance.issuer_requests.values().filter(|it| it.root == *root).map(|it| it.node).collect();
-        if !issuers.is_empty() || !requests.is_empty() {
-            change.touch(WatchKey::Issuers);
-        }
-        issuers.iter().for_each(|id| drop(self.issuance.issuers.remove(id)));
-        requests.iter().for_each(|node| drop(self.issuance.issuer_requests.remove(node)));
-    }
-
-    pub(in crate::state) fn expire_issuers(&mut self, change: &mut ApplyContext) {
-        let now = change.ended_by;
-        let ended: Vec<KeyId> =
-            self.issuance.issuers.values().filter(|issuer| issuer.not_after < now).map(|issuer| issuer.id).collect();
-        for id in ended {
-            self.issuance.issuers.remove(&id);
-            change.touch(WatchKey::Issuers);
-        }
     }
 }

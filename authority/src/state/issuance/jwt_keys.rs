@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use uuid::Uuid;
 
+use super::IssuanceState;
 use crate::{
     acl::PolicyId,
     command::Command,
@@ -14,7 +15,7 @@ use crate::{
     levels::COMPROMISED_JWT_KEYS,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, State, check, replicated_records::replicate_records},
+    state::{ApplyContext, ClusterState, State, check, replicated_records::replicate_records},
     tombstone::Withdrawn,
     trust::{
         JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD, JWT_SVID_TTL_MAX, JwtKey, KEYS_PER_SERVER_MAX,
@@ -26,20 +27,20 @@ use crate::{
 /// federation.
 pub(in crate::state) const JWT_KEYS_MAX: usize = 4096;
 
-impl State {
+impl IssuanceState {
     /// Returns the published JWT-SVID signing keys of all datacenters.
     pub fn jwt_keys(&self) -> impl Iterator<Item = &Arc<JwtKey>> {
-        self.issuance.jwt_keys.values()
+        self.jwt_keys.values()
     }
 
     pub fn jwt_key(&self, id: &KeyId) -> Option<&Arc<JwtKey>> {
-        self.issuance.jwt_keys.get(&JwtKey::key_of(id))
+        self.jwt_keys.get(&JwtKey::key_of(id))
     }
 
     /// Returns the JWT-SVID signing keys that this secondary already publishes but has not yet confirmed to the
     /// primary.
-    pub fn jwt_keys_to_confirm(&self) -> Vec<KeyId> {
-        let Some(own) = self.cluster.identity().map(|cluster| &cluster.datacenter) else { return Vec::new() };
+    pub fn jwt_keys_to_confirm(&self, cluster: &ClusterState) -> Vec<KeyId> {
+        let Some(own) = cluster.identity().map(|identity| &identity.datacenter) else { return Vec::new() };
         let waiting = self.jwt_keys().filter(|key| key.unconfirmed.contains(own));
         waiting.map(|key| key.public_key.id).collect()
     }
@@ -52,9 +53,119 @@ impl State {
     }
 
     pub(crate) const fn jwt_keys_by_key(&self) -> &OrdMap<Uuid, Arc<JwtKey>> {
-        &self.issuance.jwt_keys
+        &self.jwt_keys
     }
 
+    /// Records that another datacenter now publishes this JWT-SVID signing key.
+    pub(in crate::state) fn confirm_jwt_key(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &KeyId,
+        datacenter: &Name,
+    ) -> Outcome {
+        if let Some(mut key) = self.jwt_key(id).map(|key| JwtKey::clone(key))
+            && key.unconfirmed.remove(datacenter)
+        {
+            self.write_jwt_key(change, key);
+        }
+        Outcome::Done
+    }
+
+    pub(in crate::state) fn delete_jwt_key(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        id: &KeyId,
+    ) -> Result<Outcome, Rejection> {
+        cluster.require_primary("a JWT-SVID signing key")?;
+        self.remove_jwt_keys(change, |key| key.public_key.id == *id);
+        Ok(Outcome::Done)
+    }
+
+    fn write_jwt_key(&mut self, change: &mut ApplyContext, mut key: JwtKey) {
+        key.modified = change.revision();
+        change.record_for_replication(Table::Policies, key.key());
+        self.jwt_keys.insert(key.key(), Arc::new(key));
+        change.touch(WatchKey::JwtKeys);
+    }
+
+    pub(in crate::state) fn remove_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
+        let gone: Vec<Uuid> = self.jwt_keys().filter(|key| is_gone(key)).map(|key| key.key()).collect();
+        for key in gone {
+            if let Some(removed) = self.jwt_keys.remove(&key) {
+                change.add_tombstone((&*removed).into());
+            }
+            change.record_for_replication(Table::Policies, key);
+            change.touch(WatchKey::JwtKeys);
+        }
+    }
+
+    /// Retires the JWT-SVID signing keys of removed servers. The keys stop signing immediately but stay published until
+    /// the JWT-SVIDs that they signed have expired.
+    pub(in crate::state) fn retire_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
+        let (now, published_until) = (change.now, change.now.plus(JWT_SVID_TTL_MAX));
+        let is_live = |key: &JwtKey| key.signs_until > now || key.not_after > published_until;
+        let gone: Vec<Arc<JwtKey>> = self.jwt_keys().filter(|key| is_gone(key) && is_live(key)).cloned().collect();
+        for key in gone {
+            let (signs_until, not_after) = (key.signs_until.min(now), key.not_after.min(published_until));
+            self.write_jwt_key(change, JwtKey { signs_until, not_after, ..JwtKey::clone(&key) });
+        }
+    }
+
+    /// Retires the JWT-SVID signing keys of a removed local server if this datacenter is the primary. Removals in other
+    /// datacenters are handled when those datacenters report their server lists.
+    pub(in crate::state) fn retire_own_jwt_keys(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        node: NodeId,
+    ) {
+        let own =
+            cluster.identity().filter(|_| cluster.primary().is_none()).map(|identity| identity.datacenter.clone());
+        if let Some(own) = own {
+            self.retire_jwt_keys(change, |key| key.datacenter == own && key.node == node);
+        }
+    }
+
+    /// Deletes a compromised server's keys immediately, which invalidates every JWT-SVID that they signed. An attacker
+    /// with the server's disk could sign with them.
+    pub(in crate::state) fn distrust_jwt_keys(&mut self, change: &mut ApplyContext, datacenter: &Name, node: NodeId) {
+        self.remove_jwt_keys(change, |key| key.datacenter == *datacenter && key.node == node);
+    }
+
+    /// Retires a removed datacenter's JWT-SVID signing keys, and stops waiting for that datacenter to confirm that it
+    /// publishes other keys.
+    pub(in crate::state) fn remove_jwt_publisher(&mut self, change: &mut ApplyContext, datacenter: &Name) {
+        self.retire_jwt_keys(change, |key| key.datacenter == *datacenter);
+        let waiting = self.jwt_keys().filter(|key| key.unconfirmed.contains(datacenter));
+        let waiting: Vec<KeyId> = waiting.map(|key| key.public_key.id).collect();
+        for id in waiting {
+            self.confirm_jwt_key(change, &id, datacenter);
+        }
+    }
+
+    /// Deletes expired JWT-SVID signing keys. Only the primary does this, and secondaries replicate each deletion.
+    pub(in crate::state) fn expire_jwt_keys(&mut self, change: &mut ApplyContext, cluster: &ClusterState) {
+        if cluster.primary().is_none() && !self.jwt_keys.is_empty() {
+            let now = change.ended_by;
+            self.remove_jwt_keys(change, |key| key.not_after < now);
+        }
+    }
+
+    pub(in crate::state) fn replicate_jwt_keys(
+        &mut self,
+        change: &mut ApplyContext,
+        page: Option<&Page>,
+        put: &[JwtKey],
+        deleted: &[PolicyId],
+    ) {
+        if replicate_records(&mut self.jwt_keys, change.revision(), page, put, deleted) {
+            change.touch(WatchKey::JwtKeys);
+        }
+    }
+}
+
+impl State {
     pub(in crate::state) fn publish_jwt_key(
         &mut self,
         change: &mut ApplyContext,
@@ -63,7 +174,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.cluster.require_primary("a JWT-SVID signing key")?;
         let (datacenter, node, id) = (&wanted.datacenter, wanted.node, wanted.public_key.id);
-        if let Some(found) = self.jwt_key(&id) {
+        if let Some(found) = self.issuance.jwt_key(&id) {
             let is_same = found.datacenter == *datacenter && found.node == node;
             let taken = || Rejection::AlreadyExists { what: format!("the JWT-SVID signing key {id}") };
             return if is_same { Ok(Outcome::Done) } else { Err(taken()) };
@@ -92,7 +203,7 @@ impl State {
         }
         check::der("the public key", &wanted.public_key.spki, PUBLIC_KEY_BYTES_MAX)?;
         check::has_capacity("JWT-SVID signing keys", self.issuance.jwt_keys.len(), JWT_KEYS_MAX)?;
-        let own = self.jwt_keys().filter(|key| key.datacenter == *datacenter && key.node == node).count();
+        let own = self.issuance.jwt_keys().filter(|key| key.datacenter == *datacenter && key.node == node).count();
         check::has_capacity("JWT-SVID signing keys of one server", own, KEYS_PER_SERVER_MAX)?;
         let signs_until = change.now.plus(JWT_KEY_SIGNING_PERIOD);
         let key = JwtKey {
@@ -102,112 +213,7 @@ impl State {
             created: change.revision(),
             ..wanted.clone()
         };
-        self.write_jwt_key(change, key);
+        self.issuance.write_jwt_key(change, key);
         Ok(Outcome::Done)
-    }
-
-    /// Records that another datacenter now publishes this JWT-SVID signing key.
-    pub(in crate::state) fn confirm_jwt_key(
-        &mut self,
-        change: &mut ApplyContext,
-        id: &KeyId,
-        datacenter: &Name,
-    ) -> Outcome {
-        if let Some(mut key) = self.jwt_key(id).map(|key| JwtKey::clone(key))
-            && key.unconfirmed.remove(datacenter)
-        {
-            self.write_jwt_key(change, key);
-        }
-        Outcome::Done
-    }
-
-    pub(in crate::state) fn delete_jwt_key(
-        &mut self,
-        change: &mut ApplyContext,
-        id: &KeyId,
-    ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("a JWT-SVID signing key")?;
-        self.remove_jwt_keys(change, |key| key.public_key.id == *id);
-        Ok(Outcome::Done)
-    }
-
-    fn write_jwt_key(&mut self, change: &mut ApplyContext, mut key: JwtKey) {
-        key.modified = change.revision();
-        change.record_for_replication(Table::Policies, key.key());
-        self.issuance.jwt_keys.insert(key.key(), Arc::new(key));
-        change.touch(WatchKey::JwtKeys);
-    }
-
-    pub(in crate::state) fn remove_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
-        let gone: Vec<Uuid> = self.jwt_keys().filter(|key| is_gone(key)).map(|key| key.key()).collect();
-        for key in gone {
-            if let Some(removed) = self.issuance.jwt_keys.remove(&key) {
-                change.add_tombstone((&*removed).into());
-            }
-            change.record_for_replication(Table::Policies, key);
-            change.touch(WatchKey::JwtKeys);
-        }
-    }
-
-    /// Retires the JWT-SVID signing keys of removed servers. The keys stop signing immediately but stay published until
-    /// the JWT-SVIDs that they signed have expired.
-    pub(in crate::state) fn retire_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
-        let (now, published_until) = (change.now, change.now.plus(JWT_SVID_TTL_MAX));
-        let is_live = |key: &JwtKey| key.signs_until > now || key.not_after > published_until;
-        let gone: Vec<Arc<JwtKey>> = self.jwt_keys().filter(|key| is_gone(key) && is_live(key)).cloned().collect();
-        for key in gone {
-            let (signs_until, not_after) = (key.signs_until.min(now), key.not_after.min(published_until));
-            self.write_jwt_key(change, JwtKey { signs_until, not_after, ..JwtKey::clone(&key) });
-        }
-    }
-
-    /// Retires the JWT-SVID signing keys of a removed local server if this datacenter is the primary. Removals in other
-    /// datacenters are handled when those datacenters report their server lists.
-    pub(in crate::state) fn retire_own_jwt_keys(&mut self, change: &mut ApplyContext, node: NodeId) {
-        let own = self
-            .cluster
-            .identity()
-            .filter(|_| self.cluster.primary().is_none())
-            .map(|cluster| cluster.datacenter.clone());
-        if let Some(own) = own {
-            self.retire_jwt_keys(change, |key| key.datacenter == own && key.node == node);
-        }
-    }
-
-    /// Deletes a compromised server's keys immediately, which invalidates every JWT-SVID that they signed. An attacker
-    /// with the server's disk could sign with them.
-    pub(in crate::state) fn distrust_jwt_keys(&mut self, change: &mut ApplyContext, datacenter: &Name, node: NodeId) {
-        self.remove_jwt_keys(change, |key| key.datacenter == *datacenter && key.node == node);
-    }
-
-    /// Retires a removed datacenter's JWT-SVID signing keys, and stops waiting for that datacenter to confirm that it
-    /// publishes other keys.
-    pub(in crate::state) fn remove_jwt_publisher(&mut self, change: &mut ApplyContext, datacenter: &Name) {
-        self.retire_jwt_keys(change, |key| key.datacenter == *datacenter);
-        let waiting = self.jwt_keys().filter(|key| key.unconfirmed.contains(datacenter));
-        let waiting: Vec<KeyId> = waiting.map(|key| key.public_key.id).collect();
-        for id in waiting {
-            self.confirm_jwt_key(change, &id, datacenter);
-        }
-    }
-
-    /// Deletes expired JWT-SVID signing keys. Only the primary does this, and secondaries replicate each deletion.
-    pub(in crate::state) fn expire_jwt_keys(&mut self, change: &mut ApplyContext) {
-        if self.cluster.primary().is_none() && !self.issuance.jwt_keys.is_empty() {
-            let now = change.ended_by;
-            self.remove_jwt_keys(change, |key| key.not_after < now);
-        }
-    }
-
-    pub(in crate::state) fn replicate_jwt_keys(
-        &mut self,
-        change: &mut ApplyContext,
-        page: Option<&Page>,
-        put: &[JwtKey],
-        deleted: &[PolicyId],
-    ) {
-        if replicate_records(&mut self.issuance.jwt_keys, change.revision(), page, put, deleted) {
-            change.touch(WatchKey::JwtKeys);
-        }
     }
 }

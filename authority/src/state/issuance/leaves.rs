@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use super::IssuanceState;
 use crate::{
     acme::{AcmeRevocation, COMPROMISED_KEY_TTL, KEY_COMPROMISE},
     id::{KeyId, NodeId, Serial},
@@ -14,27 +15,27 @@ use crate::{
     levels::QUOTAS,
     outcome::{Rejection, WatchKey},
     root::RootPhase,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, RootsState, State, check},
     x509::leaf_name::LeafName,
 };
 
 /// Maximum length of `NAMESPACE/NAME` in Kubernetes.
 pub(in crate::state) const OBJECT_NAME_BYTES_MAX: usize = 63 + 1 + 253;
 
-impl State {
-    pub const fn issuances(&self) -> &IssuanceLog {
-        &self.issuance.issuances
+impl IssuanceState {
+    pub const fn log(&self) -> &IssuanceLog {
+        &self.issuances
     }
 
     /// Checks that neither the datacenter nor `grant` has reached its limit on unexpired certificates. A server calls
     /// this before it signs, so that a request over a limit costs no signature and no log entry.
-    pub fn check_issuance_limits(&self, grant: &Arc<Grant>) -> Result<(), Rejection> {
+    pub fn check_issuance_limits(&self, cluster: &ClusterState, grant: &Arc<Grant>) -> Result<(), Rejection> {
         self.check_issuance_capacity()?;
-        self.check_quota(grant)
+        self.check_quota(cluster, grant)
     }
 
     pub(in crate::state) fn acme_revocation(&self, serial: &Serial, reason: &str) -> Option<AcmeRevocation> {
-        let issuance = &self.issuance.issuances.find(serial)?.issuance;
+        let issuance = &self.issuances.find(serial)?.issuance;
         let (credential, service) = issuance.acme_owner()?;
         // An operator's reason is free text, such as "key compromise".
         let letters = |text: &str| text.to_ascii_lowercase().replace([' ', '-', '_'], "");
@@ -44,15 +45,11 @@ impl State {
     }
 
     fn check_issuance_capacity(&self) -> Result<(), Rejection> {
-        check::has_capacity("unexpired certificates", self.issuance.issuances.unexpired(), ISSUANCES_MAX)
+        check::has_capacity("unexpired certificates", self.issuances.unexpired(), ISSUANCES_MAX)
     }
 
-    pub(in crate::state) fn check_quota(&self, grant: &Arc<Grant>) -> Result<(), Rejection> {
-        if self.cluster.supports(QUOTAS) {
-            check_token_quota(grant, self.issuance.issuances.count_for_grant(grant))
-        } else {
-            Ok(())
-        }
+    pub(in crate::state) fn check_quota(&self, cluster: &ClusterState, grant: &Arc<Grant>) -> Result<(), Rejection> {
+        if cluster.supports(QUOTAS) { check_token_quota(grant, self.issuances.count_for_grant(grant)) } else { Ok(()) }
     }
 
     fn check_deadline(&self, change: &ApplyContext, issuance: &Issuance) -> Result<(), Rejection> {
@@ -68,6 +65,57 @@ impl State {
         Ok(())
     }
 
+    /// Checks a leaf's validity period. The leaf must have been signed at most `DEADLINE_MAX` ago, must already be
+    /// valid according to the servers' clocks, and must expire within `LeafCertTTL` of cluster time.
+    fn check_dates(
+        &self,
+        change: &ApplyContext,
+        cluster: &ClusterState,
+        roots: &RootsState,
+        issuance: &Issuance,
+    ) -> Result<(), Rejection> {
+        if issuance.not_after <= change.now {
+            return Err(dates_refused(issuance, "the certificate has expired"));
+        }
+        let clocks = cluster.clock().to_wall_time(change.now);
+        if issuance.not_before > clocks {
+            return Err(dates_refused(issuance, "the certificate is not valid yet"));
+        }
+        if issuance.not_before.plus(BACKDATING + DEADLINE_MAX) < clocks
+            && self.issuers.get(&issuance.issuer).is_none_or(|issuer| issuer.not_before != issuance.not_before)
+        {
+            return Err(dates_refused(issuance, "the certificate was signed too long ago"));
+        }
+        // The signer's cluster time may be ahead of the entry's timestamp, by as much as `not_before` is behind that
+        // timestamp.
+        let signed_at = if cluster.clock().ahead.is_zero() { issuance.not_before } else { change.now };
+        if issuance.not_after > signed_at.plus(roots.leaf_ttl().saturating_add(BACKDATING)) {
+            return Err(dates_refused(issuance, "the certificate's lifetime would exceed LeafCertTTL"));
+        }
+        Ok(())
+    }
+
+    /// Counts a leaf as revoked. Returns its root if that changes the counts of a known issuer.
+    pub(in crate::state) fn note_revoked(&mut self, serial: &Serial) -> Option<KeyId> {
+        let issuer = self.issuances.note_revoked(serial)?;
+        self.issuers.get(&issuer).map(|issuer| issuer.root)
+    }
+
+    pub(in crate::state) fn note_revocation_expired(&mut self, serial: &Serial) {
+        self.issuances.note_revocation_ended(serial);
+    }
+
+    /// Returns whether any leaf has expired.
+    pub(in crate::state) fn expire_leaves(&mut self, change: &mut ApplyContext) -> bool {
+        let has_expired = self.issuances.expire(change.ended_by);
+        if has_expired {
+            change.touch(WatchKey::Issuances);
+        }
+        has_expired
+    }
+}
+
+impl State {
     fn check_issuer(&self, proposer: NodeId, issuance: &Issuance) -> Result<(), Rejection> {
         let refused = |reason: &str| Rejection::IssuerRefused { issuer: issuance.issuer, reason: reason.into() };
         let issuer = self
@@ -99,30 +147,6 @@ impl State {
         Ok(())
     }
 
-    /// Checks a leaf's validity period. The leaf must have been signed at most `DEADLINE_MAX` ago, must already be
-    /// valid according to the servers' clocks, and must expire within `LeafCertTTL` of cluster time.
-    fn check_dates(&self, change: &ApplyContext, issuance: &Issuance) -> Result<(), Rejection> {
-        if issuance.not_after <= change.now {
-            return Err(dates_refused(issuance, "the certificate has expired"));
-        }
-        let clocks = self.cluster.clock().to_wall_time(change.now);
-        if issuance.not_before > clocks {
-            return Err(dates_refused(issuance, "the certificate is not valid yet"));
-        }
-        if issuance.not_before.plus(BACKDATING + DEADLINE_MAX) < clocks
-            && self.issuance.issuers.get(&issuance.issuer).is_none_or(|issuer| issuer.not_before != issuance.not_before)
-        {
-            return Err(dates_refused(issuance, "the certificate was signed too long ago"));
-        }
-        // The signer's cluster time may be ahead of the entry's timestamp, by as much as `not_before` is behind that
-        // timestamp.
-        let signed_at = if self.cluster.clock().ahead.is_zero() { issuance.not_before } else { change.now };
-        if issuance.not_after > signed_at.plus(self.roots.leaf_ttl().saturating_add(BACKDATING)) {
-            return Err(dates_refused(issuance, "the certificate's lifetime would exceed LeafCertTTL"));
-        }
-        Ok(())
-    }
-
     /// Checks everything about a new leaf except its grant and its names.
     pub(in crate::state) fn check_leaf(
         &self,
@@ -130,7 +154,7 @@ impl State {
         proposer: NodeId,
         issuance: &Issuance,
     ) -> Result<(), Rejection> {
-        self.check_deadline(change, issuance)?;
+        self.issuance.check_deadline(change, issuance)?;
 
         if self.cluster.is_halted() {
             return Err(Rejection::Halted);
@@ -138,12 +162,12 @@ impl State {
         if self.cluster.clock().is_too_far_ahead() {
             return Err(dates_refused(issuance, "cluster time is more than a day ahead of the servers' clocks"));
         }
-        self.check_issuance_capacity()?;
+        self.issuance.check_issuance_capacity()?;
 
         check_serial(&issuance.serial)?;
         check_holder(proposer, &issuance.holder)?;
         self.check_issuer(proposer, issuance)?;
-        self.check_dates(change, issuance)
+        self.issuance.check_dates(change, &self.cluster, &self.roots, issuance)
     }
 
     /// Adds a leaf to the issuance log, and returns its sequence number.
@@ -162,25 +186,6 @@ impl State {
             self.issuance.issuances.note_revoked(&issuance.serial);
         }
         sequence
-    }
-
-    /// Counts a leaf as revoked. Returns its root if that changes the counts of a known issuer.
-    pub(in crate::state) fn note_revoked(&mut self, serial: &Serial) -> Option<KeyId> {
-        let issuer = self.issuance.issuances.note_revoked(serial)?;
-        self.issuance.issuers.get(&issuer).map(|issuer| issuer.root)
-    }
-
-    pub(in crate::state) fn note_revocation_expired(&mut self, serial: &Serial) {
-        self.issuance.issuances.note_revocation_ended(serial);
-    }
-
-    /// Returns whether any leaf has expired.
-    pub(in crate::state) fn expire_leaves(&mut self, change: &mut ApplyContext) -> bool {
-        let has_expired = self.issuance.issuances.expire(change.ended_by);
-        if has_expired {
-            change.touch(WatchKey::Issuances);
-        }
-        has_expired
     }
 }
 

@@ -2,35 +2,66 @@
 
 use std::sync::Arc;
 
+use super::IssuanceState;
 use crate::{
     federation::{REMOTE_ISSUERS_MAX, REMOTE_ISSUERS_PER_SERVER_MAX, RemoteIssuer},
     id::KeyId,
     key::CERTIFICATE_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, RootsState, State, check},
 };
 
-impl State {
+impl IssuanceState {
     /// Returns the unexpired issuers that were signed for other datacenters, ordered by ID.
     pub fn remote_issuers(&self) -> impl Iterator<Item = &Arc<RemoteIssuer>> {
-        self.issuance.remote_issuers.values()
+        self.remote_issuers.values()
     }
 
     pub fn remote_issuer(&self, id: &KeyId) -> Option<&Arc<RemoteIssuer>> {
-        self.issuance.remote_issuers.get(id)
+        self.remote_issuers.get(id)
     }
 
     /// Removes the records of other datacenters' issuers under a root that is leaving the trust bundle.
     pub(in crate::state) fn remove_remote_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
-        let gone: Vec<KeyId> =
-            self.issuance.remote_issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
+        let gone: Vec<KeyId> = self.remote_issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
         if !gone.is_empty() {
             change.touch(WatchKey::RemoteIssuers);
         }
-        gone.iter().for_each(|id| drop(self.issuance.remote_issuers.remove(id)));
+        gone.iter().for_each(|id| drop(self.remote_issuers.remove(id)));
     }
 
+    pub(in crate::state) fn merge_issuers(
+        &mut self,
+        change: &mut ApplyContext,
+        roots: &RootsState,
+        name: &Name,
+        all: &[RemoteIssuer],
+    ) -> Result<(), Rejection> {
+        all.iter().try_for_each(|it| check::der("an issuer's certificate", &it.certificate, CERTIFICATE_BYTES_MAX))?;
+        let is_new = |id: &KeyId| !self.remote_issuers.contains_key(id) && !self.issuers.contains_key(id);
+        let capacity =
+            REMOTE_ISSUERS_MAX.saturating_sub(self.remote_issuers().filter(|it| it.datacenter == *name).count());
+        let new = all.iter().filter(|issuer| is_new(&issuer.id) && roots.mesh().find(&issuer.root).is_some());
+        for issuer in Vec::from_iter(new.take(capacity)) {
+            let issuer = RemoteIssuer { datacenter: name.clone(), created: change.revision(), ..issuer.clone() };
+            self.remote_issuers.insert(issuer.id, Arc::new(issuer));
+            change.touch(WatchKey::RemoteIssuers);
+        }
+        Ok(())
+    }
+
+    pub(in crate::state) fn expire_remote_issuers(&mut self, change: &mut ApplyContext) {
+        let expired = self.remote_issuers.values().filter(|issuer| issuer.not_after < change.ended_by);
+
+        for id in Vec::from_iter(expired.map(|issuer| issuer.id)) {
+            self.remote_issuers.remove(&id);
+            change.touch(WatchKey::RemoteIssuers);
+        }
+    }
+}
+
+impl State {
     pub(in crate::state) fn record_remote_issuer(
         &mut self,
         change: &mut ApplyContext,
@@ -74,39 +105,10 @@ impl State {
         )?;
         check::der("the issuer's certificate", &issuer.certificate, CERTIFICATE_BYTES_MAX)?;
         let root = self.roots.signing_root(&issuer.root)?;
-        self.check_issuer_dates(change, &root, issuer.not_before, issuer.not_after)?;
+        self.issuance.check_issuer_dates(change, &root, issuer.not_before, issuer.not_after)?;
         let issuer = RemoteIssuer { created: change.revision(), ..issuer.clone() };
         self.issuance.remote_issuers.insert(issuer.id, Arc::new(issuer));
         change.touch(WatchKey::RemoteIssuers);
         Ok(Outcome::Done)
-    }
-
-    pub(in crate::state) fn merge_issuers(
-        &mut self,
-        change: &mut ApplyContext,
-        name: &Name,
-        all: &[RemoteIssuer],
-    ) -> Result<(), Rejection> {
-        all.iter().try_for_each(|it| check::der("an issuer's certificate", &it.certificate, CERTIFICATE_BYTES_MAX))?;
-        let is_new =
-            |id: &KeyId| !self.issuance.remote_issuers.contains_key(id) && !self.issuance.issuers.contains_key(id);
-        let capacity =
-            REMOTE_ISSUERS_MAX.saturating_sub(self.remote_issuers().filter(|it| it.datacenter == *name).count());
-        let new = all.iter().filter(|issuer| is_new(&issuer.id) && self.roots.mesh().find(&issuer.root).is_some());
-        for issuer in Vec::from_iter(new.take(capacity)) {
-            let issuer = RemoteIssuer { datacenter: name.clone(), created: change.revision(), ..issuer.clone() };
-            self.issuance.remote_issuers.insert(issuer.id, Arc::new(issuer));
-            change.touch(WatchKey::RemoteIssuers);
-        }
-        Ok(())
-    }
-
-    pub(in crate::state) fn expire_remote_issuers(&mut self, change: &mut ApplyContext) {
-        let expired = self.issuance.remote_issuers.values().filter(|issuer| issuer.not_after < change.ended_by);
-
-        for id in Vec::from_iter(expired.map(|issuer| issuer.id)) {
-            self.issuance.remote_issuers.remove(&id);
-            change.touch(WatchKey::RemoteIssuers);
-        }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use super::IssuanceState;
 use crate::{
     acl::PolicyId,
     federation::{Page, Table},
@@ -11,7 +12,7 @@ use crate::{
     outcome::{Rejection, WatchKey},
     service_names::{AssignedNames, NAMED_SERVICES_MAX, NAMES_MAX, NamedServices, RELEASED_MAX, ServiceNamesKey},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, FederationState, State, check},
     time::Timestamp,
     x509::{
         dns_name::{DnsName, LOCALHOST},
@@ -19,28 +20,176 @@ use crate::{
     },
 };
 
-impl State {
+impl IssuanceState {
     /// Returns the DNS names assigned to services.
     pub const fn named_services(&self) -> &NamedServices {
-        &self.issuance.named_services
+        &self.named_services
     }
 
     pub(in crate::state) fn check_name_list(
         &self,
+        cluster: &ClusterState,
+        federation: &FederationState,
         service: &Name,
         names: &BTreeSet<LeafName>,
     ) -> Result<(), Rejection> {
         check::at_most("DNS names of a service", names.len(), NAMES_MAX)?;
         let common = Vec::from_iter(names.iter().filter(|name| name.as_common().is_some()));
         check::at_most("common names of a service", common.len(), 1)?;
-        let former = self.issuance.named_services.for_service(service).and_then(|record| record.common_name());
+        let former = self.named_services.for_service(service).and_then(|record| record.common_name());
         if common.first().is_some_and(|name| former != Some(*name)) {
-            self.cluster.require(COMMON_NAMES)?;
-            self.cluster.require_datacenters(&self.federation, COMMON_NAMES)?;
+            cluster.require(COMMON_NAMES)?;
+            cluster.require_datacenters(federation, COMMON_NAMES)?;
         }
         Ok(())
     }
 
+    /// Checks that a DNS name can be assigned to `service`. A name belongs to one service. Reassigning it requires
+    /// `takes_over` while another service owns it or may still have certificates with it.
+    pub(in crate::state) fn check_new_name(
+        &self,
+        change: &ApplyContext,
+        service: &Name,
+        name: &LeafName,
+        takes_over: bool,
+    ) -> Result<(), Rejection> {
+        let refused = |reason: String| Err(check::invalid(name.describe(), reason));
+        if name.host().parse().and_then(DnsName::into_linkerd).is_ok() {
+            return refused("the name has the form of a Linkerd proxy's identity".into());
+        }
+        if let Some(owner) = self.named_services.owner(name) {
+            return match takes_over {
+                _ if owner.service == *service => Ok(()),
+                true if owner.modified == change.revision() => {
+                    Err(change.same_entry_conflict(format!("the DNS name list of service `{}`", owner.service)))
+                }
+                true => Ok(()),
+                false => refused(format!(
+                    "the name belongs to service `{}`; use `--take-over` to move it to `{service}` (existing \
+                     certificates keep the name until they expire)",
+                    owner.service
+                )),
+            };
+        }
+        let former = self.named_services.former_owner(name, service, change.ended_by);
+        match former.filter(|_| !takes_over) {
+            Some((former, until)) => refused(format!(
+                "certificates of service `{}` may contain the name until {until}; use `--take-over` to assign the \
+                 name to `{service}` before then",
+                former.service
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn remove_service_names(&mut self, change: &mut ApplyContext, key: ServiceNamesKey) {
+        if let Some(gone) = self.named_services.delete(key) {
+            change.note_deletion(key.0, gone.modified);
+            change.record_for_replication(Table::Policies, key.0);
+            change.touch(WatchKey::ServiceNames);
+        }
+    }
+
+    /// Deletes the records of services that have no DNS names and no unexpired certificates with released names.
+    pub(in crate::state) fn prune_released_names(&mut self, change: &mut ApplyContext) {
+        let over = self.named_services.all().filter(|record| record.is_obsolete(change.ended_by));
+        let over: Vec<ServiceNamesKey> = over.map(|record| record.key()).collect();
+        over.into_iter().for_each(|key| self.remove_service_names(change, key));
+    }
+
+    /// Rejects a leaf with a DNS name that is not assigned to its service.
+    pub(in crate::state) fn check_names_of_leaf(
+        &self,
+        cluster: &ClusterState,
+        issuance: &Issuance,
+        names: &BTreeSet<LeafName>,
+    ) -> Result<(), Rejection> {
+        check::at_most("DNS names in a certificate", names.len(), NAMES_MAX)?;
+        let checked = self.check_names_of(cluster, &issuance.identity, &issuance.grant, names);
+        checked.map_err(|reason| Rejection::GrantRefused { reason })
+    }
+
+    /// Checks that all of these DNS names are assigned to the identity, or that an agent requests `localhost` for its
+    /// own certificate. The error is a message for the user.
+    pub fn check_names_of(
+        &self,
+        cluster: &ClusterState,
+        identity: &Identity,
+        grant: &Grant,
+        names: &BTreeSet<LeafName>,
+    ) -> Result<(), String> {
+        if matches!(grant, Grant::Agent(_)) && names.iter().map(LeafName::as_str).eq([LOCALHOST]) {
+            return cluster.require(AGENT_HTTPS).map_err(|rejection| rejection.to_string());
+        }
+        let service = match identity {
+            Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => Some(service),
+            _ => None,
+        };
+        let own = service.and_then(|service| self.named_services.for_service(service)).map(|record| &record.names);
+        let foreign = names.iter().find(|name| !own.is_some_and(|own| own.contains(*name)));
+        let Some(name) = foreign else { return Ok(()) };
+        Err(match service {
+            _ if name.as_common().is_some() => {
+                format!("{} is not assigned to {identity}; retry the request", name.describe())
+            }
+            Some(service) => format!(
+                "the DNS name `{name}` is not assigned to service `{service}`; if no other service has it, assign \
+                 it with `carrack service names {service} --dns {name}`"
+            ),
+            None => {
+                format!(
+                    "the DNS name `{name}` is not allowed: only services can have DNS names, and {identity} is not \
+                     a service"
+                )
+            }
+        })
+    }
+
+    pub(in crate::state) fn check_replicated_names(&self, put: &[AssignedNames]) -> Result<(), Rejection> {
+        // Allow twice the limit: during a full resync, records that the primary has deleted may still be present here.
+        let new = put.iter().filter(|record| self.named_services.for_service(&record.service).is_none()).count();
+        check::at_most("services with DNS names", self.named_services.count() + new, 2 * NAMED_SERVICES_MAX)?;
+        put.iter().try_for_each(|record| {
+            check::at_most("DNS names of a service", record.names.len(), NAMES_MAX)?;
+            check::at_most("released DNS names of a service", record.released.len(), RELEASED_MAX)
+        })
+    }
+
+    /// Applies replicated changes to services' DNS names. `deleted` also contains the IDs of policies and roles.
+    pub(in crate::state) fn replicate_names(
+        &mut self,
+        change: &mut ApplyContext,
+        page: Option<&Page>,
+        put: &[AssignedNames],
+        deleted: &[PolicyId],
+    ) {
+        let mut gone: Vec<ServiceNamesKey> = deleted.iter().map(|id| ServiceNamesKey(id.0)).collect();
+        if let Some(page) = page {
+            let here = self.named_services.after(page.after.map(ServiceNamesKey)).map(|record| record.key());
+            let here = here.take_while(|key| page.contains(key.0));
+            gone.extend(here.filter(|key| put.iter().all(|record| record.key() != *key)));
+        }
+        for key in gone {
+            if self.named_services.delete(key).is_some() {
+                change.touch(WatchKey::ServiceNames);
+            }
+        }
+        for heard in put {
+            let found = self.named_services.for_service(&heard.service).cloned();
+            let first = (change.revision(), change.revision());
+            let (created, modified) = found.as_ref().map_or(first, |found| (found.created, found.modified));
+            let mut record = AssignedNames { created, modified, ..heard.clone() };
+            if found.as_deref() == Some(&record) {
+                continue;
+            }
+            record.modified = change.revision();
+            self.named_services.put(Arc::new(record));
+            change.touch(WatchKey::ServiceNames);
+        }
+    }
+}
+
+impl State {
     /// Replaces a service's DNS names, and removes them from the other services that have them.
     pub(in crate::state) fn assign_names(
         &mut self,
@@ -58,44 +207,6 @@ impl State {
             }
         }
         self.write_names(change, service, names.clone(), remote_expiry);
-    }
-
-    /// Checks that a DNS name can be assigned to `service`. A name belongs to one service. Reassigning it requires
-    /// `takes_over` while another service owns it or may still have certificates with it.
-    pub(in crate::state) fn check_new_name(
-        &self,
-        change: &ApplyContext,
-        service: &Name,
-        name: &LeafName,
-        takes_over: bool,
-    ) -> Result<(), Rejection> {
-        let refused = |reason: String| Err(check::invalid(name.describe(), reason));
-        if name.host().parse().and_then(DnsName::into_linkerd).is_ok() {
-            return refused("the name has the form of a Linkerd proxy's identity".into());
-        }
-        if let Some(owner) = self.issuance.named_services.owner(name) {
-            return match takes_over {
-                _ if owner.service == *service => Ok(()),
-                true if owner.modified == change.revision() => {
-                    Err(change.same_entry_conflict(format!("the DNS name list of service `{}`", owner.service)))
-                }
-                true => Ok(()),
-                false => refused(format!(
-                    "the name belongs to service `{}`; use `--take-over` to move it to `{service}` (existing \
-                     certificates keep the name until they expire)",
-                    owner.service
-                )),
-            };
-        }
-        let former = self.issuance.named_services.former_owner(name, service, change.ended_by);
-        match former.filter(|_| !takes_over) {
-            Some((former, until)) => refused(format!(
-                "certificates of service `{}` may contain the name until {until}; use `--take-over` to assign the \
-                 name to `{service}` before then",
-                former.service
-            )),
-            None => Ok(()),
-        }
     }
 
     /// Writes a service's DNS names. Removed names are remembered for as long as the service's certificates may contain
@@ -122,20 +233,12 @@ impl State {
         let record = AssignedNames { service: service.clone(), names, released, created, modified: change.revision() };
         let key = record.key();
         if record.is_obsolete(change.ended_by) {
-            self.remove_service_names(change, key);
+            self.issuance.remove_service_names(change, key);
             return;
         }
         change.record_for_replication(Table::Policies, key.0);
         self.issuance.named_services.put(Arc::new(record));
         change.touch(WatchKey::ServiceNames);
-    }
-
-    fn remove_service_names(&mut self, change: &mut ApplyContext, key: ServiceNamesKey) {
-        if let Some(gone) = self.issuance.named_services.delete(key) {
-            change.note_deletion(key.0, gone.modified);
-            change.record_for_replication(Table::Policies, key.0);
-            change.touch(WatchKey::ServiceNames);
-        }
     }
 
     /// Returns the latest time at which one of this datacenter's certificates of the service may contain the name.
@@ -153,13 +256,6 @@ impl State {
         named.map(|record| record.issuance.not_after).max().unwrap_or_default()
     }
 
-    /// Deletes the records of services that have no DNS names and no unexpired certificates with released names.
-    pub(in crate::state) fn prune_released_names(&mut self, change: &mut ApplyContext) {
-        let over = self.issuance.named_services.all().filter(|record| record.is_obsolete(change.ended_by));
-        let over: Vec<ServiceNamesKey> = over.map(|record| record.key()).collect();
-        over.into_iter().for_each(|key| self.remove_service_names(change, key));
-    }
-
     /// Releases the DNS names of all services in a deleted namespace.
     pub(in crate::state) fn release_names_in(
         &mut self,
@@ -170,91 +266,5 @@ impl State {
         let inside = self.issuance.named_services.all().filter(|record| record.service.namespace() == namespace);
         let inside: Vec<Name> = inside.map(|record| record.service.clone()).collect();
         inside.iter().for_each(|service| self.write_names(change, service, BTreeSet::new(), remote_expiry));
-    }
-
-    /// Rejects a leaf with a DNS name that is not assigned to its service.
-    pub(in crate::state) fn check_names_of_leaf(
-        &self,
-        issuance: &Issuance,
-        names: &BTreeSet<LeafName>,
-    ) -> Result<(), Rejection> {
-        check::at_most("DNS names in a certificate", names.len(), NAMES_MAX)?;
-        let checked = self.check_names_of(&issuance.identity, &issuance.grant, names);
-        checked.map_err(|reason| Rejection::GrantRefused { reason })
-    }
-
-    /// Checks that all of these DNS names are assigned to the identity, or that an agent requests `localhost` for its
-    /// own certificate. The error is a message for the user.
-    pub fn check_names_of(&self, identity: &Identity, grant: &Grant, names: &BTreeSet<LeafName>) -> Result<(), String> {
-        if matches!(grant, Grant::Agent(_)) && names.iter().map(LeafName::as_str).eq([LOCALHOST]) {
-            return self.cluster.require(AGENT_HTTPS).map_err(|rejection| rejection.to_string());
-        }
-        let service = match identity {
-            Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => Some(service),
-            _ => None,
-        };
-        let own =
-            service.and_then(|service| self.issuance.named_services.for_service(service)).map(|record| &record.names);
-        let foreign = names.iter().find(|name| !own.is_some_and(|own| own.contains(*name)));
-        let Some(name) = foreign else { return Ok(()) };
-        Err(match service {
-            _ if name.as_common().is_some() => {
-                format!("{} is not assigned to {identity}; retry the request", name.describe())
-            }
-            Some(service) => format!(
-                "the DNS name `{name}` is not assigned to service `{service}`; if no other service has it, assign \
-                 it with `carrack service names {service} --dns {name}`"
-            ),
-            None => {
-                format!(
-                    "the DNS name `{name}` is not allowed: only services can have DNS names, and {identity} is not \
-                     a service"
-                )
-            }
-        })
-    }
-
-    pub(in crate::state) fn check_replicated_names(&self, put: &[AssignedNames]) -> Result<(), Rejection> {
-        // Allow twice the limit: during a full resync, records that the primary has deleted may still be present here.
-        let new =
-            put.iter().filter(|record| self.issuance.named_services.for_service(&record.service).is_none()).count();
-        check::at_most("services with DNS names", self.issuance.named_services.count() + new, 2 * NAMED_SERVICES_MAX)?;
-        put.iter().try_for_each(|record| {
-            check::at_most("DNS names of a service", record.names.len(), NAMES_MAX)?;
-            check::at_most("released DNS names of a service", record.released.len(), RELEASED_MAX)
-        })
-    }
-
-    /// Applies replicated changes to services' DNS names. `deleted` also contains the IDs of policies and roles.
-    pub(in crate::state) fn replicate_names(
-        &mut self,
-        change: &mut ApplyContext,
-        page: Option<&Page>,
-        put: &[AssignedNames],
-        deleted: &[PolicyId],
-    ) {
-        let mut gone: Vec<ServiceNamesKey> = deleted.iter().map(|id| ServiceNamesKey(id.0)).collect();
-        if let Some(page) = page {
-            let here = self.issuance.named_services.after(page.after.map(ServiceNamesKey)).map(|record| record.key());
-            let here = here.take_while(|key| page.contains(key.0));
-            gone.extend(here.filter(|key| put.iter().all(|record| record.key() != *key)));
-        }
-        for key in gone {
-            if self.issuance.named_services.delete(key).is_some() {
-                change.touch(WatchKey::ServiceNames);
-            }
-        }
-        for heard in put {
-            let found = self.issuance.named_services.for_service(&heard.service).cloned();
-            let first = (change.revision(), change.revision());
-            let (created, modified) = found.as_ref().map_or(first, |found| (found.created, found.modified));
-            let mut record = AssignedNames { created, modified, ..heard.clone() };
-            if found.as_deref() == Some(&record) {
-                continue;
-            }
-            record.modified = change.revision();
-            self.issuance.named_services.put(Arc::new(record));
-            change.touch(WatchKey::ServiceNames);
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::IssuanceState;
 use crate::{
     acme::AcmeCredential,
     error_text::counted,
@@ -11,7 +12,7 @@ use crate::{
     mesh::{MeshKind, ProxyCount},
     outcome::Rejection,
     spiffe::Name,
-    state::{State, check},
+    state::{ClusterState, check},
     time::Timestamp,
 };
 
@@ -27,34 +28,30 @@ pub(in crate::state) struct RootUsage {
     pub(in crate::state) last_not_after: Timestamp,
 }
 
-impl State {
+impl IssuanceState {
     /// Returns the leaves of an ACME credential that are neither superseded nor revoked.
     pub fn acme_leaves_in_use(&self, credential: &AcmeCredential) -> impl Iterator<Item = &IssuanceRecord> + use<'_> {
-        self.issuance
-            .issuances
-            .for_grant(&Grant::Token(credential.id))
-            .filter(|record| self.issuance.issuances.is_in_use(record))
+        self.issuances.for_grant(&Grant::Token(credential.id)).filter(|record| self.issuances.is_in_use(record))
     }
 
     /// Returns the leaves under a root that are in use in this datacenter.
     pub fn in_use_under(&self, root: KeyId) -> impl Iterator<Item = &IssuanceRecord> {
-        let issuers = self.issuance.issuers.values().filter(move |issuer| issuer.root == root);
-        let records = issuers.flat_map(|issuer| self.issuance.issuances.for_issuer(issuer.id));
-        records.filter(|record| self.issuance.issuances.is_in_use(record))
+        let issuers = self.issuers.values().filter(move |issuer| issuer.root == root);
+        let records = issuers.flat_map(|issuer| self.issuances.for_issuer(issuer.id));
+        records.filter(|record| self.issuances.is_in_use(record))
     }
 
     /// Counts this datacenter's Istio certificates in use whose trust bundle is older than `revision`.
     pub(in crate::state) fn istio_issued_before(&self, revision: Revision, now: Timestamp) -> ProxyCount {
-        let earlier = self.issuance.issuances.of_mesh(MeshKind::Istio).take_while(|record| record.index < revision.0);
-        count(earlier.filter(|record| self.issuance.issuances.is_in_use(record)), now)
+        let earlier = self.issuances.of_mesh(MeshKind::Istio).take_while(|record| record.index < revision.0);
+        count(earlier.filter(|record| self.issuances.is_in_use(record)), now)
     }
 
     /// Counts this datacenter's proxy certificates that are in use under a root.
     pub fn proxies_under(&self, root: &KeyId, mesh: MeshKind) -> ProxyCount {
-        let issuers = BTreeSet::from_iter(self.issuance.issuers.values().filter(|it| it.root == *root).map(|it| it.id));
-        let under_root =
-            self.issuance.issuances.of_mesh(mesh).filter(|record| issuers.contains(&record.issuance.issuer));
-        count(under_root.filter(|record| self.issuance.issuances.is_in_use(record)), Timestamp::EPOCH)
+        let issuers = BTreeSet::from_iter(self.issuers.values().filter(|it| it.root == *root).map(|it| it.id));
+        let under_root = self.issuances.of_mesh(mesh).filter(|record| issuers.contains(&record.issuance.issuer));
+        count(under_root.filter(|record| self.issuances.is_in_use(record)), Timestamp::EPOCH)
     }
 
     pub(in crate::state) fn proxies_in_use(&self, root: &KeyId) -> u64 {
@@ -62,13 +59,9 @@ impl State {
     }
 
     /// Returns the number of this datacenter's unexpired leaves under a root that do not delay its pruning.
-    pub(in crate::state) fn revoked_leaves_under(&self, root: &KeyId) -> u64 {
-        let issuers = self
-            .issuance
-            .issuers
-            .values()
-            .filter(|it| it.root == *root && self.cluster.supports(PRUNING_AFTER_REVOCATION));
-        issuers.map(|issuer| self.issuance.issuances.counts(&issuer.id).unexpired_revoked).sum()
+    pub(in crate::state) fn revoked_leaves_under(&self, cluster: &ClusterState, root: &KeyId) -> u64 {
+        let issuers = self.issuers.values().filter(|it| it.root == *root && cluster.supports(PRUNING_AFTER_REVOCATION));
+        issuers.map(|issuer| self.issuances.counts(&issuer.id).unexpired_revoked).sum()
     }
 
     /// Formats a few identities with leaves in use under a root, as a suffix for an error message.
@@ -88,11 +81,11 @@ impl State {
                  revoking the issuer makes them invalid until they are renewed; use `--force` to revoke it anyway"
             ));
         }
-        let count = self.issuance.issuances.counts(issuer).current;
+        let count = self.issuances.counts(issuer).current;
         if count == 0 {
             return Ok(());
         }
-        let current = self.issuance.issuances.for_issuer(*issuer).filter(|record| record.superseded_by.is_none());
+        let current = self.issuances.for_issuer(*issuer).filter(|record| record.superseded_by.is_none());
         let named: Vec<String> =
             current.take(EXAMPLE_IDENTITIES_MAX).map(|it| it.issuance.identity.to_string()).collect();
         refused(format!(
@@ -105,19 +98,19 @@ impl State {
 
     /// Counts this datacenter's unexpired Linkerd certificates.
     pub(in crate::state) fn linkerd_proxies(&self, now: Timestamp) -> ProxyCount {
-        count(self.issuance.issuances.of_mesh(MeshKind::Linkerd), now)
+        count(self.issuances.of_mesh(MeshKind::Linkerd), now)
     }
 
-    pub(in crate::state) fn leaves_under(&self, root: &KeyId) -> RootUsage {
+    pub(in crate::state) fn leaves_under(&self, cluster: &ClusterState, root: &KeyId) -> RootUsage {
         let mut usage = RootUsage::default();
 
-        for issuer in self.issuance.issuers.values().filter(|issuer| issuer.root == *root) {
-            let counts = self.issuance.issuances.counts(&issuer.id);
-            let revoked = if self.cluster.supports(ROTATIONS) { counts.revoked } else { 0 };
+        for issuer in self.issuers.values().filter(|issuer| issuer.root == *root) {
+            let counts = self.issuances.counts(&issuer.id);
+            let revoked = if cluster.supports(ROTATIONS) { counts.revoked } else { 0 };
             usage.in_use += counts.current - revoked;
             usage.unexpired += counts.unexpired;
 
-            if counts.unexpired_revoked < counts.unexpired || !self.cluster.supports(PRUNING_AFTER_REVOCATION) {
+            if counts.unexpired_revoked < counts.unexpired || !cluster.supports(PRUNING_AFTER_REVOCATION) {
                 usage.last_not_after = usage.last_not_after.max(counts.last_not_after);
             }
         }

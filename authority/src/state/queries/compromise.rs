@@ -41,10 +41,13 @@ impl State {
     pub fn is_exposed(&self, root: &Root, datacenter: &Name, node: NodeId) -> bool {
         let id = root.made.id;
         if !self.cluster.is_own_datacenter(datacenter) {
-            return self.remote_issuers().any(|it| it.datacenter == *datacenter && it.node == node && it.root == id);
+            return self
+                .issuance
+                .remote_issuers()
+                .any(|it| it.datacenter == *datacenter && it.node == node && it.root == id);
         }
         let had_key = self.cluster.primary().is_none() && self.cluster.had_root_key(node, root);
-        had_key || self.issuers().any(|it| it.node == node && it.root == id)
+        had_key || self.issuance.issuers().any(|it| it.node == node && it.root == id)
     }
 
     /// Returns whether a compromised server or a revoked datacenter can sign under this root, or whether another
@@ -72,7 +75,7 @@ impl State {
     pub fn revoked_keys(&self) -> impl Iterator<Item = (KeyId, Timestamp)> {
         let keys = self.tombstones().except_tokens().filter_map(|tombstone| match tombstone.subject {
             Withdrawn::Root(id) if self.roots.mesh().find(&id).is_none() => Some((id, tombstone.until)),
-            Withdrawn::JwtKey(id) if self.jwt_key(&id).is_none() => Some((id, tombstone.until)),
+            Withdrawn::JwtKey(id) if self.issuance.jwt_key(&id).is_none() => Some((id, tombstone.until)),
             _ => None,
         });
         keys.take(SHARED_KEYS_MAX)

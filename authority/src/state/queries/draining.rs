@@ -62,13 +62,13 @@ impl State {
 
     fn root_standing(&self, root: &Root, servers: &[NodeId]) -> RootStanding {
         let id = root.made.id;
-        let leaves = self.leaves_under(&id);
+        let leaves = self.issuance.leaves_under(&self.cluster, &id);
 
         RootStanding {
             root: id,
             is_acknowledged: servers.iter().all(|node| self.roots.has_acknowledged(*node, root))
                 && self.pod_bundles_without(root).is_empty(),
-            has_issuers: servers.iter().all(|node| self.has_issuer(*node, &id)),
+            has_issuers: servers.iter().all(|node| self.issuance.has_issuer(&self.cluster, *node, &id)),
             current: leaves.in_use,
             unexpired: leaves.unexpired,
             last_not_after: leaves.last_not_after.max(self.roots.fenced_until(&id)),
@@ -85,12 +85,15 @@ impl State {
         let mut depends = Vec::from_iter(self.consul_dependency(root, now));
         let own = self.root_standing(root, &[]);
         let until = own.last_not_after.plus(CLOCK_SKEW);
-        let unexpired = own.unexpired - self.revoked_leaves_under(&id);
+        let unexpired = own.unexpired - self.issuance.revoked_leaves_under(&self.cluster, &id);
         if unexpired > 0 || (own.last_not_after > Timestamp::EPOCH && until >= now) {
             depends.push(RootDependency::Leaves { datacenter: None, unexpired, until });
         }
-        depends
-            .extend(self.federation.datacenter_names().filter_map(|name| self.remote_root_dependency(name, &id, now)));
+        depends.extend(
+            self.federation
+                .datacenter_names()
+                .filter_map(|name| self.roots.remote_root_dependency(&self.issuance, name, &id, now)),
+        );
         depends
     }
 
@@ -112,11 +115,11 @@ impl State {
         let own = self.root_standing(root, &[]);
         // The response to a compromise has already cut off the mesh proxies, and carrack cannot make them renew.
         let skips_proxies = is_compromised && self.cluster.supports(MESH_TRUST);
-        if own.current > if skips_proxies { self.proxies_in_use(&id) } else { 0 } {
+        if own.current > if skips_proxies { self.issuance.proxies_in_use(&id) } else { 0 } {
             return refused(format!(
                 "the root has {} in use{}",
                 counted(own.current, "certificate"),
-                self.example_identities_under(&id)
+                self.issuance.example_identities_under(&id)
             ));
         }
         for name in self.federation.datacenter_names() {

@@ -37,7 +37,7 @@ impl State {
         parts.push(HandbackPart::Ca { position: position.ca, table, controls });
         parts.extend(withdrawals.chunks(TOMBSTONES_PER_BATCH_MAX).map(batch));
 
-        let issuers = self.issuers().map(|issuer| RemoteIssuer {
+        let issuers = self.issuance.issuers().map(|issuer| RemoteIssuer {
             id: issuer.id,
             datacenter: own.name.clone(),
             node: issuer.node,

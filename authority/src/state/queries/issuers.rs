@@ -13,7 +13,7 @@ use crate::{
 impl State {
     /// Returns whether an issuer of this datacenter's server `node` is revoked.
     pub fn has_revoked_issuer(&self, node: NodeId) -> bool {
-        self.issuers().any(|issuer| issuer.node == node && self.revoked_issuers().find(&issuer.id).is_some())
+        self.issuance.issuers().any(|issuer| issuer.node == node && self.revoked_issuers().find(&issuer.id).is_some())
     }
 
     /// Returns the issuers of all datacenters whose certificates verify against the trust bundle, including those
@@ -21,13 +21,13 @@ impl State {
     pub fn trusted_issuers(&self) -> Vec<IssuerSummary> {
         let (roots, cutoff) = (self.roots.trusted_roots(&self.cluster), self.cluster.expiry_cutoff());
         let former = self.roots.former_issuers().filter(|it| roots.contains(&it.root) && it.not_after >= cutoff);
-        self.current_issuers().chain(former.cloned()).collect()
+        self.issuance.current_issuers(&self.cluster).chain(former.cloned()).collect()
     }
 
     /// Returns the ID and certificate of each known issuer of any datacenter. An issuer may appear twice.
     pub fn issuer_certificates(&self) -> impl Iterator<Item = (KeyId, &Der)> {
-        let own = self.issuers().map(|issuer| (issuer.id, &issuer.certificate));
-        let remote = self.remote_issuers().map(|issuer| (issuer.id, &issuer.certificate));
+        let own = self.issuance.issuers().map(|issuer| (issuer.id, &issuer.certificate));
+        let remote = self.issuance.remote_issuers().map(|issuer| (issuer.id, &issuer.certificate));
         own.chain(remote).chain(self.replicated_issuers().iter().map(|(id, certificate)| (*id, certificate)))
     }
 
@@ -37,11 +37,11 @@ impl State {
         if !self.shares_issuer_certificates() {
             return Vec::new();
         }
-        let own = self.issuers().map(|it| (it.created, it.id, &it.certificate));
+        let own = self.issuance.issuers().map(|it| (it.created, it.id, &it.certificate));
         let mut recorded =
-            Vec::from_iter(own.chain(self.remote_issuers().map(|it| (it.created, it.id, &it.certificate))));
+            Vec::from_iter(own.chain(self.issuance.remote_issuers().map(|it| (it.created, it.id, &it.certificate))));
         recorded.sort_by_key(|(created, id, _)| (Reverse(*created), *id));
-        let replicated = self.replicated_issuers().iter().filter(|(id, _)| self.issuer(id).is_none()).cloned();
+        let replicated = self.replicated_issuers().iter().filter(|(id, _)| self.issuance.issuer(id).is_none()).cloned();
         let all = recorded.into_iter().map(|(_, id, certificate)| (id, certificate.clone())).chain(replicated);
         let mut bytes = 0;
         let fits = |(_, certificate): &(KeyId, Der)| {

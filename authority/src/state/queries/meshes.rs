@@ -35,7 +35,8 @@ impl State {
 
     /// Returns whether resuming the rotation confirms the trust bundle as Linkerd's anchors.
     pub fn resume_confirms_anchors(&self, rotation: &Rotation, now: Timestamp) -> bool {
-        let has_linkerd = self.cluster.supports(MESH_TRUST) && self.has_mesh(MeshKind::Linkerd, now);
+        let has_linkerd =
+            self.cluster.supports(MESH_TRUST) && self.roots.has_mesh(&self.issuance, MeshKind::Linkerd, now);
         has_linkerd && (rotation.is_paused || self.is_paused_for_linkerd(rotation, now))
     }
 
@@ -50,9 +51,12 @@ impl State {
         let known = self.roots.linkerd_anchors();
         let is_trusted = known.iter().flatten().any(|anchor| anchors.contains(anchor));
         // Below this level, an operator could not confirm new anchors.
-        let is_outdated = !is_trusted && self.cluster.supports(MESH_TRUST) && self.has_mesh(MeshKind::Linkerd, now);
+        let is_outdated = !is_trusted
+            && self.cluster.supports(MESH_TRUST)
+            && self.roots.has_mesh(&self.issuance, MeshKind::Linkerd, now);
         let linkerd = is_outdated.then_some(OutdatedMesh::Linkerd { are_anchors_known: known.is_some() });
-        let istio = Some(self.istio_proxies_without(anchors, now)).filter(|proxies| proxies.count > 0);
+        let istio =
+            Some(self.roots.istio_proxies_without(&self.issuance, anchors, now)).filter(|proxies| proxies.count > 0);
         linkerd.into_iter().chain(istio.map(OutdatedMesh::Istio)).collect()
     }
 
@@ -81,7 +85,7 @@ impl State {
     /// Returns the revoked roots outside the trust bundle that Linkerd proxies still accept, or `None` if there are
     /// none. The set is empty if the anchors are unknown and may include a revoked root.
     pub fn revoked_linkerd_anchors(&self, now: Timestamp) -> Option<BTreeSet<KeyId>> {
-        if !self.cluster.supports(MESH_TRUST) || !self.has_mesh(MeshKind::Linkerd, now) {
+        if !self.cluster.supports(MESH_TRUST) || !self.roots.has_mesh(&self.issuance, MeshKind::Linkerd, now) {
             return None;
         }
         let Some(anchors) = self.roots.linkerd_anchors() else {
@@ -106,27 +110,28 @@ impl State {
             let is_current = report.istio.count == 0 || report.revoked_roots >= self.count_revoked_roots();
             if is_current { report.istio_with_revoked_root } else { report.istio }
         });
-        [self.istio_issued_before(revoked_at, now), reported].into_iter().collect()
+        [self.issuance.istio_issued_before(revoked_at, now), reported].into_iter().collect()
     }
 
     /// Returns whether this datacenter has proxies of a mesh, and none has received a certificate since a revoked root
     /// last left the trust bundle. Those proxies cannot have restarted with the current bundle.
     pub fn predates_root_revocation(&self, mesh: MeshKind, now: Timestamp) -> bool {
-        let newest = self.issuances().of_mesh(mesh).next_back();
+        let newest = self.issuance.log().of_mesh(mesh).next_back();
         newest.is_some_and(|it| it.index < self.roots.mesh_trust().root_revoked_at.0 && it.issuance.not_after >= now)
     }
 
     /// Returns this datacenter's report for the primary. It reads every proxy certificate.
     pub fn own_proxy_report(&self) -> ProxyReport {
-        let linkerd = self.linkerd_proxies(self.now());
-        let istio = self.istio_issued_before(Revision(u64::MAX), self.now());
+        let linkerd = self.issuance.linkerd_proxies(self.now());
+        let istio = self.issuance.istio_issued_before(Revision(u64::MAX), self.now());
         let roots =
             self.roots.mesh().roots.values().filter(|_| linkerd.count + istio.count > 0).map(|root| RootProxies {
                 root: root.made.id,
-                in_use: self.proxies_in_use(&root.made.id),
-                istio_without_root: self.istio_issued_before(root.created, self.now()),
+                in_use: self.issuance.proxies_in_use(&root.made.id),
+                istio_without_root: self.issuance.istio_issued_before(root.created, self.now()),
             });
-        let istio_with_revoked_root = self.istio_issued_before(self.roots.mesh_trust().root_revoked_at, self.now());
+        let istio_with_revoked_root =
+            self.issuance.istio_issued_before(self.roots.mesh_trust().root_revoked_at, self.now());
         let revoked_roots = if istio.count > 0 { self.count_revoked_roots() } else { 0 };
         ProxyReport { linkerd, istio, istio_with_revoked_root, revoked_roots, roots: roots.collect() }
     }

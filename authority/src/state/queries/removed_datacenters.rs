@@ -36,7 +36,7 @@ impl State {
 
     /// Derives the datacenters that were removed below feature level 4 from the issuers that they left behind.
     pub(in crate::state) fn unrecorded_removals(&self) -> Vec<RemovedDatacenter> {
-        let names = self.remote_issuers().map(|issuer| &issuer.datacenter);
+        let names = self.issuance.remote_issuers().map(|issuer| &issuer.datacenter);
         let names = BTreeSet::from_iter(names.filter(|name| self.federation.datacenter(name).is_none()));
         names.into_iter().take(REMOVED_DATACENTERS_MAX).map(|name| self.describe_removal(name, None)).collect()
     }

@@ -73,7 +73,7 @@ impl State {
             SharedTable::Policies => ("policies", self.acl().policy_count(), POLICIES_MAX),
             SharedTable::Roles => ("roles", self.acl().role_count(), ROLES_MAX),
             SharedTable::Intentions => ("intentions", self.intentions().count(), INTENTIONS_MAX),
-            SharedTable::Certificates => ("unexpired certificates", self.issuances().unexpired(), ISSUANCES_MAX),
+            SharedTable::Certificates => ("unexpired certificates", self.issuance.log().unexpired(), ISSUANCES_MAX),
         }
     }
 
@@ -84,7 +84,7 @@ impl State {
             // The namespace's own record is a role too.
             SharedTable::Roles => self.acl().namespace_contents(namespace).1.len().saturating_sub(1),
             SharedTable::Intentions => self.intentions().count_in_namespace(namespace),
-            SharedTable::Certificates => self.issuances().count_in_namespace(namespace),
+            SharedTable::Certificates => self.issuance.log().count_in_namespace(namespace),
         }
     }
 
@@ -123,7 +123,7 @@ impl State {
             }
             command if let Some(issuance) = command.issuance() => {
                 let namespace = issuance.namespace()?;
-                add(SharedTable::Certificates, namespace, self.issuances().find(&issuance.serial).is_none().into())
+                add(SharedTable::Certificates, namespace, self.issuance.log().find(&issuance.serial).is_none().into())
             }
             command => token(command.token()?),
         }

@@ -92,7 +92,7 @@ impl State {
 
     pub(in crate::state) fn end_waits_of_retired_issuers(&mut self) {
         let mut pending = self.revocation.crls.delivery.pending_issuers.clone();
-        pending.retain(|id, _| self.issuer(id).is_some_and(|issuer| issuer.phase == IssuerPhase::Live));
+        pending.retain(|id, _| self.issuance.issuer(id).is_some_and(|issuer| issuer.phase == IssuerPhase::Live));
         Arc::make_mut(&mut self.revocation.crls.delivery).pending_issuers = pending;
     }
 }

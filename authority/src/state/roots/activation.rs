@@ -8,7 +8,7 @@ use crate::{
     outcome::{Outcome, Rejection},
     root::{Ca, NewRoot, Root, RootPhase},
     rotation::{PendingActivation, Rotation, RotationCause, TaintedRoot},
-    state::{ApplyContext, ClusterState, State, check},
+    state::{ApplyContext, ClusterState, IssuanceState, State, check},
     x509::public_key::names_itself_as_issuer,
 };
 
@@ -24,6 +24,96 @@ impl RootsState {
     fn next_activation(&self, ca: Ca) -> u64 {
         let told = self.standings.values().map(|heard| heard.standing.activation).filter(|_| ca == Ca::Mesh);
         told.fold(self.for_ca(ca).activation, u64::max) + 1
+    }
+
+    /// Switches issuance from the active root to `to`, and records the activation number. For the mesh CA, the command
+    /// must then release the issuers under `to` that wait for CRL subscribers.
+    pub(in crate::state) fn switch_active_root(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        ca: Ca,
+        to: &Root,
+        activation: u64,
+    ) {
+        if let Some(active) = self.for_ca(ca).active().cloned() {
+            if ca == Ca::Mesh {
+                self.record_fence(cluster, issuance, &active, activation);
+            }
+            let (phase, phase_since) = (RootPhase::Retired, change.now);
+            self.put_root(change, cluster, ca, Root { phase, phase_since, ..Root::clone(&active) });
+        }
+        self.for_ca_mut(ca).activation = activation;
+        if ca == Ca::Mesh {
+            self.fences.remove(&to.made.id);
+        }
+        let (phase, phase_since) = (RootPhase::Active, change.now);
+        self.put_root(change, cluster, ca, Root { phase, phase_since, activation, ..to.clone() });
+    }
+
+    /// Switches a secondary to the root that the primary has activated. The leader proposes this once the local agents
+    /// and servers are ready. Returns the root, or `None` if the activation was already applied.
+    pub(in crate::state) fn activate_pending_root(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        activation: u64,
+    ) -> Result<Option<KeyId>, Rejection> {
+        if self.mesh.activation == activation && self.pending_activation.is_none() {
+            return Ok(None);
+        }
+        let heard = self.pending_activation.filter(|heard| heard.activation == activation);
+        let Some(heard) = heard else {
+            let found = Revision(self.pending_activation.map_or(self.mesh.activation, |heard| heard.activation));
+            return Err(Rejection::Conflict {
+                what: "the pending root activation".into(),
+                expected: Revision(activation),
+                found,
+            });
+        };
+        let root = self.require_root(Ca::Mesh, &heard.root)?;
+        self.switch_active_root(change, cluster, issuance, Ca::Mesh, &root, activation);
+        self.pending_activation = None;
+        Ok(Some(root.made.id))
+    }
+
+    /// Returns `false` if the root is already active.
+    pub(in crate::state) fn activate_prepared_root(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        (ca, id): (Ca, &KeyId),
+        expected: Revision,
+        expected_active: Option<&KeyId>,
+    ) -> Result<bool, Rejection> {
+        let root = self.require_root(ca, id)?;
+        if root.phase == RootPhase::Active {
+            return Ok(false);
+        }
+        self.require_root_ownership(cluster, ca)?;
+        check::unchanged(format!("root {id}"), expected, root.modified)?;
+        let active = self.for_ca(ca).active().cloned();
+        if active.as_ref().map(|active| &active.made.id) != expected_active {
+            let found = active.map_or_else(Revision::default, |active| active.modified);
+            return Err(Rejection::Conflict { what: "the active root".into(), expected, found });
+        }
+        if root.phase != RootPhase::Prepared {
+            let reason = "only a prepared root can be activated".into();
+            return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
+        }
+        if ca == Ca::Mesh {
+            self.check_rotation_activates(&root)?;
+            self.carry_over_linkerd_anchors(cluster, issuance);
+        }
+        let activation = self.next_activation(ca);
+        self.switch_active_root(change, cluster, issuance, ca, &root, activation);
+        if ca == Ca::Mesh {
+            self.note_activation(change, cluster, id);
+        }
+        Ok(true)
     }
 
     /// Checks that the current rotation allows a mesh CA root to be activated, independently of the proposer's own
@@ -75,91 +165,6 @@ impl RootsState {
 }
 
 impl State {
-    /// Switches issuance from the active root to `to`, and records the activation number. For the mesh CA, the command
-    /// must then release the issuers under `to` that wait for CRL subscribers.
-    pub(in crate::state) fn switch_active_root(
-        &mut self,
-        change: &mut ApplyContext,
-        ca: Ca,
-        to: &Root,
-        activation: u64,
-    ) {
-        if let Some(active) = self.roots.for_ca(ca).active().cloned() {
-            if ca == Ca::Mesh {
-                self.record_fence(&active, activation);
-            }
-            let (phase, phase_since) = (RootPhase::Retired, change.now);
-            self.roots.put_root(change, &self.cluster, ca, Root { phase, phase_since, ..Root::clone(&active) });
-        }
-        self.roots.for_ca_mut(ca).activation = activation;
-        if ca == Ca::Mesh {
-            self.roots.fences.remove(&to.made.id);
-        }
-        let (phase, phase_since) = (RootPhase::Active, change.now);
-        self.roots.put_root(change, &self.cluster, ca, Root { phase, phase_since, activation, ..to.clone() });
-    }
-
-    /// Switches a secondary to the root that the primary has activated. The leader proposes this once the local agents
-    /// and servers are ready. Returns the root, or `None` if the activation was already applied.
-    pub(in crate::state) fn activate_pending_root(
-        &mut self,
-        change: &mut ApplyContext,
-        activation: u64,
-    ) -> Result<Option<KeyId>, Rejection> {
-        if self.roots.mesh.activation == activation && self.roots.pending_activation.is_none() {
-            return Ok(None);
-        }
-        let heard = self.roots.pending_activation.filter(|heard| heard.activation == activation);
-        let Some(heard) = heard else {
-            let found =
-                Revision(self.roots.pending_activation.map_or(self.roots.mesh.activation, |heard| heard.activation));
-            return Err(Rejection::Conflict {
-                what: "the pending root activation".into(),
-                expected: Revision(activation),
-                found,
-            });
-        };
-        let root = self.roots.require_root(Ca::Mesh, &heard.root)?;
-        self.switch_active_root(change, Ca::Mesh, &root, activation);
-        self.roots.pending_activation = None;
-        Ok(Some(root.made.id))
-    }
-
-    /// Returns `false` if the root is already active.
-    pub(in crate::state) fn activate_prepared_root(
-        &mut self,
-        change: &mut ApplyContext,
-        (ca, id): (Ca, &KeyId),
-        expected: Revision,
-        expected_active: Option<&KeyId>,
-    ) -> Result<bool, Rejection> {
-        let root = self.roots.require_root(ca, id)?;
-        if root.phase == RootPhase::Active {
-            return Ok(false);
-        }
-        self.roots.require_root_ownership(&self.cluster, ca)?;
-        check::unchanged(format!("root {id}"), expected, root.modified)?;
-        let active = self.roots.for_ca(ca).active().cloned();
-        if active.as_ref().map(|active| &active.made.id) != expected_active {
-            let found = active.map_or_else(Revision::default, |active| active.modified);
-            return Err(Rejection::Conflict { what: "the active root".into(), expected, found });
-        }
-        if root.phase != RootPhase::Prepared {
-            let reason = "only a prepared root can be activated".into();
-            return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
-        }
-        if ca == Ca::Mesh {
-            self.roots.check_rotation_activates(&root)?;
-            self.carry_over_linkerd_anchors();
-        }
-        let activation = self.roots.next_activation(ca);
-        self.switch_active_root(change, ca, &root, activation);
-        if ca == Ca::Mesh {
-            self.roots.note_activation(change, &self.cluster, id);
-        }
-        Ok(true)
-    }
-
     /// Replaces the server CA's root with a new one and activates it immediately.
     pub(in crate::state) fn replace_server_root(
         &mut self,
@@ -188,7 +193,14 @@ impl State {
         }
         self.roots.add_prepared_root(change, &self.cluster, Ca::Server, made)?;
         let root = self.roots.require_root(Ca::Server, &made.id)?;
-        self.switch_active_root(change, Ca::Server, &root, self.roots.server.activation + 1);
+        self.roots.switch_active_root(
+            change,
+            &self.cluster,
+            &self.issuance,
+            Ca::Server,
+            &root,
+            self.roots.server.activation + 1,
+        );
         // A compromised server could have installed a succession key of its own.
         if self.has_own_compromised_server() {
             self.roots.discard_succession_key(change);

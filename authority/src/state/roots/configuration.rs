@@ -10,7 +10,7 @@ use crate::{
     key::KeyKind,
     outcome::{Outcome, Rejection, WatchKey},
     rotation::{ROTATION_PERIOD_LEAVES_MIN, ROTATION_PERIOD_MAX, RotationRequest},
-    state::{ApplyContext, ClusterState, State, check},
+    state::{ApplyContext, ClusterState, IssuanceState, check},
     time::format_go_duration,
 };
 
@@ -73,6 +73,38 @@ impl RootsState {
         change.touch(WatchKey::CaConfig);
     }
 
+    pub(in crate::state) fn set_ca_config(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        expected: Revision,
+        (config, period): (&CaConfig, Option<Duration>),
+        rotation: Option<&RotationRequest>,
+    ) -> Result<Outcome, Rejection> {
+        cluster.require_primary("the CA configuration")?;
+        if self.config.config == *config && self.rotation_period == period && rotation.is_none() {
+            return Ok(Outcome::Done);
+        }
+        check::unchanged("CA configuration", expected, self.config.modified)?;
+        config.validate().map_err(Rejection::BadCaConfig)?;
+        check_rotation_period(period, config.leaf_ttl)?;
+        let kind = rotation.map_or(self.config.config.key_kind, |request| request.wanted.key_kind());
+        if config.key_kind != kind {
+            let reason = format!(
+                "the root's key type is {kind}, and the change to the CA configuration includes no rotation to a \
+                 root of the requested type"
+            );
+            return Err(check::invalid(format!("key type {}", config.key_kind), reason));
+        }
+        if let Some(request) = rotation {
+            self.start_rotation(change, cluster, issuance, request)?;
+        }
+        self.put_ca_config(change, *config);
+        self.put_rotation_period(change, period);
+        Ok(Outcome::Done)
+    }
+
     pub(in crate::state) fn put_ca_config(&mut self, change: &mut ApplyContext, config: CaConfig) {
         if self.config.config != config {
             self.config.config = config;
@@ -88,38 +120,6 @@ impl RootsState {
     /// Returns `LeafCertTTL`.
     pub(in crate::state) const fn leaf_ttl(&self) -> Duration {
         self.config.config.leaf_ttl
-    }
-}
-
-impl State {
-    pub(in crate::state) fn set_ca_config(
-        &mut self,
-        change: &mut ApplyContext,
-        expected: Revision,
-        (config, period): (&CaConfig, Option<Duration>),
-        rotation: Option<&RotationRequest>,
-    ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("the CA configuration")?;
-        if self.roots.config.config == *config && self.roots.rotation_period == period && rotation.is_none() {
-            return Ok(Outcome::Done);
-        }
-        check::unchanged("CA configuration", expected, self.roots.config.modified)?;
-        config.validate().map_err(Rejection::BadCaConfig)?;
-        check_rotation_period(period, config.leaf_ttl)?;
-        let kind = rotation.map_or(self.roots.config.config.key_kind, |request| request.wanted.key_kind());
-        if config.key_kind != kind {
-            let reason = format!(
-                "the root's key type is {kind}, and the change to the CA configuration includes no rotation to a \
-                 root of the requested type"
-            );
-            return Err(check::invalid(format!("key type {}", config.key_kind), reason));
-        }
-        if let Some(request) = rotation {
-            self.start_rotation(change, request)?;
-        }
-        self.roots.put_ca_config(change, *config);
-        self.roots.put_rotation_period(change, period);
-        Ok(Outcome::Done)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
     levels::EXPOSURE,
     outcome::WatchKey,
     root::{Ca, Root},
-    state::{ApplyContext, ClusterState, State},
+    state::{ApplyContext, ClusterState, IssuanceState},
 };
 
 impl RootsState {
@@ -127,28 +127,32 @@ impl RootsState {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
-}
 
-impl State {
     /// Keeps the facts about a root that still matter after it has left the trust bundle. The root counts as revoked
     /// if an attacker can sign under it. `is_compromised` covers the servers, datacenters and issuers under the root.
-    pub(in crate::state) fn record_departure(&mut self, change: &mut ApplyContext, root: &Root, is_compromised: bool) {
+    pub(in crate::state) fn record_departure(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        root: &Root,
+        is_compromised: bool,
+    ) {
         let id = root.made.id;
-        let is_revoked = self.roots.is_root_revoked(&id)
-            || is_compromised
-            || self.roots.revoked_root_behind(&self.cluster, &id).is_some();
+        let is_revoked =
+            self.is_root_revoked(&id) || is_compromised || self.revoked_root_behind(cluster, &id).is_some();
         if is_revoked {
-            self.roots.ban_root_key(change, &self.cluster, &id);
-            self.roots.mark_root_revoked(change, &id);
-            self.roots.report_incomplete_histories(change, &self.cluster, root.made.not_before);
-        } else if self.roots.tainted(&id).is_some() {
-            self.roots.warn_signers_of(&self.cluster, &id, RootWarning::UnknownCrossSignatures);
+            self.ban_root_key(change, cluster, &id);
+            self.mark_root_revoked(change, &id);
+            self.report_incomplete_histories(change, cluster, root.made.not_before);
+        } else if self.tainted(&id).is_some() {
+            self.warn_signers_of(cluster, &id, RootWarning::UnknownCrossSignatures);
         }
-        Arc::make_mut(&mut self.roots.root_warnings).retain(|(root, _)| *root != id);
-        if self.cluster.primary().is_none() && self.roots.cross_signatures().any(|it| it.root == id) {
-            let issuers = Vec::from_iter(self.current_issuers().filter(|it| it.root == id));
+        Arc::make_mut(&mut self.root_warnings).retain(|(root, _)| *root != id);
+        if cluster.primary().is_none() && self.cross_signatures().any(|it| it.root == id) {
+            let issuers = Vec::from_iter(issuance.current_issuers(cluster).filter(|it| it.root == id));
             let cutoff = change.ended_by;
-            for signature in Arc::make_mut(&mut self.roots.cross_signatures).values_mut() {
+            for signature in Arc::make_mut(&mut self.cross_signatures).values_mut() {
                 signature.issuers.extend(issuers.iter().filter(|it| it.root == signature.root).cloned());
                 signature.issuers.retain(|it| it.not_after >= cutoff);
             }

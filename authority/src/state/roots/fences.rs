@@ -7,7 +7,7 @@ use crate::{
     root::Root,
     rotation::{CLOCK_SKEW, Fence},
     spiffe::Name,
-    state::{ApplyContext, RootDependency, State},
+    state::{ApplyContext, ClusterState, IssuanceState, RootDependency},
     time::Timestamp,
 };
 
@@ -18,68 +18,73 @@ impl RootsState {
         self.fences.get(root)
     }
 
-    /// Returns the expiry in a root's fence, or the epoch if it has none.
-    pub(in crate::state) fn fenced_until(&self, root: &KeyId) -> Timestamp {
-        self.fences.get(root).map_or(Timestamp::EPOCH, |fence| fence.last_not_after)
-    }
-}
-
-impl State {
     /// Moves the fence of each selected root back to `to`, if every remaining leaf under that root is revoked.
     pub(in crate::state) fn release_fences(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
         to: Timestamp,
         select: impl Fn(&KeyId) -> bool,
     ) {
         let is_released = |fence: &&Fence| {
             let is_candidate =
-                select(&fence.root) && fence.last_not_after > to && !self.roots.unlogged_roots.contains(&fence.root);
-            let root = self.roots.mesh.find(&fence.root).filter(|_| is_candidate);
-            let revoked = root.map_or(0, |root| self.revoked_leaves_under(&root.made.id));
-            root.is_some_and(|root| revoked > 0 && revoked == self.leaves_under(&root.made.id).unexpired)
+                select(&fence.root) && fence.last_not_after > to && !self.unlogged_roots.contains(&fence.root);
+            let root = self.mesh.find(&fence.root).filter(|_| is_candidate);
+            let revoked = root.map_or(0, |root| issuance.revoked_leaves_under(cluster, &root.made.id));
+            root.is_some_and(|root| revoked > 0 && revoked == issuance.leaves_under(cluster, &root.made.id).unexpired)
         };
-        for fence in Vec::from_iter(self.roots.fences.values().filter(is_released).copied()) {
-            self.roots.fences.insert(fence.root, Fence { last_not_after: to, ..fence });
+        for fence in Vec::from_iter(self.fences.values().filter(is_released).copied()) {
+            self.fences.insert(fence.root, Fence { last_not_after: to, ..fence });
             change.touch(WatchKey::Rotation);
         }
     }
 
     /// Records the expiry of the last leaf under a root when issuance switches away from that root. Leaves that are not
     /// in the issuance log are assumed to be valid for one more `LeafCertTTL`.
-    pub(super) fn record_fence(&mut self, root: &Root, activation: u64) {
+    pub(super) fn record_fence(
+        &mut self,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        root: &Root,
+        activation: u64,
+    ) {
         let root = root.made.id;
-        let last_not_after = self.leaves_under(&root).last_not_after.max(self.roots.fenced_until(&root));
+        let last_not_after = issuance.leaves_under(cluster, &root).last_not_after.max(self.fenced_until(&root));
 
-        let unlogged =
-            self.roots.unlogged_roots.contains(&root).then(|| self.now().plus(self.roots.config.config.leaf_ttl));
+        let unlogged = self.unlogged_roots.contains(&root).then(|| cluster.now().plus(self.config.config.leaf_ttl));
         let last_not_after = last_not_after.max(unlogged.unwrap_or_default());
-        self.roots.fences.insert(root, Fence { root, activation, last_not_after });
+        self.fences.insert(root, Fence { root, activation, last_not_after });
     }
 
     pub(in crate::state) fn remote_root_dependency(
         &self,
+        issuance: &IssuanceState,
         name: &Name,
         root: &KeyId,
         now: Timestamp,
     ) -> Option<RootDependency> {
-        let heard =
-            self.roots.standings.get(name).filter(|heard| heard.standing.activation == self.roots.mesh.activation);
+        let heard = self.standings.get(name).filter(|heard| heard.standing.activation == self.mesh.activation);
         if let Some(heard) = heard {
             let left = heard.standing.for_root(root)?;
             // A leaf cannot outlive its issuer, so cap the reported expiry at that of the issuers.
-            let issuers = self.remote_issuers().filter(|it| it.datacenter == *name && it.root == *root);
+            let issuers = issuance.remote_issuers().filter(|it| it.datacenter == *name && it.root == *root);
             let last = issuers.map(|issuer| issuer.not_after).max().unwrap_or(left.last_not_after);
             let until = left.last_not_after.min(last).plus(CLOCK_SKEW);
             let is_left = left.unexpired > 0 || left.last_not_after > Timestamp::EPOCH;
             let (datacenter, unexpired) = (Some(name.clone()), left.unexpired);
             return (is_left && until >= now).then_some(RootDependency::Leaves { datacenter, unexpired, until });
         }
-        let issuers = self.remote_issuers().filter(|it| it.datacenter == *name && it.root == *root);
+        let issuers = issuance.remote_issuers().filter(|it| it.datacenter == *name && it.root == *root);
         // Under an imported or restored root, the datacenter may have issuers that this primary has no record of.
-        let unrecorded = self.roots.mesh.find(root).filter(|_| self.roots.unlogged_roots.contains(root));
+        let unrecorded = self.mesh.find(root).filter(|_| self.unlogged_roots.contains(root));
         let expiries = issuers.map(|issuer| issuer.not_after).chain(unrecorded.map(|root| root.made.not_after));
         let until = expiries.max()?.plus(CLOCK_SKEW);
         (until >= now).then(|| RootDependency::NoFence { datacenter: name.clone(), until })
+    }
+
+    /// Returns the expiry in a root's fence, or the epoch if it has none.
+    pub(in crate::state) fn fenced_until(&self, root: &KeyId) -> Timestamp {
+        self.fences.get(root).map_or(Timestamp::EPOCH, |fence| fence.last_not_after)
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     revocation::REASON_BYTES_MAX,
     root::{BUILTIN, Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
     rotation::{ACK_TIMEOUT, FORGOTTEN_ACTIVATIONS_MAX, RootSource, Rotation, RotationCause, RotationRequest},
-    state::{ApplyContext, ClusterState, State, check, cluster::recipients::check_sealed_key},
+    state::{ApplyContext, ClusterState, IssuanceState, check, cluster::recipients::check_sealed_key},
     takeover::RootKeyLocation,
 };
 
@@ -67,6 +67,44 @@ impl RootsState {
         Ok(self.rotation.clone().filter(|rotation| rotation.former == *id && is_needless(rotation)))
     }
 
+    /// Records that a root may have certificates that are not in the issuance log.
+    pub(in crate::state) fn mark_unlogged(&mut self, cluster: &ClusterState, issuance: &IssuanceState, id: &KeyId) {
+        let Some(root) = self.mesh.find(id).filter(|_| cluster.supports(UNLOGGED_ROOTS)).cloned() else { return };
+        self.unlogged_roots.insert(*id);
+        if root.phase == RootPhase::Retired {
+            self.record_fence(cluster, issuance, &root, self.mesh.activation);
+        }
+    }
+
+    /// Starts a rotation to a new built-in root if the active root's key is lost. `original` is that root as the lost
+    /// primary had it. Only an operator may replace a root from an external provider or a company CA, and `status`
+    /// reports every rotation that does not start here.
+    pub(in crate::state) fn rotate_if_key_is_lost(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        original: &NewRoot,
+    ) -> Result<Outcome, Rejection> {
+        let is_lost = self.mesh.active().is_some_and(|active| active.made.is_key_lost());
+        if !is_lost
+            || original.provider != BUILTIN
+            || !original.chain.is_empty()
+            || self.check_may_rotate(cluster).is_err()
+        {
+            return Ok(Outcome::Done);
+        }
+        let request = RotationRequest {
+            cause: RotationCause::LostKey,
+            expected_active: original.id,
+            wanted: RootSource::Generated { provider: BUILTIN.into(), key_kind: original.key_kind },
+            is_cross_signed: false,
+            pauses_before_activation: false,
+            ack_timeout: ACK_TIMEOUT,
+        };
+        self.start_rotation(change, cluster, issuance, &request)
+    }
+
     /// Keeps `active` as the active root, with an activation number of at least `minimum`.
     pub(in crate::state) fn raise_activation(
         &mut self,
@@ -93,45 +131,5 @@ impl RootsState {
 
         self.put_root(change, cluster, Ca::Mesh, change.new_root(root, RootPhase::Retired));
         Ok(())
-    }
-}
-
-impl State {
-    /// Records that a root may have certificates that are not in the issuance log.
-    pub(in crate::state) fn mark_unlogged(&mut self, id: &KeyId) {
-        let Some(root) = self.roots.mesh.find(id).filter(|_| self.cluster.supports(UNLOGGED_ROOTS)).cloned() else {
-            return;
-        };
-        self.roots.unlogged_roots.insert(*id);
-        if root.phase == RootPhase::Retired {
-            self.record_fence(&root, self.roots.mesh.activation);
-        }
-    }
-
-    /// Starts a rotation to a new built-in root if the active root's key is lost. `original` is that root as the lost
-    /// primary had it. Only an operator may replace a root from an external provider or a company CA, and `status`
-    /// reports every rotation that does not start here.
-    pub(in crate::state) fn rotate_if_key_is_lost(
-        &mut self,
-        change: &mut ApplyContext,
-        original: &NewRoot,
-    ) -> Result<Outcome, Rejection> {
-        let is_lost = self.roots.mesh.active().is_some_and(|active| active.made.is_key_lost());
-        if !is_lost
-            || original.provider != BUILTIN
-            || !original.chain.is_empty()
-            || self.roots.check_may_rotate(&self.cluster).is_err()
-        {
-            return Ok(Outcome::Done);
-        }
-        let request = RotationRequest {
-            cause: RotationCause::LostKey,
-            expected_active: original.id,
-            wanted: RootSource::Generated { provider: BUILTIN.into(), key_kind: original.key_kind },
-            is_cross_signed: false,
-            pauses_before_activation: false,
-            ack_timeout: ACK_TIMEOUT,
-        };
-        self.start_rotation(change, &request)
     }
 }

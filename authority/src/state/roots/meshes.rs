@@ -13,11 +13,17 @@ use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, ROOTS_MAX, Root},
     spiffe::Name,
-    state::{ApplyContext, ClusterState, FederationState, State, check},
+    state::{ApplyContext, ClusterState, FederationState, IssuanceState, check},
     time::Timestamp,
 };
 
 impl RootsState {
+    /// Returns whether a mesh has an unexpired certificate in any datacenter.
+    pub fn has_mesh(&self, issuance: &IssuanceState, mesh: MeshKind, now: Timestamp) -> bool {
+        let reported = self.reported_proxies(now, |it| if mesh == MeshKind::Linkerd { it.linkerd } else { it.istio });
+        reported.count > 0 || issuance.log().of_mesh(mesh).rev().any(|record| record.issuance.not_after >= now)
+    }
+
     /// Returns the roots that Linkerd proxies trust, or `None` if they are unknown.
     pub fn linkerd_anchors(&self) -> Option<BTreeSet<KeyId>> {
         match &self.mesh_trust.linkerd {
@@ -32,6 +38,25 @@ impl RootsState {
     pub fn chain_anchors(&self, root: &Root, at: Timestamp) -> Vec<KeyId> {
         let cross_cert = root.bridge.iter().filter(|it| it.not_after >= at.plus(self.config.config.leaf_ttl));
         std::iter::once(root.made.id).chain(cross_cert.map(|it| it.signed_by)).collect()
+    }
+
+    pub(in crate::state) fn istio_proxies_without(
+        &self,
+        issuance: &IssuanceState,
+        anchors: &[KeyId],
+        now: Timestamp,
+    ) -> ProxyCount {
+        let published = Vec::from_iter(anchors.iter().filter_map(|id| self.mesh.find(id)));
+        let confirmed = self.mesh_trust.istio.as_ref().map(|(roots, _)| roots);
+        if published.iter().any(|root| confirmed.is_some_and(|roots| roots.contains(&root.made.id))) {
+            return ProxyCount::default();
+        }
+        let first = published.iter().map(|root| root.created).min().unwrap_or(Revision(u64::MAX));
+        let reported = self.reported_proxies(now, |report| {
+            let without = published.iter().filter_map(|root| report.for_root(&root.made.id));
+            without.map(|it| it.istio_without_root).min_by_key(|it| it.count).unwrap_or(report.istio)
+        });
+        [issuance.istio_issued_before(first, now), reported].into_iter().collect()
     }
 
     /// Adds up one count from the report of each secondary. An unreachable secondary's certificates expire too.
@@ -77,6 +102,19 @@ impl RootsState {
         Ok(Outcome::Done)
     }
 
+    /// Records Linkerd's anchors just before an activation. Without Linkerd certificates they become unknown, because a
+    /// mesh that is installed later can have any trust bundle.
+    pub(super) fn carry_over_linkerd_anchors(&mut self, cluster: &ClusterState, issuance: &IssuanceState) {
+        if !cluster.supports(MESH_TRUST) {
+            return;
+        }
+        Arc::make_mut(&mut self.mesh_trust).linkerd = if self.has_mesh(issuance, MeshKind::Linkerd, cluster.now()) {
+            self.linkerd_anchors().map_or(LinkerdAnchors::Overridden, LinkerdAnchors::Confirmed)
+        } else {
+            LinkerdAnchors::Unrecorded
+        };
+    }
+
     /// Records that the trust bundles in the earlier responses to Istio proxies can have a revoked root.
     pub(in crate::state) fn note_revoked_root(&mut self, change: &ApplyContext, cluster: &ClusterState) {
         if cluster.supports(MESH_TRUST) {
@@ -90,41 +128,5 @@ impl RootsState {
 
     pub(in crate::state) fn proxy_report(&self, datacenter: &Name) -> Option<&Arc<ProxyReport>> {
         self.proxy_reports.get(datacenter)
-    }
-}
-
-impl State {
-    /// Returns whether a mesh has an unexpired certificate in any datacenter.
-    pub fn has_mesh(&self, mesh: MeshKind, now: Timestamp) -> bool {
-        let reported =
-            self.roots.reported_proxies(now, |it| if mesh == MeshKind::Linkerd { it.linkerd } else { it.istio });
-        reported.count > 0 || self.issuances().of_mesh(mesh).rev().any(|record| record.issuance.not_after >= now)
-    }
-
-    pub(in crate::state) fn istio_proxies_without(&self, anchors: &[KeyId], now: Timestamp) -> ProxyCount {
-        let published = Vec::from_iter(anchors.iter().filter_map(|id| self.roots.mesh.find(id)));
-        let confirmed = self.roots.mesh_trust.istio.as_ref().map(|(roots, _)| roots);
-        if published.iter().any(|root| confirmed.is_some_and(|roots| roots.contains(&root.made.id))) {
-            return ProxyCount::default();
-        }
-        let first = published.iter().map(|root| root.created).min().unwrap_or(Revision(u64::MAX));
-        let reported = self.roots.reported_proxies(now, |report| {
-            let without = published.iter().filter_map(|root| report.for_root(&root.made.id));
-            without.map(|it| it.istio_without_root).min_by_key(|it| it.count).unwrap_or(report.istio)
-        });
-        [self.istio_issued_before(first, now), reported].into_iter().collect()
-    }
-
-    /// Records Linkerd's anchors just before an activation. Without Linkerd certificates they become unknown, because a
-    /// mesh that is installed later can have any trust bundle.
-    pub(super) fn carry_over_linkerd_anchors(&mut self) {
-        if !self.cluster.supports(MESH_TRUST) {
-            return;
-        }
-        Arc::make_mut(&mut self.roots.mesh_trust).linkerd = if self.has_mesh(MeshKind::Linkerd, self.now()) {
-            self.roots.linkerd_anchors().map_or(LinkerdAnchors::Overridden, LinkerdAnchors::Confirmed)
-        } else {
-            LinkerdAnchors::Unrecorded
-        };
     }
 }

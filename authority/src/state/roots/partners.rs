@@ -12,7 +12,7 @@ use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     partners::{BundleHost, PartnerPolling, REFRESH_HINT_MAX},
     root::{Ca, Root, RootPhase},
-    state::{ApplyContext, ClusterState, FederationState, State, check},
+    state::{ApplyContext, ClusterState, FederationState, IssuanceState, check},
     trust::BundleVersion,
 };
 
@@ -103,21 +103,24 @@ impl RootsState {
         let root = self.mesh.find(&self.rotation.as_ref()?.root?)?;
         (root.phase == RootPhase::Prepared).then_some(root)
     }
-}
 
-impl State {
-    pub(in crate::state) fn update_bundle_sequence(&mut self, change: &ApplyContext) {
+    pub(in crate::state) fn update_bundle_sequence(
+        &mut self,
+        change: &ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+    ) {
         let is_touched = change.has_touched(&WatchKey::Roots(Ca::Mesh)) || change.has_touched(&WatchKey::JwtKeys);
-        if !is_touched || !self.cluster.supports(TRUST) {
+        if !is_touched || !cluster.supports(TRUST) {
             return;
         }
-        let roots = self.roots.mesh.roots.keys().map(|id| id.0);
-        let keys = self.jwt_keys().map(|key| key.public_key.id.0);
+        let roots = self.mesh.roots.keys().map(|id| id.0);
+        let keys = issuance.jwt_keys().map(|key| key.public_key.id.0);
         let hash = roots.chain([[0; 20]]).chain(keys).fold(Sha256::new(), |hash, id| hash.chain_update(id));
-        let (content, former) = (Digest(hash.finalize().into()), self.roots.bundle_version);
+        let (content, former) = (Digest(hash.finalize().into()), self.bundle_version);
         if former.is_none_or(|former| former.content != content) {
             let next = former.map_or(1, |former| former.sequence.saturating_add(1));
-            self.roots.bundle_version = Some(BundleVersion { content, sequence: next.max(self.now().0 / 1000) });
+            self.bundle_version = Some(BundleVersion { content, sequence: next.max(cluster.now().0 / 1000) });
         }
     }
 }

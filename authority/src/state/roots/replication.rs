@@ -7,7 +7,7 @@ use crate::{
     outcome::Rejection,
     root::{Ca, ROOTS_MAX, Root, RootPhase},
     rotation::PendingActivation,
-    state::{ApplyContext, ClusterState, State, check},
+    state::{ApplyContext, ClusterState, IssuanceState, check},
 };
 
 impl RootsState {
@@ -52,6 +52,43 @@ impl RootsState {
         is_news && is_other
     }
 
+    fn replicate_root(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        heard: &Root,
+    ) {
+        let found = self.mesh.find(&heard.made.id).cloned();
+        let mut root = Root { created: change.revision(), phase_since: change.now, ..heard.clone() };
+        if self.pending_activation.is_some() {
+            // Until this datacenter switches issuance, its active root stays active and the new root stays prepared.
+            let here = found.as_ref().map(|found| (found.phase, found.activation));
+            (root.phase, root.activation) = match (heard.phase, here) {
+                (RootPhase::Retired | RootPhase::Prepared, Some((RootPhase::Active, activation))) => {
+                    (RootPhase::Active, activation)
+                }
+                (RootPhase::Active, Some((_, activation))) => (RootPhase::Prepared, activation),
+                (RootPhase::Active, None) => (RootPhase::Prepared, 0),
+                (phase, here) => (phase, here.map_or(0, |(_, activation)| activation)),
+            };
+        } else if root.phase == RootPhase::Retired
+            && let Some(found) = found.as_ref().filter(|found| found.phase == RootPhase::Active)
+        {
+            self.record_fence(cluster, issuance, found, self.mesh.activation);
+        }
+        if let Some(found) = &found {
+            root.created = found.created;
+            root.modified = found.modified;
+            if found.phase == root.phase {
+                root.phase_since = found.phase_since;
+            }
+        }
+        if found.as_deref() != Some(&root) {
+            self.put_root(change, cluster, Ca::Mesh, root);
+        }
+    }
+
     pub(in crate::state) fn replicate_taints(
         &mut self,
         change: &mut ApplyContext,
@@ -67,53 +104,26 @@ impl RootsState {
             }
         }
     }
-}
-
-impl State {
-    fn replicate_root(&mut self, change: &mut ApplyContext, heard: &Root) {
-        let found = self.roots.mesh.find(&heard.made.id).cloned();
-        let mut root = Root { created: change.revision(), phase_since: change.now, ..heard.clone() };
-        if self.roots.pending_activation.is_some() {
-            // Until this datacenter switches issuance, its active root stays active and the new root stays prepared.
-            let here = found.as_ref().map(|found| (found.phase, found.activation));
-            (root.phase, root.activation) = match (heard.phase, here) {
-                (RootPhase::Retired | RootPhase::Prepared, Some((RootPhase::Active, activation))) => {
-                    (RootPhase::Active, activation)
-                }
-                (RootPhase::Active, Some((_, activation))) => (RootPhase::Prepared, activation),
-                (RootPhase::Active, None) => (RootPhase::Prepared, 0),
-                (phase, here) => (phase, here.map_or(0, |(_, activation)| activation)),
-            };
-        } else if root.phase == RootPhase::Retired
-            && let Some(found) = found.as_ref().filter(|found| found.phase == RootPhase::Active)
-        {
-            self.record_fence(found, self.roots.mesh.activation);
-        }
-        if let Some(found) = &found {
-            root.created = found.created;
-            root.modified = found.modified;
-            if found.phase == root.phase {
-                root.phase_since = found.phase_since;
-            }
-        }
-        if found.as_deref() != Some(&root) {
-            self.roots.put_root(change, &self.cluster, Ca::Mesh, root);
-        }
-    }
 
     /// Stores the primary's roots, and applies or defers its latest activation.
-    pub(in crate::state) fn replicate_roots(&mut self, change: &mut ApplyContext, ca: &CaTable) {
+    pub(in crate::state) fn replicate_roots(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        ca: &CaTable,
+    ) {
         let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active);
-        let deferred = active.filter(|_| self.roots.must_defer_activation(ca));
+        let deferred = active.filter(|_| self.must_defer_activation(ca));
 
-        self.roots.pending_activation =
+        self.pending_activation =
             deferred.map(|root| PendingActivation { activation: ca.activation, root: root.made.id });
-        if self.roots.pending_activation.is_none() {
-            self.roots.mesh.activation = ca.activation;
+        if self.pending_activation.is_none() {
+            self.mesh.activation = ca.activation;
         }
 
         for root in &ca.roots {
-            self.replicate_root(change, root);
+            self.replicate_root(change, cluster, issuance, root);
         }
     }
 }

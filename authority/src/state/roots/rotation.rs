@@ -15,7 +15,7 @@ use crate::{
         ACK_TIMEOUT_MAX, LastRotation, RETIRED_MAX, RootSource, Rotation, RotationCause, RotationControl, RotationEnd,
         RotationRequest,
     },
-    state::{ApplyContext, ClusterState, State, check},
+    state::{ApplyContext, ClusterState, IssuanceState, check},
     time::Timestamp,
 };
 
@@ -55,6 +55,53 @@ impl RootsState {
         self.check_retired_root_limit()
     }
 
+    pub(in crate::state) fn start_rotation(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        request: &RotationRequest,
+    ) -> Result<Outcome, Rejection> {
+        self.check_may_rotate(cluster)?;
+        let active = self.mesh.active().cloned().ok_or_else(|| check::not_found("an active root"))?;
+        if active.made.id != request.expected_active {
+            let (expected, found) = (Revision::default(), active.modified);
+            return Err(Rejection::Conflict { what: "the active root".into(), expected, found });
+        }
+        if request.ack_timeout > ACK_TIMEOUT_MAX {
+            let reason = format!("the maximum is {} seconds", ACK_TIMEOUT_MAX.as_secs());
+            return Err(check::invalid(format!("an ack_timeout of {} s", request.ack_timeout.as_secs()), reason));
+        }
+        let mut rotation = Rotation {
+            id: change.revision(),
+            cause: request.cause,
+            former: active.made.id,
+            to_make: None,
+            root: None,
+            is_cross_signed: request.is_cross_signed,
+            is_paused: request.pauses_before_activation,
+            is_forced: false,
+            ack_timeout: request.ack_timeout,
+            began_at: change.now,
+            activated_at: None,
+            modified: change.revision(),
+        };
+        match &request.wanted {
+            RootSource::Generated { provider, key_kind } => {
+                check::text("CA provider ID", provider, PROVIDER_BYTES_MAX)?;
+                rotation.to_make = Some((provider.clone(), *key_kind));
+            }
+            RootSource::Supplied(made) => {
+                self.add_prepared_root(change, cluster, Ca::Mesh, made)?;
+                self.mark_unlogged(cluster, issuance, &made.id);
+                rotation.root = Some(made.id);
+            }
+        }
+        self.put_key_kind(change, request.wanted.key_kind());
+        self.put_rotation(change, rotation);
+        Ok(Outcome::Done)
+    }
+
     /// Checks that the trust bundle can hold one more retired root, because a rotation retires the active root.
     pub(crate) fn check_retired_root_limit(&self) -> Result<(), Rejection> {
         let retired = || self.mesh.roots.values().filter(|root| root.phase == RootPhase::Retired);
@@ -68,6 +115,37 @@ impl RootsState {
              needed)"
         );
         Err(Rejection::LimitReached { what, limit: RETIRED_MAX as u64 })
+    }
+
+    pub(in crate::state) fn publish_rotation_root(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        id: Revision,
+        expected: Revision,
+        made: &NewRoot,
+    ) -> Result<Outcome, Rejection> {
+        let rotation = self.require_rotation(cluster, id)?;
+        if let Some(root) = &rotation.root {
+            let is_duplicate = self.mesh.find(root).is_some_and(|root| root.made.certificate == made.certificate);
+            let found = rotation.modified;
+            let raced = || Rejection::Conflict { what: format!("the root of rotation {id}"), expected, found };
+            return if is_duplicate { Ok(Outcome::Done) } else { Err(raced()) };
+        }
+        check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
+        self.add_prepared_root(change, cluster, Ca::Mesh, made)?;
+        // The provider may have signed certificates under this root before carrack used it.
+        if self.outside_providers.contains_key(&made.provider) {
+            self.mark_unlogged(cluster, issuance, &made.id);
+        }
+        if cluster.supports(EXTERNAL_ROOTS) {
+            // A root that already existed in an external provider determines the key type.
+            self.put_key_kind(change, made.key_kind);
+        }
+        let root = Some(made.id);
+        self.put_rotation(change, Rotation { root, to_make: None, ..Rotation::clone(&rotation) });
+        Ok(Outcome::Done)
     }
 
     pub(in crate::state) fn record_cross_cert(
@@ -165,6 +243,25 @@ impl RootsState {
         Ok(Outcome::Done)
     }
 
+    /// Abandons the rotation in progress, if there is one. Its prepared root is retired, because lost servers may have
+    /// activated it.
+    pub(in crate::state) fn cancel_rotation(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+    ) {
+        let Some(rotation) = self.rotation().cloned() else { return };
+        let root = rotation.root.and_then(|root| self.mesh.find(&root)).cloned();
+        if let Some(root) = root.filter(|root| root.phase == RootPhase::Prepared) {
+            self.record_fence(cluster, issuance, &root, self.mesh.activation);
+            let (phase, phase_since) = (RootPhase::Retired, change.now);
+            self.put_root(change, cluster, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&root) });
+        }
+        let end = if rotation.activated_at.is_some() { RotationEnd::Finished } else { RotationEnd::Abandoned };
+        self.end_rotation(change, &rotation, end);
+    }
+
     pub(super) fn end_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>, end: RotationEnd) {
         let rotation = Rotation::clone(rotation);
         self.last_rotation = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
@@ -182,95 +279,5 @@ impl RootsState {
         cluster.require_primary("the root")?;
         let found = self.rotation.clone().filter(|rotation| rotation.id == id);
         found.ok_or_else(|| check::not_found(format!("in-progress rotation {id}")))
-    }
-}
-
-impl State {
-    pub(in crate::state) fn start_rotation(
-        &mut self,
-        change: &mut ApplyContext,
-        request: &RotationRequest,
-    ) -> Result<Outcome, Rejection> {
-        self.roots.check_may_rotate(&self.cluster)?;
-        let active = self.roots.mesh.active().cloned().ok_or_else(|| check::not_found("an active root"))?;
-        if active.made.id != request.expected_active {
-            let (expected, found) = (Revision::default(), active.modified);
-            return Err(Rejection::Conflict { what: "the active root".into(), expected, found });
-        }
-        if request.ack_timeout > ACK_TIMEOUT_MAX {
-            let reason = format!("the maximum is {} seconds", ACK_TIMEOUT_MAX.as_secs());
-            return Err(check::invalid(format!("an ack_timeout of {} s", request.ack_timeout.as_secs()), reason));
-        }
-        let mut rotation = Rotation {
-            id: change.revision(),
-            cause: request.cause,
-            former: active.made.id,
-            to_make: None,
-            root: None,
-            is_cross_signed: request.is_cross_signed,
-            is_paused: request.pauses_before_activation,
-            is_forced: false,
-            ack_timeout: request.ack_timeout,
-            began_at: change.now,
-            activated_at: None,
-            modified: change.revision(),
-        };
-        match &request.wanted {
-            RootSource::Generated { provider, key_kind } => {
-                check::text("CA provider ID", provider, PROVIDER_BYTES_MAX)?;
-                rotation.to_make = Some((provider.clone(), *key_kind));
-            }
-            RootSource::Supplied(made) => {
-                self.roots.add_prepared_root(change, &self.cluster, Ca::Mesh, made)?;
-                self.mark_unlogged(&made.id);
-                rotation.root = Some(made.id);
-            }
-        }
-        self.roots.put_key_kind(change, request.wanted.key_kind());
-        self.roots.put_rotation(change, rotation);
-        Ok(Outcome::Done)
-    }
-
-    pub(in crate::state) fn publish_rotation_root(
-        &mut self,
-        change: &mut ApplyContext,
-        id: Revision,
-        expected: Revision,
-        made: &NewRoot,
-    ) -> Result<Outcome, Rejection> {
-        let rotation = self.roots.require_rotation(&self.cluster, id)?;
-        if let Some(root) = &rotation.root {
-            let is_duplicate = self.roots.mesh.find(root).is_some_and(|root| root.made.certificate == made.certificate);
-            let found = rotation.modified;
-            let raced = || Rejection::Conflict { what: format!("the root of rotation {id}"), expected, found };
-            return if is_duplicate { Ok(Outcome::Done) } else { Err(raced()) };
-        }
-        check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
-        self.roots.add_prepared_root(change, &self.cluster, Ca::Mesh, made)?;
-        // The provider may have signed certificates under this root before carrack used it.
-        if self.roots.outside_providers.contains_key(&made.provider) {
-            self.mark_unlogged(&made.id);
-        }
-        if self.cluster.supports(EXTERNAL_ROOTS) {
-            // A root that already existed in an external provider determines the key type.
-            self.roots.put_key_kind(change, made.key_kind);
-        }
-        let root = Some(made.id);
-        self.roots.put_rotation(change, Rotation { root, to_make: None, ..Rotation::clone(&rotation) });
-        Ok(Outcome::Done)
-    }
-
-    /// Abandons the rotation in progress, if there is one. Its prepared root is retired, because lost servers may have
-    /// activated it.
-    pub(in crate::state) fn cancel_rotation(&mut self, change: &mut ApplyContext) {
-        let Some(rotation) = self.roots.rotation().cloned() else { return };
-        let root = rotation.root.and_then(|root| self.roots.mesh.find(&root)).cloned();
-        if let Some(root) = root.filter(|root| root.phase == RootPhase::Prepared) {
-            self.record_fence(&root, self.roots.mesh.activation);
-            let (phase, phase_since) = (RootPhase::Retired, change.now);
-            self.roots.put_root(change, &self.cluster, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&root) });
-        }
-        let end = if rotation.activated_at.is_some() { RotationEnd::Finished } else { RotationEnd::Abandoned };
-        self.roots.end_rotation(change, &rotation, end);
     }
 }

@@ -74,7 +74,7 @@ impl Chooser<'_> {
     }
 
     fn acme_order(&mut self, state: &State, account: &AcmeAccount) -> AcmeCommand {
-        let assigned = state.named_services().for_service(&name("web"));
+        let assigned = state.issuance().named_services().for_service(&name("web"));
         let names = assigned.iter().flat_map(|assigned| &assigned.names).filter_map(LeafName::to_dns).collect();
 
         AcmeCommand::CreateOrder(Box::new(AcmeOrder {

@@ -29,7 +29,7 @@ impl Chooser<'_> {
         match self.below(8) {
             0 => {
                 let root = self.any_root(state, Ca::Mesh);
-                let signer = self.pick(state.issuers().map(|issuer| issuer.id).chain([root])).unwrap();
+                let signer = self.pick(state.issuance().issuers().map(|issuer| issuer.id).chain([root])).unwrap();
                 self.crl(state, signer)
             }
             1..3 => self.crl_report(state, peer),
@@ -42,12 +42,12 @@ impl Chooser<'_> {
                 let subscriber = self.pick(state.crls().subscribers().after(None));
                 CrlCommand::Unsubscribe(subscriber.map_or(id, |subscriber| subscriber.id.clone()))
             }
-            _ => CrlCommand::ReleaseIssuers(state.issuers().map(|issuer| issuer.id).collect()),
+            _ => CrlCommand::ReleaseIssuers(state.issuance().issuers().map(|issuer| issuer.id).collect()),
         }
     }
 
     fn crl(&mut self, state: &State, signer: KeyId) -> CrlCommand {
-        let root = match state.issuer(&signer) {
+        let root = match state.issuance().issuer(&signer) {
             Some(issuer) => issuer.root,
             None if state.roots().mesh().find(&signer).is_some() => signer,
             None => self.any_root(state, Ca::Mesh),

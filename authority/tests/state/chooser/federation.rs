@@ -112,7 +112,7 @@ impl Chooser<'_> {
     fn remote_issuer(&mut self, state: &State, peer: &State) -> Command {
         let fresh = key_id(&self.fresh_label("issuer"));
         let mut issuer = RemoteIssuer {
-            id: self.pick(peer.issuers()).map_or(fresh, |issuer| issuer.id),
+            id: self.pick(peer.issuance().issuers()).map_or(fresh, |issuer| issuer.id),
             datacenter: datacenter_name(peer),
             node: self.any_node(peer),
             root: self.any_root(state, Ca::Mesh),

@@ -31,7 +31,7 @@ impl Chooser<'_> {
             if !state.cluster().clock().ahead.is_zero() {
                 return Command::RecordClocks { ahead: Duration::ZERO };
             }
-            if !state.issuers().any(|issuer| self.can_sign(state, issuer)) {
+            if !state.issuance().issuers().any(|issuer| self.can_sign(state, issuer)) {
                 return self.signed_issuer(state);
             }
         }
@@ -44,9 +44,9 @@ impl Chooser<'_> {
             9 => self.signed_issuer(state),
             10..12 => self.service_names(state),
             12 => Command::for_leaf(self.issuance(state, service), self.names()),
-            _ => match self
-                .pick(state.named_services().all().filter(|named| SERVICES.contains(&named.service.as_str())))
-            {
+            _ => match self.pick(
+                state.issuance().named_services().all().filter(|named| SERVICES.contains(&named.service.as_str())),
+            ) {
                 Some(named) => Command::for_leaf(self.issuance(state, named.service.as_str()), named.names.clone()),
                 None => self.service_names(state),
             },
@@ -68,7 +68,7 @@ impl Chooser<'_> {
 
         let allows_any_issuer = self.once_in(8);
         let issuers: Vec<_> =
-            state.issuers().filter(|issuer| allows_any_issuer || self.can_sign(state, issuer)).collect();
+            state.issuance().issuers().filter(|issuer| allows_any_issuer || self.can_sign(state, issuer)).collect();
         if let Some(issuer) = self.pick(issuers) {
             leaf.issuer = issuer.id;
             leaf.not_before = leaf.not_before.max(issuer.not_before);
@@ -84,7 +84,7 @@ impl Chooser<'_> {
         let keeper = self.of(&[Keeper::Server(self.leader), Keeper::Login(accessor), Keeper::Agent(name("n1"))]);
         leaf.holder = Arc::new(Holder { keeper, slot: self.of(&["", "one"]).into() });
 
-        if let Some(recorded) = state.issuances().after(0).next() {
+        if let Some(recorded) = state.issuance().log().after(0).next() {
             self.spoil(&mut leaf.serial, &[recorded.issuance.serial]);
         }
         self.spoil_issuance(&mut leaf);
@@ -148,7 +148,7 @@ impl Chooser<'_> {
 
     fn service_names(&mut self, state: &State) -> Command {
         let service = name(self.of(&SERVICES));
-        let found = state.named_services().for_service(&service).filter(|found| !found.names.is_empty());
+        let found = state.issuance().named_services().for_service(&service).filter(|found| !found.names.is_empty());
         let expected = self.expected(found.map(|found| found.modified));
         NameAssignment { expected, service, names: self.names(), takes_over: self.once_in(3) }.into()
     }
@@ -169,7 +169,7 @@ impl Chooser<'_> {
     }
 
     pub(super) fn signed_issuer(&mut self, state: &State) -> Command {
-        let requests: Vec<_> = state.issuer_requests().cloned().collect();
+        let requests: Vec<_> = state.issuance().issuer_requests().cloned().collect();
         if requests.is_empty() {
             return self.issuer_request(state);
         }

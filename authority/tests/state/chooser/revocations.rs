@@ -19,8 +19,8 @@ impl Chooser<'_> {
             }
             2..4 => Command::RevokeLeaves((0..=self.below(2)).map(|_| self.revocation(state)).collect()),
             4..6 => {
-                let own = state.issuers().map(|issuer| issuer.id);
-                let remote = state.remote_issuers().map(|issuer| issuer.id);
+                let own = state.issuance().issuers().map(|issuer| issuer.id);
+                let remote = state.issuance().remote_issuers().map(|issuer| issuer.id);
                 let issuer = self.pick(own.chain(remote)).unwrap_or(key_id("x"));
                 Command::RevokeIssuer { issuer, reason, is_forced: self.once_in(2) }
             }
@@ -41,7 +41,7 @@ impl Chooser<'_> {
 
     fn revocation(&mut self, state: &State) -> Revocation {
         let arbitrary = serial(self.below(200) as u64);
-        let issued = state.issuances().after(0).map(|record| record.issuance.serial);
+        let issued = state.issuance().log().after(0).map(|record| record.issuance.serial);
         let serial = self.pick(issued.chain([arbitrary])).unwrap();
 
         let mut until = self.now.plus(DAY);

@@ -9,7 +9,7 @@ use crate::{scenario::datacenter_name, trust, world::*};
 
 impl Chooser<'_> {
     pub(super) fn trust_command(&mut self, state: &State, peer: &State) -> Command {
-        let key = self.pick(state.jwt_keys()).map_or(key_id("x"), |key| key.public_key.id);
+        let key = self.pick(state.issuance().jwt_keys()).map_or(key_id("x"), |key| key.public_key.id);
         let trust_domain = self.of(&["one.example", "two.example", "example.org"]);
 
         match self.below(11) {

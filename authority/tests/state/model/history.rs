@@ -60,7 +60,7 @@ impl History {
 
     fn record_leaf(&mut self, before: &State, proposal: &Proposal, sequence: u64) {
         let (issuance, names) = proposal.command.leaf().expect("only a leaf can be recorded");
-        if let Some(found) = before.issuances().find(&issuance.serial) {
+        if let Some(found) = before.issuance().log().find(&issuance.serial) {
             assert_eq!((found.sequence, found.issuance.certificate), (sequence, issuance.certificate));
             return;
         }
@@ -69,7 +69,7 @@ impl History {
         self.head = link(&self.head, sequence, before.index(), before.now(), issuance, &names);
         assert_eq!(sequence, self.length, "the sequence has a gap");
 
-        let issuer = before.issuer(&issuance.issuer).unwrap();
+        let issuer = before.issuance().issuer(&issuance.issuer).unwrap();
         assert_eq!((issuer.node, issuer.phase), (proposal.proposer, IssuerPhase::Live));
         assert!(!before.cluster().is_halted());
         check_dates(before, issuance);
@@ -80,7 +80,7 @@ impl History {
 
     /// Checks that the state agrees with this history.
     pub(super) fn check(&mut self, state: &State) {
-        let log = state.issuances();
+        let log = state.issuance().log();
         assert_eq!((log.length(), log.head()), (self.length, self.head));
         for record in log.after(0) {
             assert_eq!(log.names_of(record.sequence).unwrap_or(&BTreeSet::new()), &self.names[&record.sequence]);
@@ -97,13 +97,19 @@ impl History {
 
         // A secondary below level 4 receives an empty record for a service that has only a common name.
         if self.length_as_secondary.is_none() {
-            assert!(state.named_services().all().all(|record| !record.names.is_empty() || !record.released.is_empty()));
+            assert!(
+                state
+                    .issuance()
+                    .named_services()
+                    .all()
+                    .all(|record| !record.names.is_empty() || !record.released.is_empty())
+            );
         }
     }
 }
 
 fn check_dates(before: &State, issuance: &Issuance) {
-    let issuer = before.issuer(&issuance.issuer).unwrap();
+    let issuer = before.issuance().issuer(&issuance.issuer).unwrap();
     let root = before.roots().mesh().find(&issuer.root).unwrap();
     assert_eq!(root.phase, RootPhase::Active);
     assert!(root.made.not_before <= issuer.not_before && issuer.not_before <= issuance.not_before);
@@ -148,7 +154,7 @@ fn check_grant(before: &State, issuance: &Issuance, names: &BTreeSet<LeafName>) 
     assert!(is_authorized, "{} does not authorize {}", issuance.grant, issuance.identity);
 
     for name in names {
-        let owner = &before.named_services().owner(name).expect("a leaf has an unassigned name").service;
+        let owner = &before.issuance().named_services().owner(name).expect("a leaf has an unassigned name").service;
         assert!(matches!(path, Some(SpiffePath::Service { service, .. }) if service == owner));
     }
 }

@@ -24,14 +24,14 @@ pub(super) fn check_state(state: &State) {
     for ca in [Ca::Mesh, Ca::Server] {
         assert!(state.roots().for_ca(ca).bundle().iter().filter(|root| root.phase == RootPhase::Active).count() <= 1);
     }
-    for request in state.issuer_requests() {
-        assert!(state.issuer(&request.key).is_none(), "the request of a signed issuer is still pending");
+    for request in state.issuance().issuer_requests() {
+        assert!(state.issuance().issuer(&request.key).is_none(), "the request of a signed issuer is still pending");
     }
     for member in state.cluster().members() {
         assert!(state.cluster().removed_member(member.node).is_none(), "a removed server is still a member");
     }
 
-    let records: Vec<_> = state.issuances().after(0).collect();
+    let records: Vec<_> = state.issuance().log().after(0).collect();
     let serials: BTreeSet<_> = records.iter().map(|record| record.issuance.serial).collect();
     assert_eq!(serials.len(), records.len(), "a serial number is recorded twice");
 
@@ -42,7 +42,7 @@ pub(super) fn check_state(state: &State) {
 
 /// Checks each index and counter of the issuance log against a full scan.
 fn check_lookups(state: &State, records: &[&IssuanceRecord]) {
-    let log = state.issuances();
+    let log = state.issuance().log();
     let sequences = |found: Vec<&IssuanceRecord>| found.iter().map(|record| record.sequence).collect::<Vec<_>>();
     let scan = |matches: &dyn Fn(&Issuance) -> bool| {
         sequences(records.iter().copied().filter(|record| matches(&record.issuance)).collect())
@@ -78,14 +78,14 @@ fn check_lookups(state: &State, records: &[&IssuanceRecord]) {
     }
 
     assert_eq!((log.unexpired(), log.current()), (records.len(), current.len()));
-    for issuer in state.issuers() {
+    for issuer in state.issuance().issuers() {
         assert_eq!(log.counts(&issuer.id), counts.get(&issuer.id).copied().unwrap_or_default());
     }
 }
 
 /// Checks that each name has one owner.
 fn check_names(state: &State) {
-    let table = state.named_services();
+    let table = state.issuance().named_services();
     let mut owners: BTreeMap<&LeafName, &Name> = BTreeMap::new();
     for record in table.all() {
         for name in &record.names {
@@ -99,8 +99,8 @@ fn check_names(state: &State) {
 /// Checks that a name stays reserved for its service while a leaf with that name is valid. Only the leaves after the
 /// sequence number `after` are checked.
 pub(super) fn check_name_reservations(state: &State, after: u64) {
-    for (sequence, names) in state.issuances().named().filter(|(sequence, _)| *sequence > after) {
-        let record = state.issuances().after(sequence - 1).next().expect("names have a record");
+    for (sequence, names) in state.issuance().log().named().filter(|(sequence, _)| *sequence > after) {
+        let record = state.issuance().log().after(sequence - 1).next().expect("names have a record");
         let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = &*record.issuance.identity
         else {
             panic!("{} has DNS names", record.issuance.identity)
@@ -109,7 +109,8 @@ pub(super) fn check_name_reservations(state: &State, after: u64) {
             continue;
         }
 
-        let known = state.named_services().for_service(service).expect("the names of a valid leaf are not reserved");
+        let known =
+            state.issuance().named_services().for_service(service).expect("the names of a valid leaf are not reserved");
         assert!(names.iter().all(|name| known.names.contains(name) || known.released.contains_key(name)));
     }
 }

@@ -200,13 +200,14 @@ impl Recorder {
 fn is_progress(before: &State, after: &State) -> bool {
     let obstacles = |state: &State| {
         let active = state.roots().mesh().active().map(|root| root.made.id);
-        let has_issuer = state.issuers().any(|issuer| Some(issuer.root) == active && issuer.phase == IssuerPhase::Live);
+        let has_issuer =
+            state.issuance().issuers().any(|issuer| Some(issuer.root) == active && issuer.phase == IssuerPhase::Live);
         let has_all_peers = state.federation().datacenters().count() == 2;
         [
             state.cluster().is_halted(),
             !state.cluster().clock().ahead.is_zero(),
             !has_issuer,
-            !has_issuer && state.issuer_requests().next().is_none(),
+            !has_issuer && state.issuance().issuer_requests().next().is_none(),
             !has_all_peers,
             state.roots().rotation().is_some(),
             state.roots().rotation().is_some_and(|rotation| rotation.root.is_none()),

@@ -138,10 +138,10 @@ async fn an_issuer_is_recorded_before_it_leaves_and_the_same_key_is_answered_wit
     let (log, signer) = (primary(), CountingSigner::default());
     let certificate = sign(&log, &signer, "dc2", asked(request(REQUEST), ROOT)).await.unwrap();
     let state = log.state();
-    let recorded = state.remote_issuers().next().unwrap();
+    let recorded = state.issuance().remote_issuers().next().unwrap();
     assert_eq!((&recorded.certificate, recorded.node, recorded.root), (&certificate, NodeId(5), ROOT));
     assert_eq!(sign(&log, &signer, "dc2", asked(request(REQUEST), ROOT)).await, Ok(certificate), "a lost answer");
-    assert_eq!((signer.0.load(Ordering::Relaxed), log.state().remote_issuers().count()), (1, 1));
+    assert_eq!((signer.0.load(Ordering::Relaxed), log.state().issuance().remote_issuers().count()), (1, 1));
     let other = IssuerSigningRequest { node: NodeId(6), ..asked(request(REQUEST), ROOT) };
     let refused = sign(&log, &signer, "dc2", other).await.unwrap_err().to_string();
     assert!(refused.contains("an issuer of another server or under another root"), "{refused}");
@@ -178,7 +178,7 @@ async fn what_may_not_be_signed_is_refused_with_its_reason_and_leaves_no_record(
     *log.is_cut_off.lock().unwrap() = true;
     let refused = sign(&log, &signer, "dc2", asked(request(REQUEST), NEXT_ROOT)).await.unwrap_err();
     assert_eq!(refused, PrimaryError::Unavailable("no majority".into()));
-    assert_eq!(log.state().remote_issuers().count(), 0);
+    assert_eq!(log.state().issuance().remote_issuers().count(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -186,5 +186,5 @@ async fn a_prepared_root_signs_issuers_too() {
     let (log, signer) = (primary(), CountingSigner::default());
     prepare(&log, ROOT, NEXT_ROOT);
     sign(&log, &signer, "dc2", asked(request(REQUEST), NEXT_ROOT)).await.unwrap();
-    assert_eq!(log.state().remote_issuers().next().map(|issuer| issuer.root), Some(NEXT_ROOT));
+    assert_eq!(log.state().issuance().remote_issuers().next().map(|issuer| issuer.root), Some(NEXT_ROOT));
 }

@@ -222,7 +222,7 @@ fn asks(actions: &[Action]) -> Option<Revision> {
 #[tokio::test(start_paused = true)]
 async fn a_refusal_a_timeout_and_a_wrong_answer_leave_the_request_open_and_show() {
     let (mut machine, state, mut now) = (SecondaryMachine::default(), waiting(), Instant::now());
-    let revision = state.issuer_requests().next().expect("a request").revision;
+    let revision = state.issuance().issuer_requests().next().expect("a request").revision;
     let verdict = machine.poll(&state, now);
     assert_eq!(asks(&verdict.actions), None, "the primary signs for servers that it was told of");
     let untold = told(&verdict).expect("it is being told");

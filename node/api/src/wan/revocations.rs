@@ -42,7 +42,7 @@ impl WanService {
         let is_primary = state.cluster().require_primary("a forwarded revocation");
         is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
         refuse_revoked(&state, &peer)?;
-        if all.iter().any(|revocation| state.issuances().find(&revocation.serial).is_some()) {
+        if all.iter().any(|revocation| state.issuance().log().find(&revocation.serial).is_some()) {
             return Err(Status::permission_denied("a secondary cannot revoke a certificate that the primary issued"));
         }
         // A compromised secondary must not be able to fill the table.

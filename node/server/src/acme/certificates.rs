@@ -40,8 +40,8 @@ pub(super) async fn download(request: &AcmeRequest<'_>, id: &str) -> Result<Acme
 }
 
 fn chain(state: &State, serial: &Serial) -> Option<Vec<Der>> {
-    let (issuance, roots) = (&state.issuances().find(serial)?.issuance, state.roots().mesh());
-    let issuer = state.issuer(&issuance.issuer)?;
+    let (issuance, roots) = (&state.issuance().log().find(serial)?.issuance, state.roots().mesh());
+    let issuer = state.issuance().issuer(&issuance.issuer)?;
     let parents = ParentCertificates::among(roots, roots.find(&issuer.root)?).ok()?;
     Some(parents.chain_for_leaf(&issuer.certificate, issuance.not_after))
 }
@@ -80,7 +80,8 @@ pub(super) async fn revoke(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
     let der = BASE64_URL.decode(&fields.certificate).ok().map(Der::from);
     let der = der.ok_or_else(|| ProblemType::Malformed.with("`certificate` must be DER in base64url, not PEM"))?;
     let facts = CertificateFacts::read(der.as_bytes()).map_err(|error| ProblemType::Malformed.with(error))?;
-    let record = state.issuances().find(&facts.serial).filter(|record| record.issuance.certificate == der.digest());
+    let record =
+        state.issuance().log().find(&facts.serial).filter(|record| record.issuance.certificate == der.digest());
     let (_, owner) = record.and_then(|record| record.issuance.acme_owner()).ok_or_else(|| {
         Problem::not_found(
             "this datacenter has no ACME record of the certificate: it has expired, was issued in another way, or was \
@@ -114,7 +115,8 @@ fn parse_certificate_id(id: &str) -> Option<(KeyId, Option<Serial>)> {
 
 /// Returns whether agents would replace this leaf early too.
 fn needs_replacement(state: &State, leaf: &Issuance) -> bool {
-    let issuer = state.issuer(&leaf.issuer).filter(|issuer| state.roots().mesh().find(&issuer.root).is_some());
+    let issuer =
+        state.issuance().issuer(&leaf.issuer).filter(|issuer| state.roots().mesh().find(&issuer.root).is_some());
     issuer.is_none_or(|issuer| needs_early_renewal(state, issuer))
         || state.revocations().find_by_serial(&leaf.serial).is_some()
         || state.revoked_issuers().find(&leaf.issuer).is_some()
@@ -127,7 +129,7 @@ pub(super) async fn renewal_information(request: &AcmeRequest<'_>, id: &str) -> 
     })?;
     let applied = request.read().await?;
     let (state, now) = (&applied.state, request.context.now());
-    let leaf = serial.and_then(|serial| state.issuances().find(&serial)).map(|record| &record.issuance);
+    let leaf = serial.and_then(|serial| state.issuance().log().find(&serial)).map(|record| &record.issuance);
     let leaf = leaf.filter(|leaf| leaf.issuer == issuer);
     let lifetime = leaf.map_or(state.roots().ca_config().config.leaf_ttl, |leaf| leaf.not_after.since(leaf.not_before));
     let window = match leaf.filter(|leaf| !needs_replacement(state, leaf)) {

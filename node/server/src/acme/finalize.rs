@@ -69,7 +69,8 @@ async fn issue_on_any_server(context: &ServerContext, state: &State, job: &Final
     if context.issuance_service.issuer().is_some() || !local.as_ref().is_err_and(Problem::is_transient) {
         return local;
     }
-    let has_issuer = |node| state.issuers().any(|issuer| issuer.node == node && issuer.phase == IssuerPhase::Live);
+    let has_issuer =
+        |node| state.issuance().issuers().any(|issuer| issuer.node == node && issuer.phase == IssuerPhase::Live);
     for peer in state.cluster().members().filter(|peer| peer.node != context.identity.node && has_issuer(peer.node)) {
         let response = peer_calls::call(context, peer, peer_request(PEER_FINALIZE_PATH, json!(job).to_string())).await;
         let result = response.ok().and_then(|it| serde_json::from_slice::<Result<u64, Problem>>(&it.body).ok());
@@ -121,7 +122,7 @@ fn check_csr(state: &State, service: &Name, order: &AcmeOrder, csr: &VerifiedCsr
     if *csr.dns_names() != order.names {
         return Err(format!("the CSR must request exactly the order's DNS names: {}", ordered()));
     }
-    let assigned = state.named_services().for_service(service).and_then(|record| record.common_name());
+    let assigned = state.issuance().named_services().for_service(service).and_then(|record| record.common_name());
     let is_allowed = |name: &str| {
         assigned.is_some_and(|own| own.host() == name)
             || order.names.iter().any(|it| it.as_str().eq_ignore_ascii_case(name))

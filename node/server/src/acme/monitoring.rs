@@ -16,7 +16,10 @@ const NAMED_MAX: usize = 10;
 
 /// Returns the ACME leaves in use that are past 80 % of their lifetime.
 fn overdue_leaves(state: &State, now: Timestamp) -> impl Iterator<Item = (&AcmeCredential, &IssuanceRecord)> {
-    let all = state.acme().credentials().flat_map(|it| state.acme_leaves_in_use(it).map(move |leaf| (&**it, leaf)));
+    let all = state
+        .acme()
+        .credentials()
+        .flat_map(|it| state.issuance().acme_leaves_in_use(it).map(move |leaf| (&**it, leaf)));
     all.filter(move |(_, IssuanceRecord { issuance, .. })| {
         now > issuance.not_before.plus(issuance.not_after.since(issuance.not_before) * 4 / 5)
     })
@@ -33,7 +36,8 @@ pub fn overdue_counts(state: &State, now: Timestamp) -> BTreeMap<String, i64> {
 pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let mut overdue = overdue_leaves(state, now);
     let mut messages = Vec::from_iter(overdue.by_ref().take(NAMED_MAX).map(|(credential, record)| {
-        let names = state.issuances().names_of(record.sequence).into_iter().flatten().filter_map(|name| name.as_dns());
+        let names =
+            state.issuance().log().names_of(record.sequence).into_iter().flatten().filter_map(|name| name.as_dns());
         let (serial, not_after) = (record.issuance.serial, record.issuance.not_after);
         format!(
             "the ACME client of service {} has not renewed its certificate for {}, which expires at {not_after}: check \
@@ -60,7 +64,7 @@ pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
 /// a compromised key.
 fn exposed_leaves(state: &State) -> impl Iterator<Item = String> {
     let has_valid_leaf = |credential: &&Arc<AcmeCredential>| {
-        let mut records = state.issuances().for_grant(&Grant::Token(credential.id));
+        let mut records = state.issuance().log().for_grant(&Grant::Token(credential.id));
         records.any(|record| state.revocations().find_by_serial(&record.issuance.serial).is_none())
     };
     let of_credentials = state.acme().deleted_credentials().filter(has_valid_leaf).take(NAMED_MAX).map(|it| {
@@ -84,7 +88,7 @@ fn exposed_leaves(state: &State) -> impl Iterator<Item = String> {
 pub fn rotation_warning(state: &State) -> Option<Warning> {
     // A datacenter without the key has never had a credential, so its issuance log need not be scanned.
     let roots = state.acme().key().map(|_| state.roots().mesh().bundle())?;
-    let leaves = roots.iter().flat_map(|root| state.in_use_under(root.made.id));
+    let leaves = roots.iter().flat_map(|root| state.issuance().in_use_under(root.made.id));
     let count = leaves.filter(|leaf| leaf.issuance.acme_owner().is_some()).count();
     let message = format!(
         "ACME certificates in use in this datacenter: {count}. ACME delivers no roots, so update the trust bundle of \

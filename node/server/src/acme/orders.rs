@@ -63,7 +63,12 @@ impl AccountRequest {
     /// Checks that the names are assigned to the account's service. The error says how to assign one.
     pub(super) fn check_names(&self, context: &ServerContext, names: &BTreeSet<DnsName>) -> Result<(), String> {
         let identity = Identity::Spiffe(spiffe_id(context, &self.credential));
-        self.applied.state.check_names_of(&identity, &Grant::Token(self.credential.id), &leaf_names(names))
+        self.applied.state.issuance().check_names_of(
+            self.applied.state.cluster(),
+            &identity,
+            &Grant::Token(self.credential.id),
+            &leaf_names(names),
+        )
     }
 }
 

@@ -35,7 +35,7 @@ impl OverdueAgents {
     pub fn check(&self, state: &State, now: Timestamp) {
         let overdue =
             state.cluster().agents().filter(|agent| now.since(agent.joined_at) >= JOIN_GRACE).filter_map(|agent| {
-                let own = state.issuances().for_grant(&Grant::Agent(agent.node.clone())).last();
+                let own = state.issuance().log().for_grant(&Grant::Agent(agent.node.clone())).last();
                 let dates = own.map(|record| Validity {
                     not_before: record.issuance.not_before,
                     not_after: record.issuance.not_after,

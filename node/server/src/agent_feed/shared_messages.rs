@@ -126,12 +126,13 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
         leaving: early_renewal_windows(state, context.renewals_per_second),
         deleted_namespaces: state.deleted_namespaces().filter_map(|name| Name::parse_namespace(name).ok()).collect(),
         renamed: state
+            .issuance()
             .named_services()
             .latest()
             .take(RENAMED_MAX)
             .map(|record| (record.service.clone(), record.modified))
             .collect(),
-        jwt_keys: state.jwt_keys().map(|key| key.public_key.clone()).collect(),
+        jwt_keys: state.issuance().jwt_keys().map(|key| key.public_key.clone()).collect(),
         federated_bundles: state
             .federation()
             .federated_bundles()

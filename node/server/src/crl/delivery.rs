@@ -81,7 +81,7 @@ fn log_release(state: &State, issuer: &KeyId, release: Release) {
         Release::NoOtherIssuer => "no other issuer can sign",
         Release::DeadlinePassed => "the deadline has passed",
     };
-    let late = state.issuer(issuer).and_then(|it| MissingDeliveries::under_root(state, &it.root).describe());
+    let late = state.issuance().issuer(issuer).and_then(|it| MissingDeliveries::under_root(state, &it.root).describe());
     log::warn!(%issuer, reason, late, "a new issuer signs without waiting; CRL subscribers reject its certificates \
         until they have loaded its CRL");
 }

@@ -71,7 +71,9 @@ impl IssuerCrlTask {
     /// Returns the CRLs to sign. `carrack status` reports the revocations of an issuer whose key is missing.
     fn due(&self, state: &State) -> Result<Vec<(Arc<Issuer>, CrlContents)>, StepError> {
         let (node, mut unlisted, mut due) = (self.context.identity.node, unlisted_revocations(state), Vec::new());
-        for issuer in state.issuers().filter(|issuer| issuer.node == node && state.cluster().member(node).is_some()) {
+        for issuer in
+            state.issuance().issuers().filter(|issuer| issuer.node == node && state.cluster().member(node).is_some())
+        {
             let serials = unlisted.remove(&issuer.id).unwrap_or_default();
             if let Some(contents) = next_issuer_crl(state, issuer, serials, self.context.now())?
                 && self.keys.held_issuer(issuer.id)?.is_some()

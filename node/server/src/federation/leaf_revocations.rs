@@ -105,7 +105,7 @@ impl LeafSelector {
     /// Searches this datacenter's issuance log, and returns the oldest leaf first. A truncated result omits revoked
     /// leaves first, so that a repeated request makes progress.
     pub fn search(&self, state: &State, now: Timestamp) -> Vec<FoundLeaf> {
-        let log = state.issuances();
+        let log = state.issuance().log();
         let identity;
         let mut records: Vec<&IssuanceRecord> = match &self.owner {
             LeafOwner::Identity(id) => {

@@ -62,10 +62,10 @@ impl RequestedIssuers {
         signs: impl Fn(&Issuer) -> bool,
     ) -> BTreeMap<KeyId, Timestamp> {
         let mut fresh = self.lock();
-        let is_asked_for = |id: &KeyId| state.issuer_requests().any(|request| request.key == *id);
-        fresh.retain(|id, _| state.issuer(id).is_some() || is_asked_for(id));
+        let is_asked_for = |id: &KeyId| state.issuance().issuer_requests().any(|request| request.key == *id);
+        fresh.retain(|id, _| state.issuance().issuer(id).is_some() || is_asked_for(id));
         let rests = fresh.iter_mut().filter_map(|(id, came_at)| {
-            let issuer = state.issuer(id).filter(|issuer| signs(issuer))?;
+            let issuer = state.issuance().issuer(id).filter(|issuer| signs(issuer))?;
             let came_at = *came_at.get_or_insert(now);
             let until = came_at.plus(issuer.not_after.since(came_at) / 2);
             (issuer_renewal_time(issuer) <= came_at && now < until).then_some((issuer.root, until))
@@ -138,7 +138,7 @@ impl PendingRequestTimer {
     /// reachable for long enough.
     fn timed_out_key(&self, state: &State, node: NodeId, now: Timestamp) -> Option<KeyId> {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let request = state.issuer_requests().find(|request| request.node == node);
+        let request = state.issuance().issuer_requests().find(|request| request.node == node);
         let Some(request) = request.filter(|_| !state.cluster().is_halted()) else {
             *waiting = None;
             return None;
@@ -164,7 +164,8 @@ fn choose_root(
     deferred: &BTreeMap<KeyId, Timestamp>,
     timed_out: Option<KeyId>,
 ) -> Option<KeyId> {
-    let stalled = state.issuer_requests().find(|request| Some(request.key) == timed_out).map(|request| request.root);
+    let stalled =
+        state.issuance().issuer_requests().find(|request| Some(request.key) == timed_out).map(|request| request.root);
     let other = next_root_to_request(own, |root| deferred.contains_key(root) || Some(*root) == stalled);
     other.or_else(|| state.cluster().primary().and(next_root_to_request(own, |root| deferred.contains_key(root))))
 }
@@ -224,7 +225,7 @@ impl OwnIssuerTask {
             let is_live = self
                 .issuance_service
                 .issuer()
-                .and_then(|id| state.issuer(&id))
+                .and_then(|id| state.issuance().issuer(&id))
                 .is_some_and(|issuer| self.is_own(issuer));
             if !is_live {
                 self.issuance_service.clear_issuer();
@@ -258,7 +259,8 @@ impl OwnIssuerTask {
         let mut rests = self.fresh.deferred_until(state, now, signs);
         if state.cluster().primary().is_some() {
             let clocks = state.cluster().clock().to_wall_time(now);
-            let early = state.issuers().filter(|it| signs(it) && it.not_before > clocks && self.fresh.has(&it.id));
+            let early =
+                state.issuance().issuers().filter(|it| signs(it) && it.not_before > clocks && self.fresh.has(&it.id));
             rests.extend(self.early.deferred_until(early.map(|issuer| &**issuer), now));
         }
         rests
@@ -269,7 +271,7 @@ impl OwnIssuerTask {
     fn promote_certified_keys(&self, state: &State) -> Result<(), StepError> {
         let (held, active) = (self.keys.held_issuers()?, self.keys.issuers()?);
         for id in held.into_iter().filter(|id| !active.contains(id)) {
-            if state.issuer(&id).is_some_and(|issuer| self.is_own(issuer)) {
+            if state.issuance().issuer(&id).is_some_and(|issuer| self.is_own(issuer)) {
                 self.keys.activate_issuer(id)?;
             }
         }
@@ -315,7 +317,7 @@ impl OwnIssuerTask {
     fn activate_newest_issuer(&self, state: &State, held: &BTreeSet<KeyId>) -> Result<(), StepError> {
         let (active, now) = (state.roots().mesh().active(), self.replica.cluster_time());
         let newest = active.and_then(|root| {
-            let own = state.issuers().filter(|issuer| self.is_own(issuer) && issuer.root == root.made.id);
+            let own = state.issuance().issuers().filter(|issuer| self.is_own(issuer) && issuer.root == root.made.id);
             // An expired issuer stays in the state for a while after a long outage of the datacenter. A not-yet-valid
             // issuer was signed while the clocks were wrong.
             let is_valid = |issuer: &Issuer| issuer.not_before <= now && now <= issuer.not_after;
@@ -363,8 +365,8 @@ impl OwnIssuerTask {
         let is_needed = |state: &State, id: &KeyId| {
             let signs_crls = state.cluster().supports(CRLS)
                 && !is_withdrawn(state, id)
-                && state.issuances().counts(id).unexpired > 0;
-            signs_crls || state.issuer(id).is_some_and(|issuer| self.is_own(issuer))
+                && state.issuance().log().counts(id).unexpired > 0;
+            signs_crls || state.issuance().issuer(id).is_some_and(|issuer| self.is_own(issuer))
         };
         let held = self.keys.issuers()?;
         if held.iter().all(|id| is_needed(state, id)) {

@@ -92,7 +92,7 @@ impl JwtKeys {
     /// Returns a published key of this server that can sign now or once all datacenters confirm it.
     fn published_key<'a>(&self, state: &'a State) -> Option<&'a Arc<JwtKey>> {
         let now = self.replica.cluster_time();
-        state.jwt_keys().find(|key| {
+        state.issuance().jwt_keys().find(|key| {
             self.is_own(key) && is_in_signing_period(key, now) && self.load_signer(&key.public_key.id).is_some()
         })
     }
@@ -103,6 +103,7 @@ impl JwtKeys {
         let (applied, now) = (self.replica.state(), self.replica.cluster_time());
         let own = applied
             .state
+            .issuance()
             .jwt_keys()
             .filter(|key| self.is_own(key) && is_in_signing_period(key, now) && key.can_sign(now));
         let held = own.filter_map(|key| Some((key.signs_until, self.load_signer(&key.public_key.id)?)));
@@ -170,7 +171,7 @@ impl JwtKeys {
         }
         loop {
             let state = self.replica.state().state.clone();
-            if state.jwt_key(&id).is_some() {
+            if state.issuance().jwt_key(&id).is_some() {
                 self.keys.activate_jwt_key(id)?;
                 log::info!(key = %id, "published this server's next JWT signing key");
                 return self.delete_unpublished(&state);
@@ -184,7 +185,7 @@ impl JwtKeys {
     /// Deletes the private JWT keys whose public keys are no longer published. `state` must contain the newest key,
     /// which guarantees that `state` is also up to date for all earlier keys.
     fn delete_unpublished(&self, state: &State) -> Result<(), StepError> {
-        for id in self.keys.jwt_keys()?.into_iter().filter(|id| state.jwt_key(id).is_none()) {
+        for id in self.keys.jwt_keys()?.into_iter().filter(|id| state.issuance().jwt_key(id).is_none()) {
             self.keys.delete_jwt_key(id)?;
             self.signers.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
         }

@@ -59,7 +59,7 @@ impl LeafSource for LocalLeafSource {
             let RecordedLeaf { issuance, certificate, key, chain, index, named_at, .. } = issued;
             let key = key.expect("the request was for a new key");
             let Issuance { serial, identity, not_before, not_after, issuer, .. } = issuance;
-            let root = self.0.replica.state().state.issuer(&issuer).map_or(issuer, |issuer| issuer.root);
+            let root = self.0.replica.state().state.issuance().issuer(&issuer).map_or(issuer, |issuer| issuer.root);
             Ok(CachedLeaf {
                 certificate,
                 chain,
@@ -91,8 +91,11 @@ impl LeafSource for LocalLeafSource {
             return LeafTrust::Untrusted;
         }
         let is_revoked = applied.state.revoked_issuers().find(&leaf.issuer).is_some();
-        let root =
-            applied.state.issuer(&leaf.issuer).and_then(|issuer| applied.state.roots().mesh().find(&issuer.root));
+        let root = applied
+            .state
+            .issuance()
+            .issuer(&leaf.issuer)
+            .and_then(|issuer| applied.state.roots().mesh().find(&issuer.root));
         match root.map(|root| root.phase) {
             Some(RootPhase::Active) if !is_revoked => LeafTrust::Active,
             Some(_) => LeafTrust::Retiring,
@@ -102,7 +105,7 @@ impl LeafSource for LocalLeafSource {
 
     fn renew_within(&self, leaf: &CachedLeaf) -> Option<Duration> {
         let state = &self.0.replica.state().state;
-        let renamed = leaf.service().and_then(|service| state.named_services().for_service(service));
+        let renamed = leaf.service().and_then(|service| state.issuance().named_services().for_service(service));
         let is_revoked = state.revocations().find_by_serial(&leaf.serial).is_some();
         let window = early_renewal_window(state, &leaf.issuer, self.0.renewals_per_second);
         leaf.renew_within(is_revoked, renamed.map(|record| record.modified), window)

@@ -296,7 +296,7 @@ impl IssuanceService {
     }
 
     fn check_limits(&self, state: &State, grant: Grant) -> Result<(), IssueError> {
-        state.check_issuance_limits(&Arc::new(grant)).map_err(|rejection| {
+        state.issuance().check_issuance_limits(state.cluster(), &Arc::new(grant)).map_err(|rejection| {
             self.metrics.count_rejection(rejection.code());
             IssueError::QuotaExceeded(rejection.to_string())
         })
@@ -418,7 +418,7 @@ pub fn halt_unknown_reason(state: &State, now: Timestamp, staleness_max: Option<
 
 /// Describes why a server has no issuer and what to do. The result completes the phrase "this server has ...".
 pub fn missing_issuer_reason(state: &State, node: NodeId) -> String {
-    if state.issuers().any(|issuer| issuer.node == node && state.crls().is_pending(&issuer.id)) {
+    if state.issuance().issuers().any(|issuer| issuer.node == node && state.crls().is_pending(&issuer.id)) {
         return "a new issuer, which waits until the CRL subscribers have loaded its CRL".into();
     }
     let what = "no valid issuer under the active root";

@@ -163,7 +163,7 @@ fn standby_providers(state: &State) -> BTreeSet<&str> {
 /// Returns the time until which every server of this datacenter can issue leaves without the CA provider.
 fn issues_until(state: &State, active: &Root) -> Timestamp {
     let is_live = |phase: IssuerPhase| phase == IssuerPhase::Live;
-    let live = state.issuers().filter(|issuer| is_live(issuer.phase) && issuer.root == active.made.id);
+    let live = state.issuance().issuers().filter(|issuer| is_live(issuer.phase) && issuer.root == active.made.id);
     live.map(|issuer| issuer.not_after).min().unwrap_or(state.now())
 }
 

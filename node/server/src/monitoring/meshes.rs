@@ -83,7 +83,10 @@ pub fn rotation_warnings(
     let describe = if state.is_active_root_unusable() { describe_cut_off } else { describe_wait };
     let mut warnings = Vec::from_iter(state.meshes_without(&anchors, now).iter().map(describe));
     let key_kind = next.key_kind();
-    for mesh in [MeshKind::Linkerd, MeshKind::Istio].into_iter().filter(|mesh| state.has_mesh(*mesh, now)) {
+    for mesh in [MeshKind::Linkerd, MeshKind::Istio]
+        .into_iter()
+        .filter(|mesh| state.roots().has_mesh(state.issuance(), *mesh, now))
+    {
         if mesh.rejects(key_kind) {
             warnings.push(format!("{mesh} proxies are in use, and they fail under a root with an {key_kind} key."));
         }
@@ -118,7 +121,10 @@ pub(super) fn cut_off_problems(state: &State, now: Timestamp) -> Vec<String> {
         ));
     }
     let post_quantum = state.roots().mesh().active().map(|it| it.made.key_kind).filter(|it| it.is_post_quantum());
-    for mesh in [MeshKind::Linkerd, MeshKind::Istio].into_iter().filter(|mesh| state.has_mesh(*mesh, now)) {
+    for mesh in [MeshKind::Linkerd, MeshKind::Istio]
+        .into_iter()
+        .filter(|mesh| state.roots().has_mesh(state.issuance(), *mesh, now))
+    {
         problems.extend(post_quantum.map(|kind| {
             format!(
                 "{mesh} proxies cannot verify the active root's {kind} key: run `carrack ca rollback` or rotate to \

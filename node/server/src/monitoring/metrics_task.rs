@@ -122,7 +122,7 @@ pub fn watched_certificates(state: &State) -> Vec<WatchedCertificate> {
             not_after: root.made.not_after,
         }));
     }
-    let signing = state.issuers().filter(|issuer| issuer.phase == IssuerPhase::Live);
+    let signing = state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live);
     watched.extend(signing.map(|issuer| WatchedCertificate {
         kind: CertificateKind::Issuer,
         id: issuer.id.to_string(),

@@ -34,7 +34,7 @@ pub fn entry(credential: &AcmeCredential, state: &State) -> AcmeCredentialEntry 
         description: token.map(|token| token.description.clone()).unwrap_or_default(),
         create_time: token.map(|token| token.created_at.floor_to_second().to_string()).unwrap_or_default(),
         accounts: state.acme().accounts_of(credential.id).count(),
-        certificates_in_use: state.acme_leaves_in_use(credential).count(),
+        certificates_in_use: state.issuance().acme_leaves_in_use(credential).count(),
     }
 }
 
@@ -84,7 +84,7 @@ fn generate_key(server: &ServerContext, state: &State) -> Result<SealedKey, Serv
 }
 
 fn warnings(state: &State, service: &Name, has_directory: bool) -> Vec<Warning> {
-    let names = state.named_services().for_service(service).into_iter().flat_map(|record| &record.names);
+    let names = state.issuance().named_services().for_service(service).into_iter().flat_map(|record| &record.names);
     let ttl = state.roots().ca_config().config.leaf_ttl;
     // An unknown name is not repeated, because it may be a secret that was passed as the wrong argument.
     let no_names = (names.filter_map(|name| name.as_dns()).count() == 0).then(|| {

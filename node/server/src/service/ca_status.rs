@@ -112,9 +112,10 @@ fn status(
             .collect(),
         trust_problems: None,
         compromise_warning: company_root_warning(state),
-        linkerd_anchors: (state.cluster().primary().is_none() && state.has_mesh(MeshKind::Linkerd, now))
-            .then(|| Some(state.roots().linkerd_anchors()?.iter().map(KeyId::to_string).collect()))
-            .flatten(),
+        linkerd_anchors: (state.cluster().primary().is_none()
+            && state.roots().has_mesh(state.issuance(), MeshKind::Linkerd, now))
+        .then(|| Some(state.roots().linkerd_anchors()?.iter().map(KeyId::to_string).collect()))
+        .flatten(),
         server_roots: state.roots().server().bundle().iter().map(|root| server_root(state, root)).collect(),
         log_time: now.to_string(),
     })
@@ -221,7 +222,7 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, reports: &[(Name, Stan
     let depends = if knows_dependencies { state.root_dependencies(root, now) } else { Vec::new() };
     let (pod_certificates, last_pod_refresh_at) = pod_certificates(state, root);
     let [linkerd_certificates, istio_certificates] =
-        [MeshKind::Linkerd, MeshKind::Istio].map(|mesh| state.proxies_under(&id, mesh).count);
+        [MeshKind::Linkerd, MeshKind::Istio].map(|mesh| state.issuance().proxies_under(&id, mesh).count);
     let of_pods = pod_certificates + linkerd_certificates + istio_certificates;
     let remaining = remaining_leaves(state, root, of_pods);
     CaRoot {
@@ -252,11 +253,13 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, reports: &[(Name, Stan
 }
 
 fn pod_certificates(state: &State, root: &Root) -> (u64, Option<Timestamp>) {
-    if root.phase != RootPhase::Retired || !state.issuances().has_pod_certificates() {
+    if root.phase != RootPhase::Retired || !state.issuance().log().has_pod_certificates() {
         return (0, None);
     }
-    let pods =
-        state.in_use_under(root.made.id).filter(|record| matches!(*record.issuance.grant, Grant::ServiceAccount(_)));
+    let pods = state
+        .issuance()
+        .in_use_under(root.made.id)
+        .filter(|record| matches!(*record.issuance.grant, Grant::ServiceAccount(_)));
     pods.fold((0, None), |(count, last), record| (count + 1, last.max(Some(record.issuance.pod_refresh_at()))))
 }
 
@@ -269,7 +272,7 @@ fn remaining_leaves(state: &State, root: &Root, pods: u64) -> RemainingLeaves {
     }
     let replaced = replaced_socket_logins(state);
     let (mut remaining, mut awaited) = (RemainingLeaves::default(), BTreeSet::new());
-    for IssuanceRecord { issuance, .. } in state.in_use_under(root.made.id) {
+    for IssuanceRecord { issuance, .. } in state.issuance().in_use_under(root.made.id) {
         let abandoned = matches!(&*issuance.grant, Grant::Token(token) if replaced.contains(token));
         let removed_holder = match &issuance.holder.keeper {
             Keeper::Agent(node) if state.cluster().agent(node).is_none() => Some(format!("agent {node}")),

@@ -117,7 +117,7 @@ fn find_remote_server(session: &dyn Session, state: &State, datacenter: &Datacen
         let part = format!(" {}/{name} ", datacenter.name);
         let has_name =
             |facts: CertificateFacts| facts.subject.as_bytes().windows(part.len()).any(|it| it == part.as_bytes());
-        let issuers = state.remote_issuers().filter(|issuer| issuer.datacenter == datacenter.name);
+        let issuers = state.issuance().remote_issuers().filter(|issuer| issuer.datacenter == datacenter.name);
         let named = issuers.filter(|issuer| CertificateFacts::read(issuer.certificate.as_bytes()).is_ok_and(has_name));
         named.map(|issuer| issuer.node).max()
     })

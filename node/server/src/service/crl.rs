@@ -77,7 +77,7 @@ pub fn enforcement(server: &ServerContext, state: &State, serials: &[Serial]) ->
     let mut result = CrlEnforcement { datacenter: server.identity.datacenter.to_string(), ..CrlEnforcement::default() };
     let mut needed = if serials.is_empty() { state.revisions().crl_revision() } else { Revision::default() };
     for serial in serials {
-        let issuer = state.issuances().find(serial).map(|record| record.issuance.issuer);
+        let issuer = state.issuance().log().find(serial).map(|record| record.issuance.issuer);
         if issuer.is_some_and(|issuer| is_withdrawn(state, &issuer)) {
             result.withdrawn.push(serial.to_string());
             needed = needed.max(state.revisions().crl_revision());
@@ -105,7 +105,7 @@ pub fn enforcement(server: &ServerContext, state: &State, serials: &[Serial]) ->
 
 /// Explains why the CRL of a local issuer lacks a revoked certificate.
 fn unlisted_reason(state: &State, issuer: &KeyId) -> String {
-    let cause = match state.issuer(issuer).and_then(|issuer| state.cluster().member(issuer.node)) {
+    let cause = match state.issuance().issuer(issuer).and_then(|issuer| state.cluster().member(issuer.node)) {
         None => "the issuer's server has been removed".into(),
         Some(_) if state.crls().find(issuer).is_some_and(|crl| crl.serials.len() >= CRL_ENTRIES_MAX) => {
             format!("the CRL is full at {CRL_ENTRIES_MAX} entries")
@@ -132,7 +132,7 @@ fn untraced_revocations(state: &State, now: Timestamp) -> Option<String> {
         let is_overdue = now.since(it.revoked_at) >= LATE_AFTER;
         may_be_valid
             && is_overdue
-            && state.issuances().find(&it.serial).is_none()
+            && state.issuance().log().find(&it.serial).is_none()
             && state.crls().listed_since(&it.serial).is_none()
             && !reports.iter().any(|report| report.withdrawn_serials.contains(&it.serial))
     });

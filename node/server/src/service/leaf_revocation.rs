@@ -32,7 +32,7 @@ pub async fn revoke(
     requested_expiry: Option<Timestamp>,
     reason: &str,
 ) -> Result<CommittedRevocation, ServiceError> {
-    let recorded_expiry = state.issuances().find(&serial).map(|record| record.issuance.not_after);
+    let recorded_expiry = state.issuance().log().find(&serial).map(|record| record.issuance.not_after);
     let is_primary = state.cluster().primary().is_none();
     let commits_in_secondary = !is_primary && recorded_expiry.is_some() && state.cluster().supports(LEAF_REVOCATIONS);
 

@@ -35,7 +35,7 @@ const LOGIN_TASKS: [&str; 3] = [service_accounts::NAME, publish_server_ca::NAME,
 pub fn read(context: &ServerContext, state: &State) -> StatusResponse {
     let (own, summary) = (&context.identity, ReplicaSummary::capture(&context.replica));
     let leader = summary.leader.map(|node| LeaderEntry { node_id: node.0, node_name: server_name(state, node) });
-    let issuances = state.issuances();
+    let issuances = state.issuance().log();
     let (errors, problems) = (problems::task_errors(context, &summary), problems::list(context, state));
     StatusResponse {
         datacenter: own.datacenter.to_string(),
@@ -97,7 +97,7 @@ fn ca(state: &State, last_error: Option<String>) -> CaSummary {
         initialized: roots.active().is_some(),
         active_root_id: roots.active().map(|root| root.made.id.to_string()),
         roots: roots.bundle().iter().map(|root| root_entry(root)).collect(),
-        issuers: state.issuers().map(|issuer| issuer_entry(state, issuer)).collect(),
+        issuers: state.issuance().issuers().map(|issuer| issuer_entry(state, issuer)).collect(),
         last_error,
     }
 }

@@ -216,7 +216,7 @@ impl Datacenter {
 fn is_ready(server: &Server, count: usize) -> bool {
     let context = server.context();
     let issuing = context.replica.state();
-    let issuers = issuing.state.issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
+    let issuers = issuing.state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
     context.replica.status().leadership.membership.voters.len() == count
         && issuers >= count
         && context.issuance_service.issuer().is_some()

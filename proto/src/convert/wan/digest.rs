@@ -32,11 +32,11 @@ pub fn replicated_table_digest(state: &State, table: Table, reads: FeatureLevel)
             policies.for_each(|policy| sum.add(&policy_to_wire(policy).encode_to_vec()));
             let roles = state.acl().roles().filter(|_| reads >= ROLES);
             roles.for_each(|role| sum.add(&role_to_wire(role).encode_to_vec()));
-            let names = state.named_services().all().filter(|_| reads >= SERVICE_NAMES);
+            let names = state.issuance().named_services().all().filter(|_| reads >= SERVICE_NAMES);
             names.for_each(|record| {
                 sum.add(&service_names_to_wire(&(**record).clone().readable_at(reads)).encode_to_vec())
             });
-            let keys = state.jwt_keys().filter(|_| reads >= TRUST);
+            let keys = state.issuance().jwt_keys().filter(|_| reads >= TRUST);
             keys.for_each(|key| sum.add(&jwt_key_to_wire(key).encode_to_vec()));
             let bundles = state.federation().federated_bundles().filter(|_| reads >= TRUST);
             bundles.for_each(|bundle| sum.add(&bundle_to_wire(bundle).encode_to_vec()));

@@ -123,7 +123,8 @@ fn check_names_owned(
     names: &BTreeSet<LeafName>,
 ) -> Result<(), String> {
     let service = service_of(issuance).ok_or("a leaf has DNS names although its identity is not a service")?;
-    let records: Vec<_> = states.iter().filter_map(|state| state.named_services().for_service(service)).collect();
+    let records: Vec<_> =
+        states.iter().filter_map(|state| state.issuance().named_services().for_service(service)).collect();
     let has = |name: &LeafName| {
         records.iter().any(|record| record.names.contains(name)) || assigned.contains(&(service.clone(), name.clone()))
     };
@@ -140,13 +141,14 @@ fn check_names_unused(
     names: &BTreeSet<LeafName>,
     now: Timestamp,
 ) -> Result<(), String> {
-    let had = before.named_services().for_service(service).map(|record| record.names.clone()).unwrap_or_default();
+    let had =
+        before.issuance().named_services().for_service(service).map(|record| record.names.clone()).unwrap_or_default();
     let names = Vec::from_iter(names.iter().filter(|name| had.iter().all(|own| own.host() != name.host())));
-    for (sequence, others) in before.issuances().named() {
+    for (sequence, others) in before.issuance().log().named() {
         let Some(name) = names.iter().find(|name| others.iter().any(|other| other.host() == name.host())) else {
             continue;
         };
-        let Some(record) = before.issuances().after(sequence - 1).next() else { continue };
+        let Some(record) = before.issuance().log().after(sequence - 1).next() else { continue };
         let issuance = &record.issuance;
         let is_used = issuance.not_after > now && before.revocations().find_by_serial(&issuance.serial).is_none();
         if let Some(other) = service_of(issuance).filter(|other| *other != service && is_used) {
@@ -163,7 +165,7 @@ fn check_names_unused(
 /// Returns a DNS name that is assigned to two services.
 fn find_shared_name(state: &State) -> Option<&LeafName> {
     let mut owners = BTreeMap::new();
-    state.named_services().all().find_map(|record| {
+    state.issuance().named_services().all().find_map(|record| {
         record.names.iter().find(|name| *owners.entry(name.host()).or_insert(&record.service) != &record.service)
     })
 }

@@ -66,12 +66,12 @@ impl Invariant for IssuanceLogComplete {
     }
 
     fn on_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let log = applied.after.issuances();
+        let log = applied.after.issuance().log();
         self.compare(context, applied.index, &applied.host, (log.head(), log.length()));
     }
 
     fn on_snapshot_install(&mut self, context: &InvariantContext<'_>, installed: &InstalledSnapshot) {
-        let log = installed.state.issuances();
+        let log = installed.state.issuance().log();
         self.compare(context, installed.index, &installed.host, (log.head(), log.length()));
     }
 
@@ -98,7 +98,7 @@ impl Invariant for IssuanceLogComplete {
             for serial in self.received.keys() {
                 let Some(record) = self.records.get(serial) else { continue };
                 let is_live = record.not_after >= view.state.now().max(self.latest);
-                let found = view.state.issuances().find(serial).map(|found| found.sequence);
+                let found = view.state.issuance().log().find(serial).map(|found| found.sequence);
                 if is_live && found != Some(record.sequence) {
                     let text = format!(
                         "the issuance log of {host} has sequence number {found:?} for leaf {serial}, expected {}",

@@ -31,13 +31,13 @@ impl Invariant for JwtKeyIsPublished {
         if after.modified(&WatchKey::JwtKeys).0 != applied.index {
             return;
         }
-        for key in after.jwt_keys() {
+        for key in after.issuance().jwt_keys() {
             self.published.entry(key.public_key.id).or_default().insert(own.clone());
         }
         for proposal in &applied.commands.proposals {
             let Command::PublishJwtKey(key) = &proposal.command else { continue };
             let id = key.public_key.id;
-            if applied.before.jwt_key(&id).is_none() {
+            if applied.before.issuance().jwt_key(&id).is_none() {
                 let all = applied.before.federation().datacenters().map(|other| other.name.clone());
                 self.required.insert(id, all.chain([own.clone()]).collect());
             }

@@ -135,7 +135,7 @@ impl NoIssuanceWhileHalted {
                 check_staleness(context, applied, expected, issuance)
             }
             (Command::RecordIssuer(signed), Outcome::Done) if is_halted => {
-                let known = applied.before.issuers().any(|issuer| issuer.certificate == signed.certificate);
+                let known = applied.before.issuance().issuers().any(|issuer| issuer.certificate == signed.certificate);
                 if known {
                     Ok(())
                 } else {
@@ -143,7 +143,7 @@ impl NoIssuanceWhileHalted {
                 }
             }
             (Command::RecordRemoteIssuer(issuer), Outcome::Done) if is_halted => {
-                let known = applied.before.remote_issuer(&issuer.id).is_some();
+                let known = applied.before.issuance().remote_issuer(&issuer.id).is_some();
                 if known {
                     Ok(())
                 } else {

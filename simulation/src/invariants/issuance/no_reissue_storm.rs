@@ -52,7 +52,7 @@ pub(crate) struct NoReissueStorm {
 impl Invariant for NoReissueStorm {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let now = applied.after.now();
-        let latest = applied.after.named_services().latest();
+        let latest = applied.after.issuance().named_services().latest();
         for record in latest.take_while(|record| record.modified.0 == applied.index) {
             *self.renamed.entry(record.service.clone()).or_default() += 1;
         }
@@ -62,7 +62,8 @@ impl Invariant for NoReissueStorm {
                     self.count(context, issuance, &applied.after)
                 }
                 (Command::RecordIssuer(signed), Outcome::Done) => {
-                    let issuer = applied.after.issuers().find(|issuer| issuer.certificate == signed.certificate);
+                    let issuer =
+                        applied.after.issuance().issuers().find(|issuer| issuer.certificate == signed.certificate);
                     self.add((signed.node, issuer.map(|issuer| issuer.root)), now, signed.not_after)
                 }
                 (Command::RecordServerCertificate { node, certificate, .. }, Outcome::Done) => {
@@ -123,7 +124,7 @@ impl NoReissueStorm {
         // Do not count an issuer under a retired root as phased out: the allowance for root rotations already covers
         // it.
         let is_under_active = |id: &KeyId| {
-            let root = after.issuer(id).and_then(|issuer| after.roots().mesh().find(&issuer.root));
+            let root = after.issuance().issuer(id).and_then(|issuer| after.roots().mesh().find(&issuer.root));
             root.is_some_and(|root| root.phase == RootPhase::Active)
         };
         let phased_out = bundle.map_or(0, |bundle| bundle.told.leaving.keys().filter(|id| is_under_active(id)).count());

@@ -81,8 +81,8 @@ pub(in crate::invariants) fn record_exemptions(
         }
     }
     let has_subscribers = before.has_crl_subscribers() || model.states.values().any(State::has_crl_subscribers);
-    let could_sign = |issuer: &Issuer| before.issuer(&issuer.id).is_some_and(|old| may_sign(before, old));
-    for issuer in after.issuers().filter(|issuer| may_sign(after, issuer) && !could_sign(issuer)) {
+    let could_sign = |issuer: &Issuer| before.issuance().issuer(&issuer.id).is_some_and(|old| may_sign(before, old));
+    for issuer in after.issuance().issuers().filter(|issuer| may_sign(after, issuer) && !could_sign(issuer)) {
         let history = model.issuers.get_mut(&issuer.id).expect("the model has every issuer of the entry");
         let is_under_active_root = was_active == Some(issuer.root);
         let is_exempt = if is_under_active_root {
@@ -90,7 +90,7 @@ pub(in crate::invariants) fn record_exemptions(
         } else {
             // A recovered secondary gets its first issuer before it replicates an activation that its backup lacks.
             let mut active_roots = model.states.values().filter_map(|state| state.roots().mesh().active());
-            let is_first = !before.issuers().any(|old| may_sign(before, old));
+            let is_first = !before.issuance().issuers().any(|old| may_sign(before, old));
             (is_first && active_roots.any(|root| root.made.id == issuer.root))
                 || (active == Some(issuer.root) && model.exempt_roots.contains(&issuer.root))
         };
@@ -121,7 +121,7 @@ fn must_rotation_wait(state: &State, new: &Root, now: Timestamp) -> bool {
 
 fn must_issuer_wait(shared: &RunContext, applied: &AppliedEntry, new: &Issuer, history: &IssuerHistory) -> bool {
     let (state, now) = (&applied.before, applied.after.now());
-    let siblings = || state.issuers().filter(|issuer| issuer.root == new.root);
+    let siblings = || state.issuance().issuers().filter(|issuer| issuer.root == new.root);
     let is_usable = |old: &Issuer| {
         // A server replaces an issuer before its renewal time only if it cannot sign with it.
         let is_replaced = siblings().any(|it| it.node == old.node && it.created > old.created);

@@ -49,7 +49,7 @@ fn check_verifier(shared: &RunContext, model: &CrlModel, verifier: &Verifier, st
         return Err(format!("still has the withdrawn CRL of {signer}"));
     }
     for (history, [id, root]) in model.issuers_in_use() {
-        let issuer = model.states.get(&history.datacenter).and_then(|home| home.issuer(&id));
+        let issuer = model.states.get(&history.datacenter).and_then(|home| home.issuance().issuer(&id));
         let server = issuer.and_then(|issuer| running_server(shared, history.datacenter, issuer.node));
         if !server.is_some_and(|server| server.is_core() || shared.scenario.has_takeover) {
             continue;

@@ -74,7 +74,7 @@ fn pruned(applied: &AppliedEntry) -> Vec<KeyId> {
 fn may_issue_under(state: &State, root: &KeyId, now: Timestamp) -> bool {
     let is_active = state.roots().mesh().active().is_some_and(|active| active.made.id == *root);
     let signs = |phase: IssuerPhase, not_after: Timestamp| phase == IssuerPhase::Live && not_after > now;
-    is_active && state.issuers().any(|it| it.root == *root && signs(it.phase, it.not_after))
+    is_active && state.issuance().issuers().any(|it| it.root == *root && signs(it.phase, it.not_after))
 }
 
 fn is_revoked(applied: &AppliedEntry, id: &KeyId) -> bool {
@@ -101,8 +101,8 @@ fn find_unexpired_leaf(
     }
     context.views.iter().find_map(|(host, view)| {
         let state = &view.state;
-        let issuers = state.issuers().filter(|issuer| issuer.root == *root);
-        let mut records = issuers.flat_map(|issuer| state.issuances().for_issuer(issuer.id));
+        let issuers = state.issuance().issuers().filter(|issuer| issuer.root == *root);
+        let mut records = issuers.flat_map(|issuer| state.issuance().log().for_issuer(issuer.id));
         let record = records
             .find(|record| record.issuance.not_after >= state.now().max(now) && !is_revoked(&record.issuance.serial))?;
         Some(format!("the issuance log of {host} has an unexpired leaf for {} under it", record.issuance.identity))

@@ -24,7 +24,10 @@ impl Invariant for PublishedBeforeUsed {
             let mut views = context.views.values();
             let has_root = views.any(|view| view.node == member.node.0 && view.applied >= root.created.0);
             let is_acknowledged = applied.before.roots().has_acknowledged(member.node, root);
-            if has_root && !(is_acknowledged && applied.before.has_issuer(member.node, &new)) {
+            if has_root
+                && !(is_acknowledged
+                    && applied.before.issuance().has_issuer(applied.before.cluster(), member.node, &new))
+            {
                 let what =
                     if is_acknowledged { "had an issuer under it" } else { "acknowledged that its agents have it" };
                 let text = format!("entry {} activated root {new} before server {} {what}", applied.index, member.name);

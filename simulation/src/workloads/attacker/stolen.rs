@@ -166,8 +166,9 @@ impl StolenMaterial {
                 self.roots_of_servers.entry(member.node).or_default().insert(id);
             }
         }
-        let local = state.issuers().map(|it| (it.id, own, it.node, it.root, &it.certificate));
-        let remote = state.remote_issuers().map(|it| (it.id, &it.datacenter, it.node, it.root, &it.certificate));
+        let local = state.issuance().issuers().map(|it| (it.id, own, it.node, it.root, &it.certificate));
+        let remote =
+            state.issuance().remote_issuers().map(|it| (it.id, &it.datacenter, it.node, it.root, &it.certificate));
         for (id, datacenter, node, root, certificate) in local.chain(remote) {
             let (datacenter, certificate) = (datacenter.clone(), certificate.clone());
             self.issuers.insert(id, SeenIssuer { datacenter, node, root, certificate });

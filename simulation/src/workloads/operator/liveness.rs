@@ -91,7 +91,7 @@ impl LivenessChecker {
         let state = context.replica.state().state.clone();
         let node = context.identity.node;
         let is_live = |state: &State| {
-            state.issuers().any(|issuer| {
+            state.issuance().issuers().any(|issuer| {
                 issuer.node == node
                     && issuer.phase == IssuerPhase::Live
                     && issuer.not_after > context.replica.cluster_time()

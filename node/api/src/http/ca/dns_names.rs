@@ -44,7 +44,7 @@ fn entry(record: &AssignedNames, state: &State) -> ServiceNamesEntry {
 /// `GET /v1/carrack/service-names`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<ServiceNamesEntry>> {
     let read = |view: &StateView| {
-        let records = view.state().named_services().all();
+        let records = view.state().issuance().named_services().all();
         let records = records.filter(|record| request.parameters.covers_namespace(record.service.namespace()));
         let mut entries: Vec<ServiceNamesEntry> = records.map(|record| entry(record, view.state())).collect();
         entries
@@ -92,7 +92,8 @@ impl DnsNamesUpdate {
 
     /// Returns the command that applies this change to `state`.
     fn command(&self, state: &State) -> Command {
-        let found = state.named_services().for_service(&self.service).filter(|found| !found.names.is_empty());
+        let found =
+            state.issuance().named_services().for_service(&self.service).filter(|found| !found.names.is_empty());
         let mut had = found.map(|found| found.names.clone()).unwrap_or_default();
         had.retain(|name| !self.replaces_common_name || name.as_common().is_none());
         Command::from(NameAssignment {
@@ -127,7 +128,7 @@ pub(crate) async fn change(request: RequestContext, body: ServiceNamesRequest) -
                 let (service, accessor) = (&wanted.service, view.caller.accessor());
                 log::info!(%service, accessor = accessor.map(log::display), "a service's DNS names were changed");
                 let applied = request.latest_state_after(proposed.index).await;
-                let found = applied.state.named_services().for_service(service);
+                let found = applied.state.issuance().named_services().for_service(service);
                 let empty = || ServiceNamesEntry { service: service.to_string(), ..ServiceNamesEntry::default() };
                 return request.json(&found.map_or_else(empty, |record| entry(record, &applied.state)));
             }

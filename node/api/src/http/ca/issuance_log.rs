@@ -34,7 +34,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<IssuanceLogPage> {
 }
 
 fn page(state: &State, after: u64, limit: usize) -> IssuanceLogPage {
-    let log = state.issuances();
+    let log = state.issuance().log();
     let records = log.after(after).take(limit).map(|it| record(it, log.names_of(it.sequence))).collect();
     IssuanceLogPage { head: log.head().to_string(), length: log.length(), records }
 }

@@ -67,7 +67,7 @@ fn entry(key: &JwtKey) -> JwtKeyEntry {
 
 /// `GET /v1/carrack/jwt-keys`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<JwtKeyEntry>> {
-    let read = |view: &StateView| Ok(view.state().jwt_keys().map(|key| entry(key)).collect::<Vec<_>>());
+    let read = |view: &StateView| Ok(view.state().issuance().jwt_keys().map(|key| entry(key)).collect::<Vec<_>>());
     request.read(WatchKey::JwtKeys, read).await
 }
 
@@ -78,7 +78,7 @@ pub(crate) async fn revoke(request: RequestContext) -> Reply<bool> {
     })?;
     let view = request.committed_view().await?;
     view.state().cluster().require_primary("a JWT signing key")?;
-    if view.state().jwt_key(&key).is_none() {
+    if view.state().issuance().jwt_key(&key).is_none() {
         return Err(HttpError::NotFound(format!("there is no JWT signing key {}", jwk::key_id(&key))));
     }
     request.propose(Command::DeleteJwtKey { key }).await?;
@@ -96,7 +96,8 @@ pub(crate) async fn configuration(request: RequestContext) -> Reply<Value> {
         )
     })?;
     let view = request.local_view()?;
-    let mut algorithms: Vec<&str> = view.state().jwt_keys().map(|key| jwk::algorithm(key.public_key.kind)).collect();
+    let mut algorithms: Vec<&str> =
+        view.state().issuance().jwt_keys().map(|key| jwk::algorithm(key.public_key.kind)).collect();
     algorithms.push(jwk::algorithm(request.api_state.context.svids.keys.kind()));
     algorithms.sort_unstable();
     algorithms.dedup();
@@ -115,7 +116,7 @@ pub(crate) async fn configuration(request: RequestContext) -> Reply<Value> {
 pub(crate) async fn keys(request: RequestContext) -> Reply<Value> {
     let view = request.local_view()?;
     super::roots::check_not_on_hold(view.state())?;
-    let keys = view.state().jwt_keys().filter(|key| can_sign_jwts(key.public_key.kind));
+    let keys = view.state().issuance().jwt_keys().filter(|key| can_sign_jwts(key.public_key.kind));
     let keys: Vec<Value> = keys.map(|key| jwk::for_oidc(&key.public_key)).collect();
     request.json(&json!({ "keys": keys }))
 }

@@ -18,7 +18,7 @@ use crate::http::{error::HttpError, request::context::RequestContext, response::
 const LEAVES_PER_RESPONSE_MAX: usize = 1000;
 
 fn root_of(state: &State, record: &IssuanceRecord) -> Option<String> {
-    state.issuer(&record.issuance.issuer).map(|issuer| issuer.root.to_string())
+    state.issuance().issuer(&record.issuance.issuer).map(|issuer| issuer.root.to_string())
 }
 
 /// `GET /v1/carrack/leaves`. Lists the newest leaves first.
@@ -82,7 +82,7 @@ pub(crate) async fn revocation_status(request: RequestContext) -> Reply<Revocati
     let serial =
         serial(number.ok_or_else(|| HttpError::BadRequest("the query parameter `serial` is missing".into()))?)?;
     let (view, index) = request.watched_any(&[WatchKey::Revocations, WatchKey::RevokedIssuers]).await?;
-    let issuer = view.state().issuances().find(&serial).map(|record| record.issuance.issuer);
+    let issuer = view.state().issuance().log().find(&serial).map(|record| record.issuance.issuer);
     let revoked = view.state().revocations().find_by_serial(&serial).is_some()
         || issuer.is_some_and(|issuer| view.state().revoked_issuers().find(&issuer).is_some());
     let response = request.json(&RevocationStatus { serial_number: serial.to_string(), revoked })?;

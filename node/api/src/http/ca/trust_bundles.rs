@@ -34,7 +34,12 @@ pub(crate) async fn read_own(request: RequestContext) -> Reply<Value> {
 fn own_document(state: &State, refresh_hint: Duration) -> Value {
     let roots = state.roots().mesh().bundle();
     let roots = roots.iter().map(|root| &root.made.certificate);
-    document::write(roots, state.jwt_keys().map(|key| &key.public_key), state.roots().bundle_sequence(), refresh_hint)
+    document::write(
+        roots,
+        state.issuance().jwt_keys().map(|key| &key.public_key),
+        state.roots().bundle_sequence(),
+        refresh_hint,
+    )
 }
 
 fn entry(bundle: &FederatedBundle, fetch_error: Option<String>) -> FederatedBundleEntry {

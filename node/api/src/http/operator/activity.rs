@@ -7,7 +7,7 @@ use crate::http::{request::context::RequestContext, response::Reply};
 
 pub(crate) async fn read(request: RequestContext) -> Reply<Activity> {
     let (view, now, context) = (request.local_view()?, request.now(), &request.api_state.context);
-    let times = view.state().issuances().before(u64::MAX).map(|record| record.recorded_at);
+    let times = view.state().issuance().log().before(u64::MAX).map(|record| record.recorded_at);
     let issued = times.take_while(|time| *time > now || minutes_ago(*time, now).is_some()).map(|time| (time, 1));
     let activity = Activity {
         time: now.to_string(),

@@ -152,11 +152,11 @@ impl Mesh {
     /// two methods that reviewed the same account belong to the same cluster.
     fn method_change(&self, state: &State, current: &Name) -> Option<String> {
         let is_other_method = |grant: &Grant| matches!(grant, Grant::Review(review) if review.method != *current);
-        if self.configured_method.is_some() || !state.issuances().grants().any(is_other_method) {
+        if self.configured_method.is_some() || !state.issuance().log().grants().any(is_other_method) {
             return None;
         }
         let reviews = || {
-            state.issuances().of_mesh(self.kind).filter_map(|record| match &*record.issuance.grant {
+            state.issuance().log().of_mesh(self.kind).filter_map(|record| match &*record.issuance.grant {
                 Grant::Review(review) => Some(review),
                 _ => None,
             })

@@ -35,7 +35,10 @@ pub(super) fn select(
     }
     let mut names: BTreeSet<LeafName> = csr.dns_names().iter().map(LeafName::from).collect();
     names.iter().try_for_each(|name| check(name.as_str()))?;
-    state.check_names_of(csr.identity(), grant, &names).map_err(IssueError::ForeignDnsName)?;
+    state
+        .issuance()
+        .check_names_of(state.cluster(), csr.identity(), grant, &names)
+        .map_err(IssueError::ForeignDnsName)?;
     if constraints.constrains_ip_addresses && !ip_addresses(csr.identity(), &names).is_empty() {
         return Err(IssueError::ForeignDnsName(
             "the CA has name constraints on IP addresses, so it cannot certify the loopback addresses".into(),
@@ -48,8 +51,13 @@ pub(super) fn select(
         Some(common) => wanted == DnsNameSelection::All || csr.common_name() == Some(common),
         None => wanted == DnsNameSelection::All && csr.dns_names().is_empty(),
     };
-    for name in
-        state.named_services().for_service(service).into_iter().flat_map(|record| &record.names).filter(is_added)
+    for name in state
+        .issuance()
+        .named_services()
+        .for_service(service)
+        .into_iter()
+        .flat_map(|record| &record.names)
+        .filter(is_added)
     {
         match constraints.check(name.host()) {
             Ok(()) => names.extend([name.clone()]),

@@ -20,7 +20,7 @@ const NAMED_MAX: usize = 10;
 
 /// Examines the agents, the settings, and the latest `records_max` certificates.
 pub fn readiness(context: &ServerContext, state: &State, records_max: usize) -> PostQuantumReadiness {
-    let (log, mut services) = (state.issuances(), BTreeMap::<&str, BTreeSet<&str>>::new());
+    let (log, mut services) = (state.issuance().log(), BTreeMap::<&str, BTreeSet<&str>>::new());
     for record in log.before(u64::MAX).take(records_max).filter(|record| log.is_in_use(record)) {
         if let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = &*record.issuance.identity
         {

@@ -53,7 +53,7 @@ pub fn last_contact(context: &ServerContext, state: &State, other: &Datacenter) 
 
 pub fn datacenter(context: &ServerContext, state: &State, other: &Datacenter) -> DatacenterEntry {
     let last_contact = last_contact(context, state, other);
-    let issuers = state.remote_issuers().filter(|issuer| issuer.datacenter == other.name);
+    let issuers = state.issuance().remote_issuers().filter(|issuer| issuer.datacenter == other.name);
     let expiries: Vec<Timestamp> = issuers.map(|issuer| issuer.not_after).collect();
     let is_primary_here = state.cluster().primary().is_none();
     let reads = state.cluster().level_of(&Reader::Datacenter(other.name.clone(), other.cluster));
@@ -78,7 +78,7 @@ pub fn datacenter(context: &ServerContext, state: &State, other: &Datacenter) ->
 pub fn secondary(context: &ServerContext, state: &State) -> Option<SecondaryEntry> {
     let primary = state.cluster().primary()?.to_string();
     let is_live = |issuer: &&Arc<Issuer>| issuer.phase == IssuerPhase::Live && issuer.not_after >= context.now();
-    let live = state.issuers().filter(is_live);
+    let live = state.issuance().issuers().filter(is_live);
     let expiry = live.map(|issuer| issuer.not_after).max();
     let halt_staleness_max = context.halt_staleness_max;
     let may_until =

@@ -23,7 +23,8 @@ const SHARED_CONDITIONS: [Code; 6] = [
 /// Returns whether no other server of the datacenter can be ready either.
 pub fn is_shared(code: Code, state: &State) -> bool {
     let active = state.roots().mesh().active();
-    let has_issuer = |node| active.is_some_and(|root| state.has_issuer(node, &root.made.id));
+    let has_issuer =
+        |node| active.is_some_and(|root| state.issuance().has_issuer(state.cluster(), node, &root.made.id));
     let can_any_server_sign = state.cluster().members().any(|member| has_issuer(member.node));
     SHARED_CONDITIONS.contains(&code) || (code == Code::NoIssuer && !can_any_server_sign)
 }

@@ -110,7 +110,7 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
         ("Servers", state.cluster().members().count()),
         ("Agents", state.cluster().agents().count()),
         ("Datacenters", state.federation().datacenters().count() + 1),
-        ("Certificates", state.issuances().after(0).count()),
+        ("Certificates", state.issuance().log().after(0).count()),
         ("Revocations", state.revocations().all().count()),
         ("Tokens", acl.token_count()),
         ("Policies", acl.policy_count()),
@@ -121,7 +121,13 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
         ("BindingRules", state.logins().rules().count()),
         (
             "DNSNames",
-            state.named_services().all().flat_map(|record| &record.names).filter_map(|name| name.as_dns()).count(),
+            state
+                .issuance()
+                .named_services()
+                .all()
+                .flat_map(|record| &record.names)
+                .filter_map(|name| name.as_dns())
+                .count(),
         ),
     ];
     let lost_tokens = recovered.iter().flat_map(|it| &it.reviewer_tokens).filter(|(_, token)| token.is_none());

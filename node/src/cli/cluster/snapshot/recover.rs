@@ -274,7 +274,7 @@ fn losses(backup: &UnlockedBackup) -> Vec<String> {
             "New tokens are lost, and so are changes to policies, roles, intentions, auth methods and local tokens."
         }
     };
-    let length = state.issuances().length();
+    let length = state.issuance().log().length();
     let issuances = format!("Certificates after number {length} are missing from the issuance log. They stay valid.");
     let agents = "Agents and datacenters that joined after the backup need a new token. Those removed after it are admitted again.";
     vec![global, records.into(), issuances, agents.into()]

@@ -37,7 +37,7 @@ impl ScriptedOperator {
                 self.withdraw(primary, Subject::Leaf(leaf.serial, leaf.not_after)).await?;
             }
             4 => {
-                let Some(key) = state.jwt_keys().choose(&mut self.operator.random) else { return Ok(()) };
+                let Some(key) = state.issuance().jwt_keys().choose(&mut self.operator.random) else { return Ok(()) };
                 self.withdraw(primary, Subject::JwtKey(key.public_key.id)).await?;
             }
             5 => {
@@ -49,7 +49,7 @@ impl ScriptedOperator {
             }
             6 => self.rotate(is_cross_signed).await.map(drop)?,
             7 => {
-                let Some(issuer) = state.issuers().choose(&mut self.operator.random) else { return Ok(()) };
+                let Some(issuer) = state.issuance().issuers().choose(&mut self.operator.random) else { return Ok(()) };
                 self.withdraw(primary, Subject::Issuer { id: issuer.id, root: issuer.root }).await?;
             }
             _ => {

@@ -192,7 +192,7 @@ impl ScriptedOperator {
     /// revoked root, no proxy may accept a leaf that is forged with a revoked key.
     async fn replace_stolen_issuer(&mut self, pods: &mut [Pod]) -> Outcome {
         let (state, root) = (state_of(&self.shared, PRIMARY)?, self.settled_root().await?);
-        let Some(issuer) = state.issuers().find(|issuer| issuer.root == root) else { return Ok(()) };
+        let Some(issuer) = state.issuance().issuers().find(|issuer| issuer.root == root) else { return Ok(()) };
         let stolen = [Subject::Issuer { id: issuer.id, root }, Subject::Root(root)];
         self.withdraw(PRIMARY, stolen[0].clone()).await?;
         self.rotate_under(pods).await?;

@@ -94,9 +94,10 @@ impl LeafFilter {
 
     /// Returns the matching certificates, newest first.
     pub(super) fn search<'a>(&'a self, state: &'a State, now: Timestamp) -> impl Iterator<Item = &'a IssuanceRecord> {
-        let log = state.issuances();
+        let log = state.issuance().log();
         let is = |wanted: &Option<String>, id: KeyId| wanted.as_ref().is_none_or(|wanted| *wanted == id.to_string());
-        let issuers = state.issuers().filter(|it| is(&self.issuer, it.id) && is(&self.root, it.root)).map(|it| it.id);
+        let issuers =
+            state.issuance().issuers().filter(|it| is(&self.issuer, it.id) && is(&self.root, it.root)).map(|it| it.id);
         let issuers = (self.issuer.is_some() || self.root.is_some()).then(|| BTreeSet::from_iter(issuers));
         let server =
             state.cluster().members().find(|it| Some(it.name.as_str()) == self.node.as_deref()).map(|it| it.node);
@@ -110,7 +111,7 @@ impl LeafFilter {
 
     /// Returns the certificates that may match, newest first. A serial number or a service is looked up in an index.
     fn candidates<'a>(&'a self, state: &'a State) -> Box<dyn Iterator<Item = &'a IssuanceRecord> + Send + 'a> {
-        let log = state.issuances();
+        let log = state.issuance().log();
         if let Some(serial) = &self.serial {
             return Box::new(log.find(serial).into_iter());
         }
