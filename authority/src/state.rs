@@ -102,7 +102,7 @@ impl State {
     /// Updates the tables that are derived from the changes of a whole log entry.
     fn finish_entry(&mut self, change: &mut ApplyContext) {
         self.restore_shadowed_tokens(change);
-        self.publish_issuer_changes(change);
+        self.revocation.publish_issuer_changes(change, &self.cluster);
         self.maintain_crls(change);
         self.mark_exposed_acme_credentials();
         self.release_hold_if_synced(change);
@@ -141,6 +141,10 @@ impl State {
 
     pub const fn issuance(&self) -> &IssuanceState {
         &self.issuance
+    }
+
+    pub const fn revocation(&self) -> &RevocationState {
+        &self.revocation
     }
 
     pub const fn revisions(&self) -> &Revisions {

@@ -209,7 +209,10 @@ pub async fn sign_issuer(
             )),
         });
     }
-    state.check_may_have_issuer(datacenter, asked.node).map_err(|rejection| refused(rejection.to_string()))?;
+    state
+        .revocation()
+        .check_may_have_issuer(datacenter, asked.node)
+        .map_err(|rejection| refused(rejection.to_string()))?;
     let root = state.roots().mesh().find(&asked.root).cloned();
     let root = root.ok_or_else(|| refused(format!("there is no root {} in the trust bundle", asked.root)))?;
     if root.phase == RootPhase::Retired {

@@ -159,7 +159,7 @@ fn a_backup_from_feature_level_4_is_recovered_completely() {
     // A running server drops expired records, such as the CRL subscribers, so check those in the file.
     let archive = fs::read(fixture.path("dc1.snap")).unwrap();
     let state = Backup::verify(&archive).unwrap().state().unwrap();
-    assert_eq!(state.crls().subscribers().count(), 2);
+    assert_eq!(state.revocation().crls().subscribers().count(), 2);
     assert_eq!(
         state_digest(&state).unwrap().to_string(),
         "d53d26d50ab951c7a46ebbe2a5fb6639683168b5fd4900ea208ddc1a1be99bd4"

@@ -44,7 +44,9 @@ impl CrlItem {
             Self::Crl { root, issuer, der } => {
                 let root = state.roots().mesh().find(&root);
                 let record = root.map(|root| CrlRecord::verify(&root.made, issuer, der)).transpose()?;
-                record.filter(|record| state.accepts_crl(&record.crl)).map(|record| CrlCommand::Publish(record.into()))
+                record
+                    .filter(|record| state.revocation().accepts_crl(state.cluster(), state.roots(), &record.crl))
+                    .map(|record| CrlCommand::Publish(record.into()))
             }
         };
         Ok(command.map(Command::Crl))

@@ -446,13 +446,20 @@ impl Record for RevocationRecord {
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
-        let leaf = state.revocations().find_by_key(RevocationKey(key)).map(|it| Self::Leaf(Revocation::clone(it)));
-        leaf.or_else(|| state.tombstones().by_key.get(&key).map(|it| Self::Tombstone(Tombstone::clone(it))))
+        let leaf = state
+            .revocation()
+            .revoked_leaves()
+            .find_by_key(RevocationKey(key))
+            .map(|it| Self::Leaf(Revocation::clone(it)));
+        leaf.or_else(|| {
+            state.revocation().tombstones().by_key.get(&key).map(|it| Self::Tombstone(Tombstone::clone(it)))
+        })
     }
 
     fn after(state: &State, key: Option<Uuid>) -> impl Iterator<Item = (Uuid, Self)> {
-        let leaves = state.revocations().after(key.map(RevocationKey));
-        let tombstones = state.tombstones().after(key).map(|(key, it)| (*key, Self::Tombstone(Tombstone::clone(it))));
+        let leaves = state.revocation().revoked_leaves().after(key.map(RevocationKey));
+        let tombstones =
+            state.revocation().tombstones().after(key).map(|(key, it)| (*key, Self::Tombstone(Tombstone::clone(it))));
         merge_sorted(leaves.map(|it| (it.key().0, Self::Leaf(Revocation::clone(it)))), tombstones)
     }
 

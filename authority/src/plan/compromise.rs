@@ -99,7 +99,9 @@ pub fn respond_to_datacenter(state: &State, revoked: &RemovedDatacenter) -> Comp
 
 /// Plans the next step towards replacing a root that another primary has revoked while it was active here.
 pub fn respond_to_revoked_root(state: &State) -> CompromiseStep {
-    replace_roots(state, &|root| state.cluster().primary().is_none() && state.was_root_revoked(&root.made.id))
+    replace_roots(state, &|root| {
+        state.cluster().primary().is_none() && state.revocation().was_root_revoked(&root.made.id)
+    })
 }
 
 /// Plans the next step towards replacing the roots under which an attacker can sign.
@@ -145,14 +147,15 @@ pub fn had_server_root(state: &State, node: NodeId) -> bool {
 }
 
 fn is_revoked(state: &State, issuer: &KeyId) -> bool {
-    state.revoked_issuers().find(issuer).is_some()
+    state.revocation().revoked_issuers().find(issuer).is_some()
 }
 
 /// Returns the server's issuers that the leader must revoke.
 fn issuers_to_revoke(state: &State, server: &CompromisedServer, is_own: bool) -> Vec<KeyId> {
     if state.cluster().supports(EXPOSURE) {
         // A full table must not block the replacement of the roots, which also makes these issuers invalid.
-        let may_revoke = state.cluster().primary().is_none() && state.revoked_issuers().count() < REVOKED_ISSUERS_MAX;
+        let may_revoke =
+            state.cluster().primary().is_none() && state.revocation().revoked_issuers().count() < REVOKED_ISSUERS_MAX;
         let all = state.trusted_issuers().into_iter().filter(|_| may_revoke);
         return all.filter(|it| it.datacenter == server.datacenter && it.node == server.node).map(|it| it.id).collect();
     }

@@ -35,11 +35,16 @@ pub fn gap(state: &State) -> Option<CrlGap> {
     let Some(own) = state.cluster().identity().filter(|_| !roots.is_empty() && knows_datacenters(state)) else {
         return Some(CrlGap::NotInitialized);
     };
-    if let Some(other) = state.federation().datacenters().find(|other| state.crls().report_of(&other.name).is_none()) {
+    if let Some(other) =
+        state.federation().datacenters().find(|other| state.revocation().crls().report_of(&other.name).is_none())
+    {
         return Some(CrlGap::NoReport(other.name.clone()));
     }
     let reports = Vec::from_iter(
-        state.federation().datacenters().filter_map(|it| Some((&it.name, state.crls().report_of(&it.name)?))),
+        state
+            .federation()
+            .datacenters()
+            .filter_map(|it| Some((&it.name, state.revocation().crls().report_of(&it.name)?))),
     );
     if has_consul_certificates(state) || reports.iter().any(|(_, report)| report.has_consul_certificates) {
         return Some(CrlGap::Consul);
@@ -47,7 +52,9 @@ pub fn gap(state: &State) -> Option<CrlGap> {
     let remote = reports.iter().flat_map(|(name, report)| report.issuers.iter().map(|(id, root)| (*name, *id, *root)));
     let mut issuers = issuers_in_use(state).map(|issuer| (&own.datacenter, issuer.id, issuer.root)).chain(remote);
     let missing = issuers.find(|(_, id, root)| {
-        state.crls().find(id).is_none() && state.revoked_issuers().find(id).is_none() && !state.was_root_revoked(root)
+        state.revocation().crls().find(id).is_none()
+            && state.revocation().revoked_issuers().find(id).is_none()
+            && !state.revocation().was_root_revoked(root)
     });
     let mut used_roots = roots.iter().filter(|root| root.phase != RootPhase::Prepared);
     let missing = missing.map(|(name, issuer, _)| CrlGap::Issuer { issuer, datacenter: name.clone() });
@@ -57,7 +64,7 @@ pub fn gap(state: &State) -> Option<CrlGap> {
 /// Returns the reason to refuse a subscriber while no verifier in this datacenter enforces CRLs. The issuers under a
 /// prepared root may not have waited for any subscriber, so that root needs its CRL too.
 pub(crate) fn first_subscription_gap(state: &State) -> Option<CrlGap> {
-    if state.crls().is_started() {
+    if state.revocation().crls().is_started() {
         return None;
     }
     gap(state).or_else(|| state.roots().mesh().bundle().iter().find_map(|root| root_gap(state, root)))
@@ -65,10 +72,10 @@ pub(crate) fn first_subscription_gap(state: &State) -> Option<CrlGap> {
 
 /// Returns the reason why this datacenter's subscribers may not enforce CRLs yet.
 pub fn start_gap(state: &State) -> Option<CrlGap> {
-    let own = state.cluster().identity().filter(|_| !state.crls().is_started())?;
+    let own = state.cluster().identity().filter(|_| !state.revocation().crls().is_started())?;
     first_subscription_gap(state).or_else(|| {
-        let confirmed = |name| state.crls().report_of(name)?.confirmed.get(&own.datacenter).copied();
-        let since = state.crls().delivery.subscribed_since;
+        let confirmed = |name| state.revocation().crls().report_of(name)?.confirmed.get(&own.datacenter).copied();
+        let since = state.revocation().crls().delivery.subscribed_since;
         let unconfirmed =
             state.federation().datacenters().find(|other| since.is_none() || confirmed(&other.name) != since);
         unconfirmed.map(|other| CrlGap::Unconfirmed(other.name.clone()))
@@ -77,7 +84,7 @@ pub fn start_gap(state: &State) -> Option<CrlGap> {
 
 fn root_gap(state: &State, root: &Root) -> Option<CrlGap> {
     let id = root.made.id;
-    let Some(record) = state.crls().find(&id) else {
+    let Some(record) = state.revocation().crls().find(&id) else {
         return (root.made.not_after > state.now()).then_some(CrlGap::Root(id));
     };
     let until = record.crl.this_update.plus(CLOCK_SKEW);
@@ -89,7 +96,7 @@ fn has_consul_certificates(state: &State) -> bool {
 }
 
 fn may_sign(state: &State, issuer: &Issuer) -> bool {
-    issuer.phase == IssuerPhase::Live && !state.crls().is_pending(&issuer.id)
+    issuer.phase == IssuerPhase::Live && !state.revocation().crls().is_pending(&issuer.id)
 }
 
 fn issuers_in_use(state: &State) -> impl Iterator<Item = &Issuer> {
@@ -103,12 +110,13 @@ fn issuers_in_use(state: &State) -> impl Iterator<Item = &Issuer> {
 
 /// Returns whether every subscriber of this datacenter has loaded a CRL of `signer`.
 fn is_delivered_locally(state: &State, signer: &KeyId) -> bool {
-    let crls = state.crls();
+    let crls = state.revocation().crls();
     crls.find(signer).is_some_and(|it| !crls.is_started() || crls.subscribers().behind(it.created).next().is_none())
 }
 
 fn is_delivered(state: &State, signer: &KeyId) -> bool {
-    is_delivered_locally(state, signer) && state.subscribed_datacenters().all(|(_, it)| it.delivered.contains(signer))
+    is_delivered_locally(state, signer)
+        && state.revocation().subscribed_datacenters(state.cluster()).all(|(_, it)| it.delivered.contains(signer))
 }
 
 /// Returns whether every reachable server has an issuer under `root` that may sign.
@@ -120,12 +128,22 @@ fn is_ready(state: &State, root: &KeyId, absent: &BTreeSet<NodeId>) -> bool {
 
 /// Returns this datacenter's report. `absent` holds the servers that have not responded to the leader for a while.
 pub fn own_report(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> CrlReport {
-    let subscribed_since = state.crls().delivery.subscribed_since;
-    let signers = state.crls().by_signer.keys().filter(|_| subscribed_since.is_some());
-    let confirmed = state.subscribed_datacenters().filter_map(|(name, it)| Some((name.clone(), it.subscribed_since?)));
+    let subscribed_since = state.revocation().crls().delivery.subscribed_since;
+    let signers = state.revocation().crls().by_signer.keys().filter(|_| subscribed_since.is_some());
+    let confirmed = state
+        .revocation()
+        .subscribed_datacenters(state.cluster())
+        .filter_map(|(name, it)| Some((name.clone(), it.subscribed_since?)));
     let roots = state.roots().mesh().bundle();
-    let prepared = roots.iter().filter(|root| root.phase == RootPhase::Prepared && state.has_crl_subscribers());
-    let revoked = state.has_crl_subscribers().then(|| state.issuance().log().revoked().rev()).into_iter().flatten();
+    let prepared = roots
+        .iter()
+        .filter(|root| root.phase == RootPhase::Prepared && state.revocation().has_crl_subscribers(state.cluster()));
+    let revoked = state
+        .revocation()
+        .has_crl_subscribers(state.cluster())
+        .then(|| state.issuance().log().revoked().rev())
+        .into_iter()
+        .flatten();
     let withdrawn = revoked.map(|record| &record.issuance).filter(|leaf| is_withdrawn(state, &leaf.issuer));
     CrlReport {
         subscribed_since,
@@ -134,7 +152,7 @@ pub fn own_report(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> C
         has_consul_certificates: has_consul_certificates(state),
         delivered: signers.filter(|signer| is_delivered_locally(state, signer)).copied().collect(),
         ready_roots: prepared.map(|root| root.made.id).filter(|root| is_ready(state, root, absent)).collect(),
-        late: state.crls().late_subscribers(now),
+        late: state.revocation().crls().late_subscribers(now),
         withdrawn_serials: withdrawn.map(|leaf| leaf.serial).take(WITHDRAWN_SERIALS_MAX).collect(),
     }
 }
@@ -151,7 +169,7 @@ pub enum Release {
 
 /// Returns the pending issuers that may sign now.
 pub fn releases(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Vec<(KeyId, Release)> {
-    let pending = state.crls().delivery.pending_issuers.iter();
+    let pending = state.revocation().crls().delivery.pending_issuers.iter();
     pending
         .filter_map(|(id, since)| Some((*id, release(state, state.issuance().issuer(id)?, *since, now, absent)?)))
         .collect()
@@ -166,7 +184,7 @@ fn release(
 ) -> Option<Release> {
     let root = state.roots().mesh().find(&new.root)?;
     let has_crls = is_delivered(state, &new.id) && is_delivered(state, &new.root) && root_gap(state, root).is_none();
-    if has_crls || !state.has_crl_subscribers() {
+    if has_crls || !state.revocation().has_crl_subscribers(state.cluster()) {
         return Some(Release::Delivered);
     }
     // Under a prepared root, the rotation's deadline applies.
@@ -180,7 +198,7 @@ fn release(
             && state
                 .issuance()
                 .issuers()
-                .any(|it| (it.node, it.root) == (old.node, old.root) && state.crls().is_pending(&it.id));
+                .any(|it| (it.node, it.root) == (old.node, old.root) && state.revocation().crls().is_pending(&it.id));
         may_sign(state, old) && !absent.contains(&old.node) && old.not_after >= needed_until && !is_abandoned
     };
     let signers =
@@ -189,7 +207,7 @@ fn release(
         return Some(Release::NoOtherIssuer);
     }
     let wait = if signers.contains(&new.node) { RENEWED_ISSUER_WAIT } else { NEW_ISSUER_WAIT };
-    (state.crls().find(&new.id).is_some() && since.plus(wait) <= now).then_some(Release::DeadlinePassed)
+    (state.revocation().crls().find(&new.id).is_some() && since.plus(wait) <= now).then_some(Release::DeadlinePassed)
 }
 
 /// The subscribers that have not loaded the CRLs of some signers.
@@ -203,7 +221,8 @@ pub struct MissingDeliveries {
 impl MissingDeliveries {
     /// Finds the subscribers that lack the CRL of `root`, or of an issuer under it.
     pub fn under_root(state: &State, root: &KeyId) -> Self {
-        let crls = Vec::from_iter(state.crls().by_signer.values().filter(|record| record.crl.root == *root));
+        let crls =
+            Vec::from_iter(state.revocation().crls().by_signer.values().filter(|record| record.crl.root == *root));
         Self::find(state, &crls, |_| true)
     }
 
@@ -211,10 +230,12 @@ impl MissingDeliveries {
     /// datacenter appear once it has reported them as late.
     pub fn of_signing_issuers(state: &State) -> Self {
         let Some(active) = state.roots().mesh().active() else { return Self::default() };
-        let remote = state.federation().datacenters().filter_map(|other| state.crls().report_of(&other.name));
+        let remote =
+            state.federation().datacenters().filter_map(|other| state.revocation().crls().report_of(&other.name));
         let issuers = issuers_in_use(state).map(|it| it.id).chain(remote.flat_map(|it| it.issuers.keys().copied()));
-        let crls =
-            Vec::from_iter(issuers.filter_map(|id| state.crls().find(&id)).filter(|it| it.crl.root == active.made.id));
+        let crls = Vec::from_iter(
+            issuers.filter_map(|id| state.revocation().crls().find(&id)).filter(|it| it.crl.root == active.made.id),
+        );
         let mut missing = Self::find(state, &crls, |subscriber| subscriber.acknowledged > Revision::default());
         missing.remote.retain(|(_, late)| late.count > 0);
         missing
@@ -223,9 +244,15 @@ impl MissingDeliveries {
     fn find(state: &State, crls: &[&Arc<CrlRecord>], select: impl Fn(&Subscriber) -> bool) -> Self {
         let newest = crls.iter().map(|record| record.created).max().unwrap_or_default();
         let lacks_any = |report: &CrlReport| crls.iter().any(|record| !report.delivered.contains(&record.crl.signer));
-        let remote = state.subscribed_datacenters().filter(|(_, report)| lacks_any(report));
+        let remote = state.revocation().subscribed_datacenters(state.cluster()).filter(|(_, report)| lacks_any(report));
         Self {
-            local: state.crls().subscribers().behind(newest).filter(|subscriber| select(subscriber)).collect(),
+            local: state
+                .revocation()
+                .crls()
+                .subscribers()
+                .behind(newest)
+                .filter(|subscriber| select(subscriber))
+                .collect(),
             remote: remote.map(|(name, report)| (name.clone(), report.late.clone())).collect(),
         }
     }
@@ -272,16 +299,21 @@ pub(super) fn rotation_wait(
     root: &Root,
     absent: &BTreeSet<NodeId>,
 ) -> Option<CrlWait> {
-    let active = state.roots().mesh().active().filter(|it| state.has_crl_subscribers() && it.made.not_after > now)?;
+    let active = state
+        .roots()
+        .mesh()
+        .active()
+        .filter(|it| state.revocation().has_crl_subscribers(state.cluster()) && it.made.not_after > now)?;
     // A stolen key must not stay usable because a subscriber is down.
-    let has_revoked_issuer = state.revoked_issuers().all().any(|revoked| revoked.root == active.made.id);
+    let has_revoked_issuer = state.revocation().revoked_issuers().all().any(|revoked| revoked.root == active.made.id);
     let is_exposed = state.roots().revoked_root_behind(state.cluster(), &active.made.id).is_some();
     if let Some(gap) = root_gap(state, root) {
         return Some(CrlWait::Root(gap));
     }
     let wait = if has_revoked_issuer || is_exposed { NEW_ISSUER_WAIT } else { Duration::MAX };
     let (id, until) = (&root.made.id, root.phase_since.plus(rotation.ack_timeout.min(wait)));
-    let is_ready_in = |name| state.crls().report_of(name).is_some_and(|report| report.ready_roots.contains(id));
+    let is_ready_in =
+        |name| state.revocation().crls().report_of(name).is_some_and(|report| report.ready_roots.contains(id));
     // A datacenter that is ahead of this restored primary accepts no new root before its activation.
     let mut others =
         state.federation().datacenters().filter(|other| state.roots().forgotten_activation(&other.name).is_none());

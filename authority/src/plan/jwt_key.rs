@@ -21,7 +21,7 @@ pub fn is_jwt_key_due(state: &State, node: NodeId, now: Timestamp, is_held: impl
     if !state.cluster().supports(TRUST)
         || !is_member
         || !is_known
-        || state.check_may_publish_jwt_key(datacenter, node).is_err()
+        || state.revocation().check_may_publish_jwt_key(datacenter, node).is_err()
     {
         return false;
     }

@@ -51,7 +51,7 @@ fn is_urgent(state: &State, cause: RotationCause, active: &Root) -> bool {
     matches!(cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)
         || state.roots().tainted(&id).is_some()
         || state.roots().revoked_root_behind(state.cluster(), &id).is_some()
-        || state.revoked_issuers().all().any(|revoked| revoked.root == id)
+        || state.revocation().revoked_issuers().all().any(|revoked| revoked.root == id)
         // The response to a compromised server cannot start its own rotation until this one has finished.
-        || state.compromised_servers().next().is_some()
+        || state.revocation().compromised_servers().next().is_some()
 }

@@ -22,11 +22,12 @@ pub type RevokedSerials = BTreeMap<Serial, Timestamp>;
 /// Returns the revoked leaves of this datacenter that their issuer's CRL should list but does not, by issuer.
 pub fn unlisted_revocations(state: &State) -> BTreeMap<KeyId, RevokedSerials> {
     let mut unlisted = BTreeMap::<_, RevokedSerials>::new();
-    for revocation in state.revocations().all() {
+    for revocation in state.revocation().revoked_leaves().all() {
         let Some(issuer) = state.issuance().log().find(&revocation.serial).map(|it| it.issuance.issuer) else {
             continue;
         };
-        let is_listed = state.crls().find(&issuer).is_some_and(|it| it.serials.contains_key(&revocation.serial));
+        let is_listed =
+            state.revocation().crls().find(&issuer).is_some_and(|it| it.serials.contains_key(&revocation.serial));
         if !is_listed && !is_withdrawn(state, &issuer) {
             unlisted.entry(issuer).or_default().insert(revocation.serial, revocation.revoked_at);
         }
@@ -36,13 +37,13 @@ pub fn unlisted_revocations(state: &State) -> BTreeMap<KeyId, RevokedSerials> {
 
 /// Returns whether an issuer of this datacenter is revoked, has expired, or has left with its root.
 pub fn is_withdrawn(state: &State, issuer: &KeyId) -> bool {
-    state.issuance().issuer(issuer).is_none() || state.revoked_issuers().find(issuer).is_some()
+    state.issuance().issuer(issuer).is_none() || state.revocation().revoked_issuers().find(issuer).is_some()
 }
 
 /// Returns the CRL that `root` must sign, or `None` if its CRL is usable.
 pub fn next_root_crl(state: &State, root: &Root, now: Timestamp) -> Option<CrlContents> {
     let (previous, clocks) =
-        (state.crls().find(&root.made.id).map(|it| &it.crl), state.cluster().clock().to_wall_time(now));
+        (state.revocation().crls().find(&root.made.id).map(|it| &it.crl), state.cluster().clock().to_wall_time(now));
     let is_due = previous.is_none_or(|previous| is_postdated(previous, clocks));
     (is_due && root.made.not_after > now).then(|| successor(previous, clocks, RevokedSerials::new()))
 }
@@ -58,11 +59,11 @@ pub fn next_issuer_crl(
         return Ok(None);
     }
     let clocks = state.cluster().clock().to_wall_time(now);
-    let Some(previous) = state.crls().find(&issuer.id) else {
+    let Some(previous) = state.revocation().crls().find(&issuer.id) else {
         return Ok(Some(successor(None, clocks, unlisted.into_iter().take(CRL_ENTRIES_MAX).collect())));
     };
     let is_postdated = is_postdated(&previous.crl, clocks);
-    let is_revoked = |serial: &Serial| state.revocations().find_by_serial(serial).is_some();
+    let is_revoked = |serial: &Serial| state.revocation().revoked_leaves().find_by_serial(serial).is_some();
     // Each new CRL reloads every subscriber, so expired entries alone justify one only if they halve its size.
     let shrinks = |remaining: usize| remaining < previous.serials.len() / 2;
     let revoked = previous.serials.keys().filter(|serial| is_revoked(serial)).count();

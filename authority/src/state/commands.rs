@@ -95,7 +95,9 @@ impl State {
             Command::ResealRoot { ca, root, expected, sealed } => {
                 self.roots.reseal_root(change, &self.cluster, *ca, root, *expected, sealed)
             }
-            Command::RequestIssuer(request) => self.request_issuer(change, proposer, request),
+            Command::RequestIssuer(request) => {
+                self.issuance.request_issuer(change, &self.cluster, &self.roots, &self.revocation, proposer, request)
+            }
             Command::RecordIssuer(signed) => self.record_issuer(change, signed),
             Command::RecordIssuance(issuance) => self.record_issuance(change, proposer, issuance, &NO_NAMES),
             Command::RecordNamedIssuance { issuance, names } => {
@@ -130,7 +132,14 @@ impl State {
             Command::AdmitDatacenter(admit) => self.admit_datacenter(change, admit),
             Command::AnnounceDatacenter(facts) => self.federation.announce_datacenter(change, &self.cluster, facts),
             Command::RemoveDatacenter { name } => self.remove_and_record_datacenter(change, name),
-            Command::RecordRemoteIssuer(issuer) => self.record_remote_issuer(change, issuer),
+            Command::RecordRemoteIssuer(issuer) => self.issuance.record_remote_issuer(
+                change,
+                &self.cluster,
+                &self.federation,
+                &self.roots,
+                &self.revocation,
+                issuer,
+            ),
             Command::ReplicateFromPrimary(followed) => self.replicate_from_primary(change, followed),
             Command::AnnounceServersOf { datacenter, cluster, servers } => {
                 self.announce_servers_of(change, datacenter, cluster, servers)
@@ -186,9 +195,14 @@ impl State {
             Command::RecordClocks { ahead } => Ok(self.cluster.record_clocks(change, *ahead)),
             Command::SetTimeBack { clocks } => self.set_time_back(change, *clocks),
             Command::DeleteUnusedToken { secret } => self.delete_unused_token(change, secret),
-            Command::ReplaceServerRoot { expected_active, root } => {
-                self.replace_server_root(change, expected_active, root)
-            }
+            Command::ReplaceServerRoot { expected_active, root } => self.roots.replace_server_root(
+                change,
+                &self.cluster,
+                &self.issuance,
+                &self.revocation,
+                expected_active,
+                root,
+            ),
             Command::PruneServerRoot { root, expected } => {
                 self.roots.prune_server_root(change, &self.cluster, root, *expected)
             }
@@ -206,7 +220,9 @@ impl State {
             Command::DescribeCaConfig { expected, keys } => {
                 self.roots.describe_ca_config(&self.cluster, *expected, keys)
             }
-            Command::PublishJwtKey(key) => self.publish_jwt_key(change, proposer, key),
+            Command::PublishJwtKey(key) => {
+                self.issuance.publish_jwt_key(change, &self.cluster, &self.federation, &self.revocation, proposer, key)
+            }
             Command::ConfirmJwtKey { key, datacenter } => {
                 self.cluster.require_primary("a JWT-SVID signing key")?;
                 Ok(self.issuance.confirm_jwt_key(change, key, datacenter))
@@ -254,9 +270,10 @@ impl State {
                 self.revoke_datacenter(change, name, *includes_member, reason)
             }
             Command::Dismiss(Dismissal::Root(root)) => self.roots.dismiss_root_warnings(change, &self.cluster, root),
-            Command::Dismiss(Dismissal::Datacenter(name)) => {
-                self.decide_removal(change, name, &RemovalDecision::Dismissed).map(|_| Outcome::Done)
-            }
+            Command::Dismiss(Dismissal::Datacenter(name)) => self
+                .revocation
+                .decide_removal(change, &self.cluster, name, &RemovalDecision::Dismissed)
+                .map(|_| Outcome::Done),
             Command::RecordLogin(login) => self.record_login(change, login),
             Command::ExtendLogins { evaluated, admitted } => Ok(self.extend_logins(change, *evaluated, admitted)),
         }

@@ -23,7 +23,7 @@ use crate::{
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn next(state: &State) -> CompromiseStep {
-    let server = state.compromised_servers().next().expect("it is recorded");
+    let server = state.revocation().compromised_servers().next().expect("it is recorded");
     respond(state, server)
 }
 
@@ -42,7 +42,7 @@ fn a_server_in_other_hands_is_kept_until_nothing_that_it_had_is_worth_anything()
     for _ in 0..2 {
         assert_eq!(propose(&mut state, START, report.clone()), Outcome::Done, "also when it is said again");
     }
-    assert_eq!(state.compromised_servers().count(), 1);
+    assert_eq!(state.revocation().compromised_servers().count(), 1);
     let asked = Proposal { proposer: NodeId(2), command: Command::RequestIssuer(issuer_request(2, "root 1", "next")) };
     let outcomes = state.apply(state.index() + 1, &Entry { stamp: START, proposals: vec![asked] }).outcomes;
     assert!(format!("{outcomes:?}").contains("an operator has revoked the server"), "{outcomes:?}");
@@ -67,7 +67,10 @@ fn a_server_in_other_hands_is_kept_until_nothing_that_it_had_is_worth_anything()
     assert_eq!(steps.last().map(String::as_str), Some("ReplaceServerRoot"), "{steps:?}");
     assert_eq!(steps[..2], ["Remove(NodeId(2))", "Wait(Removal)"], "{steps:?}");
     assert!(refused(&mut state, close).contains("the compromise is not complete yet"));
-    assert_eq!(State::from_records(state.to_records()).expect("it is kept").compromised_servers().count(), 1);
+    assert_eq!(
+        State::from_records(state.to_records()).expect("it is kept").revocation().compromised_servers().count(),
+        1
+    );
 }
 
 #[test]

@@ -113,7 +113,7 @@ fn the_first_subscriber_needs_every_crl_and_every_datacenter() {
         (remote.revision, remote.report.confirmed) = (Revision(revision), [(name("dc1"), confirmed)].into());
         apply(&mut state, CrlCommand::Report(remote.clone().into()));
     }
-    assert!(state.crls().is_started());
+    assert!(state.revocation().crls().is_started());
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn a_compromise_response_does_not_wait_and_names_the_subscribers_that_it_cuts_of
 #[test]
 fn neither_an_older_nor_a_withdrawn_crl_returns() {
     let mut state = with_crls(START);
-    let number = |state: &State| state.crls().find(&key_id("issuer a")).map(|record| record.crl.number);
+    let number = |state: &State| state.revocation().crls().find(&key_id("issuer a")).map(|record| record.crl.number);
     [3, 2].into_iter().for_each(|number| publish(&mut state, "root 1", "issuer a", number));
     assert_eq!(number(&state), Some(3));
     let other = state.clone();
@@ -190,15 +190,18 @@ fn a_disconnected_subscriber_is_late_despite_continuous_changes_until_its_certif
     for second in 1..60 {
         advance(&mut state, START.plus(Duration::from_secs(second)));
         publish(&mut state, "root 1", "issuer a", 1 + second);
-        assert_eq!(state.crls().late_subscribers(state.now()).count, u64::from(second > LATE_AFTER.as_secs()));
+        assert_eq!(
+            state.revocation().crls().late_subscribers(state.now()).count,
+            u64::from(second > LATE_AFTER.as_secs())
+        );
     }
     // A step of more than a minute counts as a jump in cluster time, which postpones every expiry.
     for minutes in 1..=48 * 60 {
-        assert!(state.has_crl_subscribers());
+        assert!(state.revocation().has_crl_subscribers(state.cluster()));
         advance(&mut state, START.plus(HOUR / 60 * minutes));
     }
     advance(&mut state, START.plus(DAY * 2 + Duration::from_secs(1)));
-    assert!(!state.has_crl_subscribers() && !state.crls().is_started());
+    assert!(!state.revocation().has_crl_subscribers(state.cluster()) && !state.revocation().crls().is_started());
 }
 
 #[test]

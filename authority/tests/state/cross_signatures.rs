@@ -42,14 +42,14 @@ fn an_issuer_stays_revoked_while_a_cross_signer_of_its_root_is_trusted() {
     let mut state = rotated(FeatureLevel::SUPPORTED);
     done(&mut state, Command::RevokeIssuer { issuer: key_id("issuer 2"), reason: "stolen".into(), is_forced: true });
     revoke(&mut state, "root 2", false);
-    assert!(is_in_bundle(&state, "root 1") && state.revoked_issuers().find(&key_id("issuer 2")).is_some());
+    assert!(is_in_bundle(&state, "root 1") && state.revocation().revoked_issuers().find(&key_id("issuer 2")).is_some());
     assert_eq!(untainted_cross_signers(&state), [(key_id("root 1"), key_id("root 2"))]);
     assert!(
         refused(&mut state, Command::Dismiss(Dismissal::Root(key_id("root 1")))).contains("accept the revoked root")
     );
 
     revoke(&mut state, "root 1", false);
-    assert_eq!(state.revoked_issuers().count(), 0);
+    assert_eq!(state.revocation().revoked_issuers().count(), 0);
 }
 
 #[test]

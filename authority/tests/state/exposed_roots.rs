@@ -92,7 +92,7 @@ impl Story {
     /// What the leader does next, by any of its tasks, while the server is recorded.
     fn next_of_leader(&self) -> Option<Command> {
         let reason = "stolen".to_owned();
-        Some(match respond(&self.state, self.state.compromised_servers().next()?) {
+        Some(match respond(&self.state, self.state.revocation().compromised_servers().next()?) {
             CompromiseStep::Remove(_) | CompromiseStep::Wait(CompromiseBlocker::Removal) => self.next_of_removal()?,
             CompromiseStep::ReplaceServerRoot => {
                 let expected_active = self.state.roots().server().active()?.made.id;
@@ -163,7 +163,7 @@ impl Story {
         self.state = State::from_records(self.state.to_records()).unwrap();
         self.act(Deed::Report);
         let mut steps = 0;
-        while self.state.compromised_servers().next().is_some() {
+        while self.state.revocation().compromised_servers().next().is_some() {
             assert!(steps < 40, "the leader does not come to an end: {:?}", self.next_of_leader());
             self.act(Deed::Respond);
             steps += 1;

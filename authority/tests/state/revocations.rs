@@ -15,7 +15,7 @@ fn revoke(number: u64, until: Timestamp, reason: &str) -> Command {
 
 fn until_of(state: &State, number: u64) -> Option<Timestamp> {
     let serial: Serial = serial(number);
-    state.revocations().find_by_serial(&serial).map(|found| found.until)
+    state.revocation().revoked_leaves().find_by_serial(&serial).map(|found| found.until)
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn a_revoked_leaf_is_so_until_its_end_and_its_end_never_comes_nearer() {
     let restored = State::from_records(records.clone()).unwrap();
     assert_eq!((restored.to_records().collect::<Vec<_>>(), until_of(&restored, 1)), (records, until_of(&state, 1)));
     propose(&mut state, START.plus(DAY + HOUR), Command::SetHalt { halted: false }).into_result().unwrap();
-    assert_eq!((until_of(&state, 1), state.revocations().count()), (None, 0), "it has ended by itself");
+    assert_eq!((until_of(&state, 1), state.revocation().revoked_leaves().count()), (None, 0), "it has ended by itself");
 }
 
 /// Whoever restores a snapshot sees the revocation after the leaf: all must count alike, because a root goes by these
@@ -70,7 +70,7 @@ fn every_datacenter_hears_of_it_and_only_the_primary_may_say_it() {
     let later = START.plus(DAY * 10 + HOUR);
     for state in [&mut primary, &mut dc2] {
         propose(state, later, Command::SetHalt { halted: false }).into_result().unwrap();
-        assert_eq!(state.revocations().count(), 10, "each forgets by its own time");
+        assert_eq!(state.revocation().revoked_leaves().count(), 10, "each forgets by its own time");
     }
     assert!(!follow(&primary, &mut dc2, Table::Revocations), "and nobody says so to anybody");
 }

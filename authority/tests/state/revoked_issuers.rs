@@ -28,7 +28,7 @@ fn an_issuer_in_use_is_revoked_by_force_alone_and_signs_nothing_more() {
     propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).into_result().unwrap();
     let used = revoke(&mut state, issuer, false).unwrap_err().to_string();
     assert!(used.contains("has 1 certificate in use") && used.contains("/svc/web"), "{used}");
-    assert_eq!(state.revoked_issuers().count(), 0);
+    assert_eq!(state.revocation().revoked_issuers().count(), 0);
 
     let bundle = state.revisions().bundle_revision();
     assert_eq!(revoke(&mut state, issuer, true), Ok(Outcome::Done));
@@ -42,11 +42,11 @@ fn an_issuer_in_use_is_revoked_by_force_alone_and_signs_nothing_more() {
 
     let records: Vec<StateRecord> = state.to_records().collect();
     let restored = State::from_records(records.clone()).unwrap();
-    assert_eq!(restored.revoked_issuers(), state.revoked_issuers());
+    assert_eq!(restored.revocation().revoked_issuers(), state.revocation().revoked_issuers());
     assert_eq!(restored.to_records().collect::<Vec<_>>(), records);
-    let until = state.revoked_issuers().find(&issuer).unwrap().until;
+    let until = state.revocation().revoked_issuers().find(&issuer).unwrap().until;
     propose(&mut state, until.plus(HOUR), Command::SetHalt { halted: false }).into_result().unwrap();
-    assert_eq!(state.revoked_issuers().count(), 0, "it has ended by itself");
+    assert_eq!(state.revocation().revoked_issuers().count(), 0, "it has ended by itself");
 }
 
 #[test]
@@ -58,13 +58,17 @@ fn every_datacenter_hears_of_it_and_only_the_primary_may_say_it() {
     assert!(matches!(refused, Err(Rejection::InSecondary { .. })), "{refused:?}");
     revoke(&mut primary, key_id("issuer a"), true).unwrap();
     while follow(&primary, &mut dc2, Table::RevokedIssuers) {}
-    assert_eq!(dc2.revoked_issuers(), primary.revoked_issuers());
-    let until = primary.revoked_issuers().find(&key_id("issuer a")).unwrap().until;
+    assert_eq!(dc2.revocation().revoked_issuers(), primary.revocation().revoked_issuers());
+    let until = primary.revocation().revoked_issuers().find(&key_id("issuer a")).unwrap().until;
     propose(&mut primary, until.plus(HOUR), Command::SetHalt { halted: false }).into_result().unwrap();
     while follow(&primary, &mut dc2, Table::RevokedIssuers) {}
-    assert_eq!((primary.revoked_issuers().count(), dc2.revoked_issuers().count()), (0, 1), "each by its own time");
+    assert_eq!(
+        (primary.revocation().revoked_issuers().count(), dc2.revocation().revoked_issuers().count()),
+        (0, 1),
+        "each by its own time"
+    );
     propose(&mut dc2, until.plus(HOUR), Command::SetHalt { halted: false }).into_result().unwrap();
-    assert_eq!(dc2.revoked_issuers().count(), 0);
+    assert_eq!(dc2.revocation().revoked_issuers().count(), 0);
 }
 
 /// While it has one, a datacenter denies each client that is asked about without its certificate.
@@ -81,7 +85,7 @@ fn a_revocation_that_arrives_after_its_root_has_left_goes_with_the_next_list() {
     propose(&mut primary, START, gone).into_result().unwrap();
     while follow(&primary, &mut dc2, Table::Ca) {}
     while follow(&earlier, &mut dc2, Table::RevokedIssuers) {}
-    assert_eq!(dc2.revoked_issuers().count(), 1, "its root may be one that is still to come");
+    assert_eq!(dc2.revocation().revoked_issuers().count(), 1, "its root may be one that is still to come");
     while follow(&primary, &mut dc2, Table::RevokedIssuers) {}
-    assert_eq!(dc2.revoked_issuers().count(), 0);
+    assert_eq!(dc2.revocation().revoked_issuers().count(), 0);
 }

@@ -79,7 +79,7 @@ fn a_leaf_that_outlives_its_revocation_is_in_use_again_on_every_server() {
         let now = until.plus(DAY / 4 + Duration::from_secs(60 * minute));
         let halted = propose(&mut state, now, Command::SetHalt { halted: true });
         assert_eq!(
-            (halted, state.revocations().count()),
+            (halted, state.revocation().revoked_leaves().count()),
             (Outcome::Done, usize::from(minute <= 60)),
             "after {minute} minutes"
         );

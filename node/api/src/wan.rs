@@ -256,7 +256,7 @@ impl WanService {
         let _place = share.try_acquire_signature()?;
         let key = public_key_from_wire(&request.into_inner().public_key).map_err(malformed)?;
         // Reject a compromised server here, because below feature level 3 the state machine accepts its JWT key.
-        let allowed = self.parts.log.state().check_may_publish_jwt_key(&peer.datacenter, peer.node);
+        let allowed = self.parts.log.state().revocation().check_may_publish_jwt_key(&peer.datacenter, peer.node);
         allowed.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
         self.record(Command::PublishJwtKey(Box::new(JwtKey::new(peer.datacenter, peer.node, key)))).await?;
         Ok(Response::new(PublishJwtKeyResponse {}))

@@ -65,7 +65,7 @@ impl Task for OptInTask {
             if !observed.state.cluster().supports(CRLS) {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
-            let has_subscribers = observed.state.has_crl_subscribers();
+            let has_subscribers = observed.state.revocation().has_crl_subscribers(observed.state.cluster());
             match self.task.step(observed).await {
                 Err(error) if !has_subscribers => {
                     let earlier = self.failures.fetch_add(1, Ordering::Relaxed);

@@ -126,7 +126,7 @@ async fn a_directory_of_format_4_opens_completely() {
         state.issuance().log().head().to_string(),
         "31ecae89992f2876918faf9b987346bc8a799ed5bff6395f98f7da2862aa53de"
     );
-    assert_eq!(state.crls().subscribers().count(), 2);
+    assert_eq!(state.revocation().crls().subscribers().count(), 2);
     assert_eq!(state.acme().credentials().count(), 2);
     assert_eq!(
         state_digest(&state).unwrap().to_string(),

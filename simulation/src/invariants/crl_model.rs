@@ -138,7 +138,7 @@ impl CrlModel {
             self.verifiers.entry(agent.host.clone()).or_default().has_lapsed = true;
         }
         for (id, issuer) in &mut self.issuers {
-            issuer.is_lost |= backup.is_some_and(|backup| backup.crls().find(id).is_none());
+            issuer.is_lost |= backup.is_some_and(|backup| backup.revocation().crls().find(id).is_none());
         }
     }
 
@@ -155,7 +155,7 @@ impl CrlModel {
         self.latest_time = self.latest_time.max(now);
         let roots = before.roots().mesh().bundle().into_iter().map(|root| root.made.id);
         self.withdrawn.extend(roots.filter(|root| after.roots().mesh().find(root).is_none()));
-        self.withdrawn.extend(after.revoked_issuers().all().map(|revoked| revoked.issuer));
+        self.withdrawn.extend(after.revocation().revoked_issuers().all().map(|revoked| revoked.issuer));
         for issuer in after.issuance().issuers() {
             let history = self.issuers.entry(issuer.id).or_insert_with(|| {
                 let facts = CertificateFacts::read(issuer.certificate.as_bytes()).expect("an issuer is unreadable");
@@ -178,11 +178,11 @@ impl CrlModel {
     fn track_subscription(&mut self, agent: &AgentHost, applied: &AppliedEntry, is_detached: bool) {
         let node = Name::parse("node name", &agent.name).expect("the agent's name is invalid");
         let (id, after) = (SubscriberId::for_agent(&node, SUBSCRIBER), &applied.after);
-        let [old, new] = [&applied.before, after].map(|state| state.crls().subscribers().find(&id));
+        let [old, new] = [&applied.before, after].map(|state| state.revocation().crls().subscribers().find(&id));
         let verifier = self.verifiers.entry(agent.host.clone()).or_default();
         if is_detached || (new.is_none() && old.is_some_and(|old| old.expires_at <= after.now())) {
             verifier.has_lapsed = true;
-        } else if verifier.has_lapsed && new.is_some() && after.crls().is_started() {
+        } else if verifier.has_lapsed && new.is_some() && after.revocation().crls().is_started() {
             (verifier.has_lapsed, verifier.resumes_at) = (false, after.revisions().crl_revision());
         }
     }

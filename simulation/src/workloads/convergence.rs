@@ -162,8 +162,11 @@ pub(crate) fn first_difference(
         Table::Revocations => {
             let now = primary.now().max(secondary.now());
             let revoked = |state: &State| -> BTreeMap<_, _> {
-                let revoked =
-                    state.revocations().all().filter(|it| it.until >= now && !secondary.is_unforwarded(&it.serial));
+                let revoked = state
+                    .revocation()
+                    .revoked_leaves()
+                    .all()
+                    .filter(|it| it.until >= now && !secondary.revocation().is_unforwarded(&it.serial));
                 revoked.map(|it| (it.serial, Revocation { created, modified, ..Revocation::clone(it) })).collect()
             };
             first_differing_key(&revoked(primary), &revoked(secondary))
@@ -178,7 +181,8 @@ pub(crate) fn first_difference(
             let is_leaving = |root: &KeyId| has(secondary, root) && !has(primary, root);
             let now = primary.now().max(secondary.now());
             let revoked = |state: &State| -> BTreeMap<_, _> {
-                let revoked = state.revoked_issuers().all().filter(|it| it.until >= now && !is_leaving(&it.root));
+                let revoked =
+                    state.revocation().revoked_issuers().all().filter(|it| it.until >= now && !is_leaving(&it.root));
                 revoked.map(|it| (it.issuer, it.clone())).collect()
             };
             first_differing_key(&revoked(primary), &revoked(secondary))

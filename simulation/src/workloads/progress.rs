@@ -90,8 +90,9 @@ fn check_datacenter_is_idle(shared: &RunContext, datacenter: usize) -> Result<()
     let are_rotated = running.iter().all(|context| are_rotations_done(&context.replica.state().state));
     require(running.len() == expected.len(), "a server is not running")?;
     require(are_rotated, "a rotation or the response to a compromise is unfinished")?;
-    let has_forwarded =
-        |context: &Arc<ServerContext>| context.replica.state().state.unforwarded_revocations().count() == 0;
+    let has_forwarded = |context: &Arc<ServerContext>| {
+        context.replica.state().state.revocation().unforwarded_revocations().count() == 0
+    };
     require(running.iter().all(has_forwarded), "a revocation has not been forwarded to the primary")?;
     check_one_leader(shared, datacenter)?;
     // The leader deletes the tokens of pods whose service accounts have been deleted.
@@ -120,7 +121,7 @@ fn check_datacenter_is_idle(shared: &RunContext, datacenter: usize) -> Result<()
 /// complete, unless it is waiting for an operator or for the one-hour period in which the servers' clocks are
 /// distrusted.
 fn are_rotations_done(state: &State) -> bool {
-    let mut next = state.compromised_servers().map(|server| respond(state, server));
+    let mut next = state.revocation().compromised_servers().map(|server| respond(state, server));
     let has_responded =
         next.all(|it| matches!(it, CompromiseStep::Wait(CompromiseBlocker::Clocks | CompromiseBlocker::BundleFull)));
     state.cluster().is_halted()

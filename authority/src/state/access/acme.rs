@@ -73,7 +73,7 @@ impl State {
 
     /// Marks every credential as exposed while the response to a compromised server of this datacenter is in progress.
     pub(in crate::state) fn mark_exposed_acme_credentials(&mut self) {
-        if self.has_own_compromised_server() {
+        if self.revocation.has_own_compromised_server(&self.cluster) {
             for credential in Vec::from_iter(self.acme().credentials().filter(|it| !it.is_exposed).cloned()) {
                 self.access
                     .acl

@@ -50,7 +50,8 @@ impl State {
             self.issuance.acme_revocation(serial, reason).ok_or_else(|| check::not_found("the ACME certificate"))?;
         let bans_key = record.compromised_key.is_some_and(|key| !self.acme().is_compromised(key));
         let requested = self.issuance.log().find(serial).map(|leaf| &leaf.issuance);
-        let requested = requested.filter(|_| bans_key || self.revocations().find_by_serial(serial).is_none());
+        let requested =
+            requested.filter(|_| bans_key || self.revocation.revoked_leaves().find_by_serial(serial).is_none());
         let with_same_key = record.compromised_key.iter().flat_map(|key| {
             self.valid_acme_leaves(&record.service)
                 .filter(move |leaf| leaf.public_key == *key && leaf.serial != *serial)

@@ -83,7 +83,7 @@ impl State {
         if former < EXPOSURE && level >= EXPOSURE {
             self.roots.start_recording_exposure(&self.cluster, &self.revisions, former);
             let removals = self.unrecorded_removals();
-            self.start_recording_removals(change, removals);
+            self.revocation.start_recording_removals(change, removals);
         }
 
         // The primary omitted the records that this datacenter could not read at its old feature level.

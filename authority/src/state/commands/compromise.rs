@@ -23,10 +23,10 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.cluster.require_primary("the list of compromised servers")?;
         check::text("the reason", reason, REASON_BYTES_MAX)?;
-        if self.compromised_server(datacenter, node).is_some() {
+        if self.revocation.compromised_server(datacenter, node).is_some() {
             return Ok(Outcome::Done);
         }
-        self.check_compromised_capacity()?;
+        self.revocation.check_compromised_capacity()?;
         self.put_compromised(change, datacenter, node, reason);
         self.issuance.distrust_jwt_keys(change, datacenter, node);
         let former =
@@ -37,7 +37,7 @@ impl State {
         self.roots.report_incomplete_histories(change, &self.cluster, Timestamp(u64::MAX));
         let cluster = self.cluster_of(datacenter).filter(|_| self.cluster.supports(EXPOSURE));
         if let Some(server) = cluster.map(|cluster| RevokedServer { cluster, node }) {
-            self.record_revoked_server(change, server);
+            self.revocation.record_revoked_server(change, server);
         }
         Ok(Outcome::Done)
     }
@@ -53,7 +53,9 @@ impl State {
             let own = self.cluster.identity().filter(|own| own.id == server.cluster).map(|own| &own.datacenter);
             let other = self.federation.datacenters().find(|it| it.cluster == server.cluster).map(|it| &it.name);
             let Some(datacenter) = own.or(other).cloned() else { continue };
-            if self.revoked_servers().contains(server) || self.check_compromised_capacity().is_err() {
+            if self.revocation.revoked_servers().contains(server)
+                || self.revocation.check_compromised_capacity().is_err()
+            {
                 continue;
             }
             // A lost server that joined after the backup could decrypt the keys of the inherited roots.
@@ -68,11 +70,11 @@ impl State {
 
     /// Starts the response to a compromised server, unless it has already started.
     pub(super) fn put_compromised(&mut self, change: &mut ApplyContext, datacenter: &Name, node: NodeId, reason: &str) {
-        if self.compromised_server(datacenter, node).is_some() {
+        if self.revocation.compromised_server(datacenter, node).is_some() {
             return;
         }
 
-        self.add_compromised(change, datacenter, node, reason);
+        self.revocation.add_compromised(change, &self.cluster, datacenter, node, reason);
         if self.cluster.is_own_datacenter(datacenter) {
             self.cluster.retire_join_secret(change, Retirement::Compromised);
         }
@@ -84,14 +86,14 @@ impl State {
         datacenter: &Name,
         node: NodeId,
     ) -> Result<Outcome, Rejection> {
-        let Some(server) = self.compromised_server(datacenter, node) else { return Ok(Outcome::Done) };
+        let Some(server) = self.revocation.compromised_server(datacenter, node) else { return Ok(Outcome::Done) };
         if respond(self, server) != CompromiseStep::Close {
             return Err(check::invalid(
                 format!("closing the compromise report for server {node} of {datacenter}"),
                 "the response to the compromise is not complete yet",
             ));
         }
-        self.remove_compromised(change, datacenter, node);
+        self.revocation.remove_compromised(change, datacenter, node);
         Ok(Outcome::Done)
     }
 }

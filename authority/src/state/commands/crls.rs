@@ -19,14 +19,16 @@ impl State {
         command: &CrlCommand,
     ) -> Result<Outcome, Rejection> {
         match command {
-            CrlCommand::Publish(record) => self.publish_crl(change, record)?,
-            CrlCommand::Report(report) => self.record_crl_report(change, report)?,
+            CrlCommand::Publish(record) => self.revocation.publish_crl(change, &self.cluster, &self.roots, record)?,
+            CrlCommand::Report(report) => {
+                self.revocation.record_crl_report(change, &self.cluster, &self.federation, report)?
+            }
             CrlCommand::Subscribe(subscriber) => {
                 if let Some(subscriber) = self.updated_subscriber(subscriber)? {
-                    self.put_crl_subscriber(change, subscriber);
+                    self.revocation.put_crl_subscriber(change, subscriber);
                 }
             }
-            CrlCommand::Unsubscribe(id) => self.remove_crl_subscriber(change, id)?,
+            CrlCommand::Unsubscribe(id) => self.revocation.remove_crl_subscriber(change, id)?,
             CrlCommand::ReleaseIssuers(issuers) => self.release_issuers(change, issuers),
         }
         Ok(Outcome::Done)
@@ -35,7 +37,7 @@ impl State {
     /// Lets pending issuers sign, and retires the issuers that they replace.
     fn release_issuers(&mut self, change: &mut ApplyContext, issuers: &BTreeSet<KeyId>) {
         for id in issuers {
-            let was_pending = self.end_wait_for_crl(id);
+            let was_pending = self.revocation.end_wait_for_crl(id);
             if let Some(new) =
                 self.issuance.issuer(id).filter(|it| was_pending && it.phase == IssuerPhase::Live).cloned()
             {
@@ -50,7 +52,7 @@ impl State {
     pub(super) fn release_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
         let live = self.issuance.issuers().filter(|issuer| issuer.root == *root && issuer.phase == IssuerPhase::Live);
         let live = BTreeSet::from_iter(live.map(|issuer| issuer.id));
-        if live.iter().all(|issuer| self.crls().is_pending(issuer)) {
+        if live.iter().all(|issuer| self.revocation.crls().is_pending(issuer)) {
             self.release_issuers(change, &live);
         }
     }
@@ -60,21 +62,21 @@ impl State {
     pub(in crate::state) fn maintain_crls(&mut self, change: &mut ApplyContext) {
         let trust_keys = [WatchKey::Roots(Ca::Mesh), WatchKey::RevokedIssuers, WatchKey::Issuers, WatchKey::Crls];
         if trust_keys.iter().any(|key| change.has_touched(key)) {
-            self.withdraw_crls(change);
-            self.end_waits_of_retired_issuers();
+            self.revocation.withdraw_crls(change, &self.cluster, &self.roots);
+            self.revocation.end_waits_of_retired_issuers(&self.issuance);
         }
         if change.has_touched(&WatchKey::Datacenters) && knows_datacenters(self) {
-            self.remove_orphaned_crl_reports(change);
+            self.revocation.remove_orphaned_crl_reports(change, &self.cluster, &self.federation);
         }
         if change.has_touched(&WatchKey::Crls) {
-            self.record_crl_change(change);
+            self.revocation.record_crl_change(change);
         }
 
-        self.update_crl_delivery(change);
+        self.revocation.update_crl_delivery(change);
 
-        let crls = self.crls();
+        let crls = self.revocation.crls();
         if crls.subscribers.count() > 0 && !crls.is_started() && start_gap(self).is_none() {
-            self.start_crl_enforcement(change);
+            self.revocation.start_crl_enforcement(change);
         }
     }
 }

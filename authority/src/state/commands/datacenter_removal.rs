@@ -47,7 +47,9 @@ impl State {
         let member = self.federation.datacenter(name).filter(|_| self.cluster.supports(EXPOSURE));
         let removal = member.map(|member| self.describe_removal(name, Some(member.cluster)));
         self.remove_datacenter(change, name)?;
-        removal.into_iter().for_each(|removal| self.push_removal(change, removal));
+        removal
+            .into_iter()
+            .for_each(|removal| self.revocation.push_removal(change, &self.cluster, &self.roots, removal));
         Ok(Outcome::Done)
     }
 
@@ -65,7 +67,7 @@ impl State {
         if is_own || removed.cluster == Some(*sender) || removed.until < change.ended_by {
             return Ok(());
         }
-        let known = self.find_removal(removed);
+        let known = self.revocation.find_removal(removed);
         let is_new = known.is_none();
         let reason = match (&removed.decision, known.map(|own| &own.decision)) {
             (_, Some(RemovalDecision::Revoked(_))) => return Ok(()),
@@ -74,7 +76,12 @@ impl State {
             _ => None,
         };
         if is_new {
-            self.push_removal(change, RemovedDatacenter { created: change.revision(), ..removed.clone() });
+            self.revocation.push_removal(
+                change,
+                &self.cluster,
+                &self.roots,
+                RemovedDatacenter { created: change.revision(), ..removed.clone() },
+            );
         }
         let reason = reason.filter(|_| is_member || !is_new || self.roots.is_still_trusted(&self.cluster, removed));
         reason.map_or(Ok(()), |reason| self.revoke_datacenter(change, &removed.name, is_member, reason).map(drop))
@@ -92,10 +99,12 @@ impl State {
         if includes_member && self.federation.datacenter(name).is_some() {
             self.remove_and_record_datacenter(change, name)?;
         }
-        for removed in self.decide_removal(change, name, &RemovalDecision::Revoked(reason.to_owned()))? {
+        for removed in
+            self.revocation.decide_removal(change, &self.cluster, name, &RemovalDecision::Revoked(reason.to_owned()))?
+        {
             self.issuance.remove_jwt_keys(change, |key| key.datacenter == *name && key.created <= removed.created);
             // If the table is full, the other issuers are rejected once the leader has replaced their roots.
-            let capacity = REVOKED_ISSUERS_MAX.saturating_sub(self.revoked_issuers().count());
+            let capacity = REVOKED_ISSUERS_MAX.saturating_sub(self.revocation.revoked_issuers().count());
             for issuer in self.accepted_issuers_of(&removed).into_iter().take(capacity) {
                 self.put_revoked_issuer(change, issuer, reason);
             }

@@ -17,16 +17,16 @@ impl State {
         self.issuance.expire_remote_issuers(change);
         self.cluster.expire_agent_tokens(change);
 
-        for serial in self.expire_revocations(change) {
+        for serial in self.revocation.expire_revocations(change) {
             self.issuance.note_revocation_expired(&serial);
         }
 
-        self.expire_revoked_issuers(change);
+        self.revocation.expire_revoked_issuers(change);
         self.issuance.expire_jwt_keys(change, &self.cluster);
         self.expire_flows(change);
         self.expire_staged_restore(change);
         self.expire_takeover(change);
-        self.expire_tombstones(change);
+        self.revocation.expire_tombstones(change);
         self.expire_acme(change);
     }
 }

@@ -43,7 +43,7 @@ impl State {
         let outcome = self.federation.redeem_federation_token(change, &self.cluster, admit)?;
 
         if !is_retry {
-            self.forget_removal(change, admit.facts.cluster);
+            self.revocation.forget_removal(change, admit.facts.cluster);
         }
         Ok(outcome)
     }

@@ -42,7 +42,7 @@ impl State {
             HandbackPart::Tombstones(all) => self.merge_tombstones(change, all)?,
             HandbackPart::Issuers(issuers) => self.issuance.merge_issuers(change, &self.roots, name, issuers)?,
             HandbackPart::RevokedIssuers(all) => {
-                self.check_replicated_revoked_issuers(all)?;
+                self.revocation.check_replicated_revoked_issuers(all)?;
                 self.replicate_revoked_issuers(change, all);
             }
             HandbackPart::Revocations(all) => self.merge_revocations(change, all)?,
@@ -64,9 +64,11 @@ impl State {
     }
 
     fn merge_revocations(&mut self, change: &mut ApplyContext, all: &[Revocation]) -> Result<(), Rejection> {
-        let is_new = |it: &&Revocation| self.revocations().find_by_key(it.key()).is_none_or(|own| own.until < it.until);
+        let is_new = |it: &&Revocation| {
+            self.revocation.revoked_leaves().find_by_key(it.key()).is_none_or(|own| own.until < it.until)
+        };
         let new = Vec::from_iter(all.iter().filter(is_new).cloned());
-        self.check_replicated_revocations(&new)?;
+        self.revocation.check_replicated_revocations(&new)?;
         self.replicate_revocations(change, &new);
         new.iter().for_each(|it| change.record_for_replication(Table::Revocations, it.key().0));
         Ok(())

@@ -28,12 +28,12 @@ impl State {
             return if is_duplicate { Ok(Outcome::Recorded { sequence: found.sequence }) } else { Err(taken) };
         }
 
-        self.check_leaf(change, proposer, issuance)?;
+        self.issuance.check_leaf(change, &self.cluster, &self.roots, &self.revocation, proposer, issuance)?;
         self.check_grant(issuance)?;
         self.issuance.check_names_of_leaf(&self.cluster, issuance, names)?;
         self.issuance.check_quota(&self.cluster, &issuance.grant)?;
 
-        let sequence = self.append_leaf(change, issuance, names);
+        let sequence = self.issuance.append_leaf(change, &self.revocation, issuance, names);
         self.extend_login_token(change, &issuance.grant);
         Ok(Outcome::Recorded { sequence })
     }
@@ -78,7 +78,7 @@ impl State {
         }
 
         let remote_expiry = self.federation.remote_leaf_expiry(&self.cluster, &self.roots);
-        self.assign_names(change, service, names, remote_expiry);
+        self.issuance.assign_names(change, &self.cluster, &self.revocation, service, names, remote_expiry);
         Ok(Outcome::Done)
     }
 
@@ -95,7 +95,7 @@ impl State {
         self.issuance.check_name_list(&self.cluster, &self.federation, service, names)?;
 
         let remote_expiry = self.federation.remote_leaf_expiry(&self.cluster, &self.roots);
-        self.assign_names(change, service, names, remote_expiry);
+        self.issuance.assign_names(change, &self.cluster, &self.revocation, service, names, remote_expiry);
         check::at_most("services with DNS names", self.issuance.named_services().count(), NAMED_SERVICES_MAX)
     }
 
@@ -104,8 +104,8 @@ impl State {
         change: &mut ApplyContext,
         signed: &SignedIssuer,
     ) -> Result<Outcome, Rejection> {
-        if let Some(issuer) = self.add_issuer(change, signed)? {
-            self.begin_wait_for_crl(change, issuer);
+        if let Some(issuer) = self.issuance.add_issuer(change, &self.cluster, &self.roots, &self.revocation, signed)? {
+            self.revocation.begin_wait_for_crl(change, &self.cluster, issuer);
         }
         Ok(Outcome::Done)
     }

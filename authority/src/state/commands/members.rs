@@ -19,7 +19,7 @@ impl State {
         let Some(agent) = self.cluster.agent(node).cloned() else { return Ok(Outcome::Done) };
         check::unchanged(format!("the agent `{node}`"), expected, agent.modified)?;
 
-        self.remove_crl_subscribers_of(change, node);
+        self.revocation.remove_crl_subscribers_of(change, node);
         self.cluster.delete_agent(change, &agent);
         Ok(Outcome::Done)
     }

@@ -16,7 +16,7 @@ impl State {
 
         self.delete_namespace_contents(change, record)?;
         let remote_expiry = self.federation.remote_leaf_expiry(&self.cluster, &self.roots);
-        self.release_names_in(change, record.namespace(), remote_expiry);
+        self.issuance.release_names_in(change, &self.cluster, &self.revocation, record.namespace(), remote_expiry);
         Ok(())
     }
 }

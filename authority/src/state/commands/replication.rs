@@ -117,11 +117,11 @@ impl State {
             (
                 federation::Change::Revocations { put, .. } | federation::Change::RevocationsAndTombstones { put, .. },
                 Table::Revocations,
-            ) => self.check_replicated_revocations(put),
+            ) => self.revocation.check_replicated_revocations(put),
             (federation::Change::RevokedIssuers(all), Table::RevokedIssuers) => {
-                self.check_replicated_revoked_issuers(all)
+                self.revocation.check_replicated_revoked_issuers(all)
             }
-            (federation::Change::Withdrawals(all), Table::RevokedIssuers) => self.check_withdrawals(all),
+            (federation::Change::Withdrawals(all), Table::RevokedIssuers) => self.revocation.check_withdrawals(all),
             _ => Err(check::invalid(
                 format!("the replicated change for table `{table}`"),
                 "the change belongs to another table",
@@ -132,8 +132,9 @@ impl State {
     fn replicate_ca(&mut self, change: &mut ApplyContext, ca: &CaTable) {
         // A primary with an older state may still have a root that this datacenter knows to be revoked.
         let mut ca = ca.clone();
-        ca.roots
-            .retain(|root| self.roots.mesh().find(&root.made.id).is_some() || !self.was_root_revoked(&root.made.id));
+        ca.roots.retain(|root| {
+            self.roots.mesh().find(&root.made.id).is_some() || !self.revocation.was_root_revoked(&root.made.id)
+        });
 
         self.roots.put_ca_config(change, ca.config);
 
@@ -204,9 +205,9 @@ impl State {
     fn replicate_withdrawals(&mut self, change: &mut ApplyContext, all: &Withdrawals) {
         all.cross_signatures.iter().for_each(|signature| self.roots.merge_cross_signature(&self.cluster, signature));
         self.replicate_revoked_issuers(change, &all.issuers);
-        self.replicate_removals(change, &all.datacenters);
-        self.replicate_issuer_certificates(change, &all.issuer_certificates);
-        self.replicate_revoked_servers(change, &all.servers);
+        self.revocation.replicate_removals(change, &all.datacenters);
+        self.revocation.replicate_issuer_certificates(change, &all.issuer_certificates);
+        self.revocation.replicate_revoked_servers(change, &all.servers);
 
         let Some(own) = self.cluster.identity().cloned() else { return };
         for server in all.servers.iter().filter(|server| server.cluster == own.id) {

@@ -22,7 +22,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.cluster.require_primary("the revocation of an issuer")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
-        if self.revoked_issuers().find(issuer).is_some() {
+        if self.revocation.revoked_issuers().find(issuer).is_some() {
             return Ok(Outcome::Done);
         }
         let found = self.trusted_issuers().into_iter().find(|found| found.id == *issuer);
@@ -31,7 +31,7 @@ impl State {
             self.issuance
                 .check_issuer_unused(issuer, self.issuance.remote_issuer(issuer).map(|remote| &remote.datacenter))?;
         }
-        check::has_capacity("revoked issuers", self.revoked_issuers().count(), REVOKED_ISSUERS_MAX)?;
+        check::has_capacity("revoked issuers", self.revocation.revoked_issuers().count(), REVOKED_ISSUERS_MAX)?;
         self.put_revoked_issuer(change, &found, reason);
         Ok(Outcome::Done)
     }
@@ -50,7 +50,7 @@ impl State {
         if self.cluster.primary().is_none() && self.roots.mesh().find(&revoked.root).is_none() {
             self.roots.mark_root_revoked(change, &revoked.root);
         }
-        self.add_revoked_issuer(change, revoked);
+        self.revocation.add_revoked_issuer(change, revoked);
     }
 
     /// Adds replicated issuer revocations. A revocation is never undone: one that the primary no longer lists has
@@ -58,12 +58,12 @@ impl State {
     pub(super) fn replicate_revoked_issuers(&mut self, change: &mut ApplyContext, all: &[RevokedIssuer]) {
         for heard in all {
             let is_over = heard.until < change.ended_by;
-            if !is_over && self.revoked_issuers().find(&heard.issuer).map(|known| &**known) != Some(heard) {
+            if !is_over && self.revocation.revoked_issuers().find(&heard.issuer).map(|known| &**known) != Some(heard) {
                 self.put_revoked(change, heard.clone());
             }
         }
 
-        self.remove_orphaned_revoked_issuers(change, all);
+        self.revocation.remove_orphaned_revoked_issuers(change, &self.cluster, &self.roots, all);
     }
 
     pub(super) fn revoke_leaf(
@@ -73,7 +73,7 @@ impl State {
         until: Timestamp,
         reason: &str,
     ) -> Result<Outcome, Rejection> {
-        let written = self.add_revocation(change, serial, until, reason)?;
+        let written = self.revocation.add_revocation(change, &self.cluster, serial, until, reason)?;
         self.note_revoked_leaves(change, written.as_slice());
         Ok(Outcome::Done)
     }
@@ -83,13 +83,13 @@ impl State {
         change: &mut ApplyContext,
         revocations: &[Revocation],
     ) -> Result<Outcome, Rejection> {
-        let written = self.add_revocations(change, revocations)?;
+        let written = self.revocation.add_revocations(change, &self.cluster, revocations)?;
         self.note_revoked_leaves(change, &written);
         Ok(Outcome::Done)
     }
 
     pub(super) fn replicate_revocations(&mut self, change: &mut ApplyContext, revocations: &[Revocation]) {
-        let written = self.add_replicated_revocations(change, revocations);
+        let written = self.revocation.add_replicated_revocations(change, revocations);
         self.note_revoked_leaves(change, &written);
     }
 

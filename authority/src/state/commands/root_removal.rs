@@ -37,7 +37,7 @@ impl State {
         if let Some(root) = self.roots.mesh().find(id).cloned() {
             let is_compromised = self.is_root_compromised(&root);
             if self.cluster.supports(EXPOSURE) {
-                let has_revoked_issuer = self.revoked_issuers().all().any(|revoked| revoked.root == *id);
+                let has_revoked_issuer = self.revocation.revoked_issuers().all().any(|revoked| revoked.root == *id);
                 self.roots.record_departure(
                     change,
                     &self.cluster,
@@ -57,15 +57,15 @@ impl State {
         self.roots.record_if_revoked(change, &self.cluster, id);
         self.store_pending(change);
         // A secondary can receive the root's tombstone before the roots.
-        if self.was_root_revoked(id) {
+        if self.revocation.was_root_revoked(id) {
             self.roots.note_revoked_root(change, &self.cluster);
         }
 
         self.roots.remove_mesh_root(change, id);
         self.issuance.remove_issuers_under(change, id);
         self.issuance.remove_remote_issuers_under(change, id);
-        self.announce_crl_withdrawal(change);
-        self.remove_needless_revoked_issuers(change, id, &was_trusted);
+        self.revocation.announce_crl_withdrawal(change);
+        self.revocation.remove_needless_revoked_issuers(change, &self.cluster, &self.roots, id, &was_trusted);
     }
 
     pub(super) fn taint_root(

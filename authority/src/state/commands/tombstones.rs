@@ -12,7 +12,7 @@ impl State {
     /// Records a tombstone, and returns whether it is new.
     pub(in crate::state) fn put_tombstone(&mut self, change: &mut ApplyContext, tombstone: Tombstone) -> bool {
         let subject = tombstone.subject.clone();
-        if !self.insert_tombstone(change, tombstone) {
+        if !self.revocation.insert_tombstone(change, &self.cluster, tombstone) {
             return false;
         }
 

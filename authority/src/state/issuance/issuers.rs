@@ -11,7 +11,7 @@ use crate::{
     key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
     outcome::{Outcome, Rejection, WatchKey},
     root::Root,
-    state::{ApplyContext, ClusterState, State, check},
+    state::{ApplyContext, ClusterState, RevocationState, RootsState, check},
     time::Timestamp,
 };
 
@@ -57,6 +57,83 @@ impl IssuanceState {
         })
     }
 
+    pub(in crate::state) fn request_issuer(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        roots: &RootsState,
+        revocation: &RevocationState,
+        proposer: NodeId,
+        request: &IssuerRequest,
+    ) -> Result<Outcome, Rejection> {
+        check::proposed_by_self(request.node, proposer)?;
+        cluster.require_member(request.node)?;
+        cluster
+            .identity()
+            .into_iter()
+            .try_for_each(|own| revocation.check_may_have_issuer(&own.datacenter, request.node))?;
+        check::der("the CSR for an issuer", &request.csr, REQUEST_BYTES_MAX)?;
+        roots.signing_root(&request.root)?;
+        if self.issuer_requests.get(&request.node).is_some_and(|found| found.csr == request.csr) {
+            return Ok(Outcome::Done);
+        }
+        let mut others = self.issuer_requests.values().filter(|other| other.node != request.node);
+        if self.issuers.contains_key(&request.key) || others.any(|other| other.key == request.key) {
+            return Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", request.key) });
+        }
+        let own = self.issuers.values().filter(|issuer| issuer.node == request.node).count();
+        check::has_capacity("unexpired issuers of one server", own, ISSUERS_PER_SERVER_MAX)?;
+        let request = IssuerRequest { revision: change.revision(), ..request.clone() };
+        self.issuer_requests.insert(request.node, Arc::new(request));
+        change.touch(WatchKey::Issuers);
+        Ok(Outcome::Done)
+    }
+
+    /// Stores the issuer that a server has requested. Returns its ID, or `None` if it is already stored.
+    pub(in crate::state) fn add_issuer(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        roots: &RootsState,
+        revocation: &RevocationState,
+        signed: &SignedIssuer,
+    ) -> Result<Option<KeyId>, Rejection> {
+        let is_duplicate =
+            |issuer: &&Arc<Issuer>| issuer.node == signed.node && issuer.certificate == signed.certificate;
+        if self.issuers.values().find(is_duplicate).is_some() {
+            return Ok(None);
+        }
+        if cluster.is_halted() {
+            return Err(Rejection::Halted);
+        }
+        let request = self.issuer_requests.get(&signed.node).cloned();
+        let request =
+            request.ok_or_else(|| check::not_found(format!("the issuer request of server {}", signed.node)))?;
+        check::unchanged(format!("the issuer request of server {}", signed.node), signed.expected, request.revision)?;
+        check::has_capacity("issuers", self.issuers.len(), ISSUERS_MAX)?;
+        check::der("the issuer's certificate", &signed.certificate, CERTIFICATE_BYTES_MAX)?;
+        let root = roots.signing_root(&request.root)?;
+        let (not_before, not_after) = (signed.not_before, signed.not_after);
+        self.check_issuer_dates(change, &root, not_before, not_after)?;
+        self.replace_issuers(change, cluster, revocation, &request);
+        let issuer = Issuer {
+            id: request.key,
+            node: signed.node,
+            root: request.root,
+            certificate: signed.certificate.clone(),
+            key_kind: request.key_kind,
+            not_before,
+            not_after,
+            phase: IssuerPhase::Live,
+            created: change.revision(),
+            modified: change.revision(),
+        };
+        self.issuers.insert(issuer.id, Arc::new(issuer));
+        self.issuer_requests.remove(&signed.node);
+        change.touch(WatchKey::Issuers);
+        Ok(Some(request.key))
+    }
+
     pub(super) fn check_issuer_dates(
         &self,
         change: &ApplyContext,
@@ -70,6 +147,23 @@ impl IssuanceState {
         }
         let reason = "it is not within the root's validity period, or the certificate has expired".into();
         Err(Rejection::DatesRefused { not_before, not_after, reason })
+    }
+
+    /// Retires the issuers that the requested one replaces. If verifiers enforce CRLs, the new issuer is pending, and
+    /// the current one keeps signing until they have the new CRL.
+    fn replace_issuers(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        revocation: &RevocationState,
+        request: &IssuerRequest,
+    ) {
+        let must_wait = revocation.has_crl_subscribers(cluster);
+        let crls = revocation.crls().clone();
+
+        self.retire_issuers(change, |old| {
+            (old.node, old.root) == (request.node, request.root) && (!must_wait || crls.is_pending(&old.id))
+        });
     }
 
     pub(in crate::state) fn retire_issuers_of(&mut self, change: &mut ApplyContext, node: NodeId) {
@@ -115,89 +209,5 @@ impl IssuanceState {
             self.issuers.remove(&id);
             change.touch(WatchKey::Issuers);
         }
-    }
-}
-
-impl State {
-    pub(in crate::state) fn request_issuer(
-        &mut self,
-        change: &mut ApplyContext,
-        proposer: NodeId,
-        request: &IssuerRequest,
-    ) -> Result<Outcome, Rejection> {
-        check::proposed_by_self(request.node, proposer)?;
-        self.cluster.require_member(request.node)?;
-        self.cluster
-            .identity()
-            .into_iter()
-            .try_for_each(|own| self.check_may_have_issuer(&own.datacenter, request.node))?;
-        check::der("the CSR for an issuer", &request.csr, REQUEST_BYTES_MAX)?;
-        self.roots.signing_root(&request.root)?;
-        if self.issuance.issuer_requests.get(&request.node).is_some_and(|found| found.csr == request.csr) {
-            return Ok(Outcome::Done);
-        }
-        let mut others = self.issuance.issuer_requests.values().filter(|other| other.node != request.node);
-        if self.issuance.issuers.contains_key(&request.key) || others.any(|other| other.key == request.key) {
-            return Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", request.key) });
-        }
-        let own = self.issuance.issuers.values().filter(|issuer| issuer.node == request.node).count();
-        check::has_capacity("unexpired issuers of one server", own, ISSUERS_PER_SERVER_MAX)?;
-        let request = IssuerRequest { revision: change.revision(), ..request.clone() };
-        self.issuance.issuer_requests.insert(request.node, Arc::new(request));
-        change.touch(WatchKey::Issuers);
-        Ok(Outcome::Done)
-    }
-
-    /// Stores the issuer that a server has requested. Returns its ID, or `None` if it is already stored.
-    pub(in crate::state) fn add_issuer(
-        &mut self,
-        change: &mut ApplyContext,
-        signed: &SignedIssuer,
-    ) -> Result<Option<KeyId>, Rejection> {
-        let is_duplicate =
-            |issuer: &&Arc<Issuer>| issuer.node == signed.node && issuer.certificate == signed.certificate;
-        if self.issuance.issuers.values().find(is_duplicate).is_some() {
-            return Ok(None);
-        }
-        if self.cluster.is_halted() {
-            return Err(Rejection::Halted);
-        }
-        let request = self.issuance.issuer_requests.get(&signed.node).cloned();
-        let request =
-            request.ok_or_else(|| check::not_found(format!("the issuer request of server {}", signed.node)))?;
-        check::unchanged(format!("the issuer request of server {}", signed.node), signed.expected, request.revision)?;
-        check::has_capacity("issuers", self.issuance.issuers.len(), ISSUERS_MAX)?;
-        check::der("the issuer's certificate", &signed.certificate, CERTIFICATE_BYTES_MAX)?;
-        let root = self.roots.signing_root(&request.root)?;
-        let (not_before, not_after) = (signed.not_before, signed.not_after);
-        self.issuance.check_issuer_dates(change, &root, not_before, not_after)?;
-        self.replace_issuers(change, &request);
-        let issuer = Issuer {
-            id: request.key,
-            node: signed.node,
-            root: request.root,
-            certificate: signed.certificate.clone(),
-            key_kind: request.key_kind,
-            not_before,
-            not_after,
-            phase: IssuerPhase::Live,
-            created: change.revision(),
-            modified: change.revision(),
-        };
-        self.issuance.issuers.insert(issuer.id, Arc::new(issuer));
-        self.issuance.issuer_requests.remove(&signed.node);
-        change.touch(WatchKey::Issuers);
-        Ok(Some(request.key))
-    }
-
-    /// Retires the issuers that the requested one replaces. If verifiers enforce CRLs, the new issuer is pending, and
-    /// the current one keeps signing until they have the new CRL.
-    fn replace_issuers(&mut self, change: &mut ApplyContext, request: &IssuerRequest) {
-        let must_wait = self.has_crl_subscribers();
-        let crls = self.crls().clone();
-
-        self.issuance.retire_issuers(change, |old| {
-            (old.node, old.root) == (request.node, request.root) && (!must_wait || crls.is_pending(&old.id))
-        });
     }
 }

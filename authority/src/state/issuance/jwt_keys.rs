@@ -15,7 +15,9 @@ use crate::{
     levels::COMPROMISED_JWT_KEYS,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, ClusterState, State, check, replicated_records::replicate_records},
+    state::{
+        ApplyContext, ClusterState, FederationState, RevocationState, check, replicated_records::replicate_records,
+    },
     tombstone::Withdrawn,
     trust::{
         JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD, JWT_SVID_TTL_MAX, JwtKey, KEYS_PER_SERVER_MAX,
@@ -54,6 +56,60 @@ impl IssuanceState {
 
     pub(crate) const fn jwt_keys_by_key(&self) -> &OrdMap<Uuid, Arc<JwtKey>> {
         &self.jwt_keys
+    }
+
+    pub(in crate::state) fn publish_jwt_key(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        revocation: &RevocationState,
+        proposer: NodeId,
+        wanted: &JwtKey,
+    ) -> Result<Outcome, Rejection> {
+        cluster.require_primary("a JWT-SVID signing key")?;
+        let (datacenter, node, id) = (&wanted.datacenter, wanted.node, wanted.public_key.id);
+        if let Some(found) = self.jwt_key(&id) {
+            let is_same = found.datacenter == *datacenter && found.node == node;
+            let taken = || Rejection::AlreadyExists { what: format!("the JWT-SVID signing key {id}") };
+            return if is_same { Ok(Outcome::Done) } else { Err(taken()) };
+        }
+        // A server repeats its request if the response is lost, and the key may have been revoked in between.
+        if revocation.tombstones().contains(&Withdrawn::JwtKey(id)) {
+            return Err(check::invalid("the key", format!("the JWT-SVID signing key {id} has been revoked")));
+        }
+        if cluster.identity().is_some_and(|identity| identity.datacenter == *datacenter) {
+            check::proposed_by_self(node, proposer)?;
+            cluster.require_member(node)?;
+        } else if !federation.has_reported_server(datacenter, node) {
+            return Err(check::not_found(format!(
+                "server {node} in the server list reported by datacenter `{datacenter}`"
+            )));
+        }
+        if cluster.supports(COMPROMISED_JWT_KEYS) {
+            revocation.check_may_publish_jwt_key(datacenter, node)?;
+        }
+        if !can_sign_jwts(wanted.public_key.kind) {
+            let kind = wanted.public_key.kind;
+            return Err(check::invalid(
+                "the key",
+                format!("SPIFFE does not allow JWT-SVIDs to be signed by {kind} keys"),
+            ));
+        }
+        check::der("the public key", &wanted.public_key.spki, PUBLIC_KEY_BYTES_MAX)?;
+        check::has_capacity("JWT-SVID signing keys", self.jwt_keys.len(), JWT_KEYS_MAX)?;
+        let own = self.jwt_keys().filter(|key| key.datacenter == *datacenter && key.node == node).count();
+        check::has_capacity("JWT-SVID signing keys of one server", own, KEYS_PER_SERVER_MAX)?;
+        let signs_until = change.now.plus(JWT_KEY_SIGNING_PERIOD);
+        let key = JwtKey {
+            signs_until,
+            not_after: signs_until.plus(JWT_KEY_GRACE_PERIOD),
+            unconfirmed: federation.datacenters().map(|other| other.name.clone()).collect(),
+            created: change.revision(),
+            ..wanted.clone()
+        };
+        self.write_jwt_key(change, key);
+        Ok(Outcome::Done)
     }
 
     /// Records that another datacenter now publishes this JWT-SVID signing key.
@@ -162,58 +218,5 @@ impl IssuanceState {
         if replicate_records(&mut self.jwt_keys, change.revision(), page, put, deleted) {
             change.touch(WatchKey::JwtKeys);
         }
-    }
-}
-
-impl State {
-    pub(in crate::state) fn publish_jwt_key(
-        &mut self,
-        change: &mut ApplyContext,
-        proposer: NodeId,
-        wanted: &JwtKey,
-    ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("a JWT-SVID signing key")?;
-        let (datacenter, node, id) = (&wanted.datacenter, wanted.node, wanted.public_key.id);
-        if let Some(found) = self.issuance.jwt_key(&id) {
-            let is_same = found.datacenter == *datacenter && found.node == node;
-            let taken = || Rejection::AlreadyExists { what: format!("the JWT-SVID signing key {id}") };
-            return if is_same { Ok(Outcome::Done) } else { Err(taken()) };
-        }
-        // A server repeats its request if the response is lost, and the key may have been revoked in between.
-        if self.tombstones().contains(&Withdrawn::JwtKey(id)) {
-            return Err(check::invalid("the key", format!("the JWT-SVID signing key {id} has been revoked")));
-        }
-        if self.cluster.identity().is_some_and(|cluster| cluster.datacenter == *datacenter) {
-            check::proposed_by_self(node, proposer)?;
-            self.cluster.require_member(node)?;
-        } else if !self.federation.has_reported_server(datacenter, node) {
-            return Err(check::not_found(format!(
-                "server {node} in the server list reported by datacenter `{datacenter}`"
-            )));
-        }
-        if self.cluster.supports(COMPROMISED_JWT_KEYS) {
-            self.check_may_publish_jwt_key(datacenter, node)?;
-        }
-        if !can_sign_jwts(wanted.public_key.kind) {
-            let kind = wanted.public_key.kind;
-            return Err(check::invalid(
-                "the key",
-                format!("SPIFFE does not allow JWT-SVIDs to be signed by {kind} keys"),
-            ));
-        }
-        check::der("the public key", &wanted.public_key.spki, PUBLIC_KEY_BYTES_MAX)?;
-        check::has_capacity("JWT-SVID signing keys", self.issuance.jwt_keys.len(), JWT_KEYS_MAX)?;
-        let own = self.issuance.jwt_keys().filter(|key| key.datacenter == *datacenter && key.node == node).count();
-        check::has_capacity("JWT-SVID signing keys of one server", own, KEYS_PER_SERVER_MAX)?;
-        let signs_until = change.now.plus(JWT_KEY_SIGNING_PERIOD);
-        let key = JwtKey {
-            signs_until,
-            not_after: signs_until.plus(JWT_KEY_GRACE_PERIOD),
-            unconfirmed: self.federation.datacenters().map(|other| other.name.clone()).collect(),
-            created: change.revision(),
-            ..wanted.clone()
-        };
-        self.issuance.write_jwt_key(change, key);
-        Ok(Outcome::Done)
     }
 }

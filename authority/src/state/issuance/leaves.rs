@@ -15,7 +15,7 @@ use crate::{
     levels::QUOTAS,
     outcome::{Rejection, WatchKey},
     root::RootPhase,
-    state::{ApplyContext, ClusterState, RootsState, State, check},
+    state::{ApplyContext, ClusterState, RevocationState, RootsState, check},
     x509::leaf_name::LeafName,
 };
 
@@ -65,6 +65,39 @@ impl IssuanceState {
         Ok(())
     }
 
+    fn check_issuer(
+        &self,
+        roots: &RootsState,
+        revocation: &RevocationState,
+        proposer: NodeId,
+        issuance: &Issuance,
+    ) -> Result<(), Rejection> {
+        let refused = |reason: &str| Rejection::IssuerRefused { issuer: issuance.issuer, reason: reason.into() };
+        let issuer = self
+            .issuers
+            .get(&issuance.issuer)
+            .ok_or_else(|| refused("the issuer is not registered in this datacenter"))?;
+        check::proposed_by_self(issuer.node, proposer)?;
+        if issuer.phase != IssuerPhase::Live {
+            return Err(refused("the issuer is retired"));
+        }
+        if revocation.crls().is_pending(&issuer.id) {
+            return Err(refused("the verifiers that enforce CRLs do not have the issuer's CRL yet"));
+        }
+        let root =
+            roots.mesh().find(&issuer.root).ok_or_else(|| refused("the issuer's root is not in the trust bundle"))?;
+        if root.phase != RootPhase::Active {
+            return Err(refused("the issuer's root is not the active root"));
+        }
+        if issuance.not_before < issuer.not_before || issuance.not_after > issuer.not_after.min(root.made.not_after) {
+            return Err(dates_refused(
+                issuance,
+                "the period is not within the validity periods of the issuer and the root",
+            ));
+        }
+        Ok(())
+    }
+
     /// Checks a leaf's validity period. The leaf must have been signed at most `DEADLINE_MAX` ago, must already be
     /// valid according to the servers' clocks, and must expire within `LeafCertTTL` of cluster time.
     fn check_dates(
@@ -95,6 +128,51 @@ impl IssuanceState {
         Ok(())
     }
 
+    /// Checks everything about a new leaf except its grant and its names.
+    pub(in crate::state) fn check_leaf(
+        &self,
+        change: &ApplyContext,
+        cluster: &ClusterState,
+        roots: &RootsState,
+        revocation: &RevocationState,
+        proposer: NodeId,
+        issuance: &Issuance,
+    ) -> Result<(), Rejection> {
+        self.check_deadline(change, issuance)?;
+
+        if cluster.is_halted() {
+            return Err(Rejection::Halted);
+        }
+        if cluster.clock().is_too_far_ahead() {
+            return Err(dates_refused(issuance, "cluster time is more than a day ahead of the servers' clocks"));
+        }
+        self.check_issuance_capacity()?;
+
+        check_serial(&issuance.serial)?;
+        check_holder(proposer, &issuance.holder)?;
+        self.check_issuer(roots, revocation, proposer, issuance)?;
+        self.check_dates(change, cluster, roots, issuance)
+    }
+
+    /// Adds a leaf to the issuance log, and returns its sequence number.
+    pub(in crate::state) fn append_leaf(
+        &mut self,
+        change: &mut ApplyContext,
+        revocation: &RevocationState,
+        issuance: &Issuance,
+        names: &BTreeSet<LeafName>,
+    ) -> u64 {
+        let sequence = self.issuances.append(change.index, change.now, issuance, names);
+        change.touch(WatchKey::Issuances);
+
+        // The serial was revoked before it was recorded. Count it as revoked, as a server that restores a snapshot
+        // would.
+        if revocation.revoked_leaves().find_by_serial(&issuance.serial).is_some() {
+            self.issuances.note_revoked(&issuance.serial);
+        }
+        sequence
+    }
+
     /// Counts a leaf as revoked. Returns its root if that changes the counts of a known issuer.
     pub(in crate::state) fn note_revoked(&mut self, serial: &Serial) -> Option<KeyId> {
         let issuer = self.issuances.note_revoked(serial)?;
@@ -112,80 +190,6 @@ impl IssuanceState {
             change.touch(WatchKey::Issuances);
         }
         has_expired
-    }
-}
-
-impl State {
-    fn check_issuer(&self, proposer: NodeId, issuance: &Issuance) -> Result<(), Rejection> {
-        let refused = |reason: &str| Rejection::IssuerRefused { issuer: issuance.issuer, reason: reason.into() };
-        let issuer = self
-            .issuance
-            .issuers
-            .get(&issuance.issuer)
-            .ok_or_else(|| refused("the issuer is not registered in this datacenter"))?;
-        check::proposed_by_self(issuer.node, proposer)?;
-        if issuer.phase != IssuerPhase::Live {
-            return Err(refused("the issuer is retired"));
-        }
-        if self.crls().is_pending(&issuer.id) {
-            return Err(refused("the verifiers that enforce CRLs do not have the issuer's CRL yet"));
-        }
-        let root = self
-            .roots
-            .mesh()
-            .find(&issuer.root)
-            .ok_or_else(|| refused("the issuer's root is not in the trust bundle"))?;
-        if root.phase != RootPhase::Active {
-            return Err(refused("the issuer's root is not the active root"));
-        }
-        if issuance.not_before < issuer.not_before || issuance.not_after > issuer.not_after.min(root.made.not_after) {
-            return Err(dates_refused(
-                issuance,
-                "the period is not within the validity periods of the issuer and the root",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Checks everything about a new leaf except its grant and its names.
-    pub(in crate::state) fn check_leaf(
-        &self,
-        change: &ApplyContext,
-        proposer: NodeId,
-        issuance: &Issuance,
-    ) -> Result<(), Rejection> {
-        self.issuance.check_deadline(change, issuance)?;
-
-        if self.cluster.is_halted() {
-            return Err(Rejection::Halted);
-        }
-        if self.cluster.clock().is_too_far_ahead() {
-            return Err(dates_refused(issuance, "cluster time is more than a day ahead of the servers' clocks"));
-        }
-        self.issuance.check_issuance_capacity()?;
-
-        check_serial(&issuance.serial)?;
-        check_holder(proposer, &issuance.holder)?;
-        self.check_issuer(proposer, issuance)?;
-        self.issuance.check_dates(change, &self.cluster, &self.roots, issuance)
-    }
-
-    /// Adds a leaf to the issuance log, and returns its sequence number.
-    pub(in crate::state) fn append_leaf(
-        &mut self,
-        change: &mut ApplyContext,
-        issuance: &Issuance,
-        names: &BTreeSet<LeafName>,
-    ) -> u64 {
-        let sequence = self.issuance.issuances.append(change.index, change.now, issuance, names);
-        change.touch(WatchKey::Issuances);
-
-        // The serial was revoked before it was recorded. Count it as revoked, as a server that restores a snapshot
-        // would.
-        if self.revocations().find_by_serial(&issuance.serial).is_some() {
-            self.issuance.issuances.note_revoked(&issuance.serial);
-        }
-        sequence
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{
     key::CERTIFICATE_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, RootsState, State, check},
+    state::{ApplyContext, ClusterState, FederationState, RevocationState, RootsState, check},
 };
 
 impl IssuanceState {
@@ -29,6 +29,58 @@ impl IssuanceState {
             change.touch(WatchKey::RemoteIssuers);
         }
         gone.iter().for_each(|id| drop(self.remote_issuers.remove(id)));
+    }
+
+    pub(in crate::state) fn record_remote_issuer(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        roots: &RootsState,
+        revocation: &RevocationState,
+        issuer: &RemoteIssuer,
+    ) -> Result<Outcome, Rejection> {
+        cluster.require_primary("an issuer for another datacenter")?;
+        if let Some(found) = self.remote_issuers.get(&issuer.id) {
+            let is_duplicate = found.certificate == issuer.certificate && found.datacenter == issuer.datacenter;
+            return if is_duplicate {
+                Ok(Outcome::Done)
+            } else {
+                Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", issuer.id) })
+            };
+        }
+        if cluster.is_halted() {
+            return Err(Rejection::Halted);
+        }
+        if federation.datacenter(&issuer.datacenter).is_none() {
+            return Err(check::not_found(format!("the datacenter `{}`", issuer.datacenter)));
+        }
+        revocation.check_may_have_issuer(&issuer.datacenter, issuer.node)?;
+        if !federation.has_reported_server(&issuer.datacenter, issuer.node) {
+            let (node, datacenter) = (issuer.node, &issuer.datacenter);
+            return Err(check::not_found(format!(
+                "server {node} in the server list reported by datacenter `{datacenter}`"
+            )));
+        }
+        if self.issuers.contains_key(&issuer.id) || self.issuer_requests.values().any(|other| other.key == issuer.id) {
+            return Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", issuer.id) });
+        }
+        let of_datacenter = self.remote_issuers.values().filter(|other| other.datacenter == issuer.datacenter);
+        let (all, own) =
+            of_datacenter.fold((0, 0), |(all, own), other| (all + 1, own + usize::from(other.node == issuer.node)));
+        check::has_capacity("unexpired issuers of one datacenter", all, REMOTE_ISSUERS_MAX)?;
+        check::has_capacity(
+            "unexpired issuers of one server in another datacenter",
+            own,
+            REMOTE_ISSUERS_PER_SERVER_MAX,
+        )?;
+        check::der("the issuer's certificate", &issuer.certificate, CERTIFICATE_BYTES_MAX)?;
+        let root = roots.signing_root(&issuer.root)?;
+        self.check_issuer_dates(change, &root, issuer.not_before, issuer.not_after)?;
+        let issuer = RemoteIssuer { created: change.revision(), ..issuer.clone() };
+        self.remote_issuers.insert(issuer.id, Arc::new(issuer));
+        change.touch(WatchKey::RemoteIssuers);
+        Ok(Outcome::Done)
     }
 
     pub(in crate::state) fn merge_issuers(
@@ -58,57 +110,5 @@ impl IssuanceState {
             self.remote_issuers.remove(&id);
             change.touch(WatchKey::RemoteIssuers);
         }
-    }
-}
-
-impl State {
-    pub(in crate::state) fn record_remote_issuer(
-        &mut self,
-        change: &mut ApplyContext,
-        issuer: &RemoteIssuer,
-    ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("an issuer for another datacenter")?;
-        if let Some(found) = self.issuance.remote_issuers.get(&issuer.id) {
-            let is_duplicate = found.certificate == issuer.certificate && found.datacenter == issuer.datacenter;
-            return if is_duplicate {
-                Ok(Outcome::Done)
-            } else {
-                Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", issuer.id) })
-            };
-        }
-        if self.cluster.is_halted() {
-            return Err(Rejection::Halted);
-        }
-        if self.federation.datacenter(&issuer.datacenter).is_none() {
-            return Err(check::not_found(format!("the datacenter `{}`", issuer.datacenter)));
-        }
-        self.check_may_have_issuer(&issuer.datacenter, issuer.node)?;
-        if !self.federation.has_reported_server(&issuer.datacenter, issuer.node) {
-            let (node, datacenter) = (issuer.node, &issuer.datacenter);
-            return Err(check::not_found(format!(
-                "server {node} in the server list reported by datacenter `{datacenter}`"
-            )));
-        }
-        if self.issuance.issuers.contains_key(&issuer.id)
-            || self.issuance.issuer_requests.values().any(|other| other.key == issuer.id)
-        {
-            return Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", issuer.id) });
-        }
-        let of_datacenter = self.issuance.remote_issuers.values().filter(|other| other.datacenter == issuer.datacenter);
-        let (all, own) =
-            of_datacenter.fold((0, 0), |(all, own), other| (all + 1, own + usize::from(other.node == issuer.node)));
-        check::has_capacity("unexpired issuers of one datacenter", all, REMOTE_ISSUERS_MAX)?;
-        check::has_capacity(
-            "unexpired issuers of one server in another datacenter",
-            own,
-            REMOTE_ISSUERS_PER_SERVER_MAX,
-        )?;
-        check::der("the issuer's certificate", &issuer.certificate, CERTIFICATE_BYTES_MAX)?;
-        let root = self.roots.signing_root(&issuer.root)?;
-        self.issuance.check_issuer_dates(change, &root, issuer.not_before, issuer.not_after)?;
-        let issuer = RemoteIssuer { created: change.revision(), ..issuer.clone() };
-        self.issuance.remote_issuers.insert(issuer.id, Arc::new(issuer));
-        change.touch(WatchKey::RemoteIssuers);
-        Ok(Outcome::Done)
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     outcome::{Rejection, WatchKey},
     service_names::{AssignedNames, NAMED_SERVICES_MAX, NAMES_MAX, NamedServices, RELEASED_MAX, ServiceNamesKey},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
-    state::{ApplyContext, ClusterState, FederationState, State, check},
+    state::{ApplyContext, ClusterState, FederationState, RevocationState, check},
     time::Timestamp,
     x509::{
         dns_name::{DnsName, LOCALHOST},
@@ -42,6 +42,25 @@ impl IssuanceState {
             cluster.require_datacenters(federation, COMMON_NAMES)?;
         }
         Ok(())
+    }
+
+    /// Replaces a service's DNS names, and removes them from the other services that have them.
+    pub(in crate::state) fn assign_names(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        revocation: &RevocationState,
+        service: &Name,
+        names: &BTreeSet<LeafName>,
+        remote_expiry: Timestamp,
+    ) {
+        for name in names {
+            if let Some(owner) = self.named_services.owner(name).filter(|owner| owner.service != *service).cloned() {
+                let left = owner.names.iter().filter(|other| other.host() != name.host()).cloned().collect();
+                self.write_names(change, cluster, revocation, &owner.service, left, remote_expiry);
+            }
+        }
+        self.write_names(change, cluster, revocation, service, names.clone(), remote_expiry);
     }
 
     /// Checks that a DNS name can be assigned to `service`. A name belongs to one service. Reassigning it requires
@@ -82,6 +101,43 @@ impl IssuanceState {
         }
     }
 
+    /// Writes a service's DNS names. Removed names are remembered for as long as the service's certificates may contain
+    /// them. `remote_expiry` is the latest expiry of a certificate from another datacenter.
+    fn write_names(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        revocation: &RevocationState,
+        service: &Name,
+        names: BTreeSet<LeafName>,
+        remote_expiry: Timestamp,
+    ) {
+        let former = self.named_services.for_service(service).cloned();
+        let created = former.as_ref().map_or(change.revision(), |former| former.created);
+        let mut released = former.as_ref().map(|former| former.released.clone()).unwrap_or_default();
+        for name in former.iter().flat_map(|former| &former.names).filter(|name| !names.contains(*name)) {
+            released.insert(
+                name.clone(),
+                self.last_expiry_with_name(cluster, revocation, service, name).max(remote_expiry),
+            );
+        }
+        released.retain(|name, until| *until > change.ended_by && !names.contains(name));
+        while released.len() > RELEASED_MAX
+            && let Some(first) = released.iter().min_by_key(|(_, until)| **until).map(|(name, _)| name.clone())
+        {
+            released.remove(&first);
+        }
+        let record = AssignedNames { service: service.clone(), names, released, created, modified: change.revision() };
+        let key = record.key();
+        if record.is_obsolete(change.ended_by) {
+            self.remove_service_names(change, key);
+            return;
+        }
+        change.record_for_replication(Table::Policies, key.0);
+        self.named_services.put(Arc::new(record));
+        change.touch(WatchKey::ServiceNames);
+    }
+
     fn remove_service_names(&mut self, change: &mut ApplyContext, key: ServiceNamesKey) {
         if let Some(gone) = self.named_services.delete(key) {
             change.note_deletion(key.0, gone.modified);
@@ -90,11 +146,48 @@ impl IssuanceState {
         }
     }
 
+    /// Returns the latest time at which one of this datacenter's certificates of the service may contain the name.
+    fn last_expiry_with_name(
+        &self,
+        cluster: &ClusterState,
+        revocation: &RevocationState,
+        service: &Name,
+        name: &LeafName,
+    ) -> Timestamp {
+        let own = cluster.identity().map(|identity| {
+            SpiffeId::service(identity.trust_domain.clone(), identity.datacenter.clone(), service.clone())
+        });
+        let own = own.map(|id| Arc::new(Identity::Spiffe(id)));
+        let records = own.iter().flat_map(|identity| self.issuances.for_identity(identity));
+        let named = records.filter(|record| {
+            let has_name = self.issuances.names_of(record.sequence).is_some_and(|names| names.contains(name));
+            let revoked = revocation.revoked_leaves().find_by_serial(&record.issuance.serial);
+            has_name && revoked.is_none_or(|revoked| revoked.until < record.issuance.not_after)
+        });
+        named.map(|record| record.issuance.not_after).max().unwrap_or_default()
+    }
+
     /// Deletes the records of services that have no DNS names and no unexpired certificates with released names.
     pub(in crate::state) fn prune_released_names(&mut self, change: &mut ApplyContext) {
         let over = self.named_services.all().filter(|record| record.is_obsolete(change.ended_by));
         let over: Vec<ServiceNamesKey> = over.map(|record| record.key()).collect();
         over.into_iter().for_each(|key| self.remove_service_names(change, key));
+    }
+
+    /// Releases the DNS names of all services in a deleted namespace.
+    pub(in crate::state) fn release_names_in(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        revocation: &RevocationState,
+        namespace: &str,
+        remote_expiry: Timestamp,
+    ) {
+        let inside = self.named_services.all().filter(|record| record.service.namespace() == namespace);
+        let inside: Vec<Name> = inside.map(|record| record.service.clone()).collect();
+        inside
+            .iter()
+            .for_each(|service| self.write_names(change, cluster, revocation, service, BTreeSet::new(), remote_expiry));
     }
 
     /// Rejects a leaf with a DNS name that is not assigned to its service.
@@ -186,85 +279,5 @@ impl IssuanceState {
             self.named_services.put(Arc::new(record));
             change.touch(WatchKey::ServiceNames);
         }
-    }
-}
-
-impl State {
-    /// Replaces a service's DNS names, and removes them from the other services that have them.
-    pub(in crate::state) fn assign_names(
-        &mut self,
-        change: &mut ApplyContext,
-        service: &Name,
-        names: &BTreeSet<LeafName>,
-        remote_expiry: Timestamp,
-    ) {
-        for name in names {
-            if let Some(owner) =
-                self.issuance.named_services.owner(name).filter(|owner| owner.service != *service).cloned()
-            {
-                let left = owner.names.iter().filter(|other| other.host() != name.host()).cloned().collect();
-                self.write_names(change, &owner.service, left, remote_expiry);
-            }
-        }
-        self.write_names(change, service, names.clone(), remote_expiry);
-    }
-
-    /// Writes a service's DNS names. Removed names are remembered for as long as the service's certificates may contain
-    /// them. `remote_expiry` is the latest expiry of a certificate from another datacenter.
-    fn write_names(
-        &mut self,
-        change: &mut ApplyContext,
-        service: &Name,
-        names: BTreeSet<LeafName>,
-        remote_expiry: Timestamp,
-    ) {
-        let former = self.issuance.named_services.for_service(service).cloned();
-        let created = former.as_ref().map_or(change.revision(), |former| former.created);
-        let mut released = former.as_ref().map(|former| former.released.clone()).unwrap_or_default();
-        for name in former.iter().flat_map(|former| &former.names).filter(|name| !names.contains(*name)) {
-            released.insert(name.clone(), self.last_expiry_with_name(service, name).max(remote_expiry));
-        }
-        released.retain(|name, until| *until > change.ended_by && !names.contains(name));
-        while released.len() > RELEASED_MAX
-            && let Some(first) = released.iter().min_by_key(|(_, until)| **until).map(|(name, _)| name.clone())
-        {
-            released.remove(&first);
-        }
-        let record = AssignedNames { service: service.clone(), names, released, created, modified: change.revision() };
-        let key = record.key();
-        if record.is_obsolete(change.ended_by) {
-            self.issuance.remove_service_names(change, key);
-            return;
-        }
-        change.record_for_replication(Table::Policies, key.0);
-        self.issuance.named_services.put(Arc::new(record));
-        change.touch(WatchKey::ServiceNames);
-    }
-
-    /// Returns the latest time at which one of this datacenter's certificates of the service may contain the name.
-    fn last_expiry_with_name(&self, service: &Name, name: &LeafName) -> Timestamp {
-        let own = self.cluster.identity().map(|cluster| {
-            SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), service.clone())
-        });
-        let own = own.map(|id| Arc::new(Identity::Spiffe(id)));
-        let records = own.iter().flat_map(|identity| self.issuance.issuances.for_identity(identity));
-        let named = records.filter(|record| {
-            let has_name = self.issuance.issuances.names_of(record.sequence).is_some_and(|names| names.contains(name));
-            let revoked = self.revocations().find_by_serial(&record.issuance.serial);
-            has_name && revoked.is_none_or(|revoked| revoked.until < record.issuance.not_after)
-        });
-        named.map(|record| record.issuance.not_after).max().unwrap_or_default()
-    }
-
-    /// Releases the DNS names of all services in a deleted namespace.
-    pub(in crate::state) fn release_names_in(
-        &mut self,
-        change: &mut ApplyContext,
-        namespace: &str,
-        remote_expiry: Timestamp,
-    ) {
-        let inside = self.issuance.named_services.all().filter(|record| record.service.namespace() == namespace);
-        let inside: Vec<Name> = inside.map(|record| record.service.clone()).collect();
-        inside.iter().for_each(|service| self.write_names(change, service, BTreeSet::new(), remote_expiry));
     }
 }

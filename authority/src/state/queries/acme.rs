@@ -15,6 +15,8 @@ impl State {
         let identity = self.cluster.identity().map(|own| Arc::new(Identity::Spiffe(id(own))));
         let records = identity.into_iter().flat_map(|identity| self.issuance.log().for_identity(&identity));
         let leaves = records.map(|record| &record.issuance);
-        leaves.filter(|leaf| leaf.acme_owner().is_some() && self.revocations().find_by_serial(&leaf.serial).is_none())
+        leaves.filter(|leaf| {
+            leaf.acme_owner().is_some() && self.revocation.revoked_leaves().find_by_serial(&leaf.serial).is_none()
+        })
     }
 }

@@ -53,17 +53,20 @@ impl State {
     /// Returns whether a compromised server or a revoked datacenter can sign under this root, or whether another
     /// primary has revoked it.
     pub fn is_root_compromised(&self, root: &Root) -> bool {
-        self.compromised_servers().any(|server| self.is_exposed(root, &server.datacenter, server.node))
-            || self.revoked_datacenter_under(&root.made.id).is_some()
-            || (self.cluster.primary().is_none() && self.was_root_revoked(&root.made.id))
+        self.revocation.compromised_servers().any(|server| self.is_exposed(root, &server.datacenter, server.node))
+            || self.revocation.revoked_datacenter_under(&self.cluster, &root.made.id).is_some()
+            || (self.cluster.primary().is_none() && self.revocation.was_root_revoked(&root.made.id))
     }
 
     /// Returns the servers of this or another datacenter that an operator has revoked. Below feature level 4, a
     /// secondary knows only its own.
     pub fn revoked_servers_of(&self, datacenter: &Name) -> BTreeSet<NodeId> {
         let cluster = self.cluster_of(datacenter);
-        let revoked = self.revoked_servers().iter().filter(|it| Some(it.cluster) == cluster).map(|it| it.node);
-        revoked.chain(self.compromised_servers().filter(|it| it.datacenter == *datacenter).map(|it| it.node)).collect()
+        let revoked =
+            self.revocation.revoked_servers().iter().filter(|it| Some(it.cluster) == cluster).map(|it| it.node);
+        revoked
+            .chain(self.revocation.compromised_servers().filter(|it| it.datacenter == *datacenter).map(|it| it.node))
+            .collect()
     }
 
     pub(in crate::state) fn cluster_of(&self, datacenter: &Name) -> Option<Uuid> {
@@ -73,7 +76,7 @@ impl State {
 
     /// Returns the ID and expiry of each revoked root and JWT-SVID key that this datacenter no longer publishes.
     pub fn revoked_keys(&self) -> impl Iterator<Item = (KeyId, Timestamp)> {
-        let keys = self.tombstones().except_tokens().filter_map(|tombstone| match tombstone.subject {
+        let keys = self.revocation.tombstones().except_tokens().filter_map(|tombstone| match tombstone.subject {
             Withdrawn::Root(id) if self.roots.mesh().find(&id).is_none() => Some((id, tombstone.until)),
             Withdrawn::JwtKey(id) if self.issuance.jwt_key(&id).is_none() => Some((id, tombstone.until)),
             _ => None,

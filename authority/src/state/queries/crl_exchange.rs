@@ -16,23 +16,30 @@ impl State {
     }
 
     pub fn crl_inventory(&self) -> CrlInventory {
-        let revision = |name| self.crls().reports.get(name).map(|(report, _)| report.revision).unwrap_or_default();
+        let revision =
+            |name| self.revocation.crls().reports.get(name).map(|(report, _)| report.revision).unwrap_or_default();
         CrlInventory {
-            signers: self.trusted_signers(),
-            crls: self.crls().by_signer.iter().map(|(signer, record)| (*signer, record.crl.version())).collect(),
+            signers: self.revocation.trusted_signers(&self.cluster, &self.roots),
+            crls: self
+                .revocation
+                .crls()
+                .by_signer
+                .iter()
+                .map(|(signer, record)| (*signer, record.crl.version()))
+                .collect(),
             reports: self.federation.datacenters().map(|other| (other.name.clone(), revision(&other.name))).collect(),
         }
     }
 
     /// Returns the next items that the other datacenter lacks. Only the primary relays the reports of others.
     pub fn crl_items_for(&self, other: &CrlInventory) -> Vec<CrlItem> {
-        let crls = self.crls().by_signer.values().filter(|record| {
+        let crls = self.revocation.crls().by_signer.values().filter(|record| {
             let crl = &record.crl;
             other.signers.includes(crl) && other.crls.get(&crl.signer).is_none_or(|theirs| *theirs < crl.version())
         });
         let crls =
             crls.map(|it| CrlItem::Crl { root: it.crl.root, issuer: it.issuer.clone(), der: it.crl.der.clone() });
-        let reports = self.crls().reports.values().map(|(report, _)| report).filter(|report| {
+        let reports = self.revocation.crls().reports.values().map(|(report, _)| report).filter(|report| {
             let may_send = self.cluster.primary().is_none() || self.federation.datacenter(&report.datacenter).is_none();
             may_send && other.reports.get(&report.datacenter).is_some_and(|theirs| *theirs != report.revision)
         });

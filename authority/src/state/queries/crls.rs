@@ -11,12 +11,12 @@ use crate::{
 impl State {
     /// Returns whether a rotation must choose a root that can sign a CRL. An emergency takes precedence.
     pub fn next_root_needs_crl(&self) -> bool {
-        self.has_crl_subscribers() && !self.is_active_root_unusable()
+        self.revocation.has_crl_subscribers(&self.cluster) && !self.is_active_root_unusable()
     }
 
     /// Rejects a change that adds certificates without a CRL, if a subscriber would reject them.
     pub fn require_no_crl_subscribers(&self, what: &str, cause: &str) -> Result<(), Rejection> {
-        if !self.has_crl_subscribers() {
+        if !self.revocation.has_crl_subscribers(&self.cluster) {
             return Ok(());
         }
         let reason = format!(
@@ -39,7 +39,7 @@ impl State {
             expires_at: report.expires_at.min(self.now().plus(self.roots.leaf_ttl())),
             subscribed_at: self.now(),
         };
-        let all = &self.crls().subscribers;
+        let all = &self.revocation.crls().subscribers;
         if let Some(known) = all.find(&report.id) {
             updated.acknowledged = updated.acknowledged.max(known.acknowledged);
             updated.expires_at = updated.expires_at.max(known.expires_at);

@@ -62,10 +62,10 @@ impl State {
 
     pub(crate) fn withdrawals(&self) -> Withdrawals {
         Withdrawals {
-            issuers: self.revoked_issuers().all().map(|it| RevokedIssuer::clone(it)).collect(),
+            issuers: self.revocation.revoked_issuers().all().map(|it| RevokedIssuer::clone(it)).collect(),
             cross_signatures: self.roots.shared_cross_signatures(),
-            servers: self.revoked_servers().to_vec(),
-            datacenters: self.shared_removals(),
+            servers: self.revocation.revoked_servers().to_vec(),
+            datacenters: self.revocation.shared_removals(),
             issuer_certificates: self.shared_issuer_certificates(),
         }
     }

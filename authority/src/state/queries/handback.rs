@@ -29,7 +29,7 @@ impl State {
         let signatures = Some(self.roots.shared_cross_signatures()).filter(|all| !all.is_empty());
         let mut parts = Vec::from_iter(signatures.map(HandbackPart::CrossSignatures));
         // The primary needs the recoveries to interpret the roots, and the roots to replace a revoked one.
-        let tombstones = self.tombstones().by_key.values().map(|it| Tombstone::clone(it));
+        let tombstones = self.revocation.tombstones().by_key.values().map(|it| Tombstone::clone(it));
         let (recoveries, withdrawals): (Vec<_>, Vec<_>) =
             tombstones.partition(|it| matches!(it.subject, Withdrawn::Revisions { .. }));
         let batch = |batch: &[Tombstone]| HandbackPart::Tombstones(batch.into());
@@ -48,12 +48,18 @@ impl State {
             created: Revision::default(),
         });
         parts.extend(Vec::from_iter(issuers).chunks(ISSUERS_PER_PART).map(|it| HandbackPart::Issuers(it.into())));
-        parts.push(HandbackPart::RevokedIssuers(self.revoked_issuers().all().map(|it| (**it).clone()).collect()));
-        parts.extend(self.shared_removals().into_iter().map(|it| HandbackPart::RemovedDatacenter(it.into())));
+        parts.push(HandbackPart::RevokedIssuers(
+            self.revocation.revoked_issuers().all().map(|it| (**it).clone()).collect(),
+        ));
+        parts
+            .extend(self.revocation.shared_removals().into_iter().map(|it| HandbackPart::RemovedDatacenter(it.into())));
         parts.extend(
-            self.revoked_servers().chunks(REVOKED_SERVERS_MAX).map(|it| HandbackPart::RevokedServers(it.into())),
+            self.revocation
+                .revoked_servers()
+                .chunks(REVOKED_SERVERS_MAX)
+                .map(|it| HandbackPart::RevokedServers(it.into())),
         );
-        let revocations = Vec::from_iter(self.revocations().all().map(|it| Revocation::clone(it)));
+        let revocations = Vec::from_iter(self.revocation.revoked_leaves().all().map(|it| Revocation::clone(it)));
         parts.extend(revocations.chunks(REVOCATIONS_PER_BATCH_MAX).map(|it| HandbackPart::Revocations(it.into())));
 
         let global = self.replicated_tokens();

@@ -13,7 +13,9 @@ use crate::{
 impl State {
     /// Returns whether an issuer of this datacenter's server `node` is revoked.
     pub fn has_revoked_issuer(&self, node: NodeId) -> bool {
-        self.issuance.issuers().any(|issuer| issuer.node == node && self.revoked_issuers().find(&issuer.id).is_some())
+        self.issuance
+            .issuers()
+            .any(|issuer| issuer.node == node && self.revocation.revoked_issuers().find(&issuer.id).is_some())
     }
 
     /// Returns the issuers of all datacenters whose certificates verify against the trust bundle, including those
@@ -28,20 +30,21 @@ impl State {
     pub fn issuer_certificates(&self) -> impl Iterator<Item = (KeyId, &Der)> {
         let own = self.issuance.issuers().map(|issuer| (issuer.id, &issuer.certificate));
         let remote = self.issuance.remote_issuers().map(|issuer| (issuer.id, &issuer.certificate));
-        own.chain(remote).chain(self.replicated_issuers().iter().map(|(id, certificate)| (*id, certificate)))
+        own.chain(remote).chain(self.revocation.replicated_issuers().iter().map(|(id, certificate)| (*id, certificate)))
     }
 
     /// Returns the issuer certificates for agents and secondaries, which need them only while an issuer is revoked. If
     /// they exceed the size limit, the oldest are omitted.
     pub fn shared_issuer_certificates(&self) -> Vec<(KeyId, Der)> {
-        if !self.shares_issuer_certificates() {
+        if !self.revocation.shares_issuer_certificates(&self.cluster) {
             return Vec::new();
         }
         let own = self.issuance.issuers().map(|it| (it.created, it.id, &it.certificate));
         let mut recorded =
             Vec::from_iter(own.chain(self.issuance.remote_issuers().map(|it| (it.created, it.id, &it.certificate))));
         recorded.sort_by_key(|(created, id, _)| (Reverse(*created), *id));
-        let replicated = self.replicated_issuers().iter().filter(|(id, _)| self.issuance.issuer(id).is_none()).cloned();
+        let replicated =
+            self.revocation.replicated_issuers().iter().filter(|(id, _)| self.issuance.issuer(id).is_none()).cloned();
         let all = recorded.into_iter().map(|(_, id, certificate)| (id, certificate.clone())).chain(replicated);
         let mut bytes = 0;
         let fits = |(_, certificate): &(KeyId, Der)| {

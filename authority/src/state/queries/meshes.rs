@@ -92,8 +92,9 @@ impl State {
             return self.roots.has_banned_key_outside_bundle().then(BTreeSet::new);
         };
         let is_revoked = |id: &KeyId| {
-            let is_banned =
-                self.was_root_revoked(id) || self.roots.is_root_revoked(id) || self.roots.is_root_key_banned(id);
+            let is_banned = self.revocation.was_root_revoked(id)
+                || self.roots.is_root_revoked(id)
+                || self.roots.is_root_key_banned(id);
             is_banned && self.roots.mesh().find(id).is_none()
         };
         let trusted = anchors.iter().flat_map(|anchor| self.roots.trusted_through(&self.cluster, anchor));
@@ -107,7 +108,8 @@ impl State {
             return ProxyCount::default();
         }
         let reported = self.roots.reported_proxies(now, |report| {
-            let is_current = report.istio.count == 0 || report.revoked_roots >= self.count_revoked_roots();
+            let is_current =
+                report.istio.count == 0 || report.revoked_roots >= self.revocation.count_revoked_roots(&self.roots);
             if is_current { report.istio_with_revoked_root } else { report.istio }
         });
         [self.issuance.istio_issued_before(revoked_at, now), reported].into_iter().collect()
@@ -132,7 +134,7 @@ impl State {
             });
         let istio_with_revoked_root =
             self.issuance.istio_issued_before(self.roots.mesh_trust().root_revoked_at, self.now());
-        let revoked_roots = if istio.count > 0 { self.count_revoked_roots() } else { 0 };
+        let revoked_roots = if istio.count > 0 { self.revocation.count_revoked_roots(&self.roots) } else { 0 };
         ProxyReport { linkerd, istio, istio_with_revoked_root, revoked_roots, roots: roots.collect() }
     }
 }

@@ -24,14 +24,14 @@ impl State {
         if !self.cluster.supports(EXPOSURE) {
             return self.unrecorded_removals();
         }
-        self.unexpired_removals()
+        self.revocation.unexpired_removals(&self.cluster)
     }
 
     /// Returns the issuers of a removed datacenter that are still trusted and not revoked.
     pub fn accepted_issuers_of<'a>(&self, removed: &'a RemovedDatacenter) -> Vec<&'a IssuerSummary> {
         let (roots, cutoff) = (self.roots.trusted_roots(&self.cluster), self.cluster.expiry_cutoff());
         let trusted = removed.issuers.iter().filter(|it| roots.contains(&it.root) && it.not_after >= cutoff);
-        trusted.filter(|it| self.revoked_issuers().find(&it.id).is_none()).collect()
+        trusted.filter(|it| self.revocation.revoked_issuers().find(&it.id).is_none()).collect()
     }
 
     /// Derives the datacenters that were removed below feature level 4 from the issuers that they left behind.

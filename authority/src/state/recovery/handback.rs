@@ -53,7 +53,7 @@ impl State {
     pub(in crate::state) fn lineage_of_copy(&self, position: Revision) -> Lineage {
         let is_recovered = self.recovery.takeover.as_ref().is_some_and(|it| matches!(it.lost, LostServers::Own(_)));
         let cluster = self.cluster.identity().filter(|_| is_recovered).map(|own| own.id);
-        self.tombstones().lineage(cluster.unwrap_or_default(), position)
+        self.revocation.tombstones().lineage(cluster.unwrap_or_default(), position)
     }
 
     /// Ends the hold once every secondary has handed back its records, or this secondary has the primary's roots.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::RevocationState;
 use crate::{
     crl::{
         CrlReport, LATE_AFTER,
@@ -12,43 +13,41 @@ use crate::{
     outcome::{Rejection, WatchKey},
     redacted::Redacted,
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, IssuanceState, check},
 };
 
-impl State {
+impl RevocationState {
     /// Returns the reports of the other datacenters that have CRL subscribers.
-    pub fn subscribed_datacenters(&self) -> impl Iterator<Item = (&Name, &CrlReport)> {
-        let reports = self.revocation.crls.reports.iter().map(|(name, (recorded, _))| (name, &recorded.report));
-        reports.filter(|(name, report)| report.subscribed_since.is_some() && !self.cluster.is_own_datacenter(name))
+    pub fn subscribed_datacenters(&self, cluster: &ClusterState) -> impl Iterator<Item = (&Name, &CrlReport)> {
+        let reports = self.crls.reports.iter().map(|(name, (recorded, _))| (name, &recorded.report));
+        reports.filter(|(name, report)| report.subscribed_since.is_some() && !cluster.is_own_datacenter(name))
     }
 
     /// Returns whether any datacenter is known to have CRL subscribers.
-    pub fn has_crl_subscribers(&self) -> bool {
-        self.revocation.crls.subscribers.count() > 0 || self.subscribed_datacenters().next().is_some()
+    pub fn has_crl_subscribers(&self, cluster: &ClusterState) -> bool {
+        self.crls.subscribers.count() > 0 || self.subscribed_datacenters(cluster).next().is_some()
     }
 
     pub(in crate::state) fn remove_crl_subscribers_of(&mut self, change: &mut ApplyContext, agent: &Name) {
-        for id in
-            Vec::from_iter(self.revocation.crls.subscribers.with_owner_of(&SubscriberId::for_agent(agent, "")).cloned())
-        {
-            self.revocation.crls.subscribers.remove(&id);
+        for id in Vec::from_iter(self.crls.subscribers.with_owner_of(&SubscriberId::for_agent(agent, "")).cloned()) {
+            self.crls.subscribers.remove(&id);
             change.touch(WatchKey::CrlSubscribers);
         }
     }
 
     pub(in crate::state) fn update_crl_delivery(&mut self, change: &mut ApplyContext) {
-        if self.revocation.crls.subscribers.expire(change.ended_by) {
+        if self.crls.subscribers.expire(change.ended_by) {
             change.touch(WatchKey::CrlSubscribers);
         }
-        let has_subscribers = self.revocation.crls.subscribers.count() > 0;
-        if has_subscribers != self.revocation.crls.delivery.subscribed_since.is_some() {
-            let delivery = Arc::make_mut(&mut self.revocation.crls.delivery);
+        let has_subscribers = self.crls.subscribers.count() > 0;
+        if has_subscribers != self.crls.delivery.subscribed_since.is_some() {
+            let delivery = Arc::make_mut(&mut self.crls.delivery);
             (delivery.subscribed_since, delivery.is_started) = (has_subscribers.then_some(change.revision()), false);
         }
     }
 
     pub(in crate::state) fn put_crl_subscriber(&mut self, change: &mut ApplyContext, subscriber: Subscriber) {
-        self.revocation.crls.subscribers.put(subscriber);
+        self.crls.subscribers.put(subscriber);
         change.touch(WatchKey::CrlSubscribers);
     }
 
@@ -57,7 +56,7 @@ impl State {
         change: &mut ApplyContext,
         id: &SubscriberId,
     ) -> Result<(), Rejection> {
-        let removed = self.revocation.crls.subscribers.remove(id);
+        let removed = self.crls.subscribers.remove(id);
         removed.ok_or_else(|| check::not_found(format!("the CRL subscriber `{}`", Redacted::new(&id.0))))?;
 
         change.touch(WatchKey::CrlSubscribers);
@@ -65,13 +64,13 @@ impl State {
     }
 
     pub(in crate::state) fn start_crl_enforcement(&mut self, change: &mut ApplyContext) {
-        Arc::make_mut(&mut self.revocation.crls.delivery).is_started = true;
+        Arc::make_mut(&mut self.crls.delivery).is_started = true;
         change.touch(WatchKey::CrlSubscribers);
     }
 
     /// Records when the CRLs changed, which determines when a subscriber counts as late.
     pub(in crate::state) fn record_crl_change(&mut self, change: &ApplyContext) {
-        let changes = &mut Arc::make_mut(&mut self.revocation.crls.delivery).changes;
+        let changes = &mut Arc::make_mut(&mut self.crls.delivery).changes;
         let oldest = changes.range(..=change.now.minus(LATE_AFTER)).next_back().map(|(at, _)| *at);
 
         changes.retain(|at, _| (oldest.unwrap_or_default()..=change.now).contains(at));
@@ -79,21 +78,26 @@ impl State {
     }
 
     /// Keeps a new issuer from signing until the subscribers have its CRL. Does nothing without subscribers.
-    pub(in crate::state) fn begin_wait_for_crl(&mut self, change: &ApplyContext, issuer: KeyId) {
-        if self.has_crl_subscribers() {
-            Arc::make_mut(&mut self.revocation.crls.delivery).pending_issuers.insert(issuer, change.now);
+    pub(in crate::state) fn begin_wait_for_crl(
+        &mut self,
+        change: &ApplyContext,
+        cluster: &ClusterState,
+        issuer: KeyId,
+    ) {
+        if self.has_crl_subscribers(cluster) {
+            Arc::make_mut(&mut self.crls.delivery).pending_issuers.insert(issuer, change.now);
         }
     }
 
     /// Returns whether the issuer was waiting.
     pub(in crate::state) fn end_wait_for_crl(&mut self, issuer: &KeyId) -> bool {
-        Arc::make_mut(&mut self.revocation.crls.delivery).pending_issuers.remove(issuer).is_some()
+        Arc::make_mut(&mut self.crls.delivery).pending_issuers.remove(issuer).is_some()
     }
 
-    pub(in crate::state) fn end_waits_of_retired_issuers(&mut self) {
-        let mut pending = self.revocation.crls.delivery.pending_issuers.clone();
-        pending.retain(|id, _| self.issuance.issuer(id).is_some_and(|issuer| issuer.phase == IssuerPhase::Live));
-        Arc::make_mut(&mut self.revocation.crls.delivery).pending_issuers = pending;
+    pub(in crate::state) fn end_waits_of_retired_issuers(&mut self, issuance: &IssuanceState) {
+        let mut pending = self.crls.delivery.pending_issuers.clone();
+        pending.retain(|id, _| issuance.issuer(id).is_some_and(|issuer| issuer.phase == IssuerPhase::Live));
+        Arc::make_mut(&mut self.crls.delivery).pending_issuers = pending;
     }
 }
 

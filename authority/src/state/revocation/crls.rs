@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::crl_subscribers::check_subscriber_id;
+use super::{RevocationState, crl_subscribers::check_subscriber_id};
 use crate::{
     agent::LAGGING_NAMED_MAX,
     crl::{CRLS_MAX, Crl, CrlRecord, Crls, DatacenterCrlReport, TrustedSigners, WITHDRAWN_SERIALS_MAX},
@@ -13,57 +13,56 @@ use crate::{
     outcome::{Rejection, WatchKey},
     root::ROOTS_MAX,
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, FederationState, RootsState, check},
     x509::crl::{CRL_BYTES_MAX, CRL_ENTRIES_MAX},
 };
 
 /// Within this time, a report with a lower revision is a delayed one. Later, it comes from a restored datacenter.
 const REPORT_DELAY_MAX: Duration = Duration::from_secs(60);
 
-impl State {
+impl RevocationState {
     pub const fn crls(&self) -> &Crls {
-        &self.revocation.crls
+        &self.crls
     }
 
-    pub fn trusted_signers(&self) -> TrustedSigners {
+    pub fn trusted_signers(&self, cluster: &ClusterState, roots: &RootsState) -> TrustedSigners {
         TrustedSigners {
-            roots: self.roots.mesh().roots.keys().copied().collect(),
-            revoked_issuers: self.revocation.revoked_issuers.all().map(|revoked| revoked.issuer).collect(),
-            expiry_cutoff: self.cluster.expiry_cutoff(),
+            roots: roots.mesh().roots.keys().copied().collect(),
+            revoked_issuers: self.revoked_issuers.all().map(|revoked| revoked.issuer).collect(),
+            expiry_cutoff: cluster.expiry_cutoff(),
         }
     }
 
-    pub(crate) fn accepts_crl(&self, crl: &Crl) -> bool {
-        self.trusted_signers().includes(crl)
-            && self.revocation.crls.find(&crl.signer).is_none_or(|it| it.crl.version() < crl.version())
+    pub(crate) fn accepts_crl(&self, cluster: &ClusterState, roots: &RootsState, crl: &Crl) -> bool {
+        self.trusted_signers(cluster, roots).includes(crl)
+            && self.crls.find(&crl.signer).is_none_or(|it| it.crl.version() < crl.version())
     }
 
     pub(in crate::state) fn publish_crl(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        roots: &RootsState,
         record: &CrlRecord,
     ) -> Result<(), Rejection> {
         check::der("the CRL", &record.crl.der, CRL_BYTES_MAX)?;
         check::at_most("entries in a CRL", record.serials.len(), CRL_ENTRIES_MAX)?;
         record.issuer.iter().try_for_each(|it| check::der("the issuer's certificate", it, CERTIFICATE_BYTES_MAX))?;
-        if !self.accepts_crl(&record.crl) {
+        if !self.accepts_crl(cluster, roots, &record.crl) {
             return Ok(());
         }
         let (signer, modified) = (record.crl.signer, change.revision());
-        let previous = self.revocation.crls.find(&signer).cloned();
+        let previous = self.crls.find(&signer).cloned();
         if previous.is_none() {
-            check::has_capacity("CRLs", self.revocation.crls.by_signer.len(), CRLS_MAX)?;
+            check::has_capacity("CRLs", self.crls.by_signer.len(), CRLS_MAX)?;
             // The deadline counts from the first moment at which a subscriber can load the CRL.
-            Arc::make_mut(&mut self.revocation.crls.delivery)
-                .pending_issuers
-                .entry(signer)
-                .and_modify(|it| *it = change.now);
+            Arc::make_mut(&mut self.crls.delivery).pending_issuers.entry(signer).and_modify(|it| *it = change.now);
         }
         let listed_since = |serial| previous.as_ref().and_then(|it| it.serials.get(serial).copied());
         let serials = record.serials.keys().map(|serial| (*serial, listed_since(serial).unwrap_or(modified))).collect();
         let created = previous.map_or(modified, |previous| previous.created);
         let (crl, issuer) = (record.crl.clone(), record.issuer.clone());
-        self.revocation.crls.by_signer.insert(signer, Arc::new(CrlRecord { crl, issuer, serials, created, modified }));
+        self.crls.by_signer.insert(signer, Arc::new(CrlRecord { crl, issuer, serials, created, modified }));
         change.touch(WatchKey::Crls);
         Ok(())
     }
@@ -71,10 +70,12 @@ impl State {
     pub(in crate::state) fn record_crl_report(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
         new: &Arc<DatacenterCrlReport>,
     ) -> Result<(), Rejection> {
         let (name, report) = (&new.datacenter, &new.report);
-        if !self.cluster.is_own_datacenter(name) && self.federation.datacenter(name).is_none() {
+        if !cluster.is_own_datacenter(name) && federation.datacenter(name).is_none() {
             return Err(check::not_found(format!("datacenter `{name}`")));
         }
         check::at_most("datacenters in a CRL report", report.confirmed.len(), DATACENTERS_MAX)?;
@@ -84,12 +85,12 @@ impl State {
         check::at_most("subscribers in a CRL report", report.late.named.len(), LAGGING_NAMED_MAX)?;
         check::at_most("serial numbers in a CRL report", report.withdrawn_serials.len(), WITHDRAWN_SERIALS_MAX)?;
         report.late.named.iter().try_for_each(check_subscriber_id)?;
-        let is_outdated = self.revocation.crls.reports.get(name).is_some_and(|(known, at)| {
+        let is_outdated = self.crls.reports.get(name).is_some_and(|(known, at)| {
             let is_recent = (*at..at.plus(REPORT_DELAY_MAX)).contains(&change.now);
             known == new || (known.revision > new.revision && is_recent)
         });
         if !is_outdated {
-            self.revocation.crls.reports.insert(name.clone(), (new.clone(), change.now));
+            self.crls.reports.insert(name.clone(), (new.clone(), change.now));
             change.touch(WatchKey::CrlReports);
         }
         Ok(())
@@ -97,27 +98,36 @@ impl State {
 
     /// Sends a withdrawal to the subscribers, which may have the signer's CRL even if a recovered datacenter does not.
     pub(in crate::state) fn announce_crl_withdrawal(&self, change: &mut ApplyContext) {
-        if !self.revocation.crls.by_signer.is_empty() {
+        if !self.crls.by_signer.is_empty() {
             change.touch(WatchKey::Crls);
         }
     }
 
-    pub(in crate::state) fn withdraw_crls(&mut self, change: &mut ApplyContext) {
-        let trusted = self.trusted_signers();
-        let withdrawn = self.revocation.crls.by_signer.values().filter(|record| !trusted.includes(&record.crl));
+    pub(in crate::state) fn withdraw_crls(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        roots: &RootsState,
+    ) {
+        let trusted = self.trusted_signers(cluster, roots);
+        let withdrawn = self.crls.by_signer.values().filter(|record| !trusted.includes(&record.crl));
         for signer in Vec::from_iter(withdrawn.map(|record| record.crl.signer)) {
-            self.revocation.crls.by_signer.remove(&signer);
+            self.crls.by_signer.remove(&signer);
             change.touch(WatchKey::Crls);
         }
     }
 
     /// Removes the reports of the datacenters that have left the federation.
-    pub(in crate::state) fn remove_orphaned_crl_reports(&mut self, change: &mut ApplyContext) {
-        let is_removed =
-            |name: &&Name| !self.cluster.is_own_datacenter(name) && self.federation.datacenter(name).is_none();
+    pub(in crate::state) fn remove_orphaned_crl_reports(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
+    ) {
+        let is_removed = |name: &&Name| !cluster.is_own_datacenter(name) && federation.datacenter(name).is_none();
 
-        for name in Vec::from_iter(self.revocation.crls.reports.keys().filter(is_removed).cloned()) {
-            self.revocation.crls.reports.remove(&name);
+        for name in Vec::from_iter(self.crls.reports.keys().filter(is_removed).cloned()) {
+            self.crls.reports.remove(&name);
             change.touch(WatchKey::CrlReports);
         }
     }

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::removed_datacenters::check_shared_removal;
+use super::{RevocationState, removed_datacenters::check_shared_removal};
 use crate::{
     exposure::{
         CROSS_SIGNATURES_MAX, ISSUER_CERTIFICATES_BYTES_MAX, REMOVED_DATACENTERS_MAX, REVOKED_SERVERS_MAX, Withdrawals,
@@ -14,19 +14,19 @@ use crate::{
     levels::{COMPROMISE, EXPOSURE},
     outcome::{Rejection, WatchKey},
     revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer, RevokedIssuers},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, RootsState, check},
 };
 
-impl State {
+impl RevocationState {
     pub const fn revoked_issuers(&self) -> &RevokedIssuers {
-        &self.revocation.revoked_issuers
+        &self.revoked_issuers
     }
 
     /// Drops expired issuer revocations. This is not replicated, because each datacenter expires them according to its
     /// own cluster time.
     pub(in crate::state) fn expire_revoked_issuers(&mut self, change: &mut ApplyContext) {
         let now = change.ended_by;
-        if self.revocation.revoked_issuers.remove_where(|revoked| revoked.until < now) {
+        if self.revoked_issuers.remove_where(|revoked| revoked.until < now) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
@@ -36,36 +36,38 @@ impl State {
     pub(in crate::state) fn remove_needless_revoked_issuers(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        roots: &RootsState,
         dropped: &KeyId,
         was_trusted: &BTreeSet<KeyId>,
     ) {
-        let (trusted, is_primary) = (self.roots.trusted_roots(&self.cluster), self.cluster.primary().is_none());
-        let knows_signatures = self.cluster.supports(EXPOSURE);
+        let (trusted, is_primary) = (roots.trusted_roots(cluster), cluster.primary().is_none());
+        let knows_signatures = cluster.supports(EXPOSURE);
         // A secondary can receive a revocation before its root, and must keep that one.
         let is_needless = |revoked: &RevokedIssuer| match knows_signatures {
             true => !trusted.contains(&revoked.root) && (is_primary || was_trusted.contains(&revoked.root)),
             false => revoked.root == *dropped,
         };
-        if self.revocation.revoked_issuers.remove_where(is_needless) {
+        if self.revoked_issuers.remove_where(is_needless) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
 
     pub(in crate::state) fn check_replicated_revoked_issuers(&self, all: &[RevokedIssuer]) -> Result<(), Rejection> {
         // Allow twice the limit: revocations that have expired in the primary may still be present here.
-        let new = all.iter().filter(|revoked| self.revocation.revoked_issuers.find(&revoked.issuer).is_none()).count();
-        check::at_most("revoked issuers", self.revocation.revoked_issuers.count() + new, 2 * REVOKED_ISSUERS_MAX)?;
+        let new = all.iter().filter(|revoked| self.revoked_issuers.find(&revoked.issuer).is_none()).count();
+        check::at_most("revoked issuers", self.revoked_issuers.count() + new, 2 * REVOKED_ISSUERS_MAX)?;
         all.iter().try_for_each(|revoked| check::text("the revocation reason", &revoked.reason, REASON_BYTES_MAX))
     }
 
-    pub(in crate::state) fn shares_issuer_certificates(&self) -> bool {
-        self.cluster.supports(EXPOSURE) && self.revocation.revoked_issuers.count() > 0
+    pub(in crate::state) fn shares_issuer_certificates(&self, cluster: &ClusterState) -> bool {
+        cluster.supports(EXPOSURE) && self.revoked_issuers.count() > 0
     }
 
     /// Makes agents and secondaries receive the issuers that this log entry has added.
-    pub(in crate::state) fn publish_issuer_changes(&self, change: &mut ApplyContext) {
+    pub(in crate::state) fn publish_issuer_changes(&self, change: &mut ApplyContext, cluster: &ClusterState) {
         let has_changed = change.has_touched(&WatchKey::Issuers) || change.has_touched(&WatchKey::RemoteIssuers);
-        if has_changed && self.shares_issuer_certificates() {
+        if has_changed && self.shares_issuer_certificates(cluster) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
@@ -81,7 +83,7 @@ impl State {
     }
 
     pub(in crate::state) fn add_revoked_issuer(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {
-        self.revocation.revoked_issuers.put(Arc::new(revoked));
+        self.revoked_issuers.put(Arc::new(revoked));
 
         self.announce_crl_withdrawal(change);
         change.touch(WatchKey::RevokedIssuers);
@@ -92,25 +94,27 @@ impl State {
     pub(in crate::state) fn remove_orphaned_revoked_issuers(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        roots: &RootsState,
         listed: &[RevokedIssuer],
     ) {
-        let trusted = if self.cluster.supports(EXPOSURE) {
-            self.roots.trusted_roots(&self.cluster)
+        let trusted = if cluster.supports(EXPOSURE) {
+            roots.trusted_roots(cluster)
         } else {
-            self.roots.mesh().roots.keys().copied().collect()
+            roots.mesh().roots.keys().copied().collect()
         };
         let is_orphan = |revoked: &RevokedIssuer| {
             !trusted.contains(&revoked.root) && listed.iter().all(|other| other.issuer != revoked.issuer)
         };
 
-        if self.cluster.supports(COMPROMISE) && self.revocation.revoked_issuers.remove_where(is_orphan) {
+        if cluster.supports(COMPROMISE) && self.revoked_issuers.remove_where(is_orphan) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
 
     /// Returns the issuer certificates that this secondary has received from the primary.
     pub(in crate::state) fn replicated_issuers(&self) -> &[(KeyId, Der)] {
-        &self.revocation.replicated_issuers
+        &self.replicated_issuers
     }
 
     pub(in crate::state) fn replicate_issuer_certificates(
@@ -119,10 +123,10 @@ impl State {
         certificates: &[(KeyId, Der)],
     ) {
         // The primary sends none after deleting its last revocation, which this datacenter may still need.
-        let is_outdated = certificates.is_empty() && self.revocation.revoked_issuers.count() > 0;
+        let is_outdated = certificates.is_empty() && self.revoked_issuers.count() > 0;
 
-        if *self.revocation.replicated_issuers != certificates && !is_outdated {
-            self.revocation.replicated_issuers = Arc::new(certificates.to_vec());
+        if *self.replicated_issuers != certificates && !is_outdated {
+            self.replicated_issuers = Arc::new(certificates.to_vec());
             change.touch(WatchKey::RevokedIssuers);
         }
     }

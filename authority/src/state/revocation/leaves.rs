@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use super::RevocationState;
 use crate::{
     ca_config::LEAF_TTL_MAX,
     federation::Table,
@@ -11,39 +12,37 @@ use crate::{
     issuance::BACKDATING,
     outcome::{Rejection, WatchKey},
     revocation::{REASON_BYTES_MAX, REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX, Revocation, Revocations},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, check},
     time::Timestamp,
 };
 
-impl State {
+impl RevocationState {
     /// Returns the revoked leaf certificates.
-    pub const fn revocations(&self) -> &Revocations {
-        &self.revocation.revocations
+    pub const fn revoked_leaves(&self) -> &Revocations {
+        &self.revocations
     }
 
     /// Returns the revocations that this secondary has committed and that the primary has not replicated back yet.
     pub fn unforwarded_revocations(&self) -> impl Iterator<Item = &Arc<Revocation>> {
-        self.revocation
-            .unforwarded_revocations
-            .iter()
-            .filter_map(|serial| self.revocation.revocations.find_by_serial(serial))
+        self.unforwarded_revocations.iter().filter_map(|serial| self.revocations.find_by_serial(serial))
     }
 
     pub fn is_unforwarded(&self, serial: &Serial) -> bool {
-        self.revocation.unforwarded_revocations.contains(serial)
+        self.unforwarded_revocations.contains(serial)
     }
 
     /// Revokes one leaf in the primary. Returns the record if it is new or has changed.
     pub(in crate::state) fn add_revocation(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         serial: &Serial,
         until: Timestamp,
         reason: &str,
     ) -> Result<Option<Arc<Revocation>>, Rejection> {
-        self.cluster.require_primary("a revocation")?;
+        cluster.require_primary("a revocation")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
-        let found = self.revocation.revocations.find_by_serial(serial).cloned();
+        let found = self.revocations.find_by_serial(serial).cloned();
         if found.as_ref().is_some_and(|found| found.until >= until && found.reason == reason) {
             return Ok(None);
         }
@@ -57,9 +56,9 @@ impl State {
             return Err(check::invalid(format!("the expiration time {until} of certificate {serial}"), reason));
         }
         if found.is_none() {
-            check::has_capacity("revoked certificates", self.revocation.revocations.count(), REVOCATIONS_MAX)?;
+            check::has_capacity("revoked certificates", self.revocations.count(), REVOCATIONS_MAX)?;
         }
-        Ok(Some(self.put_revocation(change, serial, until, reason)))
+        Ok(Some(self.put_revocation(change, cluster, serial, until, reason)))
     }
 
     /// Revokes leaves. It skips those that have expired or are already revoked, so a batch can be sent again.
@@ -67,30 +66,25 @@ impl State {
     pub(in crate::state) fn add_revocations(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         all: &[Revocation],
     ) -> Result<Vec<Arc<Revocation>>, Rejection> {
         check::at_most("revocations in one command", all.len(), REVOCATIONS_PER_BATCH_MAX)?;
         all.iter().try_for_each(|it| check::text("the revocation reason", &it.reason, REASON_BYTES_MAX))?;
-        let new = all.iter().filter(|it| self.revocation.revocations.find_by_serial(&it.serial).is_none()).count();
+        let new = all.iter().filter(|it| self.revocations.find_by_serial(&it.serial).is_none()).count();
         if new > 0 {
-            check::has_capacity(
-                "revoked certificates",
-                self.revocation.revocations.count() + new - 1,
-                REVOCATIONS_MAX,
-            )?;
+            check::has_capacity("revoked certificates", self.revocations.count() + new - 1, REVOCATIONS_MAX)?;
         }
 
         let mut written = Vec::new();
         for Revocation { serial, until, reason, .. } in all {
             let until = change.now.plus(LEAF_TTL_MAX + BACKDATING).min(*until);
-            if until < change.ended_by
-                || self.revocation.revocations.find_by_serial(serial).is_some_and(|it| it.until >= until)
-            {
+            if until < change.ended_by || self.revocations.find_by_serial(serial).is_some_and(|it| it.until >= until) {
                 continue;
             }
-            written.push(self.put_revocation(change, serial, until, reason));
-            if self.cluster.primary().is_some() {
-                Arc::make_mut(&mut self.revocation.unforwarded_revocations).insert(*serial);
+            written.push(self.put_revocation(change, cluster, serial, until, reason));
+            if cluster.primary().is_some() {
+                Arc::make_mut(&mut self.unforwarded_revocations).insert(*serial);
             }
         }
         Ok(written)
@@ -98,17 +92,18 @@ impl State {
 
     /// Removes a revocation from the unforwarded ones, and returns whether it was one of them.
     fn stop_forwarding(&mut self, serial: &Serial) -> bool {
-        self.is_unforwarded(serial) && Arc::make_mut(&mut self.revocation.unforwarded_revocations).remove(serial)
+        self.is_unforwarded(serial) && Arc::make_mut(&mut self.unforwarded_revocations).remove(serial)
     }
 
     fn put_revocation(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         serial: &Serial,
         until: Timestamp,
         reason: &str,
     ) -> Arc<Revocation> {
-        let found = self.revocation.revocations.find_by_serial(serial).cloned();
+        let found = self.revocations.find_by_serial(serial).cloned();
         let (revision, now) = (change.revision(), change.now);
         let revocation = Revocation {
             serial: *serial,
@@ -119,7 +114,7 @@ impl State {
             created: found.as_ref().map_or(revision, |found| found.created),
             modified: revision,
         };
-        if self.cluster.primary().is_none() {
+        if cluster.primary().is_none() {
             change.record_for_replication(Table::Revocations, revocation.key().0);
         }
         self.store_revocation(change, revocation)
@@ -128,7 +123,7 @@ impl State {
     /// Drops expired revocations, and returns their serial numbers. This is not replicated, because each datacenter
     /// expires them according to its own cluster time.
     pub(in crate::state) fn expire_revocations(&mut self, change: &mut ApplyContext) -> Vec<Serial> {
-        let expired = self.revocation.revocations.expire(change.ended_by);
+        let expired = self.revocations.expire(change.ended_by);
 
         for serial in &expired {
             self.stop_forwarding(serial);
@@ -140,9 +135,8 @@ impl State {
     pub(in crate::state) fn check_replicated_revocations(&self, put: &[Revocation]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, revocations that have expired in the primary may still be
         // present here.
-        let new =
-            put.iter().filter(|revocation| self.revocation.revocations.find_by_key(revocation.key()).is_none()).count();
-        check::at_most("revoked certificates", self.revocation.revocations.count() + new, 2 * REVOCATIONS_MAX)?;
+        let new = put.iter().filter(|revocation| self.revocations.find_by_key(revocation.key()).is_none()).count();
+        check::at_most("revoked certificates", self.revocations.count() + new, 2 * REVOCATIONS_MAX)?;
         put.iter().try_for_each(|it| check::text("the revocation reason", &it.reason, REASON_BYTES_MAX))
     }
 
@@ -158,7 +152,7 @@ impl State {
             if heard.until < change.ended_by {
                 continue;
             }
-            let found = self.revocation.revocations.find_by_key(heard.key()).cloned();
+            let found = self.revocations.find_by_key(heard.key()).cloned();
             if self.is_unforwarded(&heard.serial) && found.as_ref().is_some_and(|own| own.until > heard.until) {
                 continue;
             }
@@ -181,7 +175,7 @@ impl State {
     fn store_revocation(&mut self, change: &mut ApplyContext, revocation: Revocation) -> Arc<Revocation> {
         let revocation = Arc::new(revocation);
 
-        self.revocation.revocations.put(revocation.clone());
+        self.revocations.put(revocation.clone());
         change.touch(WatchKey::Revocations);
         revocation
     }

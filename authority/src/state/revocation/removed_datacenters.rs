@@ -4,6 +4,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 use uuid::Uuid;
 
+use super::RevocationState;
 use crate::{
     exposure::{CROSS_SIGNATURES_MAX, REMOVED_DATACENTERS_MAX, RemovalDecision, RemovedDatacenter, SHARED_ISSUERS_MAX},
     id::KeyId,
@@ -12,35 +13,41 @@ use crate::{
     revocation::REASON_BYTES_MAX,
     root::ROOTS_MAX,
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, RootsState, check},
 };
 
-impl State {
+impl RevocationState {
     /// Returns a revoked datacenter that can sign under this root.
-    pub fn revoked_datacenter_under(&self, root: &KeyId) -> Option<&RemovedDatacenter> {
+    pub fn revoked_datacenter_under(&self, cluster: &ClusterState, root: &KeyId) -> Option<&RemovedDatacenter> {
         let is_revoked = |removed: &&RemovedDatacenter| matches!(removed.decision, RemovalDecision::Revoked(_));
-        let all = self.revocation.removed_datacenters.iter().filter(|_| self.cluster.primary().is_none());
+        let all = self.removed_datacenters.iter().filter(|_| cluster.primary().is_none());
         all.filter(is_revoked).find(|removed| removed.roots.contains(root))
     }
 
-    pub(in crate::state) fn push_removal(&mut self, change: &mut ApplyContext, removal: RemovedDatacenter) {
-        let mut all = self.unexpired_removals();
+    pub(in crate::state) fn push_removal(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        roots: &RootsState,
+        removal: RemovedDatacenter,
+    ) {
+        let mut all = self.unexpired_removals(cluster);
         if all.len() >= REMOVED_DATACENTERS_MAX {
             let is_open = |it: &RemovedDatacenter| {
-                it.decision != RemovalDecision::Dismissed && self.roots.is_still_trusted(&self.cluster, it)
+                it.decision != RemovalDecision::Dismissed && roots.is_still_trusted(cluster, it)
             };
             all.remove(all.iter().position(|it| !is_open(it)).unwrap_or_default());
         }
         all.push(removal);
-        self.revocation.removed_datacenters = Arc::new(all);
+        self.removed_datacenters = Arc::new(all);
         change.touch(WatchKey::RevokedIssuers);
     }
 
     /// Deletes the removal record of a cluster that has joined again. The response to a revocation continues, but no
     /// longer concerns that member.
     pub(in crate::state) fn forget_removal(&mut self, change: &mut ApplyContext, cluster: Uuid) {
-        if self.revocation.removed_datacenters.iter().any(|it| it.cluster == Some(cluster)) {
-            Arc::make_mut(&mut self.revocation.removed_datacenters).retain_mut(|it| {
+        if self.removed_datacenters.iter().any(|it| it.cluster == Some(cluster)) {
+            Arc::make_mut(&mut self.removed_datacenters).retain_mut(|it| {
                 it.cluster.take_if(|id| *id == cluster).is_none() || matches!(it.decision, RemovalDecision::Revoked(_))
             });
             change.touch(WatchKey::RevokedIssuers);
@@ -49,7 +56,7 @@ impl State {
 
     /// Returns the removed datacenters in the form that other datacenters receive.
     pub(in crate::state) fn shared_removals(&self) -> Vec<RemovedDatacenter> {
-        let mut all = self.revocation.removed_datacenters.to_vec();
+        let mut all = self.removed_datacenters.to_vec();
         for removed in &mut all {
             removed.issuers.sort_by_key(|issuer| Reverse(issuer.not_after));
             removed.issuers.truncate(SHARED_ISSUERS_MAX);
@@ -62,24 +69,24 @@ impl State {
             let own = self.find_removal(new);
             RemovedDatacenter { created: own.map_or(change.revision(), |own| own.created), ..new.clone() }
         };
-        self.revocation.removed_datacenters = Arc::new(all.iter().map(with_own_revision).collect());
+        self.removed_datacenters = Arc::new(all.iter().map(with_own_revision).collect());
     }
 
     /// Records a decision on every removed datacenter with this name, and returns their records. A revocation is final.
     pub(in crate::state) fn decide_removal(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         name: &Name,
         decision: &RemovalDecision,
     ) -> Result<Vec<RemovedDatacenter>, Rejection> {
-        self.cluster.require_primary("the list of datacenters")?;
-        let found = Vec::from_iter(self.unexpired_removals().into_iter().filter(|removed| removed.name == *name));
+        cluster.require_primary("the list of datacenters")?;
+        let found =
+            Vec::from_iter(self.unexpired_removals(cluster).into_iter().filter(|removed| removed.name == *name));
         if found.is_empty() {
             return Err(check::not_found(format!("the removed datacenter `{}`", Redacted::new(name.as_str()))));
         }
-        for removed in
-            Arc::make_mut(&mut self.revocation.removed_datacenters).iter_mut().filter(|removed| removed.name == *name)
-        {
+        for removed in Arc::make_mut(&mut self.removed_datacenters).iter_mut().filter(|removed| removed.name == *name) {
             if !matches!(removed.decision, RemovalDecision::Revoked(_)) {
                 removed.decision = decision.clone();
             }
@@ -90,14 +97,14 @@ impl State {
     }
 
     /// Returns the recorded removals whose issuers may not have expired yet, oldest first.
-    pub(in crate::state) fn unexpired_removals(&self) -> Vec<RemovedDatacenter> {
-        let cutoff = self.cluster.expiry_cutoff();
-        self.revocation.removed_datacenters.iter().filter(|removed| removed.until >= cutoff).cloned().collect()
+    pub(in crate::state) fn unexpired_removals(&self, cluster: &ClusterState) -> Vec<RemovedDatacenter> {
+        let cutoff = cluster.expiry_cutoff();
+        self.removed_datacenters.iter().filter(|removed| removed.until >= cutoff).cloned().collect()
     }
 
     /// Returns the own record of a removal that another datacenter has sent.
     pub(in crate::state) fn find_removal(&self, removal: &RemovedDatacenter) -> Option<&RemovedDatacenter> {
-        self.revocation.removed_datacenters.iter().find(|own| is_same_removal(own, removal))
+        self.removed_datacenters.iter().find(|own| is_same_removal(own, removal))
     }
 
     /// Stores the earlier removals when the datacenter is raised to feature level 4.
@@ -106,7 +113,7 @@ impl State {
         change: &mut ApplyContext,
         removals: Vec<RemovedDatacenter>,
     ) {
-        self.revocation.removed_datacenters = Arc::new(removals);
+        self.removed_datacenters = Arc::new(removals);
         change.touch(WatchKey::RevokedIssuers);
     }
 }

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use super::RevocationState;
 use crate::{
     acl::Token,
     federation::Table,
     id::KeyId,
     levels::TOMBSTONES,
     outcome::WatchKey,
-    state::{ApplyContext, State},
+    state::{ApplyContext, ClusterState, RootsState},
     tombstone::{NEVER, Tombstone, Tombstones, Withdrawn},
     trust::{FederatedBundle, JwtKey},
 };
@@ -33,35 +34,39 @@ impl From<&FederatedBundle> for Tombstone {
     }
 }
 
-impl State {
+impl RevocationState {
     pub const fn tombstones(&self) -> &Tombstones {
-        &self.revocation.tombstones
+        &self.tombstones
     }
 
     /// Returns whether any datacenter is known to have revoked this root.
     pub fn was_root_revoked(&self, root: &KeyId) -> bool {
-        self.revocation.tombstones.contains(&Withdrawn::Root(*root))
+        self.tombstones.contains(&Withdrawn::Root(*root))
     }
 
-    pub(in crate::state) fn count_revoked_roots(&self) -> u64 {
+    pub(in crate::state) fn count_revoked_roots(&self, roots: &RootsState) -> u64 {
         let is_removed_root =
-            |subject: &Withdrawn| matches!(subject, Withdrawn::Root(id) if self.roots.mesh().find(id).is_none());
-        self.revocation.tombstones.except_tokens().filter(|tombstone| is_removed_root(&tombstone.subject)).count()
-            as u64
+            |subject: &Withdrawn| matches!(subject, Withdrawn::Root(id) if roots.mesh().find(id).is_none());
+        self.tombstones.except_tokens().filter(|tombstone| is_removed_root(&tombstone.subject)).count() as u64
     }
 
     /// Returns `false` if the tombstone is already stored, has expired, or needs a higher feature level.
-    pub(in crate::state) fn insert_tombstone(&mut self, change: &mut ApplyContext, tombstone: Tombstone) -> bool {
+    pub(in crate::state) fn insert_tombstone(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        tombstone: Tombstone,
+    ) -> bool {
         let tombstone = Arc::new(tombstone);
-        if !self.cluster.supports(TOMBSTONES)
+        if !cluster.supports(TOMBSTONES)
             || tombstone.until < change.ended_by
-            || !self.revocation.tombstones.insert(tombstone.clone())
+            || !self.tombstones.insert(tombstone.clone())
         {
             return false;
         }
 
         change.touch(WatchKey::Tombstones);
-        if self.cluster.primary().is_none() {
+        if cluster.primary().is_none() {
             change.record_for_replication(Table::Revocations, tombstone.subject.key());
         }
 
@@ -73,6 +78,6 @@ impl State {
     }
 
     pub(in crate::state) fn expire_tombstones(&mut self, change: &ApplyContext) {
-        self.revocation.tombstones.expire(change.ended_by);
+        self.tombstones.expire(change.ended_by);
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     outcome::{Outcome, Rejection},
     root::{Ca, NewRoot, Root, RootPhase},
     rotation::{PendingActivation, Rotation, RotationCause, TaintedRoot},
-    state::{ApplyContext, ClusterState, IssuanceState, State, check},
+    state::{ApplyContext, ClusterState, IssuanceState, RevocationState, check},
     x509::public_key::names_itself_as_issuer,
 };
 
@@ -116,6 +116,45 @@ impl RootsState {
         Ok(true)
     }
 
+    /// Replaces the server CA's root with a new one and activates it immediately.
+    pub(in crate::state) fn replace_server_root(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        revocation: &RevocationState,
+        expected_active: &KeyId,
+        made: &NewRoot,
+    ) -> Result<Outcome, Rejection> {
+        let active = self.server.active().cloned().ok_or_else(|| check::not_found("an active server CA root"))?;
+        if active.made.id == made.id && active.made.certificate == made.certificate {
+            return Ok(Outcome::Done);
+        }
+        if active.made.id != *expected_active {
+            let (what, expected, found) = ("the server CA root".into(), Revision::default(), active.modified);
+            return Err(Rejection::Conflict { what, expected, found });
+        }
+        // A server CA expires only if the servers are down for years. A time jump is therefore expected just before an
+        // operator replaces an expired one.
+        let is_expired = cluster.supports(EXPIRED_SERVER_CA)
+            && active.made.not_after <= change.now
+            && !cluster.clock().is_too_far_ahead();
+        if cluster.clock().is_unreliable(change.now) && !is_expired {
+            let reason = "cluster time has jumped forward by more than a day, so other datacenters might not trust a root \
+                 created now; run `carrack clock status` to see whether the time is wrong and how to set it back, or \
+                 wait an hour if it is correct";
+            return Err(Rejection::WrongPhase { root: active.made.id, phase: "active".into(), reason: reason.into() });
+        }
+        self.add_prepared_root(change, cluster, Ca::Server, made)?;
+        let root = self.require_root(Ca::Server, &made.id)?;
+        self.switch_active_root(change, cluster, issuance, Ca::Server, &root, self.server.activation + 1);
+        // A compromised server could have installed a succession key of its own.
+        if revocation.has_own_compromised_server(cluster) {
+            self.discard_succession_key(change);
+        }
+        Ok(Outcome::Done)
+    }
+
     /// Checks that the current rotation allows a mesh CA root to be activated, independently of the proposer's own
     /// checks.
     fn check_rotation_activates(&self, root: &Root) -> Result<(), Rejection> {
@@ -161,50 +200,5 @@ impl RootsState {
                 );
             }
         }
-    }
-}
-
-impl State {
-    /// Replaces the server CA's root with a new one and activates it immediately.
-    pub(in crate::state) fn replace_server_root(
-        &mut self,
-        change: &mut ApplyContext,
-        expected_active: &KeyId,
-        made: &NewRoot,
-    ) -> Result<Outcome, Rejection> {
-        let active = self.roots.server.active().cloned().ok_or_else(|| check::not_found("an active server CA root"))?;
-        if active.made.id == made.id && active.made.certificate == made.certificate {
-            return Ok(Outcome::Done);
-        }
-        if active.made.id != *expected_active {
-            let (what, expected, found) = ("the server CA root".into(), Revision::default(), active.modified);
-            return Err(Rejection::Conflict { what, expected, found });
-        }
-        // A server CA expires only if the servers are down for years. A time jump is therefore expected just before an
-        // operator replaces an expired one.
-        let is_expired = self.cluster.supports(EXPIRED_SERVER_CA)
-            && active.made.not_after <= change.now
-            && !self.cluster.clock().is_too_far_ahead();
-        if self.cluster.clock().is_unreliable(change.now) && !is_expired {
-            let reason = "cluster time has jumped forward by more than a day, so other datacenters might not trust a root \
-                 created now; run `carrack clock status` to see whether the time is wrong and how to set it back, or \
-                 wait an hour if it is correct";
-            return Err(Rejection::WrongPhase { root: active.made.id, phase: "active".into(), reason: reason.into() });
-        }
-        self.roots.add_prepared_root(change, &self.cluster, Ca::Server, made)?;
-        let root = self.roots.require_root(Ca::Server, &made.id)?;
-        self.roots.switch_active_root(
-            change,
-            &self.cluster,
-            &self.issuance,
-            Ca::Server,
-            &root,
-            self.roots.server.activation + 1,
-        );
-        // A compromised server could have installed a succession key of its own.
-        if self.has_own_compromised_server() {
-            self.roots.discard_succession_key(change);
-        }
-        Ok(Outcome::Done)
     }
 }

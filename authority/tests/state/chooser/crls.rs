@@ -39,7 +39,7 @@ impl Chooser<'_> {
                 self.now.plus(DAY),
             )),
             6 => {
-                let subscriber = self.pick(state.crls().subscribers().after(None));
+                let subscriber = self.pick(state.revocation().crls().subscribers().after(None));
                 CrlCommand::Unsubscribe(subscriber.map_or(id, |subscriber| subscriber.id.clone()))
             }
             _ => CrlCommand::ReleaseIssuers(state.issuance().issuers().map(|issuer| issuer.id).collect()),
@@ -63,7 +63,13 @@ impl Chooser<'_> {
         self.spoil(&mut crl.number, &[0]);
         self.spoil(&mut crl.der, &[der("")]);
 
-        let serials = state.revocations().all().take(2).map(|revocation| (revocation.serial, Revision(0))).collect();
+        let serials = state
+            .revocation()
+            .revoked_leaves()
+            .all()
+            .take(2)
+            .map(|revocation| (revocation.serial, Revision(0)))
+            .collect();
         CrlCommand::Publish(Arc::new(CrlRecord {
             crl,
             issuer: None,

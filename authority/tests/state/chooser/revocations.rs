@@ -28,7 +28,7 @@ impl Chooser<'_> {
                 let datacenter = datacenter_name(self.of(&[state, peer]));
                 Command::ReportCompromise { datacenter, node: NodeId(self.below(5) as u64), reason }
             }
-            7..9 => match self.pick(state.compromised_servers()) {
+            7..9 => match self.pick(state.revocation().compromised_servers()) {
                 Some(server) => Command::CloseCompromise { datacenter: server.datacenter.clone(), node: server.node },
                 None => Command::CloseCompromise { datacenter: datacenter_name(peer), node: self.any_node(peer) },
             },

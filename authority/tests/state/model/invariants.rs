@@ -63,7 +63,8 @@ fn check_lookups(state: &State, records: &[&IssuanceRecord]) {
 
         let count = counts.entry(issuance.issuer).or_default();
         count.unexpired += 1;
-        count.unexpired_revoked += u64::from(state.revocations().find_by_serial(&issuance.serial).is_some());
+        count.unexpired_revoked +=
+            u64::from(state.revocation().revoked_leaves().find_by_serial(&issuance.serial).is_some());
         count.last_not_after = count.last_not_after.max(issuance.not_after);
 
         let key = (issuance.holder.clone(), issuance.identity.clone());
@@ -71,7 +72,8 @@ fn check_lookups(state: &State, records: &[&IssuanceRecord]) {
             Some(by) => assert!(by > record.sequence && by <= log.length()),
             None => {
                 count.current += 1;
-                count.revoked += u64::from(state.revocations().find_by_serial(&issuance.serial).is_some());
+                count.revoked +=
+                    u64::from(state.revocation().revoked_leaves().find_by_serial(&issuance.serial).is_some());
                 assert_eq!(current.insert(key, record.sequence), None, "two current leaves of one holder");
             }
         }
@@ -105,7 +107,7 @@ pub(super) fn check_name_reservations(state: &State, after: u64) {
         else {
             panic!("{} has DNS names", record.issuance.identity)
         };
-        if state.revocations().find_by_serial(&record.issuance.serial).is_some() {
+        if state.revocation().revoked_leaves().find_by_serial(&record.issuance.serial).is_some() {
             continue;
         }
 

@@ -216,8 +216,8 @@ fn is_progress(before: &State, after: &State) -> bool {
         ]
     };
 
-    let has_new_crl =
-        after.crls().modified_after(Revision(0)).count() > before.crls().modified_after(Revision(0)).count();
+    let has_new_crl = after.revocation().crls().modified_after(Revision(0)).count()
+        > before.revocation().crls().modified_after(Revision(0)).count();
     has_new_crl
         || obstacles(before)
             .into_iter()

@@ -46,7 +46,7 @@ impl WanService {
             return Err(Status::permission_denied("a secondary cannot revoke a certificate that the primary issued"));
         }
         // A compromised secondary must not be able to fill the table.
-        if state.revocations().count() + all.len() > REVOCATIONS_MAX - REVOKED_AT_ONCE_MAX {
+        if state.revocation().revoked_leaves().count() + all.len() > REVOCATIONS_MAX - REVOKED_AT_ONCE_MAX {
             return Err(Status::failed_precondition(
                 "the remaining revocations are reserved for the primary's operators",
             ));

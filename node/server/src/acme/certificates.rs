@@ -97,7 +97,7 @@ pub(super) async fn revoke(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
     }
     let reason = reason_name(fields.reason.unwrap_or(0))?;
     let bans_key = reason == KEY_COMPROMISE && !state.acme().is_compromised(facts.public_key.digest());
-    if !bans_key && state.revocations().find_by_serial(&facts.serial).is_some() {
+    if !bans_key && state.revocation().revoked_leaves().find_by_serial(&facts.serial).is_some() {
         return Err(ProblemType::AlreadyRevoked.with("the certificate is already revoked"));
     }
     request.commit(AcmeCommand::Revoke { serial: facts.serial, reason: format!("{reason} (ACME)") }).await?;
@@ -118,8 +118,8 @@ fn needs_replacement(state: &State, leaf: &Issuance) -> bool {
     let issuer =
         state.issuance().issuer(&leaf.issuer).filter(|issuer| state.roots().mesh().find(&issuer.root).is_some());
     issuer.is_none_or(|issuer| needs_early_renewal(state, issuer))
-        || state.revocations().find_by_serial(&leaf.serial).is_some()
-        || state.revoked_issuers().find(&leaf.issuer).is_some()
+        || state.revocation().revoked_leaves().find_by_serial(&leaf.serial).is_some()
+        || state.revocation().revoked_issuers().find(&leaf.issuer).is_some()
 }
 
 pub(super) async fn renewal_information(request: &AcmeRequest<'_>, id: &str) -> Result<AcmeResponse, Problem> {

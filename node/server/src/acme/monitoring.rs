@@ -65,7 +65,7 @@ pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
 fn exposed_leaves(state: &State) -> impl Iterator<Item = String> {
     let has_valid_leaf = |credential: &&Arc<AcmeCredential>| {
         let mut records = state.issuance().log().for_grant(&Grant::Token(credential.id));
-        records.any(|record| state.revocations().find_by_serial(&record.issuance.serial).is_none())
+        records.any(|record| state.revocation().revoked_leaves().find_by_serial(&record.issuance.serial).is_none())
     };
     let of_credentials = state.acme().deleted_credentials().filter(has_valid_leaf).take(NAMED_MAX).map(|it| {
         format!(

@@ -95,7 +95,7 @@ fn publish(told: &watch::Sender<Arc<SharedMessages>>, state: &State, context: &S
             *told = Arc::new(SharedMessages {
                 bundle,
                 is_leaving,
-                crls: state.crls().clone(),
+                crls: state.revocation().crls().clone(),
                 crl_revision: state.revisions().crl_revision(),
             });
         }
@@ -121,7 +121,7 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
         roots: state.roots().mesh().bundle().iter().map(bare).collect(),
         server_roots: state.roots().server_trust_anchors(),
         servers: state.cluster().members().filter(stays).map(|member| member.addresses.grpc.clone()).collect(),
-        revoked_issuers: state.revoked_issuers().clone(),
+        revoked_issuers: state.revocation().revoked_issuers().clone(),
         issuers: state.shared_issuer_certificates(),
         leaving: early_renewal_windows(state, context.renewals_per_second),
         deleted_namespaces: state.deleted_namespaces().filter_map(|name| Name::parse_namespace(name).ok()).collect(),

@@ -199,7 +199,9 @@ impl Topics {
                 let intentions = state.intentions().matching_destination(name).map(|intention| &**intention);
                 Told::Intentions(intentions_to_wire(intentions.filter(|intention| is_readable(*intention, *level))))
             }
-            Topic::Revoked => Told::Revoked(revoked_to_wire(state.revocations(), state.cluster().expiry_cutoff())),
+            Topic::Revoked => {
+                Told::Revoked(revoked_to_wire(state.revocation().revoked_leaves(), state.cluster().expiry_cutoff()))
+            }
         }
     }
 

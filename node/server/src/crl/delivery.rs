@@ -63,13 +63,18 @@ impl Task for DeliveryTask {
                 return Ok(Step::Acted);
             }
             let (datacenter, report) = (self.0.identity.datacenter.clone(), own_report(state, now, &absent));
-            if state.federation().datacenters().next().is_some() && state.crls().report_of(&datacenter) != Some(&report)
+            if state.federation().datacenters().next().is_some()
+                && state.revocation().crls().report_of(&datacenter) != Some(&report)
             {
                 let report = DatacenterCrlReport { datacenter, revision: Revision(state.index()), report };
                 commit(replica, Command::Crl(CrlCommand::Report(report.into()))).await?;
             }
             sleep(STEP_INTERVAL_MIN).await;
-            Ok(Step::Idle(if state.has_crl_subscribers() { POLL_INTERVAL } else { RECHECK_INTERVAL }))
+            Ok(Step::Idle(if state.revocation().has_crl_subscribers(state.cluster()) {
+                POLL_INTERVAL
+            } else {
+                RECHECK_INTERVAL
+            }))
         }
         .boxed()
     }

@@ -56,7 +56,7 @@ impl Task for ForwardRevocationsTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let state = &observed.state;
-            let batch = state.unforwarded_revocations().take(REVOCATIONS_PER_BATCH_MAX);
+            let batch = state.revocation().unforwarded_revocations().take(REVOCATIONS_PER_BATCH_MAX);
             let revocations = Vec::from_iter(batch.map(|revocation| revocation_to_wire(revocation)));
             let primary = state.cluster().primary().and_then(|name| state.federation().datacenter(name));
             let Some(primary) = primary.filter(|_| !revocations.is_empty()) else {
@@ -70,7 +70,7 @@ impl Task for ForwardRevocationsTask {
                 sent.map_err(|status| self.channels.handle_failure(&reached, &status))
             };
             sent.await.map(|_| Step::Idle(RESEND_DELAY)).map_err(|error| {
-                let count = counted(state.unforwarded_revocations().count() as u64, "certificate");
+                let count = counted(state.revocation().unforwarded_revocations().count() as u64, "certificate");
                 format!("other datacenters may still accept {count} that this datacenter has revoked: {error}").into()
             })
         }
@@ -115,7 +115,9 @@ impl LeafSelector {
             LeafOwner::Token(accessor) => log.for_grant(&Grant::Token(*accessor)).collect(),
         };
         records.retain(|record| record.issuance.not_after >= now && self.is_in_namespace(&record.issuance.identity));
-        records.sort_by_cached_key(|record| state.revocations().find_by_serial(&record.issuance.serial).is_some());
+        records.sort_by_cached_key(|record| {
+            state.revocation().revoked_leaves().find_by_serial(&record.issuance.serial).is_some()
+        });
         records.truncate(REVOKED_AT_ONCE_MAX);
         records.sort_by_key(|record| record.sequence);
         let leaves = records.into_iter().map(|record| &record.issuance);

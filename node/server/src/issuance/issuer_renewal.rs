@@ -322,7 +322,7 @@ impl OwnIssuerTask {
             // issuer was signed while the clocks were wrong.
             let is_valid = |issuer: &Issuer| issuer.not_before <= now && now <= issuer.not_after;
             let own = own.filter(|issuer| held.contains(&issuer.id) && is_valid(issuer));
-            let own = own.filter(|issuer| !state.crls().is_pending(&issuer.id));
+            let own = own.filter(|issuer| !state.revocation().crls().is_pending(&issuer.id));
             own.max_by_key(|issuer| issuer.created).map(|issuer| (root, issuer))
         });
         let Some((root, issuer)) = newest else {

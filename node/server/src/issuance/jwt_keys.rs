@@ -151,7 +151,7 @@ impl JwtKeys {
         let public_key = signer.public_key().clone();
         let id = public_key.id;
         let state = self.replica.state().state.clone();
-        if state.tombstones().contains(&Withdrawn::JwtKey(id)) {
+        if state.revocation().tombstones().contains(&Withdrawn::JwtKey(id)) {
             self.keys.discard_pending_jwt_key()?;
             return Err("the next JWT key was revoked before this server used it; the server generates another".into());
         }
@@ -163,7 +163,7 @@ impl JwtKeys {
             }
             None => {
                 // Below feature level 3, the state machine does not check whether this server may publish a JWT key.
-                state.check_may_publish_jwt_key(&self.datacenter, self.node)?;
+                state.revocation().check_may_publish_jwt_key(&self.datacenter, self.node)?;
                 let key = JwtKey::new(self.datacenter.clone(), self.node, public_key);
                 let proposed = self.replica.propose(Command::PublishJwtKey(Box::new(key)), deadline).await?;
                 proposed.outcome.into_result()?;

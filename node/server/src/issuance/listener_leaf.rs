@@ -132,5 +132,6 @@ impl ListenerLeafTask {
 /// Returns whether leaves from this issuer will stay trusted: its root is the active root, and it is not revoked.
 fn is_issuer_trusted(state: &State, issuer: &KeyId) -> bool {
     let root = state.issuance().issuer(issuer).and_then(|issuer| state.roots().mesh().find(&issuer.root));
-    root.is_some_and(|root| root.phase == RootPhase::Active) && state.revoked_issuers().find(issuer).is_none()
+    root.is_some_and(|root| root.phase == RootPhase::Active)
+        && state.revocation().revoked_issuers().find(issuer).is_none()
 }

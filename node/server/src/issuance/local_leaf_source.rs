@@ -90,7 +90,7 @@ impl LeafSource for LocalLeafSource {
         if leaf.service().is_some_and(|service| applied.state.is_namespace_deleted(service.namespace())) {
             return LeafTrust::Untrusted;
         }
-        let is_revoked = applied.state.revoked_issuers().find(&leaf.issuer).is_some();
+        let is_revoked = applied.state.revocation().revoked_issuers().find(&leaf.issuer).is_some();
         let root = applied
             .state
             .issuance()
@@ -106,7 +106,7 @@ impl LeafSource for LocalLeafSource {
     fn renew_within(&self, leaf: &CachedLeaf) -> Option<Duration> {
         let state = &self.0.replica.state().state;
         let renamed = leaf.service().and_then(|service| state.issuance().named_services().for_service(service));
-        let is_revoked = state.revocations().find_by_serial(&leaf.serial).is_some();
+        let is_revoked = state.revocation().revoked_leaves().find_by_serial(&leaf.serial).is_some();
         let window = early_renewal_window(state, &leaf.issuer, self.0.renewals_per_second);
         leaf.renew_within(is_revoked, renamed.map(|record| record.modified), window)
     }

@@ -418,7 +418,8 @@ pub fn halt_unknown_reason(state: &State, now: Timestamp, staleness_max: Option<
 
 /// Describes why a server has no issuer and what to do. The result completes the phrase "this server has ...".
 pub fn missing_issuer_reason(state: &State, node: NodeId) -> String {
-    if state.issuance().issuers().any(|issuer| issuer.node == node && state.crls().is_pending(&issuer.id)) {
+    if state.issuance().issuers().any(|issuer| issuer.node == node && state.revocation().crls().is_pending(&issuer.id))
+    {
         return "a new issuer, which waits until the CRL subscribers have loaded its CRL".into();
     }
     let what = "no valid issuer under the active root";

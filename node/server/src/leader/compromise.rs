@@ -53,7 +53,7 @@ impl Task for CompromiseTask {
         async move {
             let state = &observed.state;
             let mut failures = ItemFailures::default();
-            for server in state.compromised_servers() {
+            for server in state.revocation().compromised_servers() {
                 let result = self.advance(state, respond(state, server), Some(server), &server.reason).await;
                 let item = format!("server {} of {}", server.node, server.datacenter);
                 if failures.check(item, result) == Some(Step::Acted) {

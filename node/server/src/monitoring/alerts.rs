@@ -66,10 +66,12 @@ pub fn compromised_roots(context: &ServerContext, state: &State) -> Vec<RootAler
 
 fn root_problem(state: &State, root: &Root) -> Option<String> {
     let id = root.made.id;
-    let server = state.compromised_servers().find(|server| state.is_exposed(root, &server.datacenter, server.node));
+    let server =
+        state.revocation().compromised_servers().find(|server| state.is_exposed(root, &server.datacenter, server.node));
     let is_being_replaced =
         state.roots().rotation().is_some_and(|it| it.cause == RotationCause::Compromise && it.former == id);
-    let (tainted, datacenter) = (state.roots().tainted(&id), state.revoked_datacenter_under(&id));
+    let (tainted, datacenter) =
+        (state.roots().tainted(&id), state.revocation().revoked_datacenter_under(state.cluster(), &id));
     let what = match (server, tainted) {
         (Some(server), _) => {
             let name = server.name.as_ref().map_or_else(|| server.node.to_string(), Name::to_string);
@@ -78,7 +80,7 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
         _ if let Some(revoked) = datacenter => {
             format!("compromised root {id} (the revoked datacenter {} can sign under it)", revoked.name)
         }
-        _ if state.was_root_revoked(&id) => format!("root {id}, which another datacenter has revoked,"),
+        _ if state.revocation().was_root_revoked(&id) => format!("root {id}, which another datacenter has revoked,"),
         _ if is_being_replaced || tainted.is_some_and(|it| it.is_compromised) => format!("compromised root {id}"),
         _ if let Some(revoked) = state.roots().revoked_root_behind(state.cluster(), &id) => {
             return Some(cross_signer_problem(state, root, revoked));
@@ -255,14 +257,15 @@ pub fn stalled_rotation(context: &ServerContext, state: &State) -> Option<String
     let published_at = rotation.root.and_then(|id| state.roots().mesh().find(&id)).map(|root| root.phase_since);
     let progress_at = rotation.began_at.max(published_at.unwrap_or_default()).max(held_at);
     // A stolen issuer key stays usable while the rotation waits for a mesh.
-    let has_revoked_issuer = state.revoked_issuers().all().any(|revoked| revoked.root == rotation.former);
+    let has_revoked_issuer = state.revocation().revoked_issuers().all().any(|revoked| revoked.root == rotation.former);
     for blocker in next.waits.iter().filter(|_| has_revoked_issuer) {
         if let RotationBlocker::Mesh(mesh) = blocker {
             let wait = meshes::describe_wait(mesh);
             return Some(format!("root rotation {} replaces the root of a revoked issuer, but {wait}", rotation.id));
         }
     }
-    let is_compromise = rotation.cause == RotationCause::Compromise || state.compromised_servers().next().is_some();
+    let is_compromise =
+        rotation.cause == RotationCause::Compromise || state.revocation().compromised_servers().next().is_some();
     let reason = stall_reason(rotation, &next.waits, error, is_compromise, (progress_at, now))?;
     Some(format!("root rotation {} is stalled: {reason}", rotation.id))
 }

@@ -106,7 +106,11 @@ fn status(
         rotation_period: state.roots().rotation_period().map(format_go_duration),
         roots: state.roots().mesh().bundle().iter().map(|root| root_entry(state, root, now, &reports)).collect(),
         datacenters: datacenters(state, &reports, now),
-        compromised_servers: state.compromised_servers().map(|server| compromised_entry(state, server)).collect(),
+        compromised_servers: state
+            .revocation()
+            .compromised_servers()
+            .map(|server| compromised_entry(state, server))
+            .collect(),
         removed_datacenters: trusted_removed_datacenters(state)
             .map(|it| exposure::removed_datacenter_entry(&it))
             .collect(),

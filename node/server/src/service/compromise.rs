@@ -57,7 +57,7 @@ pub async fn revoke_server(
         ),
     })?;
     let server = RevocationTarget::find(state, datacenter.as_deref(), node)?;
-    let is_left = |id: &KeyId| state.revoked_issuers().find(id).is_none();
+    let is_left = |id: &KeyId| state.revocation().revoked_issuers().find(id).is_none();
     let (is_recorded, its_datacenter) = (state.cluster().supports(COMPROMISE), server.datacenter(state)?);
     if is_recorded {
         let (datacenter, reason) = (its_datacenter.clone(), reason.clone());
@@ -90,7 +90,8 @@ pub async fn revoke_server(
     };
     let issuers = issuers.iter().map(KeyId::to_string).collect();
     let now = session.server().replica.state();
-    let recorded = now.state.compromised_servers().find(|it| it.node == node && it.datacenter == its_datacenter);
+    let recorded =
+        now.state.revocation().compromised_servers().find(|it| it.node == node && it.datacenter == its_datacenter);
     let waits = recorded.and_then(|recorded| describe_compromise_wait(&now.state, recorded)).into_iter().collect();
     let warnings = [company_root_warning(state), emergency_warning(state, session.now())];
     let warnings = warnings.into_iter().flatten().filter(|_| is_exposed).collect();

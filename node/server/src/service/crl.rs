@@ -60,7 +60,12 @@ pub async fn subscribe<F: Future<Output = Result<u64, ServiceError>>>(
 
 /// Returns one page of this datacenter's subscribers.
 pub fn subscribers(state: &State, after: Option<&str>) -> Vec<CrlSubscriberEntry> {
-    let page = state.crls().subscribers().after(after.map(|id| SubscriberId(id.into()))).take(SUBSCRIBERS_PER_PAGE);
+    let page = state
+        .revocation()
+        .crls()
+        .subscribers()
+        .after(after.map(|id| SubscriberId(id.into())))
+        .take(SUBSCRIBERS_PER_PAGE);
     let entry = |subscriber: &Subscriber| CrlSubscriberEntry {
         id: subscriber.id.to_string(),
         is_current: subscriber.acknowledged >= state.revisions().crl_revision(),
@@ -81,10 +86,10 @@ pub fn enforcement(server: &ServerContext, state: &State, serials: &[Serial]) ->
         if issuer.is_some_and(|issuer| is_withdrawn(state, &issuer)) {
             result.withdrawn.push(serial.to_string());
             needed = needed.max(state.revisions().crl_revision());
-        } else if let Some(revision) = state.crls().listed_since(serial) {
+        } else if let Some(revision) = state.revocation().crls().listed_since(serial) {
             needed = needed.max(revision);
         } else {
-            let reason = issuer.map(|issuer| match state.revocations().find_by_serial(serial) {
+            let reason = issuer.map(|issuer| match state.revocation().revoked_leaves().find_by_serial(serial) {
                 Some(_) => unlisted_reason(state, &issuer),
                 None => "the issuing datacenter has no revocation for it".into(),
             });
@@ -92,13 +97,14 @@ pub fn enforcement(server: &ServerContext, state: &State, serials: &[Serial]) ->
             needed = Revision(u64::MAX);
         }
     }
-    let pending = SubscriberList::from_iter(state.crls().subscribers().behind(needed));
-    result.subscribers = state.crls().subscribers().count() as u64;
+    let pending = SubscriberList::from_iter(state.revocation().crls().subscribers().behind(needed));
+    result.subscribers = state.revocation().crls().subscribers().count() as u64;
     result.enforcing = result.subscribers - pending.count;
     result.pending = pending.named.iter().map(SubscriberId::to_string).collect();
     result.other_datacenters = Vec::from_iter(state.federation().datacenters().map(|other| CrlDatacenter {
         name: other.name.to_string(),
-        has_subscribers: state.subscribed_datacenters().any(|(name, _)| *name == other.name),
+        has_subscribers:
+            state.revocation().subscribed_datacenters(state.cluster()).any(|(name, _)| *name == other.name),
     }));
     result
 }
@@ -107,7 +113,7 @@ pub fn enforcement(server: &ServerContext, state: &State, serials: &[Serial]) ->
 fn unlisted_reason(state: &State, issuer: &KeyId) -> String {
     let cause = match state.issuance().issuer(issuer).and_then(|issuer| state.cluster().member(issuer.node)) {
         None => "the issuer's server has been removed".into(),
-        Some(_) if state.crls().find(issuer).is_some_and(|crl| crl.serials.len() >= CRL_ENTRIES_MAX) => {
+        Some(_) if state.revocation().crls().find(issuer).is_some_and(|crl| crl.serials.len() >= CRL_ENTRIES_MAX) => {
             format!("the CRL is full at {CRL_ENTRIES_MAX} entries")
         }
         Some(server) => format!("only server {} can sign that CRL, so check that it is running", server.name),
@@ -121,19 +127,20 @@ fn unlisted_reason(state: &State, issuer: &KeyId) -> String {
 /// Describes the revoked certificates that no CRL lists, and whose issuer this datacenter does not know.
 fn untraced_revocations(state: &State, now: Timestamp) -> Option<String> {
     // Any of them may belong to a revoked issuer, which the status reports until its root is replaced.
-    if state.revoked_issuers().all().any(|issuer| state.roots().mesh().find(&issuer.root).is_some()) {
+    if state.revocation().revoked_issuers().all().any(|issuer| state.roots().mesh().find(&issuer.root).is_some()) {
         return None;
     }
     let oldest_root = state.roots().mesh().bundle().iter().map(|root| root.created).min()?;
-    let reports =
-        Vec::from_iter(state.federation().datacenters().filter_map(|other| state.crls().report_of(&other.name)));
-    let mut untraced = state.revocations().all().filter(|it| {
+    let reports = Vec::from_iter(
+        state.federation().datacenters().filter_map(|other| state.revocation().crls().report_of(&other.name)),
+    );
+    let mut untraced = state.revocation().revoked_leaves().all().filter(|it| {
         let may_be_valid = oldest_root < it.created && now < it.until;
         let is_overdue = now.since(it.revoked_at) >= LATE_AFTER;
         may_be_valid
             && is_overdue
             && state.issuance().log().find(&it.serial).is_none()
-            && state.crls().listed_since(&it.serial).is_none()
+            && state.revocation().crls().listed_since(&it.serial).is_none()
             && !reports.iter().any(|report| report.withdrawn_serials.contains(&it.serial))
     });
     let first = untraced.next()?;
@@ -149,7 +156,7 @@ fn untraced_revocations(state: &State, now: Timestamp) -> Option<String> {
 
 /// Returns the warning for a compromise response that replaces the root.
 pub(super) fn emergency_warning(state: &State, now: Timestamp) -> Option<String> {
-    state.has_crl_subscribers().then(|| {
+    state.revocation().has_crl_subscribers(state.cluster()).then(|| {
         let late = late_subscribers(state, now).describe().map(|late| format!(" (already late: {late})"));
         format!(
             "the new root does not wait for the CRL subscribers, which reject new certificates until they have loaded \
@@ -160,21 +167,21 @@ pub(super) fn emergency_warning(state: &State, now: Timestamp) -> Option<String>
 }
 
 fn late_subscribers(state: &State, now: Timestamp) -> MissingDeliveries {
-    let remote = state.subscribed_datacenters().filter(|(_, report)| report.late.count > 0);
+    let remote = state.revocation().subscribed_datacenters(state.cluster()).filter(|(_, report)| report.late.count > 0);
     let remote = remote.map(|(name, report)| (name.clone(), report.late.clone())).collect();
-    MissingDeliveries { local: state.crls().late_subscribers(now), remote }
+    MissingDeliveries { local: state.revocation().crls().late_subscribers(now), remote }
 }
 
 /// Returns the problems that affect CRL subscribers.
 pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let mut problems = Vec::new();
-    if !state.has_crl_subscribers() {
+    if !state.revocation().has_crl_subscribers(state.cluster()) {
         return problems;
     }
-    if state.crls().is_started() {
+    if state.revocation().crls().is_started() {
         let text = gap(state).map(|gap| format!("the CRL subscribers may reject valid certificates: {gap}"));
         problems.extend(Code::CrlIncomplete.each(text));
-    } else if state.crls().subscribers().count() > 0 {
+    } else if state.revocation().crls().subscribers().count() > 0 {
         let text = start_gap(state).map(|gap| format!("new CRL subscribers get no CRLs yet: {gap}"));
         problems.extend(Code::CrlIncomplete.each(text));
     }

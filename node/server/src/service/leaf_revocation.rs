@@ -116,7 +116,8 @@ async fn commit_revocations(
     report: &mut LeafRevocations,
 ) -> Result<(), ServiceError> {
     let applied = session.server().replica.state();
-    let is_unrevoked = |leaf: &FoundLeaf| applied.state.revocations().find_by_serial(&leaf.serial).is_none();
+    let is_unrevoked =
+        |leaf: &FoundLeaf| applied.state.revocation().revoked_leaves().find_by_serial(&leaf.serial).is_none();
 
     // A search omits revoked leaves first, so a full result without any of them may have omitted unrevoked leaves.
     report.is_truncated |= leaves.len() == REVOKED_AT_ONCE_MAX && leaves.iter().all(is_unrevoked);

@@ -60,8 +60,11 @@ pub fn expiring_records_digest(state: &State, table: Table, reads: FeatureLevel,
     match table {
         Table::Tokens => add_tokens(&mut sum, state, reads, &|end| end.is_some_and(|end| end > after)),
         Table::Revocations => {
-            let revocations =
-                state.revocations().all().filter(|it| it.until > after && !state.is_unforwarded(&it.serial));
+            let revocations = state
+                .revocation()
+                .revoked_leaves()
+                .all()
+                .filter(|it| it.until > after && !state.revocation().is_unforwarded(&it.serial));
             revocations.for_each(|revocation| sum.add(&revocation_to_wire(revocation).encode_to_vec()));
         }
         Table::Ca | Table::Datacenters | Table::Policies | Table::Intentions | Table::RevokedIssuers => return None,

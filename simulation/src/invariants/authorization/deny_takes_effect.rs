@@ -213,8 +213,8 @@ impl AuthorizationState {
     fn from_state(state: &State) -> Self {
         Self {
             decisions: IntentionModel::from_state(state),
-            revoked: state.revocations().all().map(|revoked| (revoked.serial, revoked.until)).collect(),
-            has_revoked_issuers: state.revoked_issuers().count() > 0,
+            revoked: state.revocation().revoked_leaves().all().map(|revoked| (revoked.serial, revoked.until)).collect(),
+            has_revoked_issuers: state.revocation().revoked_issuers().count() > 0,
             tokens: state.acl().tokens().map(|token| token.accessor).collect(),
         }
     }

@@ -150,7 +150,8 @@ fn check_names_unused(
         };
         let Some(record) = before.issuance().log().after(sequence - 1).next() else { continue };
         let issuance = &record.issuance;
-        let is_used = issuance.not_after > now && before.revocations().find_by_serial(&issuance.serial).is_none();
+        let is_used =
+            issuance.not_after > now && before.revocation().revoked_leaves().find_by_serial(&issuance.serial).is_none();
         if let Some(other) = service_of(issuance).filter(|other| *other != service && is_used) {
             return Err(format!(
                 "DNS name {name} was assigned to {service} without force, although it is in a leaf for {other} that \

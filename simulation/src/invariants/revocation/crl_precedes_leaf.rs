@@ -80,7 +80,8 @@ pub(in crate::invariants) fn record_exemptions(
             issuer.is_exempt |= issuer.missed_subscribers && !must_wait;
         }
     }
-    let has_subscribers = before.has_crl_subscribers() || model.states.values().any(State::has_crl_subscribers);
+    let has_subscribers = before.revocation().has_crl_subscribers(before.cluster())
+        || model.states.values().any(|state| state.revocation().has_crl_subscribers(state.cluster()));
     let could_sign = |issuer: &Issuer| before.issuance().issuer(&issuer.id).is_some_and(|old| may_sign(before, old));
     for issuer in after.issuance().issuers().filter(|issuer| may_sign(after, issuer) && !could_sign(issuer)) {
         let history = model.issuers.get_mut(&issuer.id).expect("the model has every issuer of the entry");
@@ -96,9 +97,15 @@ pub(in crate::invariants) fn record_exemptions(
         };
         // A verifier that subscribes later must start with a complete set.
         history.is_exempt = is_detached || (is_exempt && has_subscribers);
-        let is_known = |other| before.subscribed_datacenters().any(|(name, _)| name.as_str() == datacenter_name(other));
+        let is_known = |other| {
+            before
+                .revocation()
+                .subscribed_datacenters(before.cluster())
+                .any(|(name, _)| name.as_str() == datacenter_name(other))
+        };
         let mut others = model.states.iter().filter(|(other, _)| **other != history.datacenter);
-        history.missed_subscribers = others.any(|(other, state)| state.crls().is_started() && !is_known(*other));
+        history.missed_subscribers =
+            others.any(|(other, state)| state.revocation().crls().is_started() && !is_known(*other));
         let text = format!("issuer {} under {} may sign; exempt: {}", issuer.id, issuer.root, history.is_exempt);
         shared.note(&applied.host, Kind::State, text);
         if is_enforced && is_under_active_root && !history.is_exempt {
@@ -108,12 +115,12 @@ pub(in crate::invariants) fn record_exemptions(
 }
 
 fn may_sign(state: &State, issuer: &Issuer) -> bool {
-    issuer.phase == IssuerPhase::Live && !state.crls().is_pending(&issuer.id)
+    issuer.phase == IssuerPhase::Live && !state.revocation().crls().is_pending(&issuer.id)
 }
 
 fn must_rotation_wait(state: &State, new: &Root, now: Timestamp) -> bool {
     let Some((rotation, old)) = state.roots().rotation().zip(state.roots().mesh().active()) else { return false };
-    let is_urgent = state.revoked_issuers().all().any(|revoked| revoked.root == old.made.id)
+    let is_urgent = state.revocation().revoked_issuers().all().any(|revoked| revoked.root == old.made.id)
         || state.roots().revoked_root_behind(state.cluster(), &old.made.id).is_some();
     let wait = if is_urgent { rotation.ack_timeout.min(HOUR) } else { rotation.ack_timeout };
     !state.is_emergency(rotation) && now < old.made.not_after && now < new.phase_since.plus(wait)

@@ -37,7 +37,7 @@ pub(crate) fn check(shared: &RunContext) -> Result<(), String> {
         let datacenter = shared.agents[host].datacenter;
         let state = book.crls.states.get(&datacenter).filter(|_| !book.takeover.detached.contains(&datacenter));
         // A datacenter refuses its first subscriber while an unreachable server's issuer has no CRL.
-        if let Some(state) = state.filter(|state| state.crls().is_started() || !verifier.crls.is_empty()) {
+        if let Some(state) = state.filter(|state| state.revocation().crls().is_started() || !verifier.crls.is_empty()) {
             check_verifier(shared, &book.crls, verifier, state).map_err(|text| format!("{host} {text}"))?;
         }
     }
@@ -57,7 +57,9 @@ fn check_verifier(shared: &RunContext, model: &CrlModel, verifier: &Verifier, st
         verifier.crls.get(&root).ok_or_else(|| format!("has no CRL of root {root}"))?;
         let listed = verifier.crls.get(&id).ok_or_else(|| format!("has no CRL of issuer {id}"))?;
         let is_due = |(issuer, not_after): &(KeyId, _)| *issuer == id && model.latest_time < *not_after;
-        for revoked in state.revocations().all().filter(|it| model.leaves.get(&it.serial).is_some_and(is_due)) {
+        for revoked in
+            state.revocation().revoked_leaves().all().filter(|it| model.leaves.get(&it.serial).is_some_and(is_due))
+        {
             if !listed.contains(&revoked.serial) {
                 return Err(format!("has a CRL of issuer {id} that omits the revoked leaf {}", revoked.serial));
             }
@@ -70,7 +72,7 @@ fn check_verifier(shared: &RunContext, model: &CrlModel, verifier: &Verifier, st
 /// Returns whether `signer` is a revoked issuer, a removed root, or an issuer under a removed root.
 fn is_withdrawn(model: &CrlModel, state: &State, signer: &KeyId) -> bool {
     let root = model.issuers.get(signer).map_or(signer, |issuer| &issuer.root);
-    state.revoked_issuers().find(signer).is_some()
+    state.revocation().revoked_issuers().find(signer).is_some()
         || (model.withdrawn.contains(root) && state.roots().mesh().find(root).is_none())
 }
 

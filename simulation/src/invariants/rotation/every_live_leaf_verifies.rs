@@ -63,8 +63,9 @@ fn check(context: &InvariantContext<'_>, leaf: &Leaf) {
     let now = context.shared.clock.now();
     let facts = CertificateFacts::read(leaf.certificate.as_bytes());
     // Skip revoked leaves, because carrack may prune their root from the trust bundle before they expire.
-    let is_revoked =
-        |serial| context.views.values().any(|view| view.state.revocations().find_by_serial(serial).is_some());
+    let is_revoked = |serial| {
+        context.views.values().any(|view| view.state.revocation().revoked_leaves().find_by_serial(serial).is_some())
+    };
     if facts.as_ref().is_ok_and(|facts| is_revoked(&facts.serial)) {
         return;
     }

@@ -70,9 +70,9 @@ fn is_exempt(state: &State, wait: Duration) -> bool {
     let (Some(rotation), Some(active)) = (state.roots().rotation(), state.roots().mesh().active()) else { return true };
     matches!(rotation.cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)
         || rotation.is_forced
-        || state.compromised_servers().next().is_some()
+        || state.revocation().compromised_servers().next().is_some()
         || state.roots().revoked_root_behind(state.cluster(), &active.made.id).is_some()
-        || state.revoked_issuers().all().any(|revoked| revoked.root == active.made.id)
+        || state.revocation().revoked_issuers().all().any(|revoked| revoked.root == active.made.id)
         || active.made.not_after < state.now().plus(wait * 2)
 }
 

@@ -47,8 +47,9 @@ impl Invariant for PruneAfterDependants {
         removed.retain(|root| applied.after.roots().mesh().find(&root.made.id).is_none());
         // A secondary also removes a root when it replicates the primary's revocation of it.
         removed.retain(|root| !context.shared.book().generations.is_removed_as_compromised(&root.made.id));
-        let is_revoked_leaf =
-            |serial: &Serial| self.newest.values().any(|it| it.revocations().find_by_serial(serial).is_some());
+        let is_revoked_leaf = |serial: &Serial| {
+            self.newest.values().any(|it| it.revocation().revoked_leaves().find_by_serial(serial).is_some())
+        };
         for root in removed.iter().filter(|root| !is_revoked(applied, &root.made.id)) {
             if let Some(text) = find_unexpired_leaf(context, &root.made.id, &is_revoked_leaf) {
                 context

@@ -110,7 +110,7 @@ async fn check_decision(worker: &mut AgentWorker, source: &str, destination: &st
         IntentionModel::from_state(&state).allows(source, destination, shared.scenario.mesh.allows_by_default);
     // While any issuer is revoked, the agent may deny a request without a client certificate, because it cannot tell
     // which issuer signed that certificate.
-    let lacks_certificate = !is_allowed && state.revoked_issuers().count() > 0;
+    let lacks_certificate = !is_allowed && state.revocation().revoked_issuers().count() > 0;
     match is_allowed == expected || lacks_certificate {
         true => Ok(()),
         false => Err(format!("authorizing {source} to {destination} returned {is_allowed}; expected {expected}")),

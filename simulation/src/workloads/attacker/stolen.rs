@@ -109,7 +109,7 @@ impl StolenMaterial {
         let (state, index) = (&applied.after, applied.index);
         let is_changed = |key| applied.before.modified(&key) != state.modified(&key);
         if is_changed(WatchKey::Revocations) {
-            state.revocations().all().for_each(|it| self.steal(Credential::Leaf(it.serial), index));
+            state.revocation().revoked_leaves().all().for_each(|it| self.steal(Credential::Leaf(it.serial), index));
         }
         let Some(own) = state.cluster().identity().filter(|_| datacenter == PRIMARY).map(|it| it.datacenter.clone())
         else {

@@ -51,7 +51,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<Text> {
         sleep(COMPLETION_POLL_INTERVAL).await;
         view.applied = request.local_view()?.applied;
     }
-    let body = encode_crls(view.state().crls().modified_after(Revision::default()));
+    let body = encode_crls(view.state().revocation().crls().modified_after(Revision::default()));
     Ok(ResponseBuilder::new("text/plain", body)
         .with_index(view.state().revisions().crl_revision().0)
         .with_freshness(view.freshness))
@@ -60,14 +60,15 @@ pub(crate) async fn read(request: RequestContext) -> Reply<Text> {
 /// `GET /v1/carrack/crl/changes`
 pub(crate) async fn changes(request: RequestContext) -> Reply<CrlChanges> {
     let changes = request.read(WatchKey::Crls, |view| {
-        let (state, trusted) = (view.state(), view.state().trusted_signers());
+        let (state, trusted) =
+            (view.state(), view.state().revocation().trusted_signers(view.state().cluster(), view.state().roots()));
         state.cluster().require(CRLS)?;
         check_not_on_hold(state)?;
         // A later index comes from log entries that a restore has lost.
         let known = Some(Revision(request.parameters.index)).filter(|known| *known <= state.revisions().crl_revision());
         Ok(CrlChanges {
             revision: state.revisions().crl_revision().0,
-            changed: state.crls().modified_after(known.unwrap_or_default()).map(entry).collect(),
+            changed: state.revocation().crls().modified_after(known.unwrap_or_default()).map(entry).collect(),
             roots: trusted.roots.iter().map(ToString::to_string).collect(),
             revoked_issuers: trusted.revoked_issuers.iter().map(ToString::to_string).collect(),
             expiry_cutoff: trusted.expiry_cutoff.to_string(),

@@ -51,7 +51,7 @@ fn entry(state: &State, record: &IssuanceRecord) -> LeafEntry {
         not_after: issuance.not_after.to_string(),
         sequence: record.sequence,
         superseded: record.superseded_by.is_some(),
-        revoked: state.revocations().find_by_serial(&issuance.serial).is_some(),
+        revoked: state.revocation().revoked_leaves().find_by_serial(&issuance.serial).is_some(),
     }
 }
 
@@ -60,7 +60,7 @@ pub(crate) async fn revocations(request: RequestContext) -> Reply<Vec<Revocation
     let after = request.parameters.text("after").map(serial).transpose()?.map(|serial| RevocationKey::new(&serial));
     request
         .read(WatchKey::Revocations, |view| {
-            let shown = view.state().revocations().after(after).take(LEAVES_PER_RESPONSE_MAX);
+            let shown = view.state().revocation().revoked_leaves().after(after).take(LEAVES_PER_RESPONSE_MAX);
             Ok(shown.map(|revoked| revocation(revoked)).collect::<Vec<_>>())
         })
         .await
@@ -83,8 +83,8 @@ pub(crate) async fn revocation_status(request: RequestContext) -> Reply<Revocati
         serial(number.ok_or_else(|| HttpError::BadRequest("the query parameter `serial` is missing".into()))?)?;
     let (view, index) = request.watched_any(&[WatchKey::Revocations, WatchKey::RevokedIssuers]).await?;
     let issuer = view.state().issuance().log().find(&serial).map(|record| record.issuance.issuer);
-    let revoked = view.state().revocations().find_by_serial(&serial).is_some()
-        || issuer.is_some_and(|issuer| view.state().revoked_issuers().find(&issuer).is_some());
+    let revoked = view.state().revocation().revoked_leaves().find_by_serial(&serial).is_some()
+        || issuer.is_some_and(|issuer| view.state().revocation().revoked_issuers().find(&issuer).is_some());
     let response = request.json(&RevocationStatus { serial_number: serial.to_string(), revoked })?;
     Ok(response.with_index(index).with_freshness(view.freshness))
 }

@@ -12,7 +12,7 @@ use crate::http::{error::HttpError, request::context::RequestContext, response::
 pub(crate) async fn revocations(request: RequestContext) -> Reply<Vec<RevokedIssuerEntry>> {
     request
         .read(WatchKey::RevokedIssuers, |view| {
-            let all = view.state().revoked_issuers().all();
+            let all = view.state().revocation().revoked_issuers().all();
             Ok(all.map(|revoked| entry(revoked)).collect::<Vec<_>>())
         })
         .await

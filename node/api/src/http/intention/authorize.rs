@@ -181,7 +181,7 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
     question.required_permissions().into_iter().try_for_each(|need| view.caller.require(need, view.state()))?;
     let state = view.state();
     crate::http::ca::roots::check_not_on_hold(state)?;
-    let revoked_issuers = state.revoked_issuers();
+    let revoked_issuers = state.revocation().revoked_issuers();
     let is_any_revoked = revoked_issuers.all().next().is_some();
     let roots = match &question.client {
         ClientId::Foreign(id) => partner_roots(state, id.trust_domain()),
@@ -195,7 +195,7 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
         default: request.api_state.context.default_policy,
         revocation: question
             .serial
-            .and_then(|serial| state.revocations().find_by_serial(&serial))
+            .and_then(|serial| state.revocation().revoked_leaves().find_by_serial(&serial))
             .map(|found| &**found),
         revoked_issuers,
         deleted_namespace: question.deleted_namespace(|name| state.is_namespace_deleted(name)),

@@ -152,7 +152,7 @@ pub async fn revoke_datacenter(
     let after = session.latest_state_after(index).await;
     let state = &after.state;
     let revoked = Vec::from_iter(trusted_removed_datacenters(state).filter(|removed| removed.name == name));
-    let is_revoked = |issuer: &&IssuerSummary| state.revoked_issuers().find(&issuer.id).is_some();
+    let is_revoked = |issuer: &&IssuerSummary| state.revocation().revoked_issuers().find(&issuer.id).is_some();
     Ok(DatacenterRevocationResponse {
         datacenter: name.to_string(),
         issuers: revoked.iter().flat_map(|it| &it.issuers).filter(is_revoked).map(|it| it.id.to_string()).collect(),
@@ -182,7 +182,7 @@ fn datacenter_name(text: &str) -> Result<Name, ServiceError> {
 /// no such issuer.
 pub fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
     let id = root.made.id;
-    state.revoked_issuers().all().find(|revoked| revoked.root == id)?;
+    state.revocation().revoked_issuers().all().find(|revoked| revoked.root == id)?;
     let revoke = format!("`carrack ca revoke --root {id} --force`");
     let is_being_replaced = state.roots().rotation().is_some_and(|rotation| rotation.former == id);
     let is_compromised = state.roots().tainted(&id).is_some_and(|tainted| tainted.is_compromised);

@@ -111,7 +111,7 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
         ("Agents", state.cluster().agents().count()),
         ("Datacenters", state.federation().datacenters().count() + 1),
         ("Certificates", state.issuance().log().after(0).count()),
-        ("Revocations", state.revocations().all().count()),
+        ("Revocations", state.revocation().revoked_leaves().all().count()),
         ("Tokens", acl.token_count()),
         ("Policies", acl.policy_count()),
         ("Roles", acl.roles().filter(|role| role.of_namespace.is_none()).count()),

@@ -46,7 +46,9 @@ pub(crate) async fn wait(request: RequestContext) -> Reply<ConfirmationResponse>
     let view = request.committed_view().await?;
     let deadline = Instant::now() + WAIT_MAX;
     // The primary can only confirm the revocations that it has received.
-    while subject == Subject::Leaves && request.local_view()?.state().unforwarded_revocations().next().is_some() {
+    while subject == Subject::Leaves
+        && request.local_view()?.state().revocation().unforwarded_revocations().next().is_some()
+    {
         if Instant::now() >= deadline {
             let text = "the primary has not received this datacenter's revocations; the leader keeps sending them";
             return Err(HttpError::Conflict(text.into()));
