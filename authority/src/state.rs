@@ -101,10 +101,10 @@ impl State {
 
     /// Updates the tables that are derived from the changes of a whole log entry.
     fn finish_entry(&mut self, change: &mut ApplyContext) {
-        self.restore_shadowed_tokens(change);
+        self.access.restore_shadowed_tokens(change, &self.cluster);
         self.revocation.publish_issuer_changes(change, &self.cluster);
         self.maintain_crls(change);
-        self.mark_exposed_acme_credentials();
+        self.access.mark_exposed_acme_credentials(&self.cluster, &self.revocation);
         self.release_hold_if_synced(change);
         self.roots.update_bundle_sequence(change, &self.cluster, &self.issuance);
 
@@ -141,6 +141,10 @@ impl State {
 
     pub const fn issuance(&self) -> &IssuanceState {
         &self.issuance
+    }
+
+    pub const fn access(&self) -> &AccessState {
+        &self.access
     }
 
     pub const fn revocation(&self) -> &RevocationState {

@@ -58,8 +58,10 @@ fn place_orders(cluster: &Cluster, credential: &Value, count: u32) {
 }
 
 fn count_records(figures: &mut Figures, column: &str, state: &State) {
-    let orders = state.acme().to_records().filter(|record| matches!(record, AcmeRecord::Order(_))).count();
-    for (row, count) in [("orders", orders), ("other ACME records", state.acme().to_records().count() - orders)] {
+    let orders = state.access().acme().to_records().filter(|record| matches!(record, AcmeRecord::Order(_))).count();
+    for (row, count) in
+        [("orders", orders), ("other ACME records", state.access().acme().to_records().count() - orders)]
+    {
         figures.add(column, row, u32::try_from(count).map_or(f64::INFINITY, f64::from));
     }
 }

@@ -63,7 +63,7 @@ async fn token(server: &Server, number: u128, ttl: Duration) -> anyhow::Result<A
     proposed.outcome.into_result()?;
     let applied = server.context().replica.wait_index(proposed.index, deadline).await;
     let applied = applied.ok_or_else(|| anyhow::anyhow!("the token was not applied here in time"))?;
-    let token = applied.state.acl().token(accessor, applied.state.now());
+    let token = applied.state.access().acl().token(accessor, applied.state.now());
     token.cloned().ok_or_else(|| anyhow::anyhow!("the token is missing or has expired"))
 }
 
@@ -117,7 +117,10 @@ async fn a_one_hour_clock_skew_affects_neither_tokens_nor_certificate_validity()
             assert_validity_period(&issue(place.running(), &token).await?, SystemClock.now());
         }
         let applied = server.context().replica.state();
-        assert!(applied.state.acl().token(token.accessor, applied.state.now()).is_some(), "the token expired early");
+        assert!(
+            applied.state.access().acl().token(token.accessor, applied.state.now()).is_some(),
+            "the token expired early"
+        );
         let off = applied.cluster_time().since(SystemClock.now()).max(SystemClock.now().since(applied.cluster_time()));
         assert!(off <= TOLERANCE, "cluster time differs from real time by {} s", off.as_secs());
         datacenter.nodes[wrong].clock.set_ahead(0);

@@ -24,7 +24,7 @@ async fn send(client: &Http, method: &str, path: &str) -> anyhow::Result<HttpRes
 async fn bootstrap_acls(primary: &Datacenter, secondary: &Datacenter) -> anyhow::Result<Http> {
     let created = send(&primary.nodes[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
     let replica = &secondary.nodes[0].running().context().replica;
-    until("the secondary knows the token", || replica.state().state.acl().token_count() == 1).await?;
+    until("the secondary knows the token", || replica.state().state.access().acl().token_count() == 1).await?;
     Ok(secondary.nodes[0].client().with_token(created["SecretID"].as_str().expect("the token has no SecretID")))
 }
 

@@ -37,7 +37,7 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
     let state = |datacenter: &Datacenter| datacenter.nodes[0].running().context().replica.state().state.clone();
     until("every datacenter to know the token and the others", || {
         let states = [&dc1, &dc2, &dc3].map(state);
-        states.iter().all(|it| it.acl().token_count() == 1 && it.federation().datacenters().count() == 2)
+        states.iter().all(|it| it.access().acl().token_count() == 1 && it.federation().datacenters().count() == 2)
             && states[0].federation().datacenters().all(|it| states[0].cluster().forwards_digests_to(it))
     })
     .await?;

@@ -284,8 +284,8 @@ impl Record for PolicyRecord {
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
-        let policy = state.acl().policy(PolicyId(key)).map(|policy| Self::Policy(Policy::clone(policy)));
-        let role = || state.acl().role(RoleId(key)).map(|role| Self::Role(Role::clone(role)));
+        let policy = state.access().acl().policy(PolicyId(key)).map(|policy| Self::Policy(Policy::clone(policy)));
+        let role = || state.access().acl().role(RoleId(key)).map(|role| Self::Role(Role::clone(role)));
         let names = || {
             state
                 .issuance()
@@ -301,9 +301,10 @@ impl Record for PolicyRecord {
     }
 
     fn after(state: &State, key: Option<Uuid>) -> impl Iterator<Item = (Uuid, Self)> {
-        let policies = state.acl().policies_after(key.map(PolicyId));
+        let policies = state.access().acl().policies_after(key.map(PolicyId));
         let policies = policies.map(|policy| (policy.id.0, Self::Policy(Policy::clone(policy))));
-        let roles = state.acl().roles_after(key.map(RoleId)).map(|role| (role.id.0, Self::Role(Role::clone(role))));
+        let roles =
+            state.access().acl().roles_after(key.map(RoleId)).map(|role| (role.id.0, Self::Role(Role::clone(role))));
         let names = state.issuance().named_services().after(key.map(ServiceNamesKey));
         let names = names.map(|it| (it.key().0, Self::Names(AssignedNames::clone(it))));
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
@@ -391,12 +392,12 @@ impl Record for Token {
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
-        let token = state.acl().token(AccessorId(key), Timestamp::EPOCH)?;
+        let token = state.access().acl().token(AccessorId(key), Timestamp::EPOCH)?;
         is_replicated(token).then(|| Self::clone(token))
     }
 
     fn after(state: &State, key: Option<Uuid>) -> impl Iterator<Item = (Uuid, Self)> {
-        let tokens = state.acl().tokens_after(key.map(AccessorId)).filter(|token| is_replicated(token));
+        let tokens = state.access().acl().tokens_after(key.map(AccessorId)).filter(|token| is_replicated(token));
         tokens.map(|token| (token.accessor.0, Self::clone(token)))
     }
 
@@ -416,11 +417,11 @@ impl Record for Intention {
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
-        state.intentions().find_by_key(IntentionKey(key)).map(|intention| Self::clone(intention))
+        state.access().intentions().find_by_key(IntentionKey(key)).map(|intention| Self::clone(intention))
     }
 
     fn after(state: &State, key: Option<Uuid>) -> impl Iterator<Item = (Uuid, Self)> {
-        let intentions = state.intentions().after(key.map(IntentionKey));
+        let intentions = state.access().intentions().after(key.map(IntentionKey));
         intentions.map(|intention| (intention.key().0, Self::clone(intention)))
     }
 

@@ -92,7 +92,7 @@ fn root_gap(state: &State, root: &Root) -> Option<CrlGap> {
 }
 
 fn has_consul_certificates(state: &State) -> bool {
-    state.roots().mesh().bundle().iter().any(|root| state.consul_dependency(root, state.now()).is_some())
+    state.roots().mesh().bundle().iter().any(|root| state.access().consul_dependency(root, state.now()).is_some())
 }
 
 fn may_sign(state: &State, issuer: &Issuer) -> bool {

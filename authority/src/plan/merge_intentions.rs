@@ -28,15 +28,15 @@ pub fn plan(state: &State) -> Option<DestinationMerge> {
     if state.cluster().primary().is_some() {
         return None;
     }
-    let names = state.intentions().with_several_spellings().next()?;
-    let age = |name: &&Party| state.intentions().for_destination(name).map(|row| row.created).min();
+    let names = state.access().intentions().with_several_spellings().next()?;
+    let age = |name: &&Party| state.access().intentions().for_destination(name).map(|row| row.created).min();
     let name = names.iter().min_by_key(age)?.clone();
     let others: Vec<Party> = names.into_iter().filter(|other| *other != name).collect();
-    let own = state.intentions().for_destination(&name);
+    let own = state.access().intentions().for_destination(&name);
     let mut merged: Vec<(Revision, Intention)> = own.map(|row| (row.modified, Intention::clone(row))).collect();
     let jwt = merged.first().and_then(|(_, row)| row.jwt.clone());
     let (mut changed, mut contradictions) = (Vec::new(), Vec::new());
-    for row in others.iter().flat_map(|other| state.intentions().for_destination(other)) {
+    for row in others.iter().flat_map(|other| state.access().intentions().for_destination(other)) {
         // The JWT requirement belongs to the destination. If the spellings have different requirements, one could allow
         // what the other denies, so deny.
         let effect = if row.jwt == jwt { row.effect.clone() } else { Effect::Action(Action::Deny) };

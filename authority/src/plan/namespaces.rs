@@ -6,7 +6,7 @@ use crate::{Command, State, time::Timestamp};
 /// changes. A secondary has nothing to do, because it replicates the primary's namespaces.
 pub fn plan(state: &State, now: Timestamp) -> (Vec<(&str, Command)>, Option<Timestamp>) {
     let (mut commands, mut look_again) = (Vec::new(), None::<Timestamp>);
-    for role in state.namespaces().filter(|_| state.cluster().primary().is_none()) {
+    for role in state.access().namespaces().filter(|_| state.cluster().primary().is_none()) {
         let Some(deletion) = role.of_namespace.as_ref().and_then(|of_namespace| of_namespace.deletion.as_ref()) else {
             continue;
         };

@@ -84,7 +84,9 @@ impl Planner<'_> {
     /// Returns whether a namespace is the same one in both states. A namespace that was deleted and created again may
     /// belong to another team.
     fn is_restored(&self, namespace: &str) -> bool {
-        let id = |state: &State| state.namespace(namespace).filter(|role| role.is_live_namespace()).map(|role| role.id);
+        let id = |state: &State| {
+            state.access().namespace(namespace).filter(|role| role.is_live_namespace()).map(|role| role.id)
+        };
         namespace == DEFAULT_NAMESPACE || (id(self.current).is_some() && id(self.current) == id(self.backup))
     }
 
@@ -111,13 +113,13 @@ impl Planner<'_> {
 
     fn side_effect(&self, change: &RestoreChange) -> Option<String> {
         let RestoreChange::DeleteAuthMethod(name) = change else { return None };
-        let count = self.current.acl().login_token_count(name);
+        let count = self.current.access().acl().login_token_count(name);
         (count > 0).then(|| format!("also deletes the tokens of its logins ({count})"))
     }
 
     fn policies(&mut self) {
         let [current, backup] = [self.current, self.backup].map(|state| {
-            let policies = state.acl().policies().map(|policy| &**policy);
+            let policies = state.access().acl().policies().map(|policy| &**policy);
             policies.filter(|policy| self.is_restored(policy.namespace())).collect::<Vec<_>>()
         });
         self.reconcile(current, backup.into_iter().cloned().collect());
@@ -125,7 +127,7 @@ impl Planner<'_> {
 
     fn roles(&mut self) {
         let [current, backup] = [self.current, self.backup].map(|state| {
-            let roles = state.acl().roles().map(|role| &**role).filter(|role| role.of_namespace.is_none());
+            let roles = state.access().acl().roles().map(|role| &**role).filter(|role| role.of_namespace.is_none());
             roles.filter(|role| self.is_restored(role.namespace())).collect::<Vec<_>>()
         });
         let wanted = backup.into_iter().map(|role| self.without_dangling_links(role)).collect();
@@ -134,9 +136,9 @@ impl Planner<'_> {
 
     /// Removes a changed role's links to records that were deleted before the backup, because a write rejects them.
     fn without_dangling_links(&self, saved: &Role) -> Role {
-        let (acl, mut role) = (self.backup.acl(), saved.clone());
-        if self.current.acl().role(role.id).is_none_or(|found| found.content() != role.content()) {
-            role.policies.retain(|id| self.backup.policy(*id).is_some());
+        let (acl, mut role) = (self.backup.access().acl(), saved.clone());
+        if self.current.access().acl().role(role.id).is_none_or(|found| found.content() != role.content()) {
+            role.policies.retain(|id| self.backup.access().policy(self.backup.cluster(), *id).is_some());
             role.of_namespace.iter_mut().for_each(|namespace| namespace.roles.retain(|id| acl.role(*id).is_some()));
         }
         role
@@ -144,9 +146,10 @@ impl Planner<'_> {
 
     fn namespaces(&mut self) {
         let (current, backup) = (self.current, self.backup);
-        let live = current.namespaces().chain(backup.namespaces()).filter(|role| role.is_live_namespace());
+        let live =
+            current.access().namespaces().chain(backup.access().namespaces()).filter(|role| role.is_live_namespace());
         for name in live.map(|role| role.namespace()).collect::<BTreeSet<&str>>() {
-            match (current.namespace(name), backup.namespace(name)) {
+            match (current.access().namespace(name), backup.access().namespace(name)) {
                 (Some(found), Some(saved)) if self.is_restored(name) => {
                     let wanted = self.without_dangling_links(saved);
                     if found.content() != wanted.content() {
@@ -155,7 +158,7 @@ impl Planner<'_> {
                         self.plan.changes.push(wanted.put());
                     }
                 }
-                _ if current.has_namespace(name) => {
+                _ if current.access().has_namespace(name) => {
                     self.skip("namespace", name.into(), "created after the backup; its contents are not changed");
                 }
                 _ => self.skip("namespace", name.into(), "deleted after the backup; its contents are not restored"),
@@ -167,7 +170,7 @@ impl Planner<'_> {
         let (current, backup) = (self.current, self.backup);
         let is_restored = |party: &Party| *party == Party::Everywhere || self.is_restored(party.namespace());
         let [found, saved] = [current, backup].map(|state| {
-            let all = state.intentions().all().map(|intention| &**intention);
+            let all = state.access().intentions().all().map(|intention| &**intention);
             all.filter(|it| is_restored(&it.destination) && is_restored(&it.source)).collect::<Vec<_>>()
         });
         let mut wanted = Vec::new();
@@ -176,7 +179,7 @@ impl Planner<'_> {
                 wanted.push(intention.clone());
                 continue;
             }
-            let found = current.intentions().find_by_key(intention.key());
+            let found = current.access().intentions().find_by_key(intention.key());
             if found.is_none_or(|found| found.content() != intention.content()) {
                 self.skip(Intention::KIND, intention.label(), "the source's trust domain is no longer federated");
             }
@@ -187,8 +190,8 @@ impl Planner<'_> {
         // The order goes last, because deleting a destination's last intention also deletes its order.
         let is_changed = !self.plan.changes.is_empty();
         for destination in destinations {
-            let order = backup.source_order(&destination);
-            if order != current.source_order(&destination) || (is_changed && !order.is_empty()) {
+            let order = backup.access().source_order(&destination);
+            if order != current.access().source_order(&destination) || (is_changed && !order.is_empty()) {
                 self.plan.changes.push(RestoreChange::SourceOrder(destination, order.into()));
             }
         }
@@ -223,7 +226,7 @@ impl Planner<'_> {
     }
 
     fn auth_methods(&mut self, adapt: AdaptAuthMethod<'_>) -> SpecialMethods {
-        let (current, backup) = (self.current.logins(), self.backup.logins());
+        let (current, backup) = (self.current.access().logins(), self.backup.access().logins());
         let (mut wanted, mut replaced, mut special) = (Vec::new(), Vec::new(), SpecialMethods::default());
         for saved in backup.methods() {
             let found = current.method(&saved.name).map(|found| &**found);
@@ -252,12 +255,12 @@ impl Planner<'_> {
     fn binding_rules(&mut self, special: &SpecialMethods) {
         let (current, backup) = (self.current, self.backup);
         let is_restored = |rule: &&BindingRule| {
-            let is_known = |name: &&str| current.namespace(name).or(backup.namespace(name)).is_some();
+            let is_known = |name: &&str| current.access().namespace(name).or(backup.access().namespace(name)).is_some();
             rule.namespace().filter(is_known).is_none_or(|name| self.is_restored(name))
                 && !special.skipped.contains(&rule.method)
         };
         let [mut found, saved] = [current, backup]
-            .map(|state| state.logins().rules().map(|rule| &**rule).filter(is_restored).collect::<Vec<_>>());
+            .map(|state| state.access().logins().rules().map(|rule| &**rule).filter(is_restored).collect::<Vec<_>>());
         found.retain(|rule| !special.replaced.contains(&rule.method));
         self.reconcile(found, saved.into_iter().cloned().collect());
     }

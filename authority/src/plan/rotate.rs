@@ -290,7 +290,7 @@ fn missing_local_prerequisites(state: &State, root: &Root, absent: &BTreeSet<Nod
             named: BTreeSet::from_iter(named).into_iter().take(NAMED_MAX).cloned().collect(),
         });
     }
-    let methods = state.pod_bundles_without(root);
+    let methods = state.access().pod_bundles_without(state.roots(), root);
     if !methods.is_empty() {
         lacks.push(LocalPrerequisite::PodBundles { methods });
     }

@@ -67,8 +67,8 @@ pub fn sealed_records(state: &State) -> impl Iterator<Item = SealedRecord> + '_ 
     let roots = roots
         .flat_map(|ca| state.roots().for_ca(ca).bundle().into_iter().map(move |root| SealedRecord::Root(ca, root)));
     let providers = state.roots().external_providers().cloned().map(SealedRecord::Provider);
-    let token_key = state.acl().secret_key().cloned().map(SealedRecord::TokenSecretKey);
-    let acme_key = state.acme().key().cloned().map(SealedRecord::AcmeKey);
+    let token_key = state.access().acl().secret_key().cloned().map(SealedRecord::TokenSecretKey);
+    let acme_key = state.access().acme().key().cloned().map(SealedRecord::AcmeKey);
     roots
         .chain(providers)
         .chain(state.roots().requested_root().cloned().map(SealedRecord::RequestedRoot))

@@ -61,7 +61,7 @@ impl State {
         self.cluster.check_level(command)?;
         if self.cluster.supports(NAMESPACE_LIMITS) {
             self.check_share(command)?;
-            self.check_default_roles(command)?;
+            self.access.check_default_roles(command)?;
         }
         match command {
             Command::Bootstrap(_) | Command::BootstrapSecondary { .. } => Err(Rejection::AlreadyBootstrapped),
@@ -117,17 +117,19 @@ impl State {
                 self.roots.put_requested_root(change, &self.cluster, *expected, requested)
             }
             Command::DeleteRequestedRoot { key } => Ok(self.roots.delete_requested_root(change, key)),
-            Command::BootstrapAcl { token, reset } => self.bootstrap_acl(change, token, *reset),
-            Command::PutToken { expected, token } => self.put_token(change, *expected, token),
-            Command::PutLoginToken { token, subject } => self.put_login_token(change, token, subject),
+            Command::BootstrapAcl { token, reset } => self.access.bootstrap_acl(change, &self.cluster, token, *reset),
+            Command::PutToken { expected, token } => self.access.put_token(change, &self.cluster, *expected, token),
+            Command::PutLoginToken { token, subject } => {
+                self.access.put_login_token(change, &self.cluster, token, subject)
+            }
             Command::PutAnnotated { expected, object } => self.put_annotated(change, *expected, object),
             Command::SetTokenSecretKey { expected, key } => {
-                self.set_token_secret_key(change, *expected, key.as_deref())
+                self.access.set_token_secret_key(change, &self.cluster, *expected, key.as_deref())
             }
             Command::Import(step) => self.import(change, step),
-            Command::DeleteToken { accessor } => self.delete_token(change, *accessor),
-            Command::PutPolicy { expected, policy } => self.put_policy(change, *expected, policy),
-            Command::DeletePolicy { policy } => self.delete_policy(change, *policy),
+            Command::DeleteToken { accessor } => self.access.delete_token(change, &self.cluster, *accessor),
+            Command::PutPolicy { expected, policy } => self.access.put_policy(change, &self.cluster, *expected, policy),
+            Command::DeletePolicy { policy } => self.access.delete_policy(change, &self.cluster, *policy),
             Command::CreateFederationToken(token) => self.create_federation_token(change, token),
             Command::AdmitDatacenter(admit) => self.admit_datacenter(change, admit),
             Command::AnnounceDatacenter(facts) => self.federation.announce_datacenter(change, &self.cluster, facts),
@@ -146,18 +148,29 @@ impl State {
             }
             Command::RevokeLeaf { serial, until, reason } => self.revoke_leaf(change, serial, *until, reason),
             Command::CreateAgentToken(token) => self.cluster.create_agent_token(change, token),
-            Command::CreateAgentTokenForNode(token, node) => self.create_agent_token_for_node(change, token, node),
+            Command::CreateAgentTokenForNode(token, node) => {
+                self.cluster.create_agent_token_for_node(change, &self.access, token, node)
+            }
             Command::AdmitAgent { secret, node, public_key } => {
                 self.cluster.admit_agent(change, secret, node, *public_key)
             }
             Command::RemoveAgent { node, expected } => self.remove_agent(change, node, *expected),
-            Command::PutIntention { expected, intention } => self.put_intention(change, *expected, intention),
-            Command::DeleteIntention { destination, source } => self.delete_intention(change, destination, source),
-            Command::PutServiceIntentions { expected, destination, intentions } => {
-                self.put_service_intentions(change, *expected, (destination, intentions))
+            Command::PutIntention { expected, intention } => {
+                self.access.put_intention(change, &self.cluster, &self.federation, *expected, intention)
             }
+            Command::DeleteIntention { destination, source } => {
+                self.access.delete_intention(change, &self.cluster, destination, source)
+            }
+            Command::PutServiceIntentions { expected, destination, intentions } => self.access.put_service_intentions(
+                change,
+                &self.cluster,
+                &self.federation,
+                &self.revisions,
+                *expected,
+                (destination, intentions),
+            ),
             Command::DeleteServiceIntentions { expected, destination } => {
-                self.delete_service_intentions(change, *expected, destination)
+                self.access.delete_service_intentions(change, &self.cluster, &self.revisions, *expected, destination)
             }
             Command::RevokeIssuer { issuer, reason, is_forced } => {
                 self.revoke_issuer(change, issuer, reason, *is_forced)
@@ -191,7 +204,7 @@ impl State {
                 check::proposed_by_self(*node, proposer)?;
                 self.roots.acknowledge_bundle(change, &self.cluster, &self.revisions, *node, *bundle, lagging)
             }
-            Command::RecordPodBundle(bundle) => self.record_pod_bundle(change, bundle),
+            Command::RecordPodBundle(bundle) => self.access.record_pod_bundle(change, bundle),
             Command::RecordClocks { ahead } => Ok(self.cluster.record_clocks(change, *ahead)),
             Command::SetTimeBack { clocks } => self.set_time_back(change, *clocks),
             Command::DeleteUnusedToken { secret } => self.delete_unused_token(change, secret),
@@ -212,11 +225,15 @@ impl State {
             Command::CloseCompromise { datacenter, node } => self.close_compromise(change, datacenter, *node),
             Command::CreateJoinTokenBy { token, maker } => self.cluster.create_join_token_by(change, token, *maker),
             Command::PutRole { expected, role } => self.put_role(change, *expected, role),
-            Command::DeleteRole { role } => self.delete_role(change, *role),
-            Command::PutAuthMethod { expected, method } => self.put_auth_method(change, *expected, method),
+            Command::DeleteRole { role } => self.access.delete_role(change, &self.cluster, *role),
+            Command::PutAuthMethod { expected, method } => {
+                self.access.put_auth_method(change, &self.cluster, *expected, method)
+            }
             Command::DeleteAuthMethod { name } => self.delete_auth_method(change, name),
-            Command::PutBindingRule { expected, rule } => self.put_binding_rule(change, *expected, rule),
-            Command::DeleteBindingRule { id } => Ok(self.delete_binding_rule(change, id)),
+            Command::PutBindingRule { expected, rule } => {
+                self.access.put_binding_rule(change, &self.cluster, *expected, rule)
+            }
+            Command::DeleteBindingRule { id } => Ok(self.access.delete_binding_rule(change, &self.cluster, id)),
             Command::DescribeCaConfig { expected, keys } => {
                 self.roots.describe_ca_config(&self.cluster, *expected, keys)
             }
@@ -234,7 +251,7 @@ impl State {
             Command::DeleteFederatedBundle { trust_domain } => {
                 self.federation.delete_federated_bundle(change, &self.cluster, trust_domain)
             }
-            Command::NoteFlows(seen) => self.record_flows(change, seen),
+            Command::NoteFlows(seen) => self.access.record_flows(change, &self.cluster, seen),
             Command::AnnounceRefreshHint { host, refresh_hint } => {
                 self.roots.announce_refresh_hint(change, &self.cluster, &self.federation, proposer, host, *refresh_hint)
             }
@@ -274,8 +291,10 @@ impl State {
                 .revocation
                 .decide_removal(change, &self.cluster, name, &RemovalDecision::Dismissed)
                 .map(|_| Outcome::Done),
-            Command::RecordLogin(login) => self.record_login(change, login),
-            Command::ExtendLogins { evaluated, admitted } => Ok(self.extend_logins(change, *evaluated, admitted)),
+            Command::RecordLogin(login) => self.access.record_login(change, &self.cluster, login),
+            Command::ExtendLogins { evaluated, admitted } => {
+                Ok(self.access.extend_logins(change, &self.cluster, &self.roots, &self.revisions, *evaluated, admitted))
+            }
         }
     }
 }

@@ -28,7 +28,7 @@ impl Differences {
     }
 
     fn acme(&mut self, both: [&State; 2]) {
-        let both = both.map(|it| it.acme());
+        let both = both.map(|it| it.access.acme());
         self.value(both.map(|it| it.key.clone()), |it| StateRecord::Acme(AcmeRecord::Key(it)));
         self.table(both.map(|it| &it.credentials), |it| StateRecord::Acme(AcmeRecord::Credential(it)));
         // The record of a deleted credential stands for its accounts, of which there can be thousands.

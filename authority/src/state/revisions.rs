@@ -3,7 +3,7 @@
 
 use imbl::OrdMap;
 
-use super::{ApplyContext, ClusterState, State, apply_context::ChangedDestination};
+use super::{AccessState, ApplyContext, ClusterState, apply_context::ChangedDestination};
 use crate::{
     federation::{ChangeHistory, Table, table_keys},
     id::Revision,
@@ -89,6 +89,15 @@ impl Revisions {
         own.unwrap_or_else(|| self.modified.get(&WatchKey::IntentionsGone).copied().unwrap_or_default())
     }
 
+    /// Rebuilds the revisions of destinations whose names contain uppercase letters. Snapshots do not store them.
+    pub(super) fn rebuild_uppercase_revisions(&mut self, access: &AccessState) {
+        for destination in access.intentions().with_capitals() {
+            let modified = self.modified_under_name(&WatchKey::for_exact_destination(destination));
+            let noted = self.modified_in_capitals.entry(WatchKey::for_destination(destination)).or_default();
+            *noted = modified.max(*noted);
+        }
+    }
+
     /// Returns the revision of the last log entry that changed a table, or `None` if no entry has changed it.
     pub(super) fn last_change(&self, key: &WatchKey) -> Option<Revision> {
         self.modified.get(key).copied()
@@ -152,17 +161,6 @@ impl Revisions {
             if let Some(history) = self.histories.for_table_mut(table) {
                 history.set_forgotten(change.revision());
             }
-        }
-    }
-}
-
-impl State {
-    /// Rebuilds the revisions of destinations whose names contain uppercase letters. Snapshots do not store them.
-    pub(super) fn rebuild_uppercase_revisions(&mut self) {
-        for destination in self.intentions().clone().with_capitals() {
-            let modified = self.revisions.modified_under_name(&WatchKey::for_exact_destination(destination));
-            let noted = self.revisions.modified_in_capitals.entry(WatchKey::for_destination(destination)).or_default();
-            *noted = modified.max(*noted);
         }
     }
 }

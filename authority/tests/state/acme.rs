@@ -61,7 +61,7 @@ fn create_order(number: usize, account: usize) -> Command {
 }
 
 fn finalization(state: &State, order: usize, number: u64) -> Finalization {
-    let slot = state.acme().order(id(order)).unwrap().slot().into();
+    let slot = state.access().acme().order(id(order)).unwrap().slot().into();
     let (grant, keeper) = (Arc::new(Grant::Token(accessor(CREDENTIAL))), Keeper::Login(accessor(CREDENTIAL)));
     let issuance =
         Issuance { grant, holder: Arc::new(Holder { keeper, slot }), ..issuance(number, "web", state.now()) };
@@ -110,15 +110,18 @@ fn an_order_gets_one_certificate_and_is_removed_by_age_by_count_and_with_its_tok
     assert_eq!(finalize(&mut state, retry), Outcome::Recorded { sequence: 1 });
     assert!(matches!(finalize(&mut state, second), Outcome::Rejected(_)));
     (2..=ORDERS_PER_ACCOUNT_MAX + 1).for_each(|number| done(&mut state, create_order(number, 0)));
-    assert!(state.acme().order(id(1)).is_none() && state.acme().orders_of(id(0)).count() == ORDERS_PER_ACCOUNT_MAX);
+    assert!(
+        state.access().acme().order(id(1)).is_none()
+            && state.access().acme().orders_of(id(0)).count() == ORDERS_PER_ACCOUNT_MAX
+    );
     assert!(State::from_records(state.to_records()).unwrap().to_records().eq(state.to_records()));
 
     let mut deleted = state.clone();
     done(&mut deleted, Command::DeleteToken { accessor: accessor(CREDENTIAL) });
-    assert!(matches!(Vec::from_iter(deleted.acme().to_records())[..], [AcmeRecord::Key(_)]));
+    assert!(matches!(Vec::from_iter(deleted.access().acme().to_records())[..], [AcmeRecord::Key(_)]));
     assert!(matches!(finalize(&mut deleted, finalization(&state, 2, 2)), Outcome::Rejected(_)));
     advance(&mut state, ORDER_TTL);
-    assert!(!state.acme().to_records().any(|record| matches!(record, AcmeRecord::Order(_))));
+    assert!(!state.access().acme().to_records().any(|record| matches!(record, AcmeRecord::Order(_))));
 }
 
 #[test]
@@ -130,7 +133,10 @@ fn a_full_credential_evicts_its_longest_idle_account_without_a_leaf() {
     advance(&mut state, ORDER_TTL);
     done(&mut state, create_order(2, 1));
     done(&mut state, create_account(20_000));
-    assert_eq!([0, 1, 2, 3].map(|number| state.acme().account(id(number)).is_some()), [true, true, false, true]);
+    assert_eq!(
+        [0, 1, 2, 3].map(|number| state.access().acme().account(id(number)).is_some()),
+        [true, true, false, true]
+    );
 }
 
 #[test]
@@ -147,7 +153,10 @@ fn a_credentials_revocations_have_a_quota_and_an_operator_can_still_ban_a_key() 
         Command::RevokeLeaf { serial: serial(last as u64), until: START.plus(DAY), reason: "Key compromise".into() },
     );
     advance(&mut state, DAY + HOUR);
-    assert_eq!([1, last].map(|number| state.acme().is_compromised(digest(&format!("key {number}")))), [false, true]);
+    assert_eq!(
+        [1, last].map(|number| state.access().acme().is_compromised(digest(&format!("key {number}")))),
+        [false, true]
+    );
     done(&mut state, create_order(last + 1, 0));
     let mut renewal = finalization(&state, last + 1, 5000);
     renewal.issuance.public_key = digest(&format!("key {last}"));
@@ -164,7 +173,7 @@ fn credentials_from_before_and_during_a_compromise_are_exposed() {
         propose(&mut state, START, Command::AdmitServer(Box::new(server))),
         Outcome::Admitted { node: NodeId(2) }
     );
-    let exposed = |state: &State| Vec::from_iter(state.acme().credentials().map(|it| it.is_exposed));
+    let exposed = |state: &State| Vec::from_iter(state.access().acme().credentials().map(|it| it.is_exposed));
     assert_eq!(exposed(&state), [false]);
     done(&mut state, Command::ReportCompromise { datacenter: name("dc1"), node: NodeId(2), reason: "stolen".into() });
     done(&mut state, create_credential(CREDENTIAL + 1));
@@ -173,7 +182,7 @@ fn credentials_from_before_and_during_a_compromise_are_exposed() {
     obtain(&mut state, 1);
     done(&mut state, Command::DeleteToken { accessor: accessor(CREDENTIAL) });
     let mut state = State::from_records(state.to_records()).unwrap();
-    assert_eq!(Vec::from_iter(state.acme().deleted_credentials().map(|it| it.id)), [accessor(CREDENTIAL)]);
+    assert_eq!(Vec::from_iter(state.access().acme().deleted_credentials().map(|it| it.id)), [accessor(CREDENTIAL)]);
     advance(&mut state, 4 * DAY);
-    assert_eq!(state.acme().deleted_credentials().count(), 0, "the credential's last leaf has expired");
+    assert_eq!(state.access().acme().deleted_credentials().count(), 0, "the credential's last leaf has expired");
 }

@@ -60,7 +60,7 @@ fn is_bookkeeping(record: &StateRecord, transition: &Transition) -> bool {
         }
         // The deletion of a credential stands for the deletion of its accounts.
         StateRecord::Acme(AcmeRecord::Account(account)) => {
-            transition.after.acme().credential(account.credential).is_none()
+            transition.after.access().acme().credential(account.credential).is_none()
         }
         _ => {
             let text = format!("{record:?}");
@@ -86,26 +86,26 @@ fn a_login_identity_survives_snapshots_and_is_removed_with_its_token() {
     let (state, token, outcome) = log_in(FeatureLevel::SUPPORTED, "alice");
     assert_eq!(outcome, Outcome::Done);
     let state = State::from_records(state.to_records()).unwrap();
-    assert_eq!(state.acl().login_subject(token.accessor), Some("alice"));
+    assert_eq!(state.access().acl().login_subject(token.accessor), Some("alice"));
     for command in
         [Command::DeleteToken { accessor: token.accessor }, Command::DeleteAuthMethod { name: name("platform") }]
     {
         let mut state = state.clone();
         assert_eq!(propose(&mut state, START, command), Outcome::Done);
-        assert_eq!(state.acl().login_subject(token.accessor), None);
+        assert_eq!(state.access().acl().login_subject(token.accessor), None);
     }
     // Time advances in small steps, because nothing expires directly after a jump of the clock.
     let mut state = state;
     for minutes in 1..=90 {
         state.apply(state.index() + 1, &Entry { stamp: START.plus(HOUR / 60 * minutes), proposals: Vec::new() });
     }
-    assert_eq!(state.acl().login_subject(token.accessor), None);
+    assert_eq!(state.access().acl().login_subject(token.accessor), None);
 }
 
 #[test]
 fn a_login_identity_is_bounded_and_needs_feature_level_3() {
     for (level, subject) in [(FeatureLevel(2), "alice".to_owned()), (FeatureLevel::SUPPORTED, "a".repeat(5000))] {
         let (state, token, outcome) = log_in(level, &subject);
-        assert!(matches!(outcome, Outcome::Rejected(_)) && state.acl().token(token.accessor, START).is_none());
+        assert!(matches!(outcome, Outcome::Rejected(_)) && state.access().acl().token(token.accessor, START).is_none());
     }
 }

@@ -173,7 +173,7 @@ fn a_herd_of_tokens_that_ends_at_once_allows_nothing_before_it_is_forgotten() {
     assert!(
         applied.outcomes.iter().all(|outcome| matches!(outcome, Outcome::Rejected(Rejection::GrantRefused { .. })))
     );
-    assert!(state.acl().token_count() > 5000);
+    assert!(state.access().acl().token_count() > 5000);
     (0..2).for_each(|_| drop(propose(&mut state, end, Command::SetHalt { halted: false })));
-    assert_eq!(state.acl().token_count(), 1);
+    assert_eq!(state.access().acl().token_count(), 1);
 }

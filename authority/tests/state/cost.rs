@@ -82,14 +82,14 @@ fn a_new_intention_copies_few_of_the_10_000_sources_of_its_destination() {
     };
     let mut snapshot = issuing();
     (0..SOURCES).for_each(|number| put(&mut snapshot, &format!("service-{number}")));
-    let rows: Vec<_> = snapshot.intentions().for_destination(&party("db")).collect();
+    let rows: Vec<_> = snapshot.access().intentions().for_destination(&party("db")).collect();
     let references: Vec<usize> = rows.iter().map(|row| Arc::strong_count(row)).collect();
 
     let mut state = snapshot.clone();
     put(&mut state, "new");
     // Copying a map node adds a reference to each of its rows. Rewriting a row allocates a new one.
     let copies = rows.iter().zip(references).filter(|(row, before)| {
-        let current = state.intentions().exact(&row.destination, &row.source).unwrap();
+        let current = state.access().intentions().exact(&row.destination, &row.source).unwrap();
         Arc::strong_count(row) != *before || !Arc::ptr_eq(row, current)
     });
     let copies = copies.count();

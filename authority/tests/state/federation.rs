@@ -111,20 +111,24 @@ fn bare_intention(intention: &Intention) -> Intention {
 
 pub(crate) fn expect_equal(primary: &State, secondary: &State) {
     let tokens = |state: &State| {
-        let tokens = state.acl().tokens().filter(|token| !token.is_local);
+        let tokens = state.access().acl().tokens().filter(|token| !token.is_local);
         tokens.map(|token| bare(token)).collect::<Vec<_>>()
     };
     // Behind a local token that of the primary waits.
     let (hidden, shown): (Vec<_>, Vec<_>) =
-        tokens(primary).into_iter().partition(|token| secondary.shadowing_local_token(token).is_some());
+        tokens(primary).into_iter().partition(|token| secondary.access().shadowing_local_token(token).is_some());
     assert_eq!(shown, tokens(secondary));
-    assert_eq!(hidden, secondary.shadowed_tokens().map(|token| bare(token)).collect::<Vec<_>>());
-    let policies = |state: &State| state.acl().policies().map(|policy| bare_policy(policy)).collect::<Vec<_>>();
+    assert_eq!(
+        hidden,
+        secondary.access().shadowed_tokens(secondary.cluster()).map(|token| bare(token)).collect::<Vec<_>>()
+    );
+    let policies =
+        |state: &State| state.access().acl().policies().map(|policy| bare_policy(policy)).collect::<Vec<_>>();
     assert_eq!(policies(primary), policies(secondary));
     let bare_role = |role: &Role| Role { created: Revision(0), modified: Revision(0), ..role.clone() };
-    let roles = |state: &State| state.acl().roles().map(|role| bare_role(role)).collect::<Vec<_>>();
+    let roles = |state: &State| state.access().acl().roles().map(|role| bare_role(role)).collect::<Vec<_>>();
     assert_eq!(roles(primary), roles(secondary));
-    let intentions = |state: &State| state.intentions().all().map(|it| bare_intention(it)).collect::<Vec<_>>();
+    let intentions = |state: &State| state.access().intentions().all().map(|it| bare_intention(it)).collect::<Vec<_>>();
     assert_eq!(intentions(primary), intentions(secondary));
     let roots = |state: &State| {
         let roots = state.roots().mesh().bundle();
@@ -498,7 +502,7 @@ fn a_secondary_that_does_not_hear_the_primary_knows_how_old_its_tokens_are() {
     let local = Token { is_local: true, ..token(4) };
     let make = Command::PutToken { expected: Revision(0), token: local.clone() };
     assert_eq!(propose(&mut secondary, START, make), Outcome::Done);
-    let global = secondary.acl().token(accessor(1), START).unwrap().clone();
+    let global = secondary.access().acl().token(accessor(1), START).unwrap().clone();
     let (then, later) = (START.plus(HOUR), START.plus(HOUR * 2));
     assert!(!secondary.is_stale(&global, then, Some(HOUR)), "just within");
     assert!(secondary.is_stale(&global, later, Some(HOUR)));

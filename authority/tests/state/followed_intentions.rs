@@ -66,7 +66,7 @@ fn a_change_wakes_in_a_secondary_those_of_its_destination_and_nobody_else() {
     let again = crate::federation::followed(Table::Intentions, cursor, cursor, change);
     assert_eq!(propose(&mut secondary, START, again), Outcome::Done);
     assert_eq!(secondary.modified(&WatchKey::Intentions), seen);
-    let row = |state: &State| state.intentions().exact(&party("db"), &party("api")).unwrap().clone();
+    let row = |state: &State| state.access().intentions().exact(&party("db"), &party("api")).unwrap().clone();
     assert_eq!(row(&primary).updated_at, row(&secondary).updated_at, "times are the primary's");
 }
 
@@ -79,7 +79,7 @@ fn a_deletion_of_thousands_while_a_table_is_read_fits_into_what_follows() {
     }
     let mut secondary = secondary();
     // Nearly all of it is read, so that nearly all that is deleted is in the part that was read.
-    while secondary.intentions().count() < 2 * MANY - 1000 {
+    while secondary.access().intentions().count() < 2 * MANY - 1000 {
         assert!(follow(&primary, &mut secondary, Table::Intentions));
     }
     assert!(is_reading(&secondary));
@@ -97,5 +97,5 @@ fn a_deletion_of_thousands_while_a_table_is_read_fits_into_what_follows() {
     assert!(largest <= 400 * 1024, "{largest} bytes in one command");
     follow_all(&primary, &mut secondary);
     expect_equal(&primary, &secondary);
-    assert_eq!(secondary.intentions().count(), MANY);
+    assert_eq!(secondary.access().intentions().count(), MANY);
 }

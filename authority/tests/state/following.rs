@@ -28,7 +28,7 @@ fn a_fresh_secondary_reads_many_tokens_in_pages_and_goes_on_in_the_middle() {
     }
     let mut secondary = secondary();
     assert!(follow(&primary, &mut secondary, Table::Tokens));
-    let first = secondary.acl().token_count();
+    let first = secondary.access().acl().token_count();
     assert!((100..1500).contains(&first), "{first} tokens came at once");
     assert!(secondary.federation().replication_progress(Table::Tokens).cursor.reading.is_some());
     assert_eq!(
@@ -37,7 +37,7 @@ fn a_fresh_secondary_reads_many_tokens_in_pages_and_goes_on_in_the_middle() {
         "a part is not all"
     );
     // Meanwhile: one that was read goes, one that was not read goes, one that was read changes.
-    let changed = primary.acl().token(accessor(11), START).unwrap().clone();
+    let changed = primary.access().acl().token(accessor(11), START).unwrap().clone();
     for command in [
         Command::DeleteToken { accessor: accessor(10) },
         Command::DeleteToken { accessor: accessor(1509) },
@@ -49,8 +49,8 @@ fn a_fresh_secondary_reads_many_tokens_in_pages_and_goes_on_in_the_middle() {
         assert_eq!(propose(&mut primary, START, command), Outcome::Done);
     }
     assert!(follow(&primary, &mut secondary, Table::Tokens));
-    assert!(secondary.acl().token(accessor(10), START).is_none(), "a deletion does not wait for the rest");
-    assert_eq!(secondary.acl().token(accessor(11), START).unwrap().description, "changed");
+    assert!(secondary.access().acl().token(accessor(10), START).is_none(), "a deletion does not wait for the rest");
+    assert_eq!(secondary.access().acl().token(accessor(11), START).unwrap().description, "changed");
     assert!(
         secondary.federation().replication_progress(Table::Tokens).cursor.reading.is_some(),
         "and the reading goes on"
@@ -80,19 +80,19 @@ fn a_local_token_stands_before_the_primarys_with_its_accessor_or_secret_until_it
     }
     follow_all(&primary, &mut secondary);
     let owner = |state: &State, secret: &str| {
-        state.acl().token_by_secret(&digest(secret), START).map(|token| (token.accessor, token.is_local))
+        state.access().acl().token_by_secret(&digest(secret), START).map(|token| (token.accessor, token.is_local))
     };
     assert_eq!(owner(&secondary, "another secret"), Some((accessor(5), true)), "who holds a local token goes on");
     assert_eq!(owner(&secondary, "token 6"), Some((accessor(9), true)));
     assert_eq!(owner(&secondary, "token 5"), None);
     assert_eq!(owner(&secondary, "token 7"), Some((accessor(7), false)));
-    let hidden: Vec<_> = secondary.shadowed_tokens().map(|token| token.accessor).collect();
+    let hidden: Vec<_> = secondary.access().shadowed_tokens(secondary.cluster()).map(|token| token.accessor).collect();
     assert_eq!(hidden, [accessor(5), accessor(6)]);
     expect_equal(&primary, &secondary);
 
     // The primary's changes reach it there; a deletion too, and the local one stays.
     let changed = Token { description: "changed".into(), ..token(5) };
-    let expected = primary.acl().token(accessor(5), START).unwrap().modified;
+    let expected = primary.access().acl().token(accessor(5), START).unwrap().modified;
     assert_eq!(propose(&mut primary, START, Command::PutToken { expected, token: changed }), Outcome::Done);
     assert_eq!(propose(&mut primary, START, Command::DeleteToken { accessor: accessor(6) }), Outcome::Done);
     follow_all(&primary, &mut secondary);
@@ -102,8 +102,8 @@ fn a_local_token_stands_before_the_primarys_with_its_accessor_or_secret_until_it
     // The local one is deleted while the primary says nothing.
     assert_eq!(propose(&mut secondary, START, Command::DeleteToken { accessor: accessor(5) }), Outcome::Done);
     assert_eq!(owner(&secondary, "token 5"), Some((accessor(5), false)));
-    assert_eq!(secondary.acl().token(accessor(5), START).unwrap().description, "changed");
-    assert_eq!(secondary.shadowed_tokens().count(), 0);
+    assert_eq!(secondary.access().acl().token(accessor(5), START).unwrap().description, "changed");
+    assert_eq!(secondary.access().shadowed_tokens(secondary.cluster()).count(), 0);
     expect_equal(&primary, &secondary);
 }
 
@@ -119,11 +119,11 @@ fn a_hidden_token_comes_when_the_local_one_ends_and_not_after_its_own_end() {
     put_token(&mut primary, Token { expires_at: Some(soon), ..token(5) });
     put_token(&mut primary, Token { expires_at: Some(late), ..token(6) });
     follow_all(&primary, &mut secondary);
-    assert_eq!(secondary.shadowed_tokens().count(), 2);
+    assert_eq!(secondary.access().shadowed_tokens(secondary.cluster()).count(), 2);
     propose(&mut secondary, soon, Command::SetHalt { halted: false });
-    let here = |number| secondary.acl().token(accessor(number), soon).map(|token| token.is_local);
+    let here = |number| secondary.access().acl().token(accessor(number), soon).map(|token| token.is_local);
     assert_eq!((here(5), here(6)), (None, Some(false)));
-    assert_eq!(secondary.shadowed_tokens().count(), 0);
+    assert_eq!(secondary.access().shadowed_tokens(secondary.cluster()).count(), 0);
 }
 
 /// The state of a primary that remembers no change before its last entry.
@@ -210,7 +210,7 @@ fn row(pair: u8) -> Intention {
 fn perform(op: Op, primary: &mut State, secondary: &mut State, local: &mut BTreeSet<AccessorId>) {
     match op {
         Op::Token(number, is_changed) => {
-            let found = primary.acl().token(accessor(number), START).cloned();
+            let found = primary.access().acl().token(accessor(number), START).cloned();
             let expected = found.as_ref().map_or(Revision(0), |found| found.modified);
             let description = if is_changed { format!("at {}", primary.index()) } else { String::new() };
             let is_local = found.is_some_and(|found| found.is_local);
@@ -222,7 +222,7 @@ fn perform(op: Op, primary: &mut State, secondary: &mut State, local: &mut BTree
         }
         Op::Policy(number, name) => {
             // May be refused: names are unique.
-            let expected = primary.acl().policy(policy_id(number)).map_or(Revision(0), |found| found.modified);
+            let expected = primary.access().acl().policy(policy_id(number)).map_or(Revision(0), |found| found.modified);
             let policy = Policy { name: format!("name-{name}"), ..policy(number) };
             propose(primary, START, Command::PutPolicy { expected, policy });
         }
@@ -230,7 +230,7 @@ fn perform(op: Op, primary: &mut State, secondary: &mut State, local: &mut BTree
             propose(primary, START, Command::DeletePolicy { policy: policy_id(number) });
         }
         Op::Role(number, name) => {
-            let expected = primary.acl().role(role_id(number)).map_or(Revision(0), |found| found.modified);
+            let expected = primary.access().acl().role(role_id(number)).map_or(Revision(0), |found| found.modified);
             let role = Box::new(Role { name: format!("name-{name}"), ..role(number) });
             propose(primary, START, Command::PutRole { expected, role });
         }
@@ -260,7 +260,7 @@ fn perform(op: Op, primary: &mut State, secondary: &mut State, local: &mut BTree
         }
         Op::Intention(pair, has_id) => {
             let row = row(pair);
-            let found = primary.intentions().exact(&row.destination, &row.source);
+            let found = primary.access().intentions().exact(&row.destination, &row.source);
             let expected = found.map_or(0, |found| found.modified.0);
             // May be refused: few IDs for many.
             let legacy_id = has_id.then(|| Uuid::from_u128((pair % 2).into()));
@@ -301,7 +301,7 @@ fn check_catching_up(ops: Vec<Op>) -> Result<(), TestCaseError> {
     follow_all(&primary, &mut secondary);
     expect_equal(&primary, &secondary);
     for accessor in &local {
-        let is_here = secondary.acl().token(*accessor, START).is_some_and(|token| token.is_local);
+        let is_here = secondary.access().acl().token(*accessor, START).is_some_and(|token| token.is_local);
         prop_assert!(is_here, "the local token {accessor} was deleted");
     }
     let records: Vec<StateRecord> = secondary.to_records().collect();
@@ -312,7 +312,7 @@ fn check_catching_up(ops: Vec<Op>) -> Result<(), TestCaseError> {
         delete_local(&mut secondary, &mut local, 0);
     }
     expect_equal(&primary, &secondary);
-    prop_assert_eq!(secondary.shadowed_tokens().count(), 0);
+    prop_assert_eq!(secondary.access().shadowed_tokens(secondary.cluster()).count(), 0);
     Ok(())
 }
 

@@ -48,7 +48,7 @@ fn legacy(number: u128, intention: Intention) -> Intention {
 }
 
 fn rows(state: &State, destination: &str) -> Vec<String> {
-    state.intentions().for_destination(&party(destination)).map(|row| row.to_string()).collect()
+    state.access().intentions().for_destination(&party(destination)).map(|row| row.to_string()).collect()
 }
 
 /// Proposals that share an entry.
@@ -122,7 +122,7 @@ fn a_story_of_rows_and_of_whole_destinations() {
 #[test]
 fn times_and_revisions_are_those_of_the_row() {
     let mut state = issuing();
-    let find = |state: &State| state.intentions().exact(&party("db"), &party("web")).unwrap().clone();
+    let find = |state: &State| state.access().intentions().exact(&party("db"), &party("web")).unwrap().clone();
     propose(&mut state, START, put_intention(0, allow("web", "db"))).into_result().unwrap();
     let first = find(&state);
     propose(&mut state, START.plus(HOUR), put_intention(0, allow("api", "db"))).into_result().unwrap();
@@ -134,7 +134,8 @@ fn times_and_revisions_are_those_of_the_row() {
     propose(&mut state, START.plus(DAY), put_all(None, "db", &[deny("web", "db")])).into_result().unwrap();
     assert_eq!(find(&state), second, "a whole destination changes only what is otherwise");
     let decision = |state: &State, source: &str| {
-        let rows: Vec<_> = state.intentions().matching(&Source::from(&name(source)), &name("db")).cloned().collect();
+        let rows: Vec<_> =
+            state.access().intentions().matching(&Source::from(&name(source)), &name("db")).cloned().collect();
         let default = DefaultPolicy::Acl(Action::Deny);
         decide(rows.iter().map(|row| &**row), &Source::from(&name(source)), &name("db"), None, default).reason()
     };
@@ -156,10 +157,10 @@ fn a_row_that_comes_by_itself_takes_over_what_its_destination_wants_of_jwts() {
     for (expected, row) in [(0, allow("api", "db")), (expected, deny("web", "db"))] {
         propose(&mut state, START, put_intention(expected, row)).into_result().unwrap();
     }
-    assert!(state.intentions().for_destination(&party("db")).all(|row| row.jwt == jwt));
+    assert!(state.access().intentions().for_destination(&party("db")).all(|row| row.jwt == jwt));
     let (allowed, whole) = (allow("web", "db"), state.index());
     propose(&mut state, START, put_all(Some(whole), "db", &[allowed])).into_result().unwrap();
-    assert!(state.intentions().for_destination(&party("db")).all(|row| row.jwt.is_none()));
+    assert!(state.access().intentions().for_destination(&party("db")).all(|row| row.jwt.is_none()));
 }
 
 #[test]
@@ -170,7 +171,7 @@ fn writers_of_different_sources_never_collide() {
     let seen = state.index();
     let again = (0..500).map(|number| put_intention(seen, deny(&format!("service-{number}"), "db")));
     assert!(together(&mut state, again).iter().all(|outcome| *outcome == Outcome::Done));
-    assert_eq!(state.intentions().count(), 500);
+    assert_eq!(state.access().intentions().count(), 500);
 }
 
 #[test]
@@ -249,9 +250,9 @@ fn what_is_too_large_is_refused_and_10_000_sources_come_row_by_row() {
         let outcomes = together(&mut state, part.iter().map(|row| put_intention(0, row.clone())));
         assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done));
     }
-    assert_eq!(state.intentions().for_destination(&party("db")).count(), 10_000);
+    assert_eq!(state.access().intentions().for_destination(&party("db")).count(), 10_000);
     assert_eq!(propose(&mut state, START, put_all(None, "db", &all[..1000])), Outcome::Done);
-    assert_eq!(state.intentions().count(), 1000);
+    assert_eq!(state.access().intentions().count(), 1000);
 }
 
 /// Agents are told everything about a destination in one message, which has a bound.
@@ -279,8 +280,8 @@ fn a_destination_takes_rows_up_to_its_bytes_and_room_comes_back() {
     );
     assert_eq!(together(&mut state, [delete("web-100", "db")]), [Outcome::Done]);
     assert_eq!(together(&mut state, [put_intention(0, row(999))]), [Outcome::Done]);
-    let sum = state.intentions().for_destination(&party("db")).map(|row| row.bytes()).sum::<usize>();
-    assert_eq!(state.intentions().bytes_of_destination(&party("db")), sum);
+    let sum = state.access().intentions().for_destination(&party("db")).map(|row| row.bytes()).sum::<usize>();
+    assert_eq!(state.access().intentions().bytes_of_destination(&party("db")), sum);
 }
 
 #[test]

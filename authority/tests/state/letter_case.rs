@@ -16,7 +16,7 @@ fn put(state: &mut State, intention: Intention) {
 
 fn is_allowed(state: &State, source: &str, destination: &str) -> bool {
     let (source, destination) = (name(source), name(destination));
-    let rows: Vec<_> = state.intentions().matching(&Source::from(&source), &destination).collect();
+    let rows: Vec<_> = state.access().intentions().matching(&Source::from(&source), &destination).collect();
     let default = DefaultPolicy::Acl(Action::Deny);
     decide(rows.iter().map(|row| &***row), &Source::from(&source), &destination, None, default).is_allowed
 }
@@ -84,10 +84,10 @@ fn names_of_one_destination_are_merged_and_what_is_denied_stays_denied() {
     assert_eq!(merged.contradictions, [party("api"), party("l7"), party("web")]);
     assert_eq!((plan(&state), decided(&state)), (None, before));
     assert_eq!(
-        state.intentions().for_config_entry(&party("DB")).len(),
-        state.intentions().for_destination(&party("db")).count()
+        state.access().intentions().for_config_entry(&party("DB")).len(),
+        state.access().intentions().for_destination(&party("db")).count()
     );
-    let of_requests = state.intentions().between(&party("db"), &party("l7")).unwrap();
+    let of_requests = state.access().intentions().between(&party("db"), &party("l7")).unwrap();
     assert_eq!(of_requests.effect, permissions, "permissions are stricter than `allow`");
 }
 
@@ -99,5 +99,8 @@ fn what_asks_for_another_jwt_lets_nobody_in_by_being_merged() {
     put(&mut state, Intention { jwt, ..intention("api", "DB", Action::Allow) });
     merge(&mut state).unwrap();
     assert!(is_allowed(&state, "web", "db") && !is_allowed(&state, "api", "db"));
-    assert_eq!(state.intentions().between(&party("db"), &party("api")).unwrap().effect, Effect::Action(Action::Deny));
+    assert_eq!(
+        state.access().intentions().between(&party("db"), &party("api")).unwrap().effect,
+        Effect::Action(Action::Deny)
+    );
 }

@@ -71,7 +71,7 @@ fn end_after_a_leaf(max_token_ttl: Option<Duration>) -> (Duration, Duration) {
     let grant = Grant::Token(login.accessor).into();
     let leaf = Command::RecordIssuance(Issuance { grant, ..issuance(1, "service-1", START) });
     assert!(matches!(propose(&mut state, START, leaf), Outcome::Recorded { .. }));
-    let end = state.acl().token(login.accessor, START).unwrap().expires_at.unwrap();
+    let end = state.access().acl().token(login.accessor, START).unwrap().expires_at.unwrap();
     (end.since(START), state.roots().ca_config().config.leaf_ttl)
 }
 
@@ -88,12 +88,18 @@ fn with_a_method_go_its_rules_and_the_tokens_of_its_logins() {
     let (mut state, login) = logged_in(None);
     let records: Vec<StateRecord> = state.to_records().collect();
     let restored = State::from_records(records).unwrap();
-    assert!(restored.logins().method(&name("platform")).is_some() && restored.logins().rule(&RULE).is_some());
-    assert_eq!(restored.acl().login_token_count(&name("platform")), 1);
+    assert!(
+        restored.access().logins().method(&name("platform")).is_some()
+            && restored.access().logins().rule(&RULE).is_some()
+    );
+    assert_eq!(restored.access().acl().login_token_count(&name("platform")), 1);
 
     assert_eq!(propose(&mut state, START, Command::DeleteAuthMethod { name: name("platform") }), Outcome::Done);
-    assert!(state.acl().token(login.accessor, START).is_none());
-    assert_eq!((state.logins().rules().count(), state.acl().login_token_count(&name("platform"))), (0, 0));
+    assert!(state.access().acl().token(login.accessor, START).is_none());
+    assert_eq!(
+        (state.access().logins().rules().count(), state.access().acl().login_token_count(&name("platform"))),
+        (0, 0)
+    );
     let late = Command::PutToken { expected: Revision(0), token: login };
     let refused = propose(&mut state, START, late).into_result().unwrap_err().to_string();
     assert!(refused.contains("auth method `platform`"), "{refused}");
@@ -104,9 +110,9 @@ fn a_method_that_is_deleted_while_the_clocks_are_ahead_takes_the_logins_that_see
     let (mut state, login) = logged_in(None);
     let ahead = START.plus(DAY * 400);
     assert_eq!(propose(&mut state, ahead, Command::SetHalt { halted: false }), Outcome::Done);
-    assert!(state.acl().token(login.accessor, START).is_some(), "a jump of the time deletes nothing");
+    assert!(state.access().acl().token(login.accessor, START).is_some(), "a jump of the time deletes nothing");
     assert_eq!(propose(&mut state, ahead, Command::DeleteAuthMethod { name: name("platform") }), Outcome::Done);
-    assert!(state.acl().token(login.accessor, START).is_none());
+    assert!(state.access().acl().token(login.accessor, START).is_none());
 }
 
 #[test]
@@ -139,8 +145,8 @@ fn a_secondary_s_method_has_no_part_in_logins_of_the_primary_s_method_of_its_nam
     assert_eq!(propose(&mut secondary, START, own), Outcome::Done);
     let delete = Command::DeleteAuthMethod { name: name("platform") };
     assert_eq!(propose(&mut secondary, START, delete), Outcome::Done);
-    assert!(secondary.logins().method(&name("platform")).is_none());
-    assert!(secondary.acl().token(login.accessor, START).is_some());
+    assert!(secondary.access().logins().method(&name("platform")).is_none());
+    assert!(secondary.access().acl().token(login.accessor, START).is_some());
 }
 
 #[test]
@@ -156,7 +162,11 @@ fn a_token_without_recorded_attributes_is_listed_unless_an_agent_can_log_in_agai
         let mut state = State::from_records(state.to_records().map(with_kind)).unwrap();
         assert_eq!(propose(&mut state, START, Command::DeleteBindingRule { id: RULE }), Outcome::Done);
         let is_kept = kind == "jwt";
-        assert_eq!(state.acl().token(login.accessor, START).is_some(), is_kept, "{kind}");
-        assert_eq!(state.unchecked_logins(&name("platform")).len(), usize::from(is_kept), "{kind}");
+        assert_eq!(state.access().acl().token(login.accessor, START).is_some(), is_kept, "{kind}");
+        assert_eq!(
+            state.access().unchecked_logins(state.cluster(), &name("platform")).len(),
+            usize::from(is_kept),
+            "{kind}"
+        );
     }
 }

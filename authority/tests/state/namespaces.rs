@@ -23,7 +23,7 @@ use crate::{
 };
 
 pub(crate) fn put(state: &mut State, role: &Role) -> Outcome {
-    let expected = state.acl().role(role.id).map_or(Revision(0), |found| found.modified);
+    let expected = state.access().acl().role(role.id).map_or(Revision(0), |found| found.modified);
     propose(state, START, Command::PutRole { expected, role: Box::new(role.clone()) })
 }
 
@@ -73,8 +73,8 @@ fn a_token_is_what_it_is_in_its_own_namespace_alone() {
     let rights = state.authorizer(&token);
     assert!(rights.service_write(&service("team-a/web")));
     assert!(!rights.service_write(&service("web")) && !rights.service_write(&service("team-b/web")));
-    assert_eq!(state.namespace_of(&token).as_str(), "team-a");
-    assert_eq!(state.namespace_of(&management_token()).as_str(), "default");
+    assert_eq!(state.access().namespace_of(&token).as_str(), "team-a");
+    assert_eq!(state.access().namespace_of(&management_token()).as_str(), "default");
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn nothing_links_what_is_in_another_namespace() {
         assert!(refused.contains(why), "{refused}");
     }
     let moved = Token { roles: vec![role_id(12)], service_identities: Vec::new(), ..token(5) };
-    let expected = state.acl().token(moved.accessor, START).unwrap().modified;
+    let expected = state.access().acl().token(moved.accessor, START).unwrap().modified;
     let refused = refusal(propose(&mut state, START, Command::PutToken { expected, token: moved }));
     assert!(refused.contains("Namespace cannot be changed"), "{refused}");
 }
@@ -139,7 +139,7 @@ fn intentions_of_two_teams_do_not_meet() {
         assert_eq!(propose(&mut state, START, command), Outcome::Done, "{source} => {destination}");
     }
     let about = |source: &str, destination: &str| {
-        let found = state.intentions().matching(&Source::from(&service(source)), &service(destination));
+        let found = state.access().intentions().matching(&Source::from(&service(source)), &service(destination));
         found.map(|row| (row.precedence(), row.to_string())).collect::<Vec<_>>()
     };
     assert_eq!(
@@ -157,7 +157,7 @@ fn intentions_of_two_teams_do_not_meet() {
 }
 
 pub(crate) fn deleted(state: &State, name: &str) -> Role {
-    let mut role = Role::clone(state.namespace(name).unwrap());
+    let mut role = Role::clone(state.access().namespace(name).unwrap());
     let of_namespace = role.of_namespace.as_mut().unwrap();
     of_namespace.deletion = Some(Deletion::default());
     role
@@ -174,15 +174,18 @@ fn with_a_namespace_goes_all_that_is_in_it_and_its_name_is_free_when_its_last_le
         let command = Command::PutIntention { expected: Revision(0), intention };
         assert_eq!(propose(&mut state, START, command), Outcome::Done);
     }
-    let record = Arc::clone(state.namespace("team-a").unwrap());
-    let content = state.count_namespace_contents(&record);
+    let record = Arc::clone(state.access().namespace("team-a").unwrap());
+    let content = state.access().count_namespace_contents(&record);
     assert_eq!(content, [("tokens", 1), ("policies", 1), ("roles", 0), ("intentions", 1)]);
 
     let role = deleted(&state, "team-a");
     assert_eq!(put(&mut state, &role), Outcome::Done);
-    assert!(state.acl().token(token.accessor, START).is_none() && state.acl().policy(policy_id(21)).is_none());
-    assert_eq!((state.intentions().count(), state.has_namespace("team-a")), (1, false));
-    assert_eq!(state.deleted_namespaces().collect::<Vec<_>>(), ["team-a"]);
+    assert!(
+        state.access().acl().token(token.accessor, START).is_none()
+            && state.access().acl().policy(policy_id(21)).is_none()
+    );
+    assert_eq!((state.access().intentions().count(), state.access().has_namespace("team-a")), (1, false));
+    assert_eq!(state.access().deleted_namespaces().collect::<Vec<_>>(), ["team-a"]);
     let refused = refusal(write(&mut state, &Token { roles: vec![role_id(11)], ..self::token(7) }));
     assert!(refused.contains("the namespace has been deleted"), "{refused}");
     let again = refusal(put(&mut state, &namespace(11, "team-a")));
@@ -193,11 +196,11 @@ fn with_a_namespace_goes_all_that_is_in_it_and_its_name_is_free_when_its_last_le
     let free_at = role_free_at(&state);
     assert_eq!(free_at.since(START), state.roots().ca_config().config.leaf_ttl);
     assert_eq!(propose(&mut state, free_at.plus(Duration::from_secs(1)), drop), Outcome::Done);
-    assert!(state.namespace("team-a").is_none());
+    assert!(state.access().namespace("team-a").is_none());
 }
 
 fn role_free_at(state: &State) -> carrack_authority::time::Timestamp {
-    let record = state.namespace("team-a").unwrap();
+    let record = state.access().namespace("team-a").unwrap();
     record.of_namespace.as_ref().unwrap().deletion.as_ref().unwrap().free_at.unwrap()
 }
 
@@ -216,15 +219,18 @@ fn other_datacenters_follow_namespaces_and_confirm_a_deletion() {
     let role = deleted(&primary, "team-a");
     assert_eq!(put(&mut primary, &role), Outcome::Done);
     let waiting = |state: &State| {
-        let record = state.namespace("team-a").unwrap();
+        let record = state.access().namespace("team-a").unwrap();
         record.of_namespace.as_ref().unwrap().deletion.clone().unwrap()
     };
     assert_eq!((waiting(&primary).unconfirmed.len(), waiting(&primary).free_at), (1, None));
     follow_all(&primary, &mut secondary);
-    assert!(secondary.acl().token(local.accessor, START).is_none(), "also those that the primary does not know");
-    assert!(!secondary.has_namespace("team-a") && secondary.has_namespace("team-b"));
+    assert!(
+        secondary.access().acl().token(local.accessor, START).is_none(),
+        "also those that the primary does not know"
+    );
+    assert!(!secondary.access().has_namespace("team-a") && secondary.access().has_namespace("team-b"));
 
-    let mut confirmed = Role::clone(primary.namespace("team-a").unwrap());
+    let mut confirmed = Role::clone(primary.access().namespace("team-a").unwrap());
     confirmed.of_namespace.as_mut().unwrap().deletion.as_mut().unwrap().unconfirmed.clear();
     assert_eq!(put(&mut primary, &confirmed), Outcome::Done);
     assert!(waiting(&primary).free_at.is_some());
@@ -257,8 +263,8 @@ fn note_connection(state: &mut State, destination: &str) {
 
 /// The bind names of all rules, then the destinations of all observed connections.
 fn references(state: &State) -> Vec<String> {
-    let rules = state.logins().rules().map(|rule| rule.name.clone());
-    rules.chain(state.flows().all().map(|flow| flow.seen.destination.to_string())).collect()
+    let rules = state.access().logins().rules().map(|rule| rule.name.clone());
+    rules.chain(state.access().flows().all().map(|flow| flow.seen.destination.to_string())).collect()
 }
 
 #[test]
@@ -310,7 +316,7 @@ fn a_deletion_keeps_the_traffic_of_a_partners_namespace_with_the_same_name() {
     assert_eq!(propose(&mut state, START, Command::NoteFlows(seen.into())), Outcome::Done);
     let role = deleted(&state, "team-a");
     assert_eq!(put(&mut state, &role), Outcome::Done);
-    let left: Vec<&str> = state.flows().all().map(|flow| flow.seen.source.trust_domain.as_str()).collect();
+    let left: Vec<&str> = state.access().flows().all().map(|flow| flow.seen.source.trust_domain.as_str()).collect();
     assert_eq!(left, ["partner.test"]);
 }
 
@@ -329,5 +335,5 @@ fn at_feature_level_2_a_deletion_keeps_binding_rules_and_traffic() {
 fn a_snapshot_keeps_namespaces() {
     let (state, token) = with_teams();
     let restored = State::from_records(state.to_records().collect::<Vec<StateRecord>>()).unwrap();
-    assert!(restored.has_namespace("team-a") && restored.namespace_of(&token).as_str() == "team-a");
+    assert!(restored.access().has_namespace("team-a") && restored.access().namespace_of(&token).as_str() == "team-a");
 }

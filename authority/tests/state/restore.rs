@@ -31,12 +31,12 @@ fn apply(state: &mut State, command: Command) {
 }
 
 fn put_policy(state: &mut State, policy: Policy) {
-    let expected = state.acl().policy(policy.id).map_or(Revision(0), |found| found.modified);
+    let expected = state.access().acl().policy(policy.id).map_or(Revision(0), |found| found.modified);
     apply(state, Command::PutPolicy { expected, policy });
 }
 
 fn put_role(state: &mut State, role: Role) {
-    let expected = state.acl().role(role.id).map_or(Revision(0), |found| found.modified);
+    let expected = state.access().acl().role(role.id).map_or(Revision(0), |found| found.modified);
     apply(state, Command::PutRole { expected, role: Box::new(role) });
 }
 
@@ -137,7 +137,7 @@ fn a_restore_undoes_changes_but_does_not_bring_back_a_token() {
         "Create binding rule 00000000-0000-0000-0000-000000000007 (auth method platform)",
     ];
     assert_eq!(BTreeSet::from_iter(restore(&mut state, &backup)), expected.map(str::to_owned).into());
-    let tokens: Vec<_> = state.acl().tokens().map(|token| token.accessor).collect();
+    let tokens: Vec<_> = state.access().acl().tokens().map(|token| token.accessor).collect();
     assert_eq!(tokens, [accessor(1), accessor(6)]);
 }
 
@@ -156,8 +156,8 @@ fn exchanged_names_and_dangling_links_are_restored_and_replicated() {
     follow_all(&state, &mut replica);
 
     restore(&mut state, &backup);
-    assert_eq!(state.acl().policy_by_name("policy-1").unwrap().id, policy_id(1));
-    assert_eq!(state.acl().role(role_id(2)).unwrap().policies, [policy_id(1)]);
+    assert_eq!(state.access().acl().policy_by_name("policy-1").unwrap().id, policy_id(1));
+    assert_eq!(state.access().acl().role(role_id(2)).unwrap().policies, [policy_id(1)]);
     follow_all(&state, &mut replica);
     expect_equal(&state, &replica);
 }
@@ -185,7 +185,7 @@ fn namespaces_are_neither_deleted_nor_revived() {
         "Skip DNS names web",
     ];
     assert_eq!(restore(&mut state, &backup), expected);
-    assert!(state.is_namespace_deleted("old") && state.acl().policy(policy_id(12)).is_some());
+    assert!(state.access().is_namespace_deleted("old") && state.access().acl().policy(policy_id(12)).is_some());
 
     for forbidden in [
         RestoreChange::PutRole(Arc::new(namespace(13, "other", None))),
@@ -213,7 +213,7 @@ fn a_rejected_change_discards_the_whole_restore() {
     let changes = vec![RestoreChange::DeletePolicy(policy_id(1)), RestoreChange::PutRole(Arc::new(dangling))];
     let commit = stage(&mut state, changes);
     assert!(matches!(propose(&mut state, START, commit), Outcome::Rejected(Rejection::NotFound { .. })));
-    assert!(state.acl().policy(policy_id(1)).is_some());
+    assert!(state.access().acl().policy(policy_id(1)).is_some());
 }
 
 #[test]
@@ -253,7 +253,7 @@ fn deleting_an_auth_method_announces_the_tokens_that_go_with_it() {
         Some("also deletes the tokens of its logins (1)")
     );
     restore(&mut state, &backup);
-    assert_eq!(state.acl().token_count(), 1);
+    assert_eq!(state.access().acl().token_count(), 1);
 }
 
 #[test]

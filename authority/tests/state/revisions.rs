@@ -24,12 +24,12 @@ fn put(expected: Revision, description: &str) -> Command {
 fn what_an_entry_wrote_and_deleted_is_not_made_anew_in_it() {
     let mut state = issuing();
     propose(&mut state, START, put(Revision(0), "first")).into_result().unwrap();
-    let first = state.acl().policy(policy_id(1)).unwrap().modified;
+    let first = state.access().acl().policy(policy_id(1)).unwrap().modified;
     let delete = || Command::DeletePolicy { policy: policy_id(1) };
     let outcomes = together(&mut state, vec![put(first, "second"), delete(), put(Revision(0), "third")]);
     assert_eq!(outcomes[..2], [Outcome::Done, Outcome::Done]);
     assert!(matches!(outcomes[2], Outcome::Rejected(Rejection::Conflict { .. })), "{outcomes:?}");
-    assert!(state.acl().policy(policy_id(1)).is_none());
+    assert!(state.access().acl().policy(policy_id(1)).is_none());
 
     let token = |description: &str| {
         let token = carrack_authority::acl::Token { description: description.into(), ..token(7) };
@@ -47,5 +47,5 @@ fn what_an_earlier_entry_wrote_may_be_replaced_within_one() {
     let outcomes =
         together(&mut state, vec![Command::DeletePolicy { policy: policy_id(1) }, put(Revision(0), "second")]);
     assert_eq!(outcomes, [Outcome::Done, Outcome::Done]);
-    assert_eq!(state.acl().policy(policy_id(1)).unwrap().description, "second");
+    assert_eq!(state.access().acl().policy(policy_id(1)).unwrap().description, "second");
 }

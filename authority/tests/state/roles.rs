@@ -43,7 +43,7 @@ fn a_token_may_what_its_roles_may_until_they_are_changed_or_deleted() {
         (authorizer.service_write(&one), authorizer.service_write(&two), authorizer.operator_write())
     };
     assert_eq!(may(&state), (true, false, false));
-    let modified = state.acl().role(role_id(1)).unwrap().modified.0;
+    let modified = state.access().acl().role(role_id(1)).unwrap().modified.0;
     let node_identities = vec![NodeIdentity { node: name("n1"), datacenter: name("dc1") }];
     let policies = vec![PolicyId::GLOBAL_MANAGEMENT];
     assert_eq!(put(&mut state, modified, Role { policies, node_identities, ..role(1) }), Outcome::Done);
@@ -84,7 +84,7 @@ fn a_snapshot_keeps_roles() {
     let records: Vec<StateRecord> = state.to_records().collect();
     let restored = State::from_records(records).unwrap();
     assert!(restored.authorizer(&token).service_write(&name("service-1")));
-    assert!(restored.acl().role_by_name("role-1").is_some());
+    assert!(restored.access().acl().role_by_name("role-1").is_some());
 }
 
 #[test]

@@ -65,7 +65,10 @@ fn a_namespace_above_its_share_can_still_update_and_delete() {
     upgrade(&mut state);
     let mut state = State::from_records(state.to_records()).unwrap();
     assert_eq!(accepted(&mut state, [new_policy("team-a/", 9000), new_policy("team-b/", 9001)].into_iter()), 1);
-    let stored = Policy { description: "changed".into(), ..state.policy(policy_id(1000)).unwrap().clone() };
+    let stored = Policy {
+        description: "changed".into(),
+        ..state.access().policy(state.cluster(), policy_id(1000)).unwrap().clone()
+    };
     let update = Command::PutPolicy { expected: stored.modified, policy: stored };
     assert_eq!(accepted(&mut state, [update, Command::DeletePolicy { policy: policy_id(1001) }].into_iter()), 2);
 }
@@ -105,8 +108,8 @@ fn a_namespace_that_fills_the_traffic_table_evicts_only_its_own_flows() {
     for report in flood.chunks(FLOWS_PER_REPORT_MAX) {
         assert_eq!(propose(&mut state, START.plus(HOUR / 3600), Command::NoteFlows(report.to_vec())), Outcome::Done);
     }
-    assert_eq!(state.flows().count(), FLOWS_MAX);
-    assert!(others.iter().all(|it| state.flows().find(&it.destination, &it.source).is_some()));
+    assert_eq!(state.access().flows().count(), FLOWS_MAX);
+    assert!(others.iter().all(|it| state.access().flows().find(&it.destination, &it.source).is_some()));
 }
 
 /// Returns a state in which role 21 is a default of `team-a`, that role with `global-management`, and the namespace.
@@ -139,5 +142,5 @@ fn a_stored_default_role_with_management_grants_none_and_blocks_no_deletion() {
     assert!(!state.is_operator(&member));
     record.of_namespace.get_or_insert_default().deletion = Some(Deletion::default());
     assert_eq!(put(&mut state, &record), Outcome::Done);
-    assert!(!state.has_namespace("team-a"));
+    assert!(!state.access().has_namespace("team-a"));
 }

@@ -485,7 +485,7 @@ fn tokens_and_policies_live_and_end() {
     let second = || Token { policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..token(2) };
     story.step("with another token", boot(second(), None));
     story.step("with the wrong reset index", boot(second(), Some(1)));
-    let reset = Some(story.state.acl().bootstrapped().0);
+    let reset = Some(story.state.access().acl().bootstrapped().0);
     story.step("with the reset index", boot(second(), reset));
     story.step(
         "with the same reset index again",
@@ -502,7 +502,7 @@ fn tokens_and_policies_live_and_end() {
     story.step("a policy", put(0, policy(1)));
     story.step("the same", put(0, policy(1)));
     story.step("the same name under another id", put(0, named(2, "policy-1")));
-    let at = story.state.acl().policy(policy_id(1)).unwrap().modified.0;
+    let at = story.state.access().acl().policy(policy_id(1)).unwrap().modified.0;
     story.step("another name, as it was before", put(at - 1, named(1, "renamed")));
     story.step("another name", put(at, named(1, "renamed")));
     story.step("its old name is free", put(0, named(2, "policy-1")));
@@ -526,7 +526,7 @@ fn tokens_and_policies_live_and_end() {
     story.step("a token", put(0, described("first")));
     story.step("the same", put(0, described("first")));
     story.step("another description for nobody", put(0, described("second")));
-    let at = story.state.acl().token(accessor(4), START).unwrap().modified.0;
+    let at = story.state.access().acl().token(accessor(4), START).unwrap().modified.0;
     story.step("another secret", put(at, Token { secret: digest("x"), ..described("first") }));
     story.step("another end", put(at, Token { expires_at: ends, ..described("first") }));
     story.step("another locality", put(at, Token { is_local: true, ..described("first") }));

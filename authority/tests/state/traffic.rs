@@ -35,7 +35,7 @@ fn sums_grow_and_the_last_decision_stands() {
     done(&mut state, Command::NoteFlows(vec![seen("web", "db", 3, 0), seen("web", "cache", 1, 0)]));
     let first_at = state.now();
     propose(&mut state, first_at.plus(HOUR), Command::NoteFlows(vec![seen("web", "db", 0, 2)]));
-    let flow = state.flows().find(&name("db"), &seen("web", "db", 0, 0).source).unwrap();
+    let flow = state.access().flows().find(&name("db"), &seen("web", "db", 0, 0).source).unwrap();
     assert_eq!((flow.seen.allowed, flow.seen.denied, flow.seen.is_allowed), (3, 2, false));
     assert_eq!((flow.first_at, flow.last_at), (first_at, first_at.plus(HOUR)));
     let records: Vec<_> = state.to_records().collect();
@@ -46,7 +46,7 @@ fn sums_grow_and_the_last_decision_stands() {
     for minute in (0..62).rev() {
         propose(&mut state, later.minus(Duration::from_secs(60 * minute)), Command::SetHalt { halted: false });
     }
-    assert_eq!(state.flows().count(), 1, "the one that was seen an hour later");
+    assert_eq!(state.access().flows().count(), 1, "the one that was seen an hour later");
 }
 
 #[test]
@@ -57,8 +57,8 @@ fn their_number_is_bounded_and_the_oldest_go() {
         let at = state.now().plus(Duration::from_secs(1));
         propose(&mut state, at, Command::NoteFlows(all));
     }
-    assert_eq!(state.flows().count(), FLOWS_MAX);
-    let is_there = |source: &str| state.flows().find(&name("db"), &seen(source, "db", 0, 0).source).is_some();
+    assert_eq!(state.access().flows().count(), FLOWS_MAX);
+    let is_there = |source: &str| state.access().flows().find(&name("db"), &seen(source, "db", 0, 0).source).is_some();
     assert!(!is_there("s0-0") && is_there("s1-511"));
     let many = vec![seen("web", "db", 1, 0); FLOWS_PER_REPORT_MAX + 1];
     assert!(refused(&mut state, Command::NoteFlows(many)).contains("pairs in a traffic report"));

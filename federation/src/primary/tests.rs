@@ -132,7 +132,7 @@ impl Log for MemoryLog {
         _reads: FeatureLevel,
         _ending_after: Option<Timestamp>,
     ) -> BoxFuture<'_, Option<Digest>> {
-        async move { Some(Digest([u8::try_from(state.acl().tokens().count()).unwrap(); 32])) }.boxed()
+        async move { Some(Digest([u8::try_from(state.access().acl().tokens().count()).unwrap(); 32])) }.boxed()
     }
 
     fn propose(&self, command: Command, _within: Duration) -> BoxFuture<'_, Result<Outcome, LogError>> {

@@ -507,7 +507,7 @@ impl SecondaryMachine {
             facts: DatacenterInfo::from(own),
             servers: state.cluster().own_servers(),
             reads: state.cluster().feature_level(),
-            deleted_namespaces: state.namespaces_to_confirm(),
+            deleted_namespaces: state.access().namespaces_to_confirm(state.cluster()),
             jwt_keys: state.issuance().jwt_keys_to_confirm(state.cluster()),
             refresh_hint: state.roots().longest_refresh_hint(),
         };

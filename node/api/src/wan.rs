@@ -208,7 +208,8 @@ impl WanService {
             self.record(Command::AnnounceServersOf { datacenter, cluster, servers }).await?;
         }
         for namespace in namespaces_from_wire(&message.deleted_namespaces).map_err(malformed)? {
-            if let Some(confirmed) = self.parts.log.state().deletion_confirmation(&namespace, &peer.datacenter) {
+            if let Some(confirmed) = self.parts.log.state().access().deletion_confirmation(&namespace, &peer.datacenter)
+            {
                 self.record(confirmed).await?;
             }
         }

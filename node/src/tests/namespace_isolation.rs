@@ -65,7 +65,7 @@ async fn populate(datacenter: &Datacenter) -> (KnownIds, Vec<String>) {
     }
     // A namespace is stored as a role.
     let applied = datacenter.server.context().replica.state();
-    ids.roles.extend(applied.state.namespaces().map(|record| record.id.to_string()));
+    ids.roles.extend(applied.state.access().namespaces().map(|record| record.id.to_string()));
     (ids, secrets)
 }
 

@@ -84,7 +84,7 @@ async fn a_namespace_rule_that_cannot_be_evaluated_refuses_the_login() {
     let datacenter = Datacenter::begin().await;
     made(&datacenter, "/v1/acl/binding-rule", rule("")).await;
     let applied = datacenter.server.context().replica.state();
-    let stored = applied.state.logins().methods().next().unwrap();
+    let stored = applied.state.access().logins().methods().next().unwrap();
     let namespace_rules = vec![NamespaceRule { selector: "unix.user ==".into(), namespace: "team-a".into() }];
     let method = Box::new(AuthMethod { namespace_rules, ..AuthMethod::clone(stored) });
     store(&datacenter, Command::PutAuthMethod { expected: stored.modified, method }).await;

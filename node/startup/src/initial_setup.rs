@@ -52,7 +52,8 @@ impl AfterInitialSetup {
         if state.cluster().identity().is_none() {
             return Ok(None);
         }
-        let needs_token = state.cluster().primary().is_none() && state.acl().bootstrapped() == Revision::default();
+        let needs_token =
+            state.cluster().primary().is_none() && state.access().acl().bootstrapped() == Revision::default();
         if let Some(file) = self.settings.management_token_file.as_ref().filter(|_| needs_token) {
             let mut random = [0; 16];
             self.context.entropy.fill(&mut random);

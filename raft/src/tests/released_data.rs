@@ -83,11 +83,14 @@ async fn a_directory_of_format_2_opens_whole() {
         state.issuance().log().head().to_string(),
         "3fd5fb80d95fe5f198f9957fb6efe4215bddd0da7de10fed1ad22777dc2a773a"
     );
-    assert_eq!(state.count_namespace_contents(state.namespace("team-a").unwrap()).map(|(_, count)| count), [1; 4]);
-    assert_eq!(state.deleted_namespaces().collect::<Vec<_>>(), ["team-b"]);
-    let bound: Vec<&str> = state.logins().rules().map(|rule| rule.name.as_str()).collect();
+    assert_eq!(
+        state.access().count_namespace_contents(state.access().namespace("team-a").unwrap()).map(|(_, count)| count),
+        [1; 4]
+    );
+    assert_eq!(state.access().deleted_namespaces().collect::<Vec<_>>(), ["team-b"]);
+    let bound: Vec<&str> = state.access().logins().rules().map(|rule| rule.name.as_str()).collect();
     assert_eq!(bound, ["team-a/web", "team-b/web"], "replaying level 2 must not apply the cleanup of level 3");
-    assert_eq!((state.acl().policies().count(), state.issuance().jwt_keys().count()), (101, 1));
+    assert_eq!((state.access().acl().policies().count(), state.issuance().jwt_keys().count()), (101, 1));
 }
 
 /// The digest covers every record, so a change to the behavior of `apply` at level 3 fails this test.
@@ -127,7 +130,7 @@ async fn a_directory_of_format_4_opens_completely() {
         "31ecae89992f2876918faf9b987346bc8a799ed5bff6395f98f7da2862aa53de"
     );
     assert_eq!(state.revocation().crls().subscribers().count(), 2);
-    assert_eq!(state.acme().credentials().count(), 2);
+    assert_eq!(state.access().acme().credentials().count(), 2);
     assert_eq!(
         state_digest(&state).unwrap().to_string(),
         "d53d26d50ab951c7a46ebbe2a5fb6639683168b5fd4900ea208ddc1a1be99bd4"

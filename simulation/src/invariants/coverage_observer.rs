@@ -70,7 +70,7 @@ impl Invariant for CoverageObserver {
     }
 
     fn on_snapshot_install(&mut self, context: &InvariantContext<'_>, installed: &InstalledSnapshot) {
-        if installed.state.acl().policies().map(|policy| policy.source.len()).sum::<usize>() > ENVELOPE_BYTES {
+        if installed.state.access().acl().policies().map(|policy| policy.source.len()).sum::<usize>() > ENVELOPE_BYTES {
             context.shared.mark(CoveragePoint::LargeSnapshotRead);
         }
         if !installed.is_start {

@@ -18,7 +18,7 @@ const ANY: &str = "*";
 impl IntentionModel {
     /// Builds the model from a state's intentions. The workloads create no L7 intentions.
     pub fn from_state(state: &State) -> Self {
-        let rows = state.intentions().all().map(|row| {
+        let rows = state.access().intentions().all().map(|row| {
             let is_allowed = matches!(&row.effect, Effect::Action(action) if action.is_allow());
             ((name(&row.destination), name(&row.source)), is_allowed)
         });

@@ -44,7 +44,7 @@ impl Subject {
     pub(crate) fn is_trusted_by(&self, state: &State) -> bool {
         let has_root = |id| state.roots().mesh().find(id).is_some();
         match self {
-            Self::Token(accessor) => state.acl().token(*accessor, state.now()).is_some(),
+            Self::Token(accessor) => state.access().acl().token(*accessor, state.now()).is_some(),
             Self::Leaf(serial, _) => state.revocation().revoked_leaves().find_by_serial(serial).is_none(),
             Self::JwtKey(id) => state.issuance().jwt_key(id).is_some(),
             Self::Partner(name) => state.federation().federated_bundle(name).is_some(),

@@ -58,7 +58,7 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
         ensure(is_trusted || !is_needed, "consul_root_stays_trusted", || {
             format!("Consul's root was pruned at step {step}, before its last leaf expired")
         })?;
-        let revived = deleted.iter().find(|accessor| primary.state.acl().token(**accessor, now).is_some());
+        let revived = deleted.iter().find(|accessor| primary.state.access().acl().token(**accessor, now).is_some());
         ensure(revived.is_none(), "import_revives_no_token", || {
             format!("an import restored the deleted token {revived:?}")
         })?;

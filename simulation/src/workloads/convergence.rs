@@ -123,11 +123,12 @@ pub(crate) fn first_difference(
         }
         Table::Policies => {
             let policies = |state: &State| -> BTreeMap<_, _> {
-                let policies = state.acl().policies().filter(|policy| is_readable(&***policy, level));
+                let policies = state.access().acl().policies().filter(|policy| is_readable(&***policy, level));
                 policies.map(|policy| (policy.id, Policy { created, modified, ..Policy::clone(policy) })).collect()
             };
             let roles = |state: &State| -> BTreeMap<_, _> {
                 state
+                    .access()
                     .acl()
                     .roles()
                     .filter(|_| level >= ROLES)
@@ -152,7 +153,7 @@ pub(crate) fn first_difference(
             let now = primary.now().max(secondary.now());
             let tokens = |state: &State| -> BTreeMap<_, _> {
                 // Include the primary's tokens that are shadowed by a local token with the same ID.
-                let tokens = state.acl().tokens().chain(state.shadowed_tokens());
+                let tokens = state.access().acl().tokens().chain(state.access().shadowed_tokens(state.cluster()));
                 let tokens = tokens.filter(|token| is_token_readable(token, level));
                 let tokens = tokens.filter(|token| !token.is_local && token.expires_at.is_none_or(|end| end > now));
                 tokens.map(|token| (token.accessor, Token { created, modified, ..Token::clone(token) })).collect()
@@ -190,7 +191,7 @@ pub(crate) fn first_difference(
         }
         Table::Intentions => {
             let intentions = |state: &State| -> BTreeMap<_, _> {
-                let intentions = state.intentions().all().filter(|it| is_readable(&***it, level));
+                let intentions = state.access().intentions().all().filter(|it| is_readable(&***it, level));
                 intentions.map(|it| (it.key(), Intention { created, modified, ..Intention::clone(it) })).collect()
             };
             first_differing_key(&intentions(primary), &intentions(secondary))

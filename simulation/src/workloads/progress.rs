@@ -99,7 +99,8 @@ fn check_datacenter_is_idle(shared: &RunContext, datacenter: usize) -> Result<()
     let has_orphan = |context: &Arc<ServerContext>| {
         let state = &context.replica.state().state;
         // An expired token grants no permissions, and the next token write deletes it.
-        let mut tokens = state.acl().tokens().filter(|token| token.expires_at.is_none_or(|end| end > state.now()));
+        let mut tokens =
+            state.access().acl().tokens().filter(|token| token.expires_at.is_none_or(|end| end > state.now()));
         tokens.any(|token| is_orphan(&shared.kubernetes, datacenter, &token.description))
     };
     require(

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+use super::AccessState;
 use crate::{
     acme::{
         Acme, AcmeAccount, AcmeCredential, AcmeKey, AcmeOrder, AcmeRevocation, CONTACT_BYTES_MAX, CONTACTS_MAX,
@@ -16,23 +17,23 @@ use crate::{
     outcome::{Rejection, WatchKey},
     root::SealedKey,
     service_names::NAMES_MAX,
-    state::{ApplyContext, State, check, cluster::recipients::check_sealed_key},
+    state::{ApplyContext, ClusterState, IssuanceState, RevocationState, check, cluster::recipients::check_sealed_key},
     time::Timestamp,
     x509::{facts::CERTIFICATE_BYTES_MAX, leaf_name::LeafName},
 };
 
-impl State {
+impl AccessState {
     pub const fn acme(&self) -> &Acme {
-        &self.access.acl.acme
+        &self.acl.acme
     }
 
-    fn check_acme_key(&self, sealed: &SealedKey) -> Result<(), Rejection> {
+    fn check_acme_key(&self, cluster: &ClusterState, sealed: &SealedKey) -> Result<(), Rejection> {
         check_sealed_key(sealed)?;
-        self.cluster.check_recipients(sealed)
+        cluster.check_recipients(sealed)
     }
 
     fn put_acme_key(&mut self, change: &mut ApplyContext, sealed: &SealedKey) {
-        self.access.acl.acme.key = Some(Arc::new(AcmeKey { sealed: sealed.clone(), modified: change.revision() }));
+        self.acl.acme.key = Some(Arc::new(AcmeKey { sealed: sealed.clone(), modified: change.revision() }));
         // A new server's promotion to voter waits for this key to be resealed.
         change.touch(WatchKey::Members);
     }
@@ -49,36 +50,38 @@ impl State {
     pub(in crate::state) fn create_acme_credential(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         new: &NewCredential,
     ) -> Result<(), Rejection> {
         let NewCredential { token, credential, key } = new;
         if self.acme().credential(credential.id).is_some_and(|found| found.salt == credential.salt) {
             return Ok(());
         }
-        let is_new = self.access.acl.token(token.accessor, Timestamp::EPOCH).is_none();
+        let is_new = self.acl.token(token.accessor, Timestamp::EPOCH).is_none();
         if !is_new || !token.is_local || token.accessor != credential.id {
             return Err(check::invalid("the ACME credential", "it needs a new local token with the same ID"));
         }
         self.check_acme_capacity(&Owner::new(credential.id, &credential.service), Resource::Credentials, 1)?;
         let first_key = match (self.acme().key(), key) {
             (Some(_), _) => None,
-            (None, Some(sealed)) => Some(self.check_acme_key(sealed).map(|()| sealed)?),
+            (None, Some(sealed)) => Some(self.check_acme_key(cluster, sealed).map(|()| sealed)?),
             (None, None) => return Err(check::not_found("the key for ACME credentials")),
         };
-        self.put_token(change, Revision::default(), token)?;
+        self.put_token(change, cluster, Revision::default(), token)?;
         first_key.into_iter().for_each(|sealed| self.put_acme_key(change, sealed));
-        self.access.acl.acme.put_credential(Arc::new(credential.clone()));
+        self.acl.acme.put_credential(Arc::new(credential.clone()));
         Ok(())
     }
 
     /// Marks every credential as exposed while the response to a compromised server of this datacenter is in progress.
-    pub(in crate::state) fn mark_exposed_acme_credentials(&mut self) {
-        if self.revocation.has_own_compromised_server(&self.cluster) {
+    pub(in crate::state) fn mark_exposed_acme_credentials(
+        &mut self,
+        cluster: &ClusterState,
+        revocation: &RevocationState,
+    ) {
+        if revocation.has_own_compromised_server(cluster) {
             for credential in Vec::from_iter(self.acme().credentials().filter(|it| !it.is_exposed).cloned()) {
-                self.access
-                    .acl
-                    .acme
-                    .put_credential(Arc::new(AcmeCredential { is_exposed: true, ..(*credential).clone() }));
+                self.acl.acme.put_credential(Arc::new(AcmeCredential { is_exposed: true, ..(*credential).clone() }));
             }
         }
     }
@@ -105,9 +108,9 @@ impl State {
         self.check_acme_account(account)?;
         if let Err(limit) = self.acme().check_capacity(&owner, Resource::Accounts, 1) {
             let evicted = self.acme().evictable_account(&limit, change.ended_by).ok_or(limit.rejection)?;
-            self.access.acl.acme.delete_account(evicted);
+            self.acl.acme.delete_account(evicted);
         }
-        self.access.acl.acme.put_account(Arc::new(AcmeAccount { busy_until: change.now, ..account.clone() }));
+        self.acl.acme.put_account(Arc::new(AcmeAccount { busy_until: change.now, ..account.clone() }));
         Ok(())
     }
 
@@ -125,7 +128,7 @@ impl State {
             return Err(refused("the ACME account was deactivated, or its key was replaced"));
         }
         self.check_acme_account(&account)?;
-        self.access.acl.acme.put_account(Arc::new(account));
+        self.acl.acme.put_account(Arc::new(account));
         Ok(())
     }
 
@@ -138,9 +141,9 @@ impl State {
     /// Stores an order, and protects its account from eviction until `busy_until`.
     pub(in crate::state) fn put_acme_order(&mut self, account: &AcmeAccount, order: AcmeOrder, busy_until: Timestamp) {
         if busy_until > account.busy_until {
-            self.access.acl.acme.put_account(Arc::new(AcmeAccount { busy_until, ..account.clone() }));
+            self.acl.acme.put_account(Arc::new(AcmeAccount { busy_until, ..account.clone() }));
         }
-        self.access.acl.acme.put_order(Arc::new(order));
+        self.acl.acme.put_order(Arc::new(order));
     }
 
     pub(in crate::state) fn create_acme_order(
@@ -159,16 +162,22 @@ impl State {
         self.check_acme_capacity(&owner, Resource::OrderBytes, order.bytes())?;
         let earlier = Vec::from_iter(self.acme().orders_of(account.id).map(|it| it.id));
         if earlier.len() >= ORDERS_PER_ACCOUNT_MAX {
-            self.access.acl.acme.delete_order(earlier[0]);
+            self.acl.acme.delete_order(earlier[0]);
         }
         self.put_acme_order(&account, order, expires_at);
         Ok(())
     }
 
     /// Bans the key of an ACME leaf if it is revoked as compromised, because several clients renew with the same key.
-    pub(in crate::state) fn ban_compromised_acme_key(&mut self, serial: &Serial, reason: &str) {
-        let record = self.issuance.acme_revocation(serial, reason).filter(|it| it.compromised_key.is_some());
-        if let Some(record) = record.filter(|_| self.cluster.supports(ACME)) {
+    pub(in crate::state) fn ban_compromised_acme_key(
+        &mut self,
+        cluster: &ClusterState,
+        issuance: &IssuanceState,
+        serial: &Serial,
+        reason: &str,
+    ) {
+        let record = issuance.acme_revocation(serial, reason).filter(|it| it.compromised_key.is_some());
+        if let Some(record) = record.filter(|_| cluster.supports(ACME)) {
             self.put_acme_revocation(record);
         }
     }
@@ -176,12 +185,13 @@ impl State {
     pub(in crate::state) fn reseal_acme_key(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         expected: Revision,
         sealed: &SealedKey,
     ) -> Result<(), Rejection> {
         let key = self.acme().key().ok_or_else(|| check::not_found("the key for ACME credentials"))?;
         check::unchanged("the key for ACME credentials", expected, key.modified)?;
-        self.check_acme_key(sealed)?;
+        self.check_acme_key(cluster, sealed)?;
 
         self.put_acme_key(change, sealed);
         Ok(())
@@ -218,11 +228,11 @@ impl State {
     }
 
     pub(in crate::state) fn put_acme_revocation(&mut self, record: AcmeRevocation) {
-        self.access.acl.acme.put_revocation(Arc::new(record));
+        self.acl.acme.put_revocation(Arc::new(record));
     }
 
     pub(in crate::state) fn expire_acme(&mut self, change: &ApplyContext) {
-        self.access.acl.acme.expire(change.ended_by);
+        self.acl.acme.expire(change.ended_by);
     }
 }
 

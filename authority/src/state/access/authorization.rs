@@ -2,27 +2,30 @@
 
 use std::sync::Arc;
 
+use super::AccessState;
 use crate::{
     acl::{NodeIdentity, PolicyId, Role, ServiceIdentity, Token, resolve::Authorizer},
     levels::{NAMESPACE_LIMITS, PERMISSIONS},
-    state::State,
+    state::ClusterState,
 };
 
-impl State {
+impl AccessState {
     /// Resolves a token's permissions in this datacenter.
-    pub fn authorizer(&self, token: &Token) -> Authorizer {
+    pub(in crate::state) fn authorizer(&self, cluster: &ClusterState, token: &Token) -> Authorizer {
         self.authorizer_in(
+            cluster,
             token,
-            self.cluster.identity().map(|cluster| cluster.datacenter.as_str()).unwrap_or_default(),
+            cluster.identity().map(|identity| identity.datacenter.as_str()).unwrap_or_default(),
         )
     }
 
     /// Resolves the permissions that a global token has in `datacenter`.
-    pub fn authorizer_in(&self, token: &Token, datacenter: &str) -> Authorizer {
+    pub fn authorizer_in(&self, cluster: &ClusterState, token: &Token, datacenter: &str) -> Authorizer {
         let (namespaces, roles): (Vec<_>, Vec<_>) =
             self.roles_of(token).into_iter().partition(|role| role.of_namespace.is_some());
         let own = token.policies.iter().chain(roles.iter().flat_map(|role| &role.policies));
-        let own = self.build_authorizer(datacenter, own, &roles, &token.service_identities, &token.node_identities);
+        let own =
+            self.build_authorizer(cluster, datacenter, own, &roles, &token.service_identities, &token.node_identities);
         let Some((record, of_namespace)) =
             namespaces.first().and_then(|role| Some((role, role.of_namespace.as_ref()?)))
         else {
@@ -31,16 +34,16 @@ impl State {
         if of_namespace.deletion.is_some() {
             return Authorizer::default();
         }
-        let roles: Vec<_> = of_namespace.roles.iter().filter_map(|id| self.access.acl.role(*id)).collect();
+        let roles: Vec<_> = of_namespace.roles.iter().filter_map(|id| self.acl.role(*id)).collect();
         let defaults = record.policies.iter().chain(roles.iter().flat_map(|role| &role.policies));
-        let defaults =
-            defaults.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT || !self.cluster.supports(NAMESPACE_LIMITS));
-        own.with_defaults(self.build_authorizer(datacenter, defaults, &roles, &[], &[]))
+        let defaults = defaults.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT || !cluster.supports(NAMESPACE_LIMITS));
+        own.with_defaults(self.build_authorizer(cluster, datacenter, defaults, &roles, &[], &[]))
     }
 
     /// `policies` includes those of `roles`.
     fn build_authorizer<'a>(
         &self,
+        cluster: &ClusterState,
         datacenter: &str,
         policies: impl Iterator<Item = &'a PolicyId> + Clone,
         roles: &[&Arc<Role>],
@@ -48,10 +51,11 @@ impl State {
         nodes: &[NodeIdentity],
     ) -> Authorizer {
         let is_management = policies.clone().any(|id| *id == PolicyId::GLOBAL_MANAGEMENT);
-        if is_management && !self.cluster.supports(PERMISSIONS) {
+        if is_management && !cluster.supports(PERMISSIONS) {
             return Authorizer::management();
         }
-        let policies = policies.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT).filter_map(|id| self.policy(*id));
+        let policies =
+            policies.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT).filter_map(|id| self.policy(cluster, *id));
         let policies = policies.filter(|policy| {
             policy.datacenters.is_empty() || policy.datacenters.iter().any(|other| other.as_str() == datacenter)
         });

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use super::AccessState;
 use crate::{
     federation::{Page, Table},
     id::Revision,
@@ -12,48 +13,50 @@ use crate::{
     },
     levels::{FOREIGN_SOURCES, SOURCE_ORDER},
     outcome::{Outcome, Rejection, WatchKey},
-    state::{ApplyContext, State, apply_context::ChangedDestination, check},
+    state::{ApplyContext, ClusterState, FederationState, Revisions, apply_context::ChangedDestination, check},
 };
 
 /// The name for an intention in error messages, such as the one with which a secondary datacenter rejects a write.
 const INTENTION_LABEL: &str = "an intention";
 
-impl State {
+impl AccessState {
     pub const fn intentions(&self) -> &Intentions {
-        &self.access.intentions
-    }
-
-    /// Returns the revision of the last change to the intentions of exactly this destination, or zero if it has none.
-    pub fn destination_revision(&self, destination: &Party) -> Revision {
-        match self.access.intentions.has_destination(destination) {
-            true => self.revisions.modified_under_name(&WatchKey::for_exact_destination(destination)),
-            false => Revision::default(),
-        }
+        &self.intentions
     }
 
     /// Returns the order in which a destination's sources were written. The slice is empty if that is the order of
     /// their names.
     pub fn source_order(&self, destination: &Party) -> &[Party] {
-        self.access.source_orders.get(destination).map(|order| &**order).unwrap_or_default()
+        self.source_orders.get(destination).map(|order| &**order).unwrap_or_default()
+    }
+
+    /// Returns the revision of the last change to the intentions of exactly this destination, or zero if it has none.
+    pub(in crate::state) fn destination_revision(&self, revisions: &Revisions, destination: &Party) -> Revision {
+        match self.intentions.has_destination(destination) {
+            true => revisions.modified_under_name(&WatchKey::for_exact_destination(destination)),
+            false => Revision::default(),
+        }
     }
 
     pub(in crate::state) fn put_intention(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
         expected: Revision,
         intention: &Intention,
     ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary(INTENTION_LABEL)?;
+        cluster.require_primary(INTENTION_LABEL)?;
         let mut intention = intention.clone();
         // JWT requirements belong to the destination. Copy them so that writing a single intention cannot bypass them.
-        if let Some(other) = self.access.intentions.for_destination(&intention.destination).next() {
+        if let Some(other) = self.intentions.for_destination(&intention.destination).next() {
             intention.jwt.clone_from(&other.jwt);
         }
         let Some(intention) = self.with_stored_metadata(change, &intention) else { return Ok(Outcome::Done) };
         check::unchanged(describe_intention(&intention), expected, intention.modified)?;
-        self.check_source_and_destination(&intention)?;
+        self.check_source_and_destination(cluster, federation, &intention)?;
         if intention.modified == Revision::default() {
-            check::has_capacity("intentions", self.access.intentions.count(), INTENTIONS_MAX)?;
+            check::has_capacity("intentions", self.intentions.count(), INTENTIONS_MAX)?;
         }
         self.check_destination_size(&intention)?;
         self.check_intention(change, &intention)?;
@@ -64,11 +67,12 @@ impl State {
     pub(in crate::state) fn delete_intention(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         destination: &Party,
         source: &Party,
     ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary(INTENTION_LABEL)?;
-        if let Some(found) = self.access.intentions.exact(destination, source) {
+        cluster.require_primary(INTENTION_LABEL)?;
+        if let Some(found) = self.intentions.exact(destination, source) {
             let key = found.key();
             self.remove_intention_and_replicate(change, key);
         }
@@ -78,28 +82,31 @@ impl State {
     pub(in crate::state) fn put_service_intentions(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        revisions: &Revisions,
         expected: Option<Revision>,
         (destination, intentions): (&Party, &[Intention]),
     ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary(INTENTION_LABEL)?;
+        cluster.require_primary(INTENTION_LABEL)?;
         check_intention_set(destination, intentions)?;
         let sources: BTreeSet<&Party> = intentions.iter().map(|intention| &intention.source).collect();
-        let gone = self.access.intentions.for_destination(destination).filter(|found| !sources.contains(&found.source));
+        let gone = self.intentions.for_destination(destination).filter(|found| !sources.contains(&found.source));
         let gone: Vec<IntentionKey> = gone.map(|found| found.key()).collect();
         let put: Vec<Intention> =
             intentions.iter().filter_map(|intention| self.with_stored_metadata(change, intention)).collect();
         if gone.is_empty() && put.is_empty() {
-            self.store_source_order(destination, intentions);
+            self.store_source_order(cluster, destination, intentions);
             return Ok(Outcome::Done);
         }
-        self.check_expected(destination, expected)?;
+        self.check_expected(revisions, destination, expected)?;
         let new = put.iter().filter(|intention| intention.modified == Revision::default()).count();
-        check::at_most("intentions", self.access.intentions.count() + new - gone.len(), INTENTIONS_MAX)?;
+        check::at_most("intentions", self.intentions.count() + new - gone.len(), INTENTIONS_MAX)?;
         for intention in &put {
             if intention.modified == change.revision() {
                 return Err(change.same_entry_conflict(describe_intention(intention)));
             }
-            self.check_source_and_destination(intention)?;
+            self.check_source_and_destination(cluster, federation, intention)?;
             self.check_intention(change, intention)?;
         }
         // Write before deleting, so that the destination is never left without intentions.
@@ -109,7 +116,7 @@ impl State {
         for key in gone {
             self.remove_intention_and_replicate(change, key);
         }
-        self.store_source_order(destination, intentions);
+        self.store_source_order(cluster, destination, intentions);
         Ok(Outcome::Done)
     }
 
@@ -118,35 +125,47 @@ impl State {
     pub(in crate::state) fn restore_intention(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
         saved: &Intention,
     ) -> Result<(), Rejection> {
-        self.cluster.require_primary(INTENTION_LABEL)?;
+        cluster.require_primary(INTENTION_LABEL)?;
         let Some(restored) = self.with_stored_metadata(change, saved) else { return Ok(()) };
-        self.check_source_and_destination(&restored)?;
+        self.check_source_and_destination(cluster, federation, &restored)?;
         self.check_destination_size(&restored)?;
         self.check_intention(change, &restored)?;
         self.write_intention(change, restored);
-        check::at_most("intentions", self.access.intentions.count(), INTENTIONS_MAX)
+        check::at_most("intentions", self.intentions.count(), INTENTIONS_MAX)
     }
 
     /// Rejects an intention whose source or destination is invalid.
-    fn check_source_and_destination(&self, intention: &Intention) -> Result<(), Rejection> {
-        self.check_full_id(&intention.source)?;
+    fn check_source_and_destination(
+        &self,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        intention: &Intention,
+    ) -> Result<(), Rejection> {
+        self.check_full_id(cluster, federation, &intention.source)?;
         self.check_namespaces_of([&intention.destination, &intention.source])
     }
 
     /// Checks a source that is a full SPIFFE ID. It must name a service account in the local trust domain, or any
     /// identity in a federated trust domain.
-    fn check_full_id(&self, source: &Party) -> Result<(), Rejection> {
-        let (Some(id), Some(cluster)) = (source.full_id(), self.cluster.identity()) else { return Ok(()) };
-        let (theirs, ours) = (id.trust_domain(), &cluster.trust_domain);
+    fn check_full_id(
+        &self,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        source: &Party,
+    ) -> Result<(), Rejection> {
+        let (Some(id), Some(identity)) = (source.full_id(), cluster.identity()) else { return Ok(()) };
+        let (theirs, ours) = (id.trust_domain(), &identity.trust_domain);
         let reason = if theirs == ours {
             if matches!(source, Party::Account(_)) {
                 return Ok(());
             }
             OWN_FULL_ID.to_owned()
-        } else if self.federation.federated_bundle(theirs).is_some() {
-            return self.cluster.require(FOREIGN_SOURCES);
+        } else if federation.federated_bundle(theirs).is_some() {
+            return cluster.require(FOREIGN_SOURCES);
         } else {
             format!(
                 "the SPIFFE ID belongs to trust domain {theirs}, which is not federated with the local trust \
@@ -158,28 +177,29 @@ impl State {
 
     /// Stores the order in which a destination's sources were written, because Terraform compares it with its
     /// configuration.
-    fn store_source_order(&mut self, destination: &Party, written: &[Intention]) {
+    fn store_source_order(&mut self, cluster: &ClusterState, destination: &Party, written: &[Intention]) {
         let sources = |rows: &[&Intention]| -> Arc<[Party]> { rows.iter().map(|row| row.source.clone()).collect() };
         let mut rows: Vec<&Intention> = written.iter().collect();
         let as_written = sources(&rows);
         rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
         if as_written == sources(&rows) {
-            self.access.source_orders.remove(destination);
-        } else if self.cluster.supports(SOURCE_ORDER) {
-            self.access.source_orders.insert(destination.clone(), as_written);
+            self.source_orders.remove(destination);
+        } else if cluster.supports(SOURCE_ORDER) {
+            self.source_orders.insert(destination.clone(), as_written);
         }
     }
 
     pub(in crate::state) fn delete_service_intentions(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        revisions: &Revisions,
         expected: Option<Revision>,
         destination: &Party,
     ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary(INTENTION_LABEL)?;
-        self.check_expected(destination, expected)?;
-        let gone: Vec<IntentionKey> =
-            self.access.intentions.for_destination(destination).map(|found| found.key()).collect();
+        cluster.require_primary(INTENTION_LABEL)?;
+        self.check_expected(revisions, destination, expected)?;
+        let gone: Vec<IntentionKey> = self.intentions.for_destination(destination).map(|found| found.key()).collect();
         for key in gone {
             self.remove_intention_and_replicate(change, key);
         }
@@ -189,7 +209,7 @@ impl State {
     /// Returns the intention with the timestamps and revisions of the stored version, or `None` if the write would
     /// change nothing.
     fn with_stored_metadata(&self, change: &ApplyContext, intention: &Intention) -> Option<Intention> {
-        let former = self.access.intentions.exact(&intention.destination, &intention.source);
+        let former = self.intentions.exact(&intention.destination, &intention.source);
         let mut intention = intention.clone();
         let first = (change.revision(), Revision::default(), change.now, change.now);
         (intention.created, intention.modified, intention.created_at, intention.updated_at) =
@@ -197,8 +217,13 @@ impl State {
         (former.map(|former| &**former) != Some(&intention)).then_some(intention)
     }
 
-    fn check_expected(&self, destination: &Party, expected: Option<Revision>) -> Result<(), Rejection> {
-        let found = self.destination_revision(destination);
+    fn check_expected(
+        &self,
+        revisions: &Revisions,
+        destination: &Party,
+        expected: Option<Revision>,
+    ) -> Result<(), Rejection> {
+        let found = self.destination_revision(revisions, destination);
         let what = || format!("the destination `{destination}`");
         expected.map_or(Ok(()), |expected| check::unchanged(what(), expected, found))
     }
@@ -208,11 +233,11 @@ impl State {
         let key = intention.key();
         if intention.modified == Revision::default() {
             change.check_not_recreated(&describe_intention(intention), key.0)?;
-            if self.access.intentions.find_by_key(key).is_some() {
+            if self.intentions.find_by_key(key).is_some() {
                 return Err(Rejection::AlreadyExists { what: format!("another intention with the key {}", key.0) });
             }
         }
-        let owner = intention.legacy_id.and_then(|id| self.access.intentions.find_by_legacy_id(id));
+        let owner = intention.legacy_id.and_then(|id| self.intentions.find_by_legacy_id(id));
         if owner.is_some_and(|owner| owner.key() != key) {
             return Err(Rejection::AlreadyExists { what: "an intention with this ID".into() });
         }
@@ -221,8 +246,8 @@ impl State {
 
     /// Checks the total size of a destination's intentions, which are sent to agents in a single message.
     fn check_destination_size(&self, intention: &Intention) -> Result<(), Rejection> {
-        let former = self.access.intentions.exact(&intention.destination, &intention.source);
-        let others = self.access.intentions.bytes_of_destination(&intention.destination);
+        let former = self.intentions.exact(&intention.destination, &intention.source);
+        let others = self.intentions.bytes_of_destination(&intention.destination);
         let others = others - former.map_or(0, |former| former.bytes());
         check::at_most("bytes in the intentions of one destination", others + intention.bytes(), DESTINATION_BYTES_MAX)
     }
@@ -241,9 +266,9 @@ impl State {
     }
 
     fn drop_intention(&mut self, change: &mut ApplyContext, key: IntentionKey) -> Option<Arc<Intention>> {
-        let gone = self.access.intentions.delete(key)?;
-        if !self.access.intentions.has_destination(&gone.destination) {
-            self.access.source_orders.remove(&gone.destination);
+        let gone = self.intentions.delete(key)?;
+        if !self.intentions.has_destination(&gone.destination) {
+            self.source_orders.remove(&gone.destination);
         }
         self.touch_intentions_of(change, &gone.destination);
         Some(gone)
@@ -251,7 +276,7 @@ impl State {
 
     fn store_intention(&mut self, change: &mut ApplyContext, intention: Intention) {
         let destination = intention.destination.clone();
-        self.access.intentions.put(Arc::new(intention));
+        self.intentions.put(Arc::new(intention));
         self.touch_intentions_of(change, &destination);
     }
 
@@ -259,17 +284,17 @@ impl State {
     fn touch_intentions_of(&self, change: &mut ApplyContext, destination: &Party) {
         change.touch_destination(ChangedDestination {
             exact_key: WatchKey::for_exact_destination(destination),
-            has_intentions: self.access.intentions.has_destination(destination),
+            has_intentions: self.intentions.has_destination(destination),
             any_case_key: WatchKey::for_destination(destination),
-            has_intentions_in_any_case: self.access.intentions.has_entry(destination),
+            has_intentions_in_any_case: self.intentions.has_entry(destination),
         });
     }
 
     pub(in crate::state) fn check_replicated_intentions(&self, put: &[Intention]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, intentions that the primary has deleted may still be present
         // here.
-        let new = put.iter().filter(|intention| self.access.intentions.find_by_key(intention.key()).is_none()).count();
-        check::at_most("intentions", self.access.intentions.count() + new, 2 * INTENTIONS_MAX)?;
+        let new = put.iter().filter(|intention| self.intentions.find_by_key(intention.key()).is_none()).count();
+        check::at_most("intentions", self.intentions.count() + new, 2 * INTENTIONS_MAX)?;
         put.iter().try_for_each(check_intention_form)
     }
 
@@ -283,7 +308,7 @@ impl State {
         let mut gone = deleted.to_vec();
         if let Some(page) = page {
             let heard: BTreeSet<IntentionKey> = put.iter().map(Intention::key).collect();
-            let here = self.access.intentions.after(page.after.map(IntentionKey)).map(|intention| intention.key());
+            let here = self.intentions.after(page.after.map(IntentionKey)).map(|intention| intention.key());
             let here = here.take_while(|key| page.contains(key.0));
             gone.extend(here.filter(|key| !heard.contains(key)));
         }
@@ -297,7 +322,7 @@ impl State {
     }
 
     fn replicate_intention(&mut self, change: &mut ApplyContext, heard: &Intention) {
-        let found = self.access.intentions.find_by_key(heard.key());
+        let found = self.intentions.find_by_key(heard.key());
         let first = (change.revision(), change.revision());
         let (created, modified) = found.map_or(first, |found| (found.created, found.modified));
         let mut intention = Intention { created, modified, ..heard.clone() };
@@ -307,7 +332,7 @@ impl State {
         intention.modified = change.revision();
         // IDs are unique in the primary. A local intention with this ID has therefore been changed or deleted there,
         // and a later update will reflect that.
-        let owner = intention.legacy_id.and_then(|id| self.access.intentions.find_by_legacy_id(id));
+        let owner = intention.legacy_id.and_then(|id| self.intentions.find_by_legacy_id(id));
         if let Some(other) = owner.map(|owner| owner.key()).filter(|owner| *owner != intention.key()) {
             self.drop_intention(change, other);
         }
@@ -316,10 +341,10 @@ impl State {
 
     /// Writes the order of a destination's sources from a backup or an import.
     pub(in crate::state) fn restore_source_order(&mut self, destination: &Party, sources: &Arc<[Party]>) {
-        if sources.is_empty() || !self.access.intentions.has_destination(destination) {
-            self.access.source_orders.remove(destination);
+        if sources.is_empty() || !self.intentions.has_destination(destination) {
+            self.source_orders.remove(destination);
         } else {
-            self.access.source_orders.insert(destination.clone(), sources.clone());
+            self.source_orders.insert(destination.clone(), sources.clone());
         }
     }
 }

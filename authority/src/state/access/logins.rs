@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+use super::AccessState;
 use crate::{
     acl::{Token, annotations::AclObjectId, policy::DESCRIPTION_BYTES_MAX},
     id::Revision,
@@ -15,27 +16,28 @@ use crate::{
     },
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, check},
     time::Timestamp,
 };
 
 /// Maximum length of an auth method's type and of its display name.
 const NAME_BYTES_MAX: usize = 128;
 
-impl State {
+impl AccessState {
     /// Returns the auth methods and binding rules.
     pub const fn logins(&self) -> &Logins {
-        &self.access.logins
+        &self.logins
     }
 
     pub(in crate::state) fn put_auth_method(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         expected: Revision,
         method: &AuthMethod,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("auth method `{}`", method.name);
-        let former = self.access.logins.method(&method.name).cloned();
+        let former = self.logins.method(&method.name).cloned();
         let mut method = method.clone();
         method.created = former.as_ref().map_or(change.revision(), |former| former.created);
         method.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
@@ -48,7 +50,7 @@ impl State {
                 return Err(check::invalid(what(), "an auth method's Type and TokenLocality cannot be changed"));
             }
             Some(_) => {}
-            None => check::has_capacity("auth methods", self.access.logins.methods.len(), METHODS_MAX)?,
+            None => check::has_capacity("auth methods", self.logins.methods.len(), METHODS_MAX)?,
         }
         check::text("auth method type", &method.kind, NAME_BYTES_MAX)?;
         check::text("auth method display name", &method.display_name, NAME_BYTES_MAX)?;
@@ -60,14 +62,14 @@ impl State {
             check::text("namespace", &rule.namespace, BIND_NAME_BYTES_MAX)?;
         }
         if method.is_global {
-            self.cluster.require_primary("an auth method that creates global tokens (TokenLocality `global`)")?;
+            cluster.require_primary("an auth method that creates global tokens (TokenLocality `global`)")?;
         }
         method.modified = change.revision();
         // The new settings may name another cluster or signer.
-        if let Some(roots) = self.access.logins.pod_bundles.get_mut(&method.name) {
+        if let Some(roots) = self.logins.pod_bundles.get_mut(&method.name) {
             roots.clear();
         }
-        self.access.logins.methods.insert(method.name.clone(), Arc::new(method));
+        self.logins.methods.insert(method.name.clone(), Arc::new(method));
         change.touch(WatchKey::Policies);
         Ok(Outcome::Done)
     }
@@ -76,22 +78,23 @@ impl State {
     pub(in crate::state) fn remove_auth_method(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         name: &Name,
     ) -> Result<Outcome, Rejection> {
-        let Some(method) = self.access.logins.methods.remove(name) else { return Ok(Outcome::Done) };
+        let Some(method) = self.logins.methods.remove(name) else { return Ok(Outcome::Done) };
         change.touch(WatchKey::Policies);
-        self.access.acl.annotations.remove(&AclObjectId::AuthMethod(name.clone()));
-        if self.access.logins.pod_bundles.remove(name).is_some() {
+        self.acl.annotations.remove(&AclObjectId::AuthMethod(name.clone()));
+        if self.logins.pod_bundles.remove(name).is_some() {
             change.touch(WatchKey::Acknowledgements);
         }
-        let rules: Vec<Uuid> = self.access.logins.rules_for_method(name).map(|rule| rule.id).collect();
+        let rules: Vec<Uuid> = self.logins.rules_for_method(name).map(|rule| rule.id).collect();
         for rule in rules {
-            self.delete_binding_rule(change, &rule);
+            self.delete_binding_rule(change, cluster, &rule);
         }
-        for accessor in self.access.acl.login_tokens(name) {
+        for accessor in self.acl.login_tokens(name) {
             // Delete expired tokens too, because they would become valid again if cluster time were set back.
-            if self.access.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(token)) {
-                self.delete_token(change, accessor)?;
+            if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(token)) {
+                self.delete_token(change, cluster, accessor)?;
             }
         }
         Ok(Outcome::Done)
@@ -100,11 +103,12 @@ impl State {
     pub(in crate::state) fn put_binding_rule(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         expected: Revision,
         rule: &BindingRule,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("binding rule {}", rule.id);
-        let former = self.access.logins.rule(&rule.id).cloned();
+        let former = self.logins.rule(&rule.id).cloned();
         let mut rule = rule.clone();
         rule.created = former.as_ref().map_or(change.revision(), |former| former.created);
         rule.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
@@ -113,27 +117,32 @@ impl State {
         }
         check::unchanged(what(), expected, rule.modified)?;
         if former.is_none() {
-            check::has_capacity("binding rules", self.access.logins.rules.len(), RULES_MAX)?;
+            check::has_capacity("binding rules", self.logins.rules.len(), RULES_MAX)?;
         }
         check::text("binding rule description", &rule.description, DESCRIPTION_BYTES_MAX)?;
         check::text("binding rule selector", &rule.selector, SELECTOR_BYTES_MAX)?;
         check::text("bind name", &rule.name, BIND_NAME_BYTES_MAX)?;
-        if self.access.logins.method(&rule.method).is_none() {
+        if self.logins.method(&rule.method).is_none() {
             return Err(check::not_found(format!("auth method `{}`", rule.method)));
         }
         rule.modified = change.revision();
         if let Some(former) = former {
-            self.delete_unrecorded_socket_logins(change, &former.method);
+            self.delete_unrecorded_socket_logins(change, cluster, &former.method);
         }
-        self.access.logins.rules.insert(rule.id, Arc::new(rule));
+        self.logins.rules.insert(rule.id, Arc::new(rule));
         change.touch(WatchKey::Policies);
         Ok(Outcome::Done)
     }
 
-    pub(in crate::state) fn delete_binding_rule(&mut self, change: &mut ApplyContext, id: &Uuid) -> Outcome {
-        if let Some(rule) = self.access.logins.rules.remove(id) {
-            self.delete_unrecorded_socket_logins(change, &rule.method);
-            self.access.acl.annotations.remove(&AclObjectId::BindingRule(*id));
+    pub(in crate::state) fn delete_binding_rule(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        id: &Uuid,
+    ) -> Outcome {
+        if let Some(rule) = self.logins.rules.remove(id) {
+            self.delete_unrecorded_socket_logins(change, cluster, &rule.method);
+            self.acl.annotations.remove(&AclObjectId::BindingRule(*id));
             change.touch(WatchKey::Policies);
         }
         Outcome::Done
@@ -141,9 +150,9 @@ impl State {
 
     /// Checks that a login token's auth method exists, that the token matches the method, and that the method's token
     /// quota is not exhausted.
-    pub(super) fn check_login(&self, token: &Token, is_new: bool) -> Result<(), Rejection> {
+    pub(super) fn check_login(&self, cluster: &ClusterState, token: &Token, is_new: bool) -> Result<(), Rejection> {
         let Some(name) = &token.auth_method else { return Ok(()) };
-        let method = self.access.logins.method(name).filter(|_| self.cluster.supports(LOGINS));
+        let method = self.logins.method(name).filter(|_| cluster.supports(LOGINS));
         let method = method.ok_or_else(|| check::not_found(format!("auth method `{name}`")))?;
         if token.expires_at.is_none() || token.is_local == method.is_global {
             let reason = "the token must have an expiration time, and must be local or global as the auth method's \
@@ -152,7 +161,7 @@ impl State {
         }
         if is_new {
             let what = format!("login tokens of auth method `{name}`");
-            check::has_capacity(&what, self.access.acl.login_token_count(name), LOGINS_PER_METHOD_MAX)?;
+            check::has_capacity(&what, self.acl.login_token_count(name), LOGINS_PER_METHOD_MAX)?;
         }
         Ok(())
     }

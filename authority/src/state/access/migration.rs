@@ -2,61 +2,66 @@
 
 use std::sync::Arc;
 
+use super::AccessState;
 use crate::{
     acl::annotations::AclObjectId,
     import::{IMPORTED_MAX, ImportKey, ImportStatus, Migration},
     outcome::{Rejection, WatchKey},
     root::{ROOTS_MAX, Root},
     rotation::CLOCK_SKEW,
-    state::{ApplyContext, RootDependency, State, check, roots::banned_keys::root_key_id},
+    state::{ApplyContext, RootDependency, RootsState, check, roots::banned_keys::root_key_id},
     time::Timestamp,
 };
 
-impl State {
+impl AccessState {
     pub const fn migration(&self) -> Option<&Arc<Migration>> {
-        self.access.migration.as_ref()
+        self.migration.as_ref()
     }
 
     pub fn import_status(&self, key: &ImportKey) -> Option<ImportStatus> {
-        self.access.imported.get(key).copied()
+        self.imported.get(key).copied()
     }
 
     pub fn imported_keys(&self) -> impl Iterator<Item = &ImportKey> {
-        self.access.imported.keys()
+        self.imported.keys()
     }
 
     /// Returns a dependency if Consul may still have unexpired certificates under a root.
     pub(crate) fn consul_dependency(&self, root: &Root, now: Timestamp) -> Option<RootDependency> {
         let migration =
-            self.access.migration.as_ref().filter(|migration| migration.roots.contains(&root_key_id(&root.made)))?;
+            self.migration.as_ref().filter(|migration| migration.roots.contains(&root_key_id(&root.made)))?;
         let until = migration.finished_at.map(|stopped| stopped.plus(migration.leaf_ttl).plus(CLOCK_SKEW));
         until.is_none_or(|until| until >= now).then_some(RootDependency::Consul { until })
     }
 
     /// Prevents later imports from creating a deleted object again.
     pub(super) fn revoke_import(&mut self, id: AclObjectId) {
-        if let Some(status) = self.access.imported.get_mut(&ImportKey::Acl(id)) {
+        if let Some(status) = self.imported.get_mut(&ImportKey::Acl(id)) {
             *status = ImportStatus::Revoked;
         }
     }
 
     /// Starts an import. It keeps the roots and limits of earlier imports, whose certificates may still be in use.
-    pub(in crate::state) fn begin_migration(&mut self, migration: &Migration) -> Result<(), Rejection> {
+    pub(in crate::state) fn begin_migration(
+        &mut self,
+        roots: &RootsState,
+        migration: &Migration,
+    ) -> Result<(), Rejection> {
         check::at_most("imported roots", migration.roots.len(), ROOTS_MAX)?;
 
         let mut next = Migration { finished_at: None, ..migration.clone() };
-        if let Some(former) = &self.access.migration {
-            next.roots.extend(former.roots.iter().filter(|key| self.roots.root_with_key(key).is_some()));
+        if let Some(former) = &self.migration {
+            next.roots.extend(former.roots.iter().filter(|key| roots.root_with_key(key).is_some()));
             next.leaf_ttl = next.leaf_ttl.max(former.leaf_ttl);
             next.consul_index = next.consul_index.max(former.consul_index);
         }
 
-        self.access.migration = Some(Arc::new(next));
+        self.migration = Some(Arc::new(next));
         Ok(())
     }
 
     pub(in crate::state) fn finish_migration(&mut self, change: &mut ApplyContext) -> Result<(), Rejection> {
-        let migration = self.access.migration.as_mut().ok_or_else(|| check::not_found("an import from Consul"))?;
+        let migration = self.migration.as_mut().ok_or_else(|| check::not_found("an import from Consul"))?;
 
         Arc::make_mut(migration).finished_at.get_or_insert(change.now);
         change.touch(WatchKey::Rotation);
@@ -65,11 +70,11 @@ impl State {
 
     /// Records that an object came from Consul. The caller must discard the state if this fails.
     pub(in crate::state) fn track_import(&mut self, key: ImportKey) -> Result<(), Rejection> {
-        self.access.imported.insert(key, ImportStatus::Tracked);
-        check::at_most("imported objects", self.access.imported.len(), IMPORTED_MAX)
+        self.imported.insert(key, ImportStatus::Tracked);
+        check::at_most("imported objects", self.imported.len(), IMPORTED_MAX)
     }
 
     pub(in crate::state) fn untrack_import(&mut self, key: &ImportKey) -> Option<ImportStatus> {
-        self.access.imported.remove(key)
+        self.imported.remove(key)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use super::AccessState;
 use crate::{
     acl::{
         AccessorId, Role, RoleId,
@@ -12,11 +13,11 @@ use crate::{
     levels::NAMESPACE_CLEANUP,
     outcome::{Rejection, WatchKey},
     spiffe::{DEFAULT_NAMESPACE, Name},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, FederationState, RootsState, check},
     time::Timestamp,
 };
 
-impl State {
+impl AccessState {
     /// Returns the names of deleted namespaces that may still have unexpired certificates.
     pub fn deleted_namespaces(&self) -> impl Iterator<Item = &str> {
         self.namespaces().filter(|role| !role.is_live_namespace()).map(|role| role.namespace())
@@ -32,6 +33,9 @@ impl State {
     pub(super) fn normalize_deletion(
         &self,
         change: &ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        roots: &RootsState,
         role: &mut Role,
         former: Option<&Role>,
     ) -> Result<(), Rejection> {
@@ -47,27 +51,26 @@ impl State {
                 ));
             }
             (None, Some(new)) => {
-                let unconfirmed: BTreeSet<Name> =
-                    self.federation.datacenters().map(|other| other.name.clone()).collect();
+                let unconfirmed: BTreeSet<Name> = federation.datacenters().map(|other| other.name.clone()).collect();
                 *new = Deletion { at: change.now, unconfirmed, free_at: None };
             }
             (Some(before), Some(new)) => {
-                let is_there = |name: &&Name| self.federation.datacenters().any(|other| other.name == **name);
+                let is_there = |name: &&Name| federation.datacenters().any(|other| other.name == **name);
                 let still = before.unconfirmed.intersection(&new.unconfirmed).filter(is_there).cloned().collect();
                 *new = Deletion { at: before.at, unconfirmed: still, free_at: before.free_at };
             }
         }
         // Drop default roles and policies that no longer exist. They would fail link validation and block the
         // namespace's deletion permanently.
-        if wanted.deletion.is_some() && self.cluster.supports(NAMESPACE_CLEANUP) {
-            wanted.roles.retain(|id| self.access.acl.role(*id).is_some());
-            role.policies.retain(|id| self.access.acl.policy(*id).is_some());
+        if wanted.deletion.is_some() && cluster.supports(NAMESPACE_CLEANUP) {
+            wanted.roles.retain(|id| self.acl.role(*id).is_some());
+            role.policies.retain(|id| self.acl.policy(*id).is_some());
         }
         if let Some(deletion) = &mut wanted.deletion
             && deletion.unconfirmed.is_empty()
             && deletion.free_at.is_none()
         {
-            deletion.free_at = Some(change.now.plus(self.roots.leaf_ttl()));
+            deletion.free_at = Some(change.now.plus(roots.leaf_ttl()));
         }
         Ok(())
     }
@@ -87,18 +90,19 @@ impl State {
     pub(in crate::state) fn delete_namespace_contents(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         record: &Role,
     ) -> Result<(), Rejection> {
         let name = record.namespace().to_owned();
         for accessor in self.tokens_in(record.id) {
-            self.delete_token(change, accessor)?;
+            self.delete_token(change, cluster, accessor)?;
         }
         let (policies, roles) = self.acl().namespace_contents(&name);
         for id in policies {
-            self.delete_policy(change, id)?;
+            self.delete_policy(change, cluster, id)?;
         }
         for id in roles.into_iter().filter(|id| *id != record.id) {
-            self.delete_role(change, id)?;
+            self.delete_role(change, cluster, id)?;
         }
         let is_gone = |party: &Party| party.namespace() == name;
         let gone = self.intentions().all().filter(|it| is_gone(&it.destination) || is_gone(&it.source));
@@ -117,7 +121,7 @@ impl State {
         change.touch(WatchKey::RevokedIssuers);
         for accessor in self.tokens_in(record.id) {
             let is_local = self.acl().token(accessor, Timestamp::EPOCH).is_some_and(|token| token.is_local);
-            if is_local && self.access.acl.delete_token(accessor).is_some() {
+            if is_local && self.acl.delete_token(accessor).is_some() {
                 change.touch(WatchKey::Tokens);
                 change.touch(WatchKey::Token(accessor));
             }
@@ -130,23 +134,24 @@ impl State {
     pub(super) fn remove_namespace_references(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         role: &Role,
         former: Option<&Role>,
     ) {
         let is_unchanged = former.is_some_and(|former| former.is_live_namespace() == role.is_live_namespace());
-        if role.of_namespace.is_none() || is_unchanged || !self.cluster.supports(NAMESPACE_CLEANUP) {
+        if role.of_namespace.is_none() || is_unchanged || !cluster.supports(NAMESPACE_CLEANUP) {
             return;
         }
         // Do this on creation too, because agents keep reporting the connections that they deny to a deleted
         // namespace's workloads.
-        let ours = self.cluster.identity().map(|cluster| cluster.trust_domain.clone());
-        if ours.is_some_and(|ours| self.access.flows.remove_namespace(role.namespace(), &ours)) {
+        let ours = cluster.identity().map(|identity| identity.trust_domain.clone());
+        if ours.is_some_and(|ours| self.flows.remove_namespace(role.namespace(), &ours)) {
             change.touch(WatchKey::Flows);
         }
         if !role.is_live_namespace() {
-            let rules = self.access.logins.rules().filter(|rule| rule.namespace() == Some(role.namespace()));
+            let rules = self.logins.rules().filter(|rule| rule.namespace() == Some(role.namespace()));
             for id in rules.map(|rule| rule.id).collect::<Vec<_>>() {
-                self.delete_binding_rule(change, &id);
+                self.delete_binding_rule(change, cluster, &id);
             }
         }
     }
@@ -157,8 +162,8 @@ impl State {
 
     /// Returns the deleted namespaces whose deletion this secondary has yet to confirm. The secondary already issues no
     /// certificates in them.
-    pub fn namespaces_to_confirm(&self) -> Vec<Name> {
-        let Some(own) = self.cluster.identity().map(|cluster| &cluster.datacenter) else { return Vec::new() };
+    pub fn namespaces_to_confirm(&self, cluster: &ClusterState) -> Vec<Name> {
+        let Some(own) = cluster.identity().map(|identity| &identity.datacenter) else { return Vec::new() };
         let waits = |role: &&Arc<Role>| {
             let of_namespace = role.of_namespace.as_ref();
             let deletion = of_namespace.and_then(|of_namespace| of_namespace.deletion.as_ref());

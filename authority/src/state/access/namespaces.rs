@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::AccessState;
 use crate::{
     acl::{
         Policy, PolicyId, Role, RoleId, ServiceIdentity, Token,
@@ -16,10 +17,10 @@ use crate::{
     outcome::Rejection,
     spiffe::{DEFAULT_NAMESPACE, Name},
     stable_text::NAMESPACE_PREFIX,
-    state::{State, check},
+    state::{ClusterState, check},
 };
 
-impl State {
+impl AccessState {
     /// Returns a namespace's record, even if it is marked as deleted. The `default` namespace has no record.
     pub fn namespace(&self, name: &str) -> Option<&Arc<Role>> {
         self.acl().role_by_name(&record_name(name))
@@ -123,7 +124,12 @@ impl State {
 
     /// Checks that a role links only to objects in its own namespace. A namespace's record links to policies and roles
     /// in `default`.
-    pub(super) fn check_namespace_of_role(&self, role: &Role, former: Option<&Role>) -> Result<(), Rejection> {
+    pub(super) fn check_namespace_of_role(
+        &self,
+        cluster: &ClusterState,
+        role: &Role,
+        former: Option<&Role>,
+    ) -> Result<(), Rejection> {
         let (own, what) = (role.namespace(), format!("the role `{}`", role.name));
         if former.is_some_and(|former| former.namespace() != own) {
             return Err(check::invalid(what, "a role's Namespace cannot be changed"));
@@ -138,11 +144,16 @@ impl State {
             }
             return self.check_links_within(own, &role.policies, &role.service_identities);
         };
-        self.check_namespace_record(role, of_namespace)
+        self.check_namespace_record(cluster, role, of_namespace)
     }
 
     /// Validates a namespace's record, which is stored as a special ACL role.
-    fn check_namespace_record(&self, role: &Role, of_namespace: &Namespace) -> Result<(), Rejection> {
+    fn check_namespace_record(
+        &self,
+        cluster: &ClusterState,
+        role: &Role,
+        of_namespace: &Namespace,
+    ) -> Result<(), Rejection> {
         let what = format!("the namespace `{}`", role.namespace());
         let name = Name::parse_namespace(role.namespace()).map_err(|error| check::invalid(&what, error.to_string()))?;
         if name.is_default() || record_name(name.as_str()) != role.name {
@@ -158,7 +169,7 @@ impl State {
             ));
         }
         // The defaults of a deleted namespace grant nothing, so they must not block its deletion.
-        if of_namespace.deletion.is_some() && self.cluster.supports(NAMESPACE_LIMITS) {
+        if of_namespace.deletion.is_some() && cluster.supports(NAMESPACE_LIMITS) {
             return Ok(());
         }
         let roles = of_namespace.roles.iter().map(|id| (id, self.acl().role(*id)));
@@ -172,7 +183,7 @@ impl State {
                     ));
                 }
                 // From that level, `check_default_roles` refuses such a link, and a restore may keep it.
-                Some(found) if is_management(found) && !self.cluster.supports(NAMESPACE_LIMITS) => {
+                Some(found) if is_management(found) && !cluster.supports(NAMESPACE_LIMITS) => {
                     return Err(management_default_rejection(what));
                 }
                 Some(_) => {}

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::AccessState;
 use crate::{
     acl::{
         Policy, PolicyId, RoleId,
@@ -15,22 +16,23 @@ use crate::{
     id::Revision,
     levels::READ_ONLY_POLICY,
     outcome::{Outcome, Rejection, WatchKey},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, check},
 };
 
-impl State {
+impl AccessState {
     /// Returns a stored or built-in policy.
-    pub fn policy(&self, id: PolicyId) -> Option<&Policy> {
+    pub fn policy(&self, cluster: &ClusterState, id: PolicyId) -> Option<&Policy> {
         match id {
             PolicyId::GLOBAL_MANAGEMENT => Some(global_management()),
-            PolicyId::GLOBAL_READ_ONLY => self.cluster.supports(READ_ONLY_POLICY).then(global_read_only),
-            _ => self.access.acl.policy(id).map(|policy| &**policy),
+            PolicyId::GLOBAL_READ_ONLY => cluster.supports(READ_ONLY_POLICY).then(global_read_only),
+            _ => self.acl.policy(id).map(|policy| &**policy),
         }
     }
 
     pub(in crate::state) fn put_policy(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         expected: Revision,
         policy: &Policy,
     ) -> Result<Outcome, Rejection> {
@@ -38,8 +40,8 @@ impl State {
         if policy.id.is_reserved() || policy.name == "global-management" {
             return Err(Rejection::BuiltIn { what: what() });
         }
-        self.cluster.require_primary("a policy")?;
-        let former = self.access.acl.policy(policy.id).cloned();
+        cluster.require_primary("a policy")?;
+        let former = self.acl.policy(policy.id).cloned();
         let mut policy = policy.clone();
         policy.created = former.as_ref().map_or(change.revision(), |former| former.created);
         policy.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
@@ -49,23 +51,23 @@ impl State {
         check::unchanged(what(), expected, policy.modified)?;
         if former.is_none() {
             change.check_not_recreated(&what(), policy.id.0)?;
-            check::has_capacity("policies", self.access.acl.policy_count(), POLICIES_MAX)?;
+            check::has_capacity("policies", self.acl.policy_count(), POLICIES_MAX)?;
         }
         self.check_policy(&policy)?;
         self.check_namespace_of_policy(&policy, former.as_deref())?;
         policy.modified = change.revision();
         change.record_for_replication(Table::Policies, policy.id.0);
-        self.access.acl.put_policy(Arc::new(policy));
+        self.acl.put_policy(Arc::new(policy));
         change.touch(WatchKey::Policies);
         Ok(Outcome::Done)
     }
 
     fn check_policy(&self, policy: &Policy) -> Result<(), Rejection> {
         check_policy_bounds(policy)?;
-        if self.access.acl.role(RoleId(policy.id.0)).is_some() {
+        if self.acl.role(RoleId(policy.id.0)).is_some() {
             return Err(Rejection::AlreadyExists { what: format!("a role with the id {}", policy.id) });
         }
-        match self.access.acl.policy_by_name(&policy.name) {
+        match self.acl.policy_by_name(&policy.name) {
             Some(other) if other.id != policy.id => {
                 Err(Rejection::AlreadyExists { what: format!("a policy named `{}`", policy.name) })
             }
@@ -76,13 +78,14 @@ impl State {
     pub(in crate::state) fn delete_policy(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         id: PolicyId,
     ) -> Result<Outcome, Rejection> {
         if id.is_reserved() {
             return Err(Rejection::BuiltIn { what: format!("policy {id}") });
         }
-        self.cluster.require_primary("a policy")?;
-        if let Some(gone) = self.access.acl.delete_policy(id) {
+        cluster.require_primary("a policy")?;
+        if let Some(gone) = self.acl.delete_policy(id) {
             change.note_deletion(id.0, gone.modified);
             change.record_for_replication(Table::Policies, id.0);
             change.touch(WatchKey::Policies);

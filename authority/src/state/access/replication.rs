@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{policies::check_policy_bounds, tokens::check_links};
+use super::{AccessState, policies::check_policy_bounds, tokens::check_links};
 use crate::{
     acl::{
         AccessorId, Policy, PolicyId, Token,
@@ -14,22 +14,22 @@ use crate::{
     id::{Digest, Revision},
     levels::{LOGINS, ROLES},
     outcome::{Rejection, WatchKey},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, check},
     time::Timestamp,
     tombstone::{Lineage, Tombstone},
 };
 
-impl State {
+impl AccessState {
     /// Returns the primary's tokens that are not honored here because a local token has the same accessor ID or secret.
-    pub fn shadowed_tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
-        self.access.hidden_tokens.values().filter(|token| token.expires_at.is_none_or(|end| end > self.now()))
+    pub fn shadowed_tokens(&self, cluster: &ClusterState) -> impl Iterator<Item = &Arc<Token>> {
+        self.hidden_tokens.values().filter(|token| token.expires_at.is_none_or(|end| end > cluster.now()))
     }
 
     /// Returns the local token that shadows one of the primary's tokens by having the same accessor ID or secret.
     pub fn shadowing_local_token(&self, token: &Token) -> Option<&Arc<Token>> {
-        let owner = self.access.acl.accessor_by_secret(&token.secret);
+        let owner = self.acl.accessor_by_secret(&token.secret);
         let like = [Some(token.accessor), owner].into_iter().flatten();
-        like.filter_map(|id| self.access.acl.token(id, Timestamp::EPOCH)).find(|found| found.is_local)
+        like.filter_map(|id| self.acl.token(id, Timestamp::EPOCH)).find(|found| found.is_local)
     }
 
     /// Deletes the inherited global tokens that the secondary lacks, if its copy descends from a state that had them.
@@ -37,24 +37,26 @@ impl State {
     pub(in crate::state) fn merge_tokens(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         taken_over: Revision,
         lineage: &Lineage,
         page: &Page,
         tokens: &[(AccessorId, Digest)],
     ) -> Result<(), Rejection> {
         let kept = BTreeSet::from_iter(tokens);
-        let own =
-            self.access.acl.tokens_after(page.after.map(AccessorId)).take_while(|it| page.contains(it.accessor.0));
+        let own = self.acl.tokens_after(page.after.map(AccessorId)).take_while(|it| page.contains(it.accessor.0));
         let inherited = own.filter(|it| !it.is_local && !it.accessor.is_reserved() && it.created < taken_over);
         let inherited = inherited.filter(|it| !lineage.has_skipped(it.created));
         let deleted = inherited.filter(|it| !kept.contains(&(it.accessor, it.secret))).map(|it| it.accessor);
-        Vec::from_iter(deleted).into_iter().try_for_each(|accessor| self.delete_token(change, accessor).map(drop))
+        Vec::from_iter(deleted)
+            .into_iter()
+            .try_for_each(|accessor| self.delete_token(change, cluster, accessor).map(drop))
     }
 
     pub(in crate::state) fn check_replicated_policies(&self, policies: &[Policy]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, policies that the primary has deleted may still be present here.
-        let new = policies.iter().filter(|policy| self.access.acl.policy(policy.id).is_none()).count();
-        check::at_most("policies", self.access.acl.policy_count() + new, 2 * POLICIES_MAX)?;
+        let new = policies.iter().filter(|policy| self.acl.policy(policy.id).is_none()).count();
+        check::at_most("policies", self.acl.policy_count() + new, 2 * POLICIES_MAX)?;
         policies.iter().try_for_each(check_replicated_policy)
     }
 
@@ -67,17 +69,17 @@ impl State {
     ) {
         let mut gone: Vec<PolicyId> = deleted.to_vec();
         if let Some(page) = page {
-            let here = self.access.acl.policies_after(page.after.map(PolicyId)).map(|policy| policy.id);
+            let here = self.acl.policies_after(page.after.map(PolicyId)).map(|policy| policy.id);
             let here = here.take_while(|id| page.contains(id.0));
             gone.extend(here.filter(|id| put.iter().all(|policy| policy.id != *id)));
         }
         for id in gone {
-            if self.access.acl.delete_policy(id).is_some() {
+            if self.acl.delete_policy(id).is_some() {
                 change.touch(WatchKey::Policies);
             }
         }
         for heard in put {
-            let found = self.access.acl.policy(heard.id).cloned();
+            let found = self.acl.policy(heard.id).cloned();
             let first = (change.revision(), change.revision());
             let (created, modified) = found.as_ref().map_or(first, |found| (found.created, found.modified));
             let mut policy = Policy { created, modified, ..heard.clone() };
@@ -87,10 +89,10 @@ impl State {
             policy.modified = change.revision();
             // Names are unique in the primary. A local policy with this name has therefore been renamed or deleted
             // there, and a later update will reflect that.
-            if let Some(other) = self.access.acl.policy_by_name(&policy.name).map(|other| other.id) {
-                self.access.acl.delete_policy(other);
+            if let Some(other) = self.acl.policy_by_name(&policy.name).map(|other| other.id) {
+                self.acl.delete_policy(other);
             }
-            self.access.acl.put_policy(Arc::new(policy));
+            self.acl.put_policy(Arc::new(policy));
             change.touch(WatchKey::Policies);
         }
     }
@@ -103,15 +105,13 @@ impl State {
         deleted: &[AccessorId],
     ) {
         // The primary's tombstones arrive on another stream, which may lag.
-        let find = |id| {
-            self.access.hidden_tokens.get(id).or(self.access.acl.token(*id, Timestamp::EPOCH)).filter(|it| !it.is_local)
-        };
+        let find = |id| self.hidden_tokens.get(id).or(self.acl.token(*id, Timestamp::EPOCH)).filter(|it| !it.is_local);
         change.add_tombstones(deleted.iter().filter_map(find).map(|token| Tombstone::from(&**token)));
         let mut gone: Vec<AccessorId> = deleted.to_vec();
         if let Some(page) = page {
-            let here = self.access.acl.tokens_after(page.after.map(AccessorId)).map(|token| token.accessor);
+            let here = self.acl.tokens_after(page.after.map(AccessorId)).map(|token| token.accessor);
             let here = here.take_while(|id| page.contains(id.0));
-            let hidden = self.access.hidden_tokens.keys().copied().filter(|id| page.contains(id.0));
+            let hidden = self.hidden_tokens.keys().copied().filter(|id| page.contains(id.0));
             let heard: BTreeSet<AccessorId> = put.iter().map(|token| token.accessor).collect();
             gone.extend(here.chain(hidden).filter(|id| !heard.contains(id)));
         }
@@ -132,11 +132,11 @@ impl State {
         if self.shadowing_local_token(heard).is_some() {
             self.remove_global_token(change, heard.accessor);
             let (created, modified) = (change.revision(), change.revision());
-            self.access.hidden_tokens.insert(heard.accessor, Arc::new(Token { created, modified, ..heard.clone() }));
+            self.hidden_tokens.insert(heard.accessor, Arc::new(Token { created, modified, ..heard.clone() }));
             return;
         }
-        self.access.hidden_tokens.remove(&heard.accessor);
-        let found = self.access.acl.token(heard.accessor, Timestamp::EPOCH).cloned();
+        self.hidden_tokens.remove(&heard.accessor);
+        let found = self.acl.token(heard.accessor, Timestamp::EPOCH).cloned();
         let first = (change.revision(), change.revision());
         let (created, modified) = found.as_ref().map_or(first, |found| (found.created, found.modified));
         let mut token = Token { created, modified, ..heard.clone() };
@@ -146,60 +146,59 @@ impl State {
         token.modified = change.revision();
         // Secrets are random, so two tokens with the same secret are one token that was created twice. The primary's
         // version wins.
-        if let Some(other) = self.access.acl.accessor_by_secret(&token.secret).filter(|other| *other != token.accessor)
-        {
+        if let Some(other) = self.acl.accessor_by_secret(&token.secret).filter(|other| *other != token.accessor) {
             self.remove_token(change, other);
         }
         change.touch(WatchKey::Tokens);
         change.touch(WatchKey::Token(token.accessor));
-        self.access.acl.put_token(Arc::new(token));
+        self.acl.put_token(Arc::new(token));
     }
 
     /// Restores the replicated global tokens that a local token with the same accessor ID or secret no longer shadows.
     /// The primary does not resend them. Tokens that the primary has deleted in the meantime were already removed from
     /// the shadowed set.
-    pub(in crate::state) fn restore_shadowed_tokens(&mut self, change: &mut ApplyContext) {
-        if self.access.hidden_tokens.is_empty() || !change.touched.contains(&WatchKey::Tokens) {
+    pub(in crate::state) fn restore_shadowed_tokens(&mut self, change: &mut ApplyContext, cluster: &ClusterState) {
+        if self.hidden_tokens.is_empty() || !change.touched.contains(&WatchKey::Tokens) {
             return;
         }
-        let all: Vec<Arc<Token>> = self.access.hidden_tokens.values().cloned().collect();
+        let all: Vec<Arc<Token>> = self.hidden_tokens.values().cloned().collect();
         for token in all {
-            let has_ended = token.expires_at.is_some_and(|end| end <= self.now());
+            let has_ended = token.expires_at.is_some_and(|end| end <= cluster.now());
             // If another global token has the same secret, one of the two is outdated, and the primary will soon
             // replicate its deletion.
-            let is_free = self.access.acl.token(token.accessor, Timestamp::EPOCH).is_none()
-                && self.access.acl.accessor_by_secret(&token.secret).is_none();
+            let is_free = self.acl.token(token.accessor, Timestamp::EPOCH).is_none()
+                && self.acl.accessor_by_secret(&token.secret).is_none();
             if has_ended || is_free {
-                self.access.hidden_tokens.remove(&token.accessor);
+                self.hidden_tokens.remove(&token.accessor);
             }
             if is_free && !has_ended {
                 change.touch(WatchKey::Token(token.accessor));
-                self.access.acl.put_token(Arc::new(Token { modified: change.revision(), ..Token::clone(&token) }));
+                self.acl.put_token(Arc::new(Token { modified: change.revision(), ..Token::clone(&token) }));
             }
         }
     }
 
     fn has_global_token(&self, accessor: AccessorId) -> bool {
-        self.access.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| !token.is_local)
+        self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| !token.is_local)
     }
 
     /// Removes a global token that no longer exists in the primary. A local token with the same accessor ID is kept.
     fn remove_global_token(&mut self, change: &mut ApplyContext, accessor: AccessorId) {
-        self.access.hidden_tokens.remove(&accessor);
+        self.hidden_tokens.remove(&accessor);
         if self.has_global_token(accessor) {
             self.remove_token(change, accessor);
         }
     }
 
     fn remove_token(&mut self, change: &mut ApplyContext, accessor: AccessorId) {
-        if self.access.acl.delete_token(accessor).is_some() {
+        if self.acl.delete_token(accessor).is_some() {
             change.touch(WatchKey::Tokens);
             change.touch(WatchKey::Token(accessor));
         }
     }
 
-    fn check_replicated_token(&self, token: &Token) -> Result<(), Rejection> {
-        if !self.is_token_writable(token) {
+    fn check_replicated_token(&self, cluster: &ClusterState, token: &Token) -> Result<(), Rejection> {
+        if !self.is_token_writable(cluster, token) {
             return Err(Rejection::BuiltIn { what: format!("token {}", token.accessor) });
         }
         if token.is_local {
@@ -209,28 +208,31 @@ impl State {
             ));
         }
         check::text("token description", &token.description, DESCRIPTION_BYTES_MAX)?;
-        if let Some(method) = token.auth_method.as_ref().filter(|_| !self.cluster.supports(LOGINS)) {
+        if let Some(method) = token.auth_method.as_ref().filter(|_| !cluster.supports(LOGINS)) {
             return Err(check::not_found(format!("auth method `{method}`")));
         }
-        check_links(token, self.cluster.supports(ROLES))
+        check_links(token, cluster.supports(ROLES))
     }
 
     /// Returns a secondary's copies of the primary's tokens, including the shadowed ones.
     pub(in crate::state) fn replicated_tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
-        self.access.acl.tokens().filter(|token| !token.is_local).chain(self.access.hidden_tokens.values())
+        self.acl.tokens().filter(|token| !token.is_local).chain(self.hidden_tokens.values())
     }
 
-    pub(in crate::state) fn check_replicated_tokens(&self, tokens: &[Token]) -> Result<(), Rejection> {
+    pub(in crate::state) fn check_replicated_tokens(
+        &self,
+        cluster: &ClusterState,
+        tokens: &[Token],
+    ) -> Result<(), Rejection> {
         let is_new = |token: &&Token| {
-            !self.has_global_token(token.accessor) && !self.access.hidden_tokens.contains_key(&token.accessor)
+            !self.has_global_token(token.accessor) && !self.hidden_tokens.contains_key(&token.accessor)
         };
-        let count =
-            self.access.acl.token_count() + self.access.hidden_tokens.len() + tokens.iter().filter(is_new).count();
+        let count = self.acl.token_count() + self.hidden_tokens.len() + tokens.iter().filter(is_new).count();
 
         // Allow twice the limit: tokens that the primary has deleted may still be present here, and local tokens count
         // too.
         check::at_most("tokens", count, 2 * TOKENS_MAX)?;
-        tokens.iter().try_for_each(|token| self.check_replicated_token(token))
+        tokens.iter().try_for_each(|token| self.check_replicated_token(cluster, token))
     }
 }
 

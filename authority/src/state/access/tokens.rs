@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::AccessState;
 use crate::{
     acl::{
         AccessorId, Acl, NodeIdentity, PolicyId, ServiceIdentity, Token,
@@ -14,25 +15,26 @@ use crate::{
     levels::{PERMISSIONS, ROLES},
     login::SUBJECT_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, ClusterState, check},
     time::Timestamp,
 };
 
-impl State {
+impl AccessState {
     pub const fn acl(&self) -> &Acl {
-        &self.access.acl
+        &self.acl
     }
 
     pub(in crate::state) fn bootstrap_acl(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         token: &Token,
         reset: Option<u64>,
     ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("the first management token")?;
-        let bootstrapped = self.access.acl.bootstrapped();
+        cluster.require_primary("the first management token")?;
+        let bootstrapped = self.acl.bootstrapped();
         if bootstrapped != Revision::default() {
-            if self.is_same_token(token) {
+            if self.is_same_token(cluster, token) {
                 return Ok(Outcome::Done);
             }
             if reset != Some(bootstrapped.0) {
@@ -45,29 +47,30 @@ impl State {
                 "the bootstrap token must be a management token that never expires",
             ));
         }
-        self.put_token(change, Revision::default(), token)?;
-        self.access.acl.bootstrapped = change.revision();
+        self.put_token(change, cluster, Revision::default(), token)?;
+        self.acl.bootstrapped = change.revision();
         Ok(Outcome::Done)
     }
 
     pub(in crate::state) fn put_token(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         expected: Revision,
         token: &Token,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("token {}", token.accessor);
-        if !self.is_token_writable(token) {
+        if !self.is_token_writable(cluster, token) {
             return Err(Rejection::BuiltIn { what: what() });
         }
-        let former = self.access.acl.token(token.accessor, self.now()).cloned();
+        let former = self.acl.token(token.accessor, cluster.now()).cloned();
         let mut token = token.clone();
         let first = (change.revision(), change.now);
         (token.created, token.created_at) = former.as_ref().map_or(first, |former| (former.created, former.created_at));
         token.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
         if !token.is_local || former.as_ref().is_some_and(|former| !former.is_local) {
             // Reject even a write that matches the local replica, because the token may have changed in the primary.
-            self.cluster.require_primary("a global token (one that is not `Local`)")?;
+            cluster.require_primary("a global token (one that is not `Local`)")?;
         }
         if former.as_deref() == Some(&token) {
             return Ok(Outcome::Done);
@@ -77,25 +80,26 @@ impl State {
             Some(former) => check_same_credential(former, &token)?,
             None => {
                 change.check_not_recreated(&what(), token.accessor.0)?;
-                check::has_capacity("tokens", self.access.acl.token_count(), TOKENS_MAX)?;
+                check::has_capacity("tokens", self.acl.token_count(), TOKENS_MAX)?;
             }
         }
-        self.check_token(&token)?;
+        self.check_token(cluster, &token)?;
         self.check_namespace_of_token(&token, former.as_deref())?;
-        self.check_login(&token, former.is_none())?;
+        self.check_login(cluster, &token, former.is_none())?;
         token.modified = change.revision();
         change.touch(WatchKey::Tokens);
         change.touch(WatchKey::Token(token.accessor));
         if !token.is_local {
             change.record_for_replication(Table::Tokens, token.accessor.0);
         }
-        self.access.acl.put_token(Arc::new(token));
+        self.acl.put_token(Arc::new(token));
         Ok(Outcome::Done)
     }
 
     pub(in crate::state) fn put_login_token(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         token: &Token,
         subject: &str,
     ) -> Result<Outcome, Rejection> {
@@ -103,50 +107,51 @@ impl State {
             let reason = format!("it needs an auth method, and a subject of at most {SUBJECT_BYTES_MAX} bytes");
             return Err(check::invalid("the login token", reason));
         }
-        let outcome = self.put_token(change, Revision::default(), token)?;
-        self.access.acl.login_subjects.entry(token.accessor).or_insert_with(|| subject.into());
+        let outcome = self.put_token(change, cluster, Revision::default(), token)?;
+        self.acl.login_subjects.entry(token.accessor).or_insert_with(|| subject.into());
         Ok(outcome)
     }
 
     /// Returns whether a token is writable. Built-in tokens are read-only, except that the anonymous token can be given
     /// policies from feature level 2.
-    pub(super) fn is_token_writable(&self, token: &Token) -> bool {
-        !token.accessor.is_reserved() || (token.is_anonymous() && self.cluster.supports(PERMISSIONS))
+    pub(super) fn is_token_writable(&self, cluster: &ClusterState, token: &Token) -> bool {
+        !token.accessor.is_reserved() || (token.is_anonymous() && cluster.supports(PERMISSIONS))
     }
 
-    fn check_token(&self, token: &Token) -> Result<(), Rejection> {
+    fn check_token(&self, cluster: &ClusterState, token: &Token) -> Result<(), Rejection> {
         check::text("token description", &token.description, DESCRIPTION_BYTES_MAX)?;
-        if let Some(owner) = self.access.acl.accessor_by_secret(&token.secret)
+        if let Some(owner) = self.acl.accessor_by_secret(&token.secret)
             && owner != token.accessor
         {
             return Err(Rejection::AlreadyExists { what: "a token with this secret".into() });
         }
-        check_links(token, self.cluster.supports(ROLES))?;
+        check_links(token, cluster.supports(ROLES))?;
         self.check_roles_of(token)?;
-        if token.expires_at.is_some_and(|end| end <= self.now()) {
+        if token.expires_at.is_some_and(|end| end <= cluster.now()) {
             return Err(check::invalid("the token's expiration time", "the time is in the past"));
         }
-        self.check_policies(&token.policies)
+        self.check_policies(cluster, &token.policies)
     }
 
     pub(in crate::state) fn delete_token(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         accessor: AccessorId,
     ) -> Result<Outcome, Rejection> {
         if accessor.is_reserved() {
             return Err(Rejection::BuiltIn { what: format!("token {accessor}") });
         }
-        let found = self.access.acl.token(accessor, Timestamp::EPOCH);
+        let found = self.acl.token(accessor, Timestamp::EPOCH);
         let (is_known, is_local) = (found.is_some(), found.is_some_and(|token| token.is_local));
         if !is_local {
             // An unknown token may be a global token that the primary has just created.
-            self.cluster.require_primary("a global token (one that is not `Local`)")?;
+            cluster.require_primary("a global token (one that is not `Local`)")?;
             if is_known {
                 change.record_for_replication(Table::Tokens, accessor.0);
             }
         }
-        if let Some(gone) = self.access.acl.delete_token(accessor) {
+        if let Some(gone) = self.acl.delete_token(accessor) {
             if !is_local {
                 change.add_tombstone((&*gone).into());
             }
@@ -158,12 +163,12 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    fn is_same_token(&self, token: &Token) -> bool {
-        self.access.acl.token(token.accessor, self.now()).is_some_and(|found| found.secret == token.secret)
+    fn is_same_token(&self, cluster: &ClusterState, token: &Token) -> bool {
+        self.acl.token(token.accessor, cluster.now()).is_some_and(|found| found.secret == token.secret)
     }
 
     pub(in crate::state) fn expire_tokens(&mut self, change: &mut ApplyContext) {
-        for accessor in self.access.acl.expire(change.ended_by) {
+        for accessor in self.acl.expire(change.ended_by) {
             change.touch(WatchKey::Tokens);
             change.touch(WatchKey::Token(accessor));
         }

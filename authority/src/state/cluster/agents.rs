@@ -11,7 +11,7 @@ use crate::{
     levels::readers::Reader,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, State, check},
+    state::{AccessState, ApplyContext, check},
 };
 
 /// Maximum length of a Kubernetes node name, or of a service account with its namespace.
@@ -72,6 +72,26 @@ impl ClusterState {
         self.agent_tokens.insert(token.secret, token);
         change.touch(WatchKey::AgentTokens);
         Ok(Outcome::Done)
+    }
+
+    pub(in crate::state) fn create_agent_token_for_node(
+        &mut self,
+        change: &mut ApplyContext,
+        access: &AccessState,
+        token: &AgentToken,
+        proven: &Arc<ProvenNode>,
+    ) -> Result<Outcome, Rejection> {
+        check::text("the agent's Kubernetes node", &proven.node, KUBERNETES_NAME_BYTES_MAX)?;
+        check::text("the agent's service account", &proven.account, KUBERNETES_NAME_BYTES_MAX)?;
+        if access.logins().method(&proven.method).is_none() {
+            return Err(check::not_found(format!("auth method `{}`", proven.method)));
+        }
+        let is_new = !self.agent_tokens.contains_key(&token.secret);
+        let outcome = self.create_agent_token(change, token)?;
+        if is_new {
+            self.proven_nodes.insert(token.secret, proven.clone());
+        }
+        Ok(outcome)
     }
 
     /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
@@ -170,26 +190,5 @@ impl ClusterState {
     pub(in crate::state) fn forget_nodes_proved_to(&mut self, method: &Name) {
         self.proven_nodes =
             self.proven_nodes.clone().into_iter().filter(|(_, proven)| proven.method != *method).collect();
-    }
-}
-
-impl State {
-    pub(in crate::state) fn create_agent_token_for_node(
-        &mut self,
-        change: &mut ApplyContext,
-        token: &AgentToken,
-        proven: &Arc<ProvenNode>,
-    ) -> Result<Outcome, Rejection> {
-        check::text("the agent's Kubernetes node", &proven.node, KUBERNETES_NAME_BYTES_MAX)?;
-        check::text("the agent's service account", &proven.account, KUBERNETES_NAME_BYTES_MAX)?;
-        if self.logins().method(&proven.method).is_none() {
-            return Err(check::not_found(format!("auth method `{}`", proven.method)));
-        }
-        let is_new = !self.cluster.agent_tokens.contains_key(&token.secret);
-        let outcome = self.cluster.create_agent_token(change, token)?;
-        if is_new {
-            self.cluster.proven_nodes.insert(token.secret, proven.clone());
-        }
-        Ok(outcome)
     }
 }

@@ -18,27 +18,27 @@ impl State {
         expected: Revision,
         annotated: &AnnotatedObject,
     ) -> Result<Outcome, Rejection> {
-        let annotations = self.updated_annotations(annotated)?;
+        let annotations = self.access.updated_annotations(&self.cluster, annotated)?;
 
         match &annotated.object {
-            AclObject::Token(token) => self.put_token(change, expected, token),
-            AclObject::Policy(policy) => self.put_policy(change, expected, policy),
+            AclObject::Token(token) => self.access.put_token(change, &self.cluster, expected, token),
+            AclObject::Policy(policy) => self.access.put_policy(change, &self.cluster, expected, policy),
             AclObject::Role(role) => self.put_role(change, expected, role),
-            AclObject::AuthMethod(method) => self.put_auth_method(change, expected, method),
-            AclObject::BindingRule(rule) => self.put_binding_rule(change, expected, rule),
+            AclObject::AuthMethod(method) => self.access.put_auth_method(change, &self.cluster, expected, method),
+            AclObject::BindingRule(rule) => self.access.put_binding_rule(change, &self.cluster, expected, rule),
         }?;
 
         if let Some(annotations) = annotations {
-            self.annotate(change, annotated.object.id(), annotations);
+            self.access.annotate(change, annotated.object.id(), annotations);
         }
         Ok(Outcome::Done)
     }
 
     pub(super) fn delete_auth_method(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
-        if self.logins().method(name).is_some() {
+        if self.access.logins().method(name).is_some() {
             self.cluster.forget_nodes_proved_to(name);
         }
-        self.remove_auth_method(change, name)
+        self.access.remove_auth_method(change, &self.cluster, name)
     }
 
     pub(super) fn put_role(
@@ -47,7 +47,9 @@ impl State {
         expected: Revision,
         role: &Role,
     ) -> Result<Outcome, Rejection> {
-        if let Some(namespace) = self.write_role(change, expected, role)? {
+        if let Some(namespace) =
+            self.access.write_role(change, &self.cluster, &self.federation, &self.roots, expected, role)?
+        {
             self.delete_namespace(change, &namespace)?;
         }
         Ok(Outcome::Done)

@@ -16,11 +16,13 @@ impl State {
         command: &AcmeCommand,
     ) -> Result<Outcome, Rejection> {
         match command {
-            AcmeCommand::CreateCredential(new) => self.create_acme_credential(change, new),
-            AcmeCommand::ResealKey { expected, sealed } => self.reseal_acme_key(change, *expected, sealed),
-            AcmeCommand::CreateAccount(account) => self.create_acme_account(change, account),
-            AcmeCommand::UpdateAccount { account, signed_by } => self.update_acme_account(account, *signed_by),
-            AcmeCommand::CreateOrder(order) => self.create_acme_order(change, order),
+            AcmeCommand::CreateCredential(new) => self.access.create_acme_credential(change, &self.cluster, new),
+            AcmeCommand::ResealKey { expected, sealed } => {
+                self.access.reseal_acme_key(change, &self.cluster, *expected, sealed)
+            }
+            AcmeCommand::CreateAccount(account) => self.access.create_acme_account(change, account),
+            AcmeCommand::UpdateAccount { account, signed_by } => self.access.update_acme_account(account, *signed_by),
+            AcmeCommand::CreateOrder(order) => self.access.create_acme_order(change, order),
             AcmeCommand::Finalize(finalization) => return self.finalize_acme_order(change, proposer, finalization),
             AcmeCommand::Revoke { serial, reason } => self.revoke_acme_leaf(change, serial, reason),
         }?;
@@ -38,17 +40,17 @@ impl State {
             return self.record_issuance(change, proposer, issuance, names);
         }
 
-        let (account, order) = self.check_finalization(change, finalization)?;
+        let (account, order) = self.access.check_finalization(change, finalization)?;
         let outcome = self.record_issuance(change, proposer, issuance, names)?;
 
-        self.put_acme_order(&account, order, issuance.not_after);
+        self.access.put_acme_order(&account, order, issuance.not_after);
         Ok(outcome)
     }
 
     fn revoke_acme_leaf(&mut self, change: &mut ApplyContext, serial: &Serial, reason: &str) -> Result<(), Rejection> {
         let record =
             self.issuance.acme_revocation(serial, reason).ok_or_else(|| check::not_found("the ACME certificate"))?;
-        let bans_key = record.compromised_key.is_some_and(|key| !self.acme().is_compromised(key));
+        let bans_key = record.compromised_key.is_some_and(|key| !self.access.acme().is_compromised(key));
         let requested = self.issuance.log().find(serial).map(|leaf| &leaf.issuance);
         let requested =
             requested.filter(|_| bans_key || self.revocation.revoked_leaves().find_by_serial(serial).is_none());
@@ -59,10 +61,14 @@ impl State {
         // The status reports any leaves that do not fit into the batch.
         let leaves = requested.into_iter().chain(with_same_key).take(REVOCATIONS_PER_BATCH_MAX);
         let batch = Vec::from_iter(leaves.map(|leaf| Revocation::new(leaf.serial, leaf.not_after, reason)));
-        self.check_acme_capacity(&Owner::new(record.credential, &record.service), Resource::Revocations, batch.len())?;
+        self.access.check_acme_capacity(
+            &Owner::new(record.credential, &record.service),
+            Resource::Revocations,
+            batch.len(),
+        )?;
         self.revoke_leaves(change, &batch)?;
         for record in Vec::from_iter(batch.iter().filter_map(|it| self.issuance.acme_revocation(&it.serial, reason))) {
-            self.put_acme_revocation(record);
+            self.access.put_acme_revocation(record);
         }
         Ok(())
     }

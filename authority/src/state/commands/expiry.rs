@@ -10,7 +10,7 @@ impl State {
             self.roots.release_fences(change, &self.cluster, &self.issuance, change.now, |_| true);
         }
 
-        self.expire_tokens(change);
+        self.access.expire_tokens(change);
         self.cluster.expire_join_tokens(change);
         self.issuance.expire_issuers(change);
         self.federation.expire_federation_tokens(change);
@@ -23,10 +23,10 @@ impl State {
 
         self.revocation.expire_revoked_issuers(change);
         self.issuance.expire_jwt_keys(change, &self.cluster);
-        self.expire_flows(change);
+        self.access.expire_flows(change);
         self.expire_staged_restore(change);
         self.expire_takeover(change);
         self.revocation.expire_tombstones(change);
-        self.expire_acme(change);
+        self.access.expire_acme(change);
     }
 }

@@ -49,7 +49,7 @@ impl State {
             HandbackPart::Tokens { position, page, tokens } => {
                 if let Some(taken_over) = self.takeover_behind_tokens(*position) {
                     let lineage = self.lineage_of_copy(*position);
-                    self.merge_tokens(change, taken_over, &lineage, page, tokens)?;
+                    self.access.merge_tokens(change, &self.cluster, taken_over, &lineage, page, tokens)?;
                 }
             }
             HandbackPart::Done(facts, servers) => {

@@ -34,10 +34,14 @@ impl State {
         match step {
             ImportStep::Begin(migration) => {
                 self.check_may_import()?;
-                self.begin_migration(migration)?;
+                self.access.begin_migration(&self.roots, migration)?;
             }
             ImportStep::Apply { run, changes } => {
-                if self.migration().is_none_or(|migration| migration.run != *run || migration.finished_at.is_some()) {
+                if self
+                    .access
+                    .migration()
+                    .is_none_or(|migration| migration.run != *run || migration.finished_at.is_some())
+                {
                     let reason = "another import or `carrack import finish` has superseded it";
                     return Err(check::invalid("the import", reason));
                 }
@@ -50,7 +54,7 @@ impl State {
                 *self = state;
                 *change = context;
             }
-            ImportStep::Finish => self.finish_migration(change)?,
+            ImportStep::Finish => self.access.finish_migration(change)?,
         }
         Ok(Outcome::Done)
     }
@@ -59,7 +63,7 @@ impl State {
         let key = match next {
             ImportChange::Put(annotated) => {
                 let key = ImportKey::Acl(annotated.object.id());
-                if self.import_status(&key) == Some(ImportStatus::Revoked) {
+                if self.access.import_status(&key) == Some(ImportStatus::Revoked) {
                     return Ok(());
                 }
                 self.import_acl_object(change, annotated)?;
@@ -67,14 +71,19 @@ impl State {
             }
             ImportChange::PutIntention(intention) => {
                 // In Consul, an intention keeps its ID when its source or destination changes.
-                let owner = intention.legacy_id.and_then(|id| self.intentions().find_by_legacy_id(id)).cloned();
+                let owner = intention.legacy_id.and_then(|id| self.access.intentions().find_by_legacy_id(id)).cloned();
                 if let Some(owner) = owner
                     && owner.key() != intention.key()
-                    && self.import_status(&ImportKey::Intention(owner.key())).is_some()
+                    && self.access.import_status(&ImportKey::Intention(owner.key())).is_some()
                 {
-                    self.restore_intention(change, &Intention { legacy_id: None, ..Intention::clone(&owner) })?;
+                    self.access.restore_intention(
+                        change,
+                        &self.cluster,
+                        &self.federation,
+                        &Intention { legacy_id: None, ..Intention::clone(&owner) },
+                    )?;
                 }
-                self.restore_intention(change, intention)?;
+                self.access.restore_intention(change, &self.cluster, &self.federation, intention)?;
                 ImportKey::Intention(intention.key())
             }
             ImportChange::SourceOrder(destination, sources) => {
@@ -82,7 +91,7 @@ impl State {
                     .apply_restore_change(change, &RestoreChange::SourceOrder(destination.clone(), sources.clone()));
             }
             ImportChange::Delete(key) => {
-                return match (self.untrack_import(key), key) {
+                return match (self.access.untrack_import(key), key) {
                     (None, _) => Ok(()),
                     (_, ImportKey::Acl(id)) => self.delete_acl_object(change, id),
                     (_, ImportKey::Intention(key)) => {
@@ -91,7 +100,7 @@ impl State {
                 };
             }
         };
-        self.track_import(key)
+        self.access.track_import(key)
     }
 
     fn import_acl_object(&mut self, change: &mut ApplyContext, annotated: &AnnotatedObject) -> Result<(), Rejection> {
@@ -100,11 +109,13 @@ impl State {
             // The token has expired since the import was planned.
             AclObject::Token(token) if token.expires_at.is_some_and(|expiry| expiry <= self.now()) => return Ok(()),
             AclObject::Token(token) => self
+                .access
                 .acl()
                 .tokens
                 .get(&token.accessor)
                 .is_some_and(|stored| check_same_credential(stored, token).is_err()),
             AclObject::AuthMethod(method) => self
+                .access
                 .logins()
                 .method(&method.name)
                 .is_some_and(|stored| (&stored.kind, stored.is_global) != (&method.kind, method.is_global)),
@@ -114,31 +125,34 @@ impl State {
             self.delete_acl_object(change, &id)?;
         }
         self.release_imported_name(change, &annotated.object)?;
-        self.put_annotated(change, self.acl_object_revision(&id).unwrap_or_default(), annotated).map(drop)
+        self.put_annotated(change, self.access.acl_object_revision(&id).unwrap_or_default(), annotated).map(drop)
     }
 
     /// Gives a temporary name to another imported policy or role that has the name of `object`. A later change renames
     /// or deletes it. Deleting it now would lift its deny rules from the tokens that still link it.
     fn release_imported_name(&mut self, change: &mut ApplyContext, object: &AclObject) -> Result<(), Rejection> {
-        let is_other_import =
-            |state: &Self, id: AclObjectId| id != object.id() && state.import_status(&ImportKey::Acl(id)).is_some();
+        let is_other_import = |state: &Self, id: AclObjectId| {
+            id != object.id() && state.access.import_status(&ImportKey::Acl(id)).is_some()
+        };
         let renamed =
             |name: &str, id: Uuid| format!("{}replaced-{id}", name.strip_suffix(split(name).1).unwrap_or_default());
         if let AclObject::Policy(policy) = object
-            && let Some(other) = self.acl().policy_by_name(&policy.name).cloned()
+            && let Some(other) = self.access.acl().policy_by_name(&policy.name).cloned()
             && is_other_import(self, AclObjectId::Policy(other.id))
         {
-            self.put_policy(
+            self.access.put_policy(
                 change,
+                &self.cluster,
                 other.modified,
                 &Policy { name: renamed(&other.name, other.id.0), ..Policy::clone(&other) },
             )?;
         }
         if let AclObject::Role(role) = object
-            && let Some(other) = self.acl().role_by_name(&role.name).cloned()
+            && let Some(other) = self.access.acl().role_by_name(&role.name).cloned()
             && is_other_import(self, AclObjectId::Role(other.id))
         {
-            let policies = other.policies.iter().copied().filter(|id| self.policy(*id).is_some()).collect();
+            let policies =
+                other.policies.iter().copied().filter(|id| self.access.policy(&self.cluster, *id).is_some()).collect();
             self.put_role(
                 change,
                 other.modified,
@@ -149,22 +163,22 @@ impl State {
     }
 
     fn delete_acl_object(&mut self, change: &mut ApplyContext, id: &AclObjectId) -> Result<(), Rejection> {
-        let Some(expected) = self.acl_object_revision(id) else { return Ok(()) };
+        let Some(expected) = self.access.acl_object_revision(id) else { return Ok(()) };
         let deleted = match id {
             AclObjectId::Token(accessor) if accessor.is_reserved() => {
-                self.put_token(change, expected, &Token::anonymous())
+                self.access.put_token(change, &self.cluster, expected, &Token::anonymous())
             }
-            AclObjectId::Token(accessor) => self.delete_token(change, *accessor),
-            AclObjectId::Policy(id) => self.delete_policy(change, *id),
+            AclObjectId::Token(accessor) => self.access.delete_token(change, &self.cluster, *accessor),
+            AclObjectId::Policy(id) => self.access.delete_policy(change, &self.cluster, *id),
             AclObjectId::AuthMethod(name) => self.delete_auth_method(change, name),
-            AclObjectId::BindingRule(id) => Ok(self.delete_binding_rule(change, id)),
-            AclObjectId::Role(id) => match self.acl().role(*id).filter(|role| role.of_namespace.is_some()) {
+            AclObjectId::BindingRule(id) => Ok(self.access.delete_binding_rule(change, &self.cluster, id)),
+            AclObjectId::Role(id) => match self.access.acl().role(*id).filter(|role| role.of_namespace.is_some()) {
                 Some(namespace) => {
                     let mut tombstone = Role::clone(namespace);
                     tombstone.of_namespace.get_or_insert_default().deletion.get_or_insert_with(Deletion::default);
                     self.put_role(change, expected, &tombstone)
                 }
-                None => self.delete_role(change, *id),
+                None => self.access.delete_role(change, &self.cluster, *id),
             },
         };
         deleted.map(drop)

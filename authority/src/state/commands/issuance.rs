@@ -34,7 +34,7 @@ impl State {
         self.issuance.check_quota(&self.cluster, &issuance.grant)?;
 
         let sequence = self.issuance.append_leaf(change, &self.revocation, issuance, names);
-        self.extend_login_token(change, &issuance.grant);
+        self.access.extend_login_token(change, &self.cluster, &self.roots, &self.revisions, &issuance.grant);
         Ok(Outcome::Recorded { sequence })
     }
 
@@ -64,7 +64,7 @@ impl State {
         }
         self.issuance.check_name_list(&self.cluster, &self.federation, service, names)?;
         if !names.is_empty() {
-            self.check_namespace(service.namespace())?;
+            self.access.check_namespace(service.namespace())?;
         }
         let new: Vec<&LeafName> = names.iter().filter(|name| !has.is_some_and(|has| has.contains(*name))).collect();
         for name in &new {
@@ -91,7 +91,7 @@ impl State {
     ) -> Result<(), Rejection> {
         self.cluster.require_primary("a service's DNS names")?;
         self.cluster.require_readers(&self.federation, SERVICE_NAMES)?;
-        self.check_namespace(service.namespace())?;
+        self.access.check_namespace(service.namespace())?;
         self.issuance.check_name_list(&self.cluster, &self.federation, service, names)?;
 
         let remote_expiry = self.federation.remote_leaf_expiry(&self.cluster, &self.roots);

@@ -45,23 +45,23 @@ impl State {
                 self.federation.replicate_servers(change, known);
             }
             federation::Change::Policies { page, put, deleted } => {
-                self.replicate_policies(change, page.as_ref(), put, deleted);
+                self.access.replicate_policies(change, page.as_ref(), put, deleted);
                 self.replicate_roles(change, page.as_ref(), &[], deleted)?;
                 self.issuance.replicate_names(change, page.as_ref(), &[], deleted);
                 self.replicate_trust(change, page.as_ref(), (&[], &[]), deleted);
             }
             federation::Change::PoliciesAndRoles { page, put, roles, keys, bundles, deleted, .. }
             | federation::Change::PoliciesAndNames { page, put, roles, keys, bundles, deleted, .. } => {
-                self.replicate_policies(change, page.as_ref(), put, deleted);
+                self.access.replicate_policies(change, page.as_ref(), put, deleted);
                 self.replicate_roles(change, page.as_ref(), roles, deleted)?;
                 self.issuance.replicate_names(change, page.as_ref(), &heard.assigned_names(), deleted);
                 self.replicate_trust(change, page.as_ref(), (keys, bundles), deleted);
             }
             federation::Change::Tokens { page, put, deleted } => {
-                self.replicate_tokens(change, page.as_ref(), put, deleted)
+                self.access.replicate_tokens(change, page.as_ref(), put, deleted)
             }
             federation::Change::Intentions { page, put, deleted } => {
-                self.replicate_intentions(change, page.as_ref(), put, deleted)
+                self.access.replicate_intentions(change, page.as_ref(), put, deleted)
             }
             federation::Change::Revocations { put, .. } => self.replicate_revocations(change, put),
             federation::Change::RevocationsAndTombstones { put, tombstones, .. } => {
@@ -101,19 +101,23 @@ impl State {
                     None => Ok(()),
                 })
             }
-            (federation::Change::Policies { put, .. }, Table::Policies) => self.check_replicated_policies(put),
+            (federation::Change::Policies { put, .. }, Table::Policies) => self.access.check_replicated_policies(put),
             (
                 batch @ (federation::Change::PoliciesAndRoles { put, roles, keys, bundles, .. }
                 | federation::Change::PoliciesAndNames { put, roles, keys, bundles, .. }),
                 Table::Policies,
             ) => {
-                self.check_replicated_policies(put)?;
-                self.check_replicated_roles(roles)?;
+                self.access.check_replicated_policies(put)?;
+                self.access.check_replicated_roles(roles)?;
                 self.issuance.check_replicated_names(&batch.assigned_names())?;
                 self.check_replicated_trust(keys, bundles)
             }
-            (federation::Change::Tokens { put, .. }, Table::Tokens) => self.check_replicated_tokens(put),
-            (federation::Change::Intentions { put, .. }, Table::Intentions) => self.check_replicated_intentions(put),
+            (federation::Change::Tokens { put, .. }, Table::Tokens) => {
+                self.access.check_replicated_tokens(&self.cluster, put)
+            }
+            (federation::Change::Intentions { put, .. }, Table::Intentions) => {
+                self.access.check_replicated_intentions(put)
+            }
             (
                 federation::Change::Revocations { put, .. } | federation::Change::RevocationsAndTombstones { put, .. },
                 Table::Revocations,
@@ -159,10 +163,10 @@ impl State {
         put: &[Role],
         deleted: &[PolicyId],
     ) -> Result<(), Rejection> {
-        self.replicate_role_deletions(change, page, put, deleted);
+        self.access.replicate_role_deletions(change, page, put, deleted);
 
         for role in put {
-            if let Some(namespace) = self.replicate_role(change, role) {
+            if let Some(namespace) = self.access.replicate_role(change, &self.cluster, role) {
                 self.delete_namespace(change, &namespace)?;
             }
         }

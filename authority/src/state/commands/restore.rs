@@ -40,7 +40,7 @@ impl State {
         let (mut restored, mut restoring) = (self.clone(), change.clone());
         let staged = restored.take_staged_restore();
         let changes = || staged.values().flat_map(|staged| &staged.chunk.changes);
-        changes().for_each(|next| restored.release_name(next));
+        changes().for_each(|next| restored.access.release_name(next));
         changes().try_for_each(|next| restored.apply_restore_change(&mut restoring, next))?;
         (*self, *change) = (restored, restoring);
         Ok(Outcome::Done)
@@ -53,41 +53,44 @@ impl State {
     ) -> Result<(), Rejection> {
         match next {
             RestoreChange::PutPolicy(policy) => {
-                let expected = self.acl().policy(policy.id).map(|stored| stored.modified).unwrap_or_default();
-                self.put_policy(change, expected, policy).map(drop)
+                let expected = self.access.acl().policy(policy.id).map(|stored| stored.modified).unwrap_or_default();
+                self.access.put_policy(change, &self.cluster, expected, policy).map(drop)
             }
-            RestoreChange::DeletePolicy(id) => self.delete_policy(change, *id).map(drop),
+            RestoreChange::DeletePolicy(id) => self.access.delete_policy(change, &self.cluster, *id).map(drop),
             RestoreChange::PutRole(role) => {
-                self.check_keeps_namespaces(role.id, Some(role))?;
-                let expected = self.acl().role(role.id).map(|stored| stored.modified).unwrap_or_default();
+                self.access.check_keeps_namespaces(role.id, Some(role))?;
+                let expected = self.access.acl().role(role.id).map(|stored| stored.modified).unwrap_or_default();
                 self.put_role(change, expected, role).map(drop)
             }
             RestoreChange::DeleteRole(id) => {
-                self.check_keeps_namespaces(*id, None)?;
-                self.delete_role(change, *id).map(drop)
+                self.access.check_keeps_namespaces(*id, None)?;
+                self.access.delete_role(change, &self.cluster, *id).map(drop)
             }
-            RestoreChange::PutIntention(intention) => self.restore_intention(change, intention),
+            RestoreChange::PutIntention(intention) => {
+                self.access.restore_intention(change, &self.cluster, &self.federation, intention)
+            }
             RestoreChange::DeleteIntention(key) => {
                 self.cluster.require_primary("an intention")?;
-                self.remove_intention_and_replicate(change, *key);
+                self.access.remove_intention_and_replicate(change, *key);
                 Ok(())
             }
             RestoreChange::SourceOrder(destination, sources) => {
                 self.cluster.require_primary("an intention")?;
-                self.restore_source_order(destination, sources);
+                self.access.restore_source_order(destination, sources);
                 Ok(())
             }
             RestoreChange::PutAuthMethod(method) => {
-                let expected = self.logins().method(&method.name).map(|stored| stored.modified).unwrap_or_default();
-                self.put_auth_method(change, expected, method).map(drop)
+                let expected =
+                    self.access.logins().method(&method.name).map(|stored| stored.modified).unwrap_or_default();
+                self.access.put_auth_method(change, &self.cluster, expected, method).map(drop)
             }
             RestoreChange::DeleteAuthMethod(name) => self.delete_auth_method(change, name).map(drop),
             RestoreChange::PutBindingRule(rule) => {
-                let expected = self.logins().rule(&rule.id).map(|stored| stored.modified).unwrap_or_default();
-                self.put_binding_rule(change, expected, rule).map(drop)
+                let expected = self.access.logins().rule(&rule.id).map(|stored| stored.modified).unwrap_or_default();
+                self.access.put_binding_rule(change, &self.cluster, expected, rule).map(drop)
             }
             RestoreChange::DeleteBindingRule(id) => {
-                self.delete_binding_rule(change, id);
+                self.access.delete_binding_rule(change, &self.cluster, id);
                 Ok(())
             }
             RestoreChange::PutServiceNames(service, names) => {

@@ -100,7 +100,7 @@ impl State {
                 self.roots
                     .release_fences(change, &self.cluster, &self.issuance, Timestamp::EPOCH, |fenced| *fenced == root);
             }
-            self.ban_compromised_acme_key(&revocation.serial, &revocation.reason);
+            self.access.ban_compromised_acme_key(&self.cluster, &self.issuance, &revocation.serial, &revocation.reason);
         }
     }
 }

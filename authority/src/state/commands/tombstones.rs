@@ -40,10 +40,10 @@ impl State {
     fn withdraw(&mut self, change: &mut ApplyContext, tombstone: &Tombstone) -> Result<(), Rejection> {
         match &tombstone.subject {
             Withdrawn::Token { accessor, .. } => {
-                let token = self.acl().token(*accessor, Timestamp::EPOCH).filter(|it| !it.is_local);
+                let token = self.access.acl().token(*accessor, Timestamp::EPOCH).filter(|it| !it.is_local);
                 let is_same = token.is_some_and(|it| Tombstone::from(&**it).subject == tombstone.subject);
                 if is_same && !accessor.is_reserved() {
-                    self.delete_token(change, *accessor)?;
+                    self.access.delete_token(change, &self.cluster, *accessor)?;
                 }
             }
             Withdrawn::JwtKey(id) => self.issuance.remove_jwt_keys(change, |key| key.public_key.id == *id),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    acl::{PolicyId, Token},
+    acl::{PolicyId, Token, resolve::Authorizer},
     id::Revision,
     spiffe::Name,
     state::State,
@@ -17,14 +17,20 @@ impl State {
         authorizer.operator_write() || authorizer.acl_write(&Name::default_namespace())
     }
 
+    /// Resolves a token's permissions in this datacenter.
+    pub fn authorizer(&self, token: &Token) -> Authorizer {
+        self.access.authorizer(&self.cluster, token)
+    }
+
     /// Returns whether a takeover has left this primary without a management token.
     pub fn has_lost_management(&self) -> bool {
         let is_management = |policies: &[PolicyId]| policies.contains(&PolicyId::GLOBAL_MANAGEMENT);
         let manages = |token: &Arc<Token>| {
-            let mut roles = token.roles.iter().filter_map(|id| self.acl().role(*id));
+            let mut roles = token.roles.iter().filter_map(|id| self.access.acl().role(*id));
             is_management(&token.policies) || roles.any(|role| is_management(&role.policies))
         };
-        let is_bootstrapped = self.cluster.primary().is_none() && self.acl().bootstrapped() != Revision::default();
-        self.takeover().is_some() && is_bootstrapped && !self.acl().tokens().any(manages)
+        let is_bootstrapped =
+            self.cluster.primary().is_none() && self.access.acl().bootstrapped() != Revision::default();
+        self.takeover().is_some() && is_bootstrapped && !self.access.acl().tokens().any(manages)
     }
 }

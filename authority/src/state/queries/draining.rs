@@ -67,7 +67,7 @@ impl State {
         RootStanding {
             root: id,
             is_acknowledged: servers.iter().all(|node| self.roots.has_acknowledged(*node, root))
-                && self.pod_bundles_without(root).is_empty(),
+                && self.access.pod_bundles_without(&self.roots, root).is_empty(),
             has_issuers: servers.iter().all(|node| self.issuance.has_issuer(&self.cluster, *node, &id)),
             current: leaves.in_use,
             unexpired: leaves.unexpired,
@@ -82,7 +82,7 @@ impl State {
         if root.phase != RootPhase::Retired {
             return vec![RootDependency::NotRetired];
         }
-        let mut depends = Vec::from_iter(self.consul_dependency(root, now));
+        let mut depends = Vec::from_iter(self.access.consul_dependency(root, now));
         let own = self.root_standing(root, &[]);
         let until = own.last_not_after.plus(CLOCK_SKEW);
         let unexpired = own.unexpired - self.issuance.revoked_leaves_under(&self.cluster, &id);
@@ -109,7 +109,7 @@ impl State {
             Err(check::invalid(format!("the revocation of root {id}"), reason))
         };
         let is_compromised = self.roots.tainted(&id).is_some_and(|tainted| tainted.is_compromised);
-        if !is_compromised && self.consul_dependency(root, self.now()).is_some() {
+        if !is_compromised && self.access.consul_dependency(root, self.now()).is_some() {
             return refused("certificates that Consul issued under this root may be in use".into());
         }
         let own = self.root_standing(root, &[]);

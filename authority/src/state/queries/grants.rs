@@ -27,7 +27,7 @@ impl State {
         };
         self.check_local_spiffe_id(id)?;
         if let SpiffePath::Service { service, .. } = &id.path {
-            self.check_namespace(service.namespace()).map_err(|rejection| refused(rejection.to_string()))?;
+            self.access.check_namespace(service.namespace()).map_err(|rejection| refused(rejection.to_string()))?;
         }
         match &*issuance.grant {
             Grant::Token(accessor) => self.check_token_grant(*accessor, id),
@@ -66,7 +66,7 @@ impl State {
             Identity::Spiffe(_) => None,
         };
         match &*issuance.grant {
-            Grant::Review(review) => match self.logins().method(&review.method) {
+            Grant::Review(review) => match self.access.logins().method(&review.method) {
                 Some(method) if method.kind == KUBERNETES => Ok(()),
                 Some(_) => Err(refused(format!("the auth method `{}` is not a Kubernetes auth method", review.method))),
                 None => Err(refused(format!("the auth method `{}` does not exist", review.method))),
@@ -111,7 +111,7 @@ impl State {
     }
 
     fn check_token_grant(&self, accessor: AccessorId, id: &SpiffeId) -> Result<(), Rejection> {
-        let Some(token) = self.acl().token(accessor, self.now()) else {
+        let Some(token) = self.access.acl().token(accessor, self.now()) else {
             return Err(refused(format!("token {accessor} does not exist or has expired")));
         };
         self.authorizer(token).check_identity(&id.path).map_err(|lacks| refused(lacks.message_for(accessor)))
@@ -122,7 +122,7 @@ impl State {
         check::text("service account", &account.name, OBJECT_NAME_BYTES_MAX)?;
         let reason = if !matches!((&issuance.holder.keeper, &id.path), (Keeper::Pod(_), SpiffePath::Service { .. })) {
             "a service account authorizes only a service's certificate for a pod".into()
-        } else if !self.pod_bundle_has_active_root(&account.method) {
+        } else if !self.access.pod_bundle_has_active_root(&self.roots, &account.method) {
             format!("the auth method `{}` has no ClusterTrustBundle with the active root", account.method)
         } else {
             return Ok(());

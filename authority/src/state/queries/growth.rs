@@ -36,7 +36,7 @@ impl State {
                 AcmeCommand::ResealKey { .. } | AcmeCommand::UpdateAccount { .. } | AcmeCommand::Revoke { .. }
             ),
             Command::AssignNames(assignment) => is_new(&assignment.expected),
-            Command::PutServiceIntentions { destination, .. } => !self.intentions().has_destination(destination),
+            Command::PutServiceIntentions { destination, .. } => !self.access.intentions().has_destination(destination),
             Command::Bootstrap(_)
             | Command::RaiseFeatureLevel { .. }
             | Command::CreateJoinToken(_)

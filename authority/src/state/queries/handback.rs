@@ -62,7 +62,7 @@ impl State {
         let revocations = Vec::from_iter(self.revocation.revoked_leaves().all().map(|it| Revocation::clone(it)));
         parts.extend(revocations.chunks(REVOCATIONS_PER_BATCH_MAX).map(|it| HandbackPart::Revocations(it.into())));
 
-        let global = self.replicated_tokens();
+        let global = self.access.replicated_tokens();
         let mut tokens = Vec::from_iter(global.map(|token| (token.accessor, token.secret)));
         tokens.sort();
         let (mut after, mut rest) = (None, tokens.as_slice());

@@ -24,9 +24,14 @@ impl State {
             return WithheldRecords::default();
         }
         WithheldRecords {
-            policies: self.acl().policies().filter(|policy| !is_readable(&***policy, level)).count(),
-            tokens: self.acl().tokens().filter(|token| !token.is_local && !is_token_readable(token, level)).count(),
-            intentions: self.intentions().all().filter(|it| !is_readable(&***it, level)).count(),
+            policies: self.access.acl().policies().filter(|policy| !is_readable(&***policy, level)).count(),
+            tokens: self
+                .access
+                .acl()
+                .tokens()
+                .filter(|token| !token.is_local && !is_token_readable(token, level))
+                .count(),
+            intentions: self.access.intentions().all().filter(|it| !is_readable(&***it, level)).count(),
         }
     }
 

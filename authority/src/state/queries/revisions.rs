@@ -1,8 +1,13 @@
 //! Finds the revision that a blocking query waits on.
 
-use crate::{id::Revision, outcome::WatchKey, state::State, time::Timestamp};
+use crate::{id::Revision, intention::Party, outcome::WatchKey, state::State, time::Timestamp};
 
 impl State {
+    /// Returns the revision of the last change to the intentions of exactly this destination, or zero if it has none.
+    pub fn destination_revision(&self, destination: &Party) -> Revision {
+        self.access.destination_revision(&self.revisions, destination)
+    }
+
     /// Returns the revision of the last change to a watched table or record. Tokens and agents store their revision in
     /// their own record. Destinations without intentions share one revision.
     // Recursive inlining and loop unrolling grew this function to 155 KB of machine code.
@@ -10,7 +15,7 @@ impl State {
     pub fn modified(&self, key: &WatchKey) -> Revision {
         match key {
             WatchKey::Token(accessor) => {
-                let token = self.acl().token(*accessor, Timestamp::EPOCH);
+                let token = self.access.acl().token(*accessor, Timestamp::EPOCH);
                 token.map_or_else(|| self.modified(&WatchKey::Tokens), |token| token.modified)
             }
             WatchKey::Agent(public_key) => {

@@ -69,21 +69,23 @@ impl State {
     /// Returns the name of a table's records, their number and their limit.
     fn table_usage(&self, table: SharedTable) -> (&'static str, usize, usize) {
         match table {
-            SharedTable::Tokens => ("tokens", self.acl().token_count(), TOKENS_MAX),
-            SharedTable::Policies => ("policies", self.acl().policy_count(), POLICIES_MAX),
-            SharedTable::Roles => ("roles", self.acl().role_count(), ROLES_MAX),
-            SharedTable::Intentions => ("intentions", self.intentions().count(), INTENTIONS_MAX),
+            SharedTable::Tokens => ("tokens", self.access.acl().token_count(), TOKENS_MAX),
+            SharedTable::Policies => ("policies", self.access.acl().policy_count(), POLICIES_MAX),
+            SharedTable::Roles => ("roles", self.access.acl().role_count(), ROLES_MAX),
+            SharedTable::Intentions => ("intentions", self.access.intentions().count(), INTENTIONS_MAX),
             SharedTable::Certificates => ("unexpired certificates", self.issuance.log().unexpired(), ISSUANCES_MAX),
         }
     }
 
     fn namespace_usage(&self, table: SharedTable, namespace: &str) -> usize {
         match table {
-            SharedTable::Tokens => self.namespace(namespace).map_or(0, |it| self.acl().token_count_with_role(it.id)),
-            SharedTable::Policies => self.acl().namespace_contents(namespace).0.len(),
+            SharedTable::Tokens => {
+                self.access.namespace(namespace).map_or(0, |it| self.access.acl().token_count_with_role(it.id))
+            }
+            SharedTable::Policies => self.access.acl().namespace_contents(namespace).0.len(),
             // The namespace's own record is a role too.
-            SharedTable::Roles => self.acl().namespace_contents(namespace).1.len().saturating_sub(1),
-            SharedTable::Intentions => self.intentions().count_in_namespace(namespace),
+            SharedTable::Roles => self.access.acl().namespace_contents(namespace).1.len().saturating_sub(1),
+            SharedTable::Intentions => self.access.intentions().count_in_namespace(namespace),
             SharedTable::Certificates => self.issuance.log().count_in_namespace(namespace),
         }
     }
@@ -95,14 +97,14 @@ impl State {
             (count > 0).then(|| Addition { table, namespace: namespace.into(), count })
         };
         let token = |it: &Token| {
-            let is_new = self.acl().token(it.accessor, self.now()).is_none();
-            add(SharedTable::Tokens, self.namespace_of(it).as_str(), is_new.into())
+            let is_new = self.access.acl().token(it.accessor, self.now()).is_none();
+            add(SharedTable::Tokens, self.access.namespace_of(it).as_str(), is_new.into())
         };
         let policy =
-            |it: &Policy| add(SharedTable::Policies, it.namespace(), self.acl().policy(it.id).is_none().into());
+            |it: &Policy| add(SharedTable::Policies, it.namespace(), self.access.acl().policy(it.id).is_none().into());
         let role = |it: &Role| {
             let namespace = if it.of_namespace.is_some() { DEFAULT_NAMESPACE } else { it.namespace() };
-            add(SharedTable::Roles, namespace, self.acl().role(it.id).is_none().into())
+            add(SharedTable::Roles, namespace, self.access.acl().role(it.id).is_none().into())
         };
         match command {
             Command::PutAnnotated { object, .. } => match &object.object {
@@ -114,11 +116,12 @@ impl State {
             Command::PutPolicy { policy: it, .. } => policy(it),
             Command::PutRole { role: it, .. } => role(it),
             Command::PutIntention { intention: it, .. } => {
-                let is_new = self.intentions().exact(&it.destination, &it.source).is_none();
+                let is_new = self.access.intentions().exact(&it.destination, &it.source).is_none();
                 add(SharedTable::Intentions, it.destination.namespace(), is_new.into())
             }
             Command::PutServiceIntentions { destination, intentions, .. } => {
-                let count = intentions.len().saturating_sub(self.intentions().for_destination(destination).count());
+                let count =
+                    intentions.len().saturating_sub(self.access.intentions().for_destination(destination).count());
                 add(SharedTable::Intentions, destination.namespace(), count)
             }
             command if let Some(issuance) = command.issuance() => {

@@ -37,7 +37,7 @@ impl StateBuilder {
     /// Runs the checks that need all records, and returns the state.
     pub fn finish(self) -> Result<State, InvalidSnapshot> {
         let mut state = self.state.ok_or(InvalidSnapshot::NoHead)?;
-        state.rebuild_uppercase_revisions();
+        state.revisions.rebuild_uppercase_revisions(&state.access);
         if let Some(sequence) = state.issuance.issuances.names_without_record() {
             return Err(contradiction(
                 format!("the DNS name list of issuance record {sequence}"),

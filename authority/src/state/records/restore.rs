@@ -48,7 +48,7 @@ impl State {
             StateRecord::Issuance(record) => Ok(self.issuance.issuances.restore(record, holders)?),
             StateRecord::Token(token) => self.put_token_record(token),
             StateRecord::LoginSubject(accessor, subject) => self.put_login_subject_record(accessor, subject),
-            StateRecord::Annotations(id, _) if self.acl_object_revision(&id).is_none() => {
+            StateRecord::Annotations(id, _) if self.access.acl_object_revision(&id).is_none() => {
                 Err(contradiction("an annotation", "its ACL object does not exist"))
             }
             StateRecord::Annotations(id, annotations) => {

@@ -26,7 +26,7 @@ impl Chooser<'_> {
             12 => self.token_secret_key(state),
             _ => {
                 let annotated = self.annotated_object(state);
-                let expected = self.expected(state.acl_object_revision(&annotated.object.id()));
+                let expected = self.expected(state.access().acl_object_revision(&annotated.object.id()));
                 Command::PutAnnotated { expected, object: Box::new(annotated) }
             }
         }
@@ -34,7 +34,7 @@ impl Chooser<'_> {
 
     fn token(&mut self, state: &State) -> Command {
         let mut token = token(self.below(6) as u128);
-        let found = state.acl().token(token.accessor, self.now).cloned();
+        let found = state.access().acl().token(token.accessor, self.now).cloned();
         let expected = self.expected(found.as_ref().map(|found| found.modified));
         token.is_local = state.cluster().primary().is_some() != self.once_in(8);
 
@@ -66,7 +66,7 @@ impl Chooser<'_> {
 
     fn policy(&mut self, state: &State) -> Command {
         let mut policy = policy(self.below(3) as u128);
-        let found = state.acl().policy(policy.id).map(|found| found.modified);
+        let found = state.access().acl().policy(policy.id).map(|found| found.modified);
         let expected = self.expected(found);
 
         self.spoil(&mut policy.name, &["policy-1".into(), "global-management".into(), "x".repeat(1 << 12)]);
@@ -76,7 +76,7 @@ impl Chooser<'_> {
 
     fn role(&mut self, state: &State) -> Command {
         let mut role = role(self.below(3) as u128);
-        let found = state.acl().role(role.id).map(|found| found.modified);
+        let found = state.access().acl().role(role.id).map(|found| found.modified);
         let expected = self.expected(found);
         if self.once_in(2) {
             role.policies.push(policy_id(self.below(3) as u128));
@@ -88,7 +88,7 @@ impl Chooser<'_> {
     }
 
     fn bootstrap_acl(&mut self, state: &State) -> Command {
-        let reset = self.of(&[None, Some(state.acl().bootstrapped().0), Some(1)]);
+        let reset = self.of(&[None, Some(state.access().acl().bootstrapped().0), Some(1)]);
         let number = self.below(3) as u128;
         let mut token = Token { policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..token(number) };
         self.spoil(&mut token.policies, &[Vec::new()]);
@@ -113,7 +113,7 @@ impl Chooser<'_> {
     }
 
     fn token_secret_key(&mut self, state: &State) -> Command {
-        let expected = self.expected(state.acl().secret_key().map(|key| key.modified));
+        let expected = self.expected(state.access().acl().secret_key().map(|key| key.modified));
         let key = TokenSecretKey { id: self.uuid(2), sealed: self.sealed(state), modified: Revision(0) };
         Command::SetTokenSecretKey { expected, key: (!self.once_in(4)).then(|| Box::new(key)) }
     }

@@ -17,7 +17,7 @@ use crate::world::*;
 impl Chooser<'_> {
     /// Follows the path from a credential to a certificate, and creates the first object that is missing.
     pub(super) fn acme_command(&mut self, state: &State) -> AcmeCommand {
-        let acme = state.acme();
+        let acme = state.access().acme();
         if self.once_in(16) {
             let expected = self.expected(acme.key().map(|key| key.modified));
             return AcmeCommand::ResealKey { expected, sealed: self.sealed(state) };

@@ -41,7 +41,7 @@ impl Chooser<'_> {
         let source = self.of(&PARTIES);
         let row = self.row(destination, source);
 
-        let found = state.intentions().exact(&row.destination, &row.source).map(|found| found.modified);
+        let found = state.access().intentions().exact(&row.destination, &row.source).map(|found| found.modified);
         Command::PutIntention { expected: self.expected(found), intention: Box::new(row) }
     }
 

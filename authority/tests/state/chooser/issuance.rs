@@ -74,7 +74,8 @@ impl Chooser<'_> {
             leaf.not_before = leaf.not_before.max(issuer.not_before);
         }
 
-        let management = state.acl().tokens().find(|token| token.policies.contains(&PolicyId::GLOBAL_MANAGEMENT));
+        let management =
+            state.access().acl().tokens().find(|token| token.policies.contains(&PolicyId::GLOBAL_MANAGEMENT));
         let accessor = match management {
             Some(token) if !self.once_in(4) => token.accessor,
             _ => accessor(self.below(6) as u128),

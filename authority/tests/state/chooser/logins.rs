@@ -19,9 +19,9 @@ use crate::{logins, world::*};
 
 impl Chooser<'_> {
     pub(super) fn login_command(&mut self, state: &State) -> Command {
-        if state.logins().methods().next().is_none() || self.once_in(8) {
+        if state.access().logins().methods().next().is_none() || self.once_in(8) {
             let method = Box::new(self.auth_method());
-            let expected = self.expected(state.logins().method(&method.name).map(|found| found.modified));
+            let expected = self.expected(state.access().logins().method(&method.name).map(|found| found.modified));
             return Command::PutAuthMethod { expected, method };
         }
 
@@ -29,7 +29,7 @@ impl Chooser<'_> {
             0 => Command::DeleteAuthMethod { name: self.method_name(state) },
             1..3 => {
                 let rule = Box::new(self.binding_rule(state));
-                let expected = self.expected(state.logins().rule(&rule.id).map(|found| found.modified));
+                let expected = self.expected(state.access().logins().rule(&rule.id).map(|found| found.modified));
                 Command::PutBindingRule { expected, rule }
             }
             3 => Command::DeleteBindingRule { id: self.uuid(3) },
@@ -37,7 +37,7 @@ impl Chooser<'_> {
             10 => self.login_extension(state),
             11..13 => self.pod_bundle(state),
             _ => {
-                let login = self.pick(state.acl().tokens().filter(|token| token.auth_method.is_some()));
+                let login = self.pick(state.access().acl().tokens().filter(|token| token.auth_method.is_some()));
                 let grant = Arc::new(Grant::Token(login.map_or(accessor(1), |token| token.accessor)));
                 Command::RecordIssuance(Issuance { grant, ..self.issuance(state, "web") })
             }
@@ -46,7 +46,7 @@ impl Chooser<'_> {
 
     /// Returns the name of an auth method that usually exists.
     pub(super) fn method_name(&mut self, state: &State) -> Name {
-        let mut chosen = self.pick(state.logins().methods()).map_or(name("jwt"), |method| method.name.clone());
+        let mut chosen = self.pick(state.access().logins().methods()).map_or(name("jwt"), |method| method.name.clone());
         self.spoil(&mut chosen, &[name("x")]);
         chosen
     }
@@ -95,7 +95,7 @@ impl Chooser<'_> {
             service_identities: vec![ServiceIdentity { service: name("web"), datacenters: Vec::new() }],
             ..token(2 + self.below(6) as u128)
         };
-        let expected = self.expected(state.acl().token(token.accessor, self.now).map(|found| found.modified));
+        let expected = self.expected(state.access().acl().token(token.accessor, self.now).map(|found| found.modified));
 
         self.spoil(&mut token.is_local, &[false]);
         self.spoil(&mut token.expires_at, &[None, Some(Timestamp(0)), Some(Timestamp(u64::MAX))]);
@@ -114,13 +114,17 @@ impl Chooser<'_> {
 
     fn login_extension(&mut self, state: &State) -> Command {
         let grant = LoginGrant::Service(name(self.of(&["web", "web", "db"])));
-        let admitted = state.due_logins().map(|(accessor, ..)| (accessor, [grant.clone()].into())).collect();
+        let admitted = state
+            .access()
+            .due_logins(state.cluster())
+            .map(|(accessor, ..)| (accessor, [grant.clone()].into()))
+            .collect();
         Command::ExtendLogins { evaluated: self.expected(Some(Revision(state.index()))), admitted }
     }
 
     fn pod_bundle(&mut self, state: &State) -> Command {
         let method = self.method_name(state);
-        let expected = self.expected(state.logins().method(&method).map(|found| found.modified));
+        let expected = self.expected(state.access().logins().method(&method).map(|found| found.modified));
         let roots = state.roots().mesh().bundle().iter().map(|root| root.made.id).collect();
         Command::RecordPodBundle(PodBundle { method, expected, roots: (!self.once_in(5)).then_some(roots) })
     }

@@ -22,12 +22,12 @@ impl Chooser<'_> {
     pub(super) fn namespace_command(&mut self, state: &State) -> Command {
         let number = self.of(&[10, 10, 10, 20]);
         let team = format!("team-{number}");
-        let Some(record) = state.namespace(&team) else {
+        let Some(record) = state.access().namespace(&team) else {
             return Command::PutRole { expected: self.expected(None), role: Box::new(namespace(number, &team)) };
         };
 
         if !record.is_live_namespace() && !self.once_in(4) {
-            let confirmation = state.deletion_confirmation(&name(&team), &name(self.of(&DATACENTERS)));
+            let confirmation = state.access().deletion_confirmation(&name(&team), &name(self.of(&DATACENTERS)));
             return confirmation.unwrap_or(Command::DeleteRole { role: record.id });
         }
         if self.once_in(16) {

@@ -40,7 +40,8 @@ impl Chooser<'_> {
     }
 
     fn import_step(&mut self, state: &State) -> ImportStep {
-        let Some(migration) = state.migration().filter(|migration| migration.finished_at.is_none() != self.once_in(8))
+        let Some(migration) =
+            state.access().migration().filter(|migration| migration.finished_at.is_none() != self.once_in(8))
         else {
             return ImportStep::Begin(Arc::new(Migration {
                 run: self.uuid(2),
@@ -61,7 +62,7 @@ impl Chooser<'_> {
     }
 
     fn import_change(&mut self, state: &State) -> ImportChange {
-        match (self.below(6), self.pick(state.imported_keys())) {
+        match (self.below(6), self.pick(state.access().imported_keys())) {
             (0, Some(key)) => ImportChange::Delete(key.clone()),
             (1, _) => ImportChange::PutIntention(Arc::new(intention(self.of(&SERVICES), "db", Action::Allow))),
             (2, _) => ImportChange::SourceOrder(party("db"), [party("web"), party("cache")].into()),

@@ -137,17 +137,17 @@ fn check_grant(before: &State, issuance: &Issuance, names: &BTreeSet<LeafName>) 
 
     let is_authorized = match (&*issuance.grant, path) {
         (Grant::Token(accessor), Some(SpiffePath::Service { service, .. })) => {
-            let token = before.acl().token(*accessor, before.now());
+            let token = before.access().acl().token(*accessor, before.now());
             token.is_some_and(|token| before.authorizer(token).service_write(service))
         }
         (Grant::ServiceAccount(account), Some(SpiffePath::Service { .. })) => {
-            before.pod_bundle_has_active_root(&account.method)
+            before.access().pod_bundle_has_active_root(before.roots(), &account.method)
         }
         (Grant::Agent(grantee), Some(SpiffePath::Agent { node, .. })) => {
             grantee == node && before.cluster().agent(node).is_some_and(|agent| agent.public_key == issuance.public_key)
         }
         (Grant::Review(review), None | Some(SpiffePath::Account { .. })) => {
-            before.logins().method(&review.method).is_some_and(|method| method.kind == KUBERNETES)
+            before.access().logins().method(&review.method).is_some_and(|method| method.kind == KUBERNETES)
         }
         _ => false,
     };

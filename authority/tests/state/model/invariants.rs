@@ -119,7 +119,7 @@ pub(super) fn check_name_reservations(state: &State, after: u64) {
 
 /// Checks each lookup of intentions against a full scan in the order of precedence.
 fn check_intentions(state: &State) {
-    let table = state.intentions();
+    let table = state.access().intentions();
     let all: Vec<_> = table.all().cloned().collect();
     let sorted = |matches: &dyn Fn(&Intention) -> bool| {
         let mut found: Vec<&Arc<Intention>> = all.iter().filter(|row| matches(row)).collect();

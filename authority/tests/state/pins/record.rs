@@ -248,7 +248,7 @@ fn trial_operations(site: &Site) -> Vec<(&'static str, Operation)> {
         trials.push(("reattach", entry(supersede.into_iter().chain([reattach]).collect())));
     }
 
-    for namespace in state.namespaces().filter(|namespace| namespace.is_live_namespace()) {
+    for namespace in state.access().namespaces().filter(|namespace| namespace.is_live_namespace()) {
         let role = Box::new(deleted(state, namespace.namespace()));
         trials.push(("delete namespace", entry(vec![Command::PutRole { expected: namespace.modified, role }])));
     }

@@ -57,8 +57,9 @@ impl CertificatesService {
         let unknown = || issue_error_status(IssueError::token_not_found());
         let digest = secret_digest(&parse_uuid(secret).ok_or_else(unknown)?);
         let replica = &self.context.replica;
-        let token_in =
-            |applied: &AppliedState| applied.state.acl().token_by_secret(&digest, replica.cluster_time()).cloned();
+        let token_in = |applied: &AppliedState| {
+            applied.state.access().acl().token_by_secret(&digest, replica.cluster_time()).cloned()
+        };
         if let Some(token) = token_in(&replica.state()) {
             return Ok(token);
         }

@@ -57,9 +57,9 @@ pub(crate) async fn unchecked(request: RequestContext) -> Reply<UncheckedLogins>
     let method = request.name("auth method")?;
     request
         .read(WatchKey::Tokens, |view| {
-            let mut tokens = view.state().unchecked_logins(&method);
+            let mut tokens = view.state().access().unchecked_logins(view.state().cluster(), &method);
             let count = tokens.len();
-            tokens.retain(|token| view.has_acl_access(view.state().namespace_of(token).as_str(), false));
+            tokens.retain(|token| view.has_acl_access(view.state().access().namespace_of(token).as_str(), false));
             let entry = |it: &Arc<Token>| UncheckedLogin {
                 accessor_id: it.accessor.to_string(),
                 description: it.description.clone(),

@@ -35,7 +35,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<NamespaceEntry>> 
         name.is_ok_and(|name| view.caller.require(RequiredPermission::NamespaceRead(&name), view.state()).is_ok())
     };
     let built_in = is_seen(DEFAULT_NAMESPACE).then(default_namespace_entry);
-    let others = view.state().namespaces().filter(|role| is_seen(role.namespace()));
+    let others = view.state().access().namespaces().filter(|role| is_seen(role.namespace()));
     let entries: Vec<_> = built_in.into_iter().chain(others.map(|role| namespace_entry(role, view.state()))).collect();
     Ok(request.json(&entries)?.with_index(index).with_freshness(view.freshness))
 }
@@ -61,7 +61,7 @@ pub(crate) async fn create(request: RequestContext, body: NamespaceRequest) -> R
     view.caller.require(RequiredPermission::NamespaceWrite(&name), view.state())?;
     view.state().cluster().require_primary("a namespace")?;
     view.state().require_namespaces()?;
-    if name.is_default() || view.state().namespace(name.as_str()).is_some() {
+    if name.is_default() || view.state().access().namespace(name.as_str()).is_some() {
         return Err(name_unavailable_error(&view, &name));
     }
     let new = new_record(RoleId(random_uuid(&request.api_state.context)), name.as_str());
@@ -124,7 +124,8 @@ pub(crate) async fn content(request: RequestContext) -> Reply<NamespaceContents>
     }
     let read = |view: &StateView| {
         let role = find_namespace(view.state(), name)?;
-        let [tokens, policies, roles, intentions] = view.state().count_namespace_contents(role).map(|(_, count)| count);
+        let [tokens, policies, roles, intentions] =
+            view.state().access().count_namespace_contents(role).map(|(_, count)| count);
         let deletion = role.of_namespace.as_ref().and_then(|of_namespace| of_namespace.deletion.clone());
         let deletion = deletion.unwrap_or_default();
         let unconfirmed = deletion.unconfirmed.iter().map(Name::to_string).collect();
@@ -143,18 +144,18 @@ async fn put(request: &RequestContext, role: Role, form: WrittenForm) -> Result<
     let proposed = annotations::propose(request, role.modified, AclObject::Role(role.clone()).annotated(form)).await?;
     let applied =
         request.state_after(proposed.index).await.unwrap_or_else(|| request.api_state.context.replica.state());
-    let written = applied.state.namespace(role.namespace()).cloned().unwrap_or_else(|| role.into());
+    let written = applied.state.access().namespace(role.namespace()).cloned().unwrap_or_else(|| role.into());
     Ok(namespace_entry(&written, &applied.state))
 }
 
 fn find_namespace<'a>(state: &'a State, name: &Name) -> Result<&'a Role, HttpError> {
-    let role = state.namespace(name.as_str()).map(|role| &**role);
+    let role = state.access().namespace(name.as_str()).map(|role| &**role);
     role.ok_or_else(|| HttpError::NotFound("Namespace not found: no namespace has this name".into()))
 }
 
 /// Returns the error for a namespace name that is in use, or still reserved after a deletion.
 fn name_unavailable_error(view: &StateView, name: &Name) -> HttpError {
-    let deletion = view.state().namespace(name.as_str()).and_then(|role| role.of_namespace.clone()?.deletion);
+    let deletion = view.state().access().namespace(name.as_str()).and_then(|role| role.of_namespace.clone()?.deletion);
     let reason = match deletion {
         None => "a namespace with this name already exists".into(),
         Some(Deletion { free_at: Some(end), .. }) => {

@@ -50,7 +50,7 @@ impl BindingGrant {
     pub fn describe(&self, state: &State) -> String {
         match self {
             // A bare name is ambiguous once there are other namespaces.
-            Self::Service(ServiceIdentity { service, .. }) if state.namespaces().next().is_some() => {
+            Self::Service(ServiceIdentity { service, .. }) if state.access().namespaces().next().is_some() => {
                 format!("the service {}/{}", service.namespace(), service.local())
             }
             Self::Service(identity) => format!("the service {}", identity.service),
@@ -88,7 +88,7 @@ pub fn grant(
         BindKind::Service => {
             let service = Name::parse_service("service", &stored).map_err(|error| error.to_string())?;
             let within = service.namespace();
-            if !state.has_namespace(within) {
+            if !state.access().has_namespace(within) {
                 return Err(format!(
                     "there is no namespace `{within}`; create it with `carrack namespace create {within}`"
                 ));
@@ -97,14 +97,19 @@ pub fn grant(
         }
         BindKind::Node => BindingGrant::Node(NodeIdentity { node: identity("node")?, datacenter: datacenter.clone() }),
         BindKind::Role => {
-            let role = state.acl().role_by_name(&stored).filter(|role| role.of_namespace.is_none());
+            let role = state.access().acl().role_by_name(&stored).filter(|role| role.of_namespace.is_none());
             let role = role.ok_or_else(|| format!("there is no role named `{}`", Redacted::new(&name)))?;
             BindingGrant::Role(role.id, stored)
         }
         BindKind::Policy if stored == GLOBAL_MANAGEMENT => BindingGrant::Policy(PolicyId::GLOBAL_MANAGEMENT, stored),
         BindKind::Policy => {
-            let built_in = || state.policy(PolicyId::GLOBAL_READ_ONLY).filter(|_| rule.name == GLOBAL_READ_ONLY);
-            let policy = state.acl().policy_by_name(&stored).map(|policy| &**policy).or_else(built_in);
+            let built_in = || {
+                state
+                    .access()
+                    .policy(state.cluster(), PolicyId::GLOBAL_READ_ONLY)
+                    .filter(|_| rule.name == GLOBAL_READ_ONLY)
+            };
+            let policy = state.access().acl().policy_by_name(&stored).map(|policy| &**policy).or_else(built_in);
             let policy = policy.ok_or_else(|| format!("there is no policy named `{}`", Redacted::new(&name)))?;
             BindingGrant::Policy(policy.id, policy.name.clone())
         }

@@ -97,12 +97,12 @@ impl StoredSelector<'_> {
 
 /// Returns every non-empty selector in the state.
 fn stored(state: &State) -> impl Iterator<Item = StoredSelector<'_>> {
-    let binding = state.logins().rules().map(|rule| StoredSelector {
+    let binding = state.access().logins().rules().map(|rule| StoredSelector {
         text: &rule.selector,
         written_at: rule.modified,
         owner: Owner::BindingRule(rule.id),
     });
-    let namespace = state.logins().methods().flat_map(|method| {
+    let namespace = state.access().logins().methods().flat_map(|method| {
         method.namespace_rules.iter().enumerate().map(|(index, rule)| StoredSelector {
             text: &rule.selector,
             written_at: method.modified,

@@ -60,7 +60,7 @@ pub(super) async fn create(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
     let (key, payload) = AcmeRequest::verify_self_signed(&jws)?;
     let fields: AccountFields = parse_json("payload", &payload)?;
     let applied = request.read().await?;
-    if let Some(account) = applied.state.acme().account_by_key(&key) {
+    if let Some(account) = applied.state.access().acme().account_by_key(&key) {
         request.admit(&jws, &applied.state, account).await?;
         return Ok(respond(request, account));
     }
@@ -76,7 +76,7 @@ pub(super) async fn create(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
         // A concurrent request has registered the same key.
         Err(problem) if problem.status == 409 => {
             let applied = request.read().await?;
-            Ok(respond(request, applied.state.acme().account_by_key(&account.key).ok_or(problem)?))
+            Ok(respond(request, applied.state.access().acme().account_by_key(&account.key).ok_or(problem)?))
         }
         Err(problem) => Err(problem),
     }
@@ -104,7 +104,7 @@ fn verify_binding(
         return Err(invalid(&"it must not have a nonce"));
     }
     let id = binding.header("kid").as_str().and_then(parse_uuid).map(AccessorId);
-    let credential = id.and_then(|id| state.acme().credential(id)).ok_or_else(|| {
+    let credential = id.and_then(|id| state.access().acme().credential(id)).ok_or_else(|| {
         ProblemType::Unauthorized.with(format!(
             "the datacenter `{}` has no credential with this key ID; `carrack acme credential list` shows its credentials",
             request.context.identity.datacenter
@@ -164,7 +164,7 @@ pub(super) async fn change_key(request: &AcmeRequest<'_>) -> Result<AcmeResponse
             ProblemType::Malformed.with("`account` and `oldKey` must be those of the account that signs the request")
         );
     }
-    if let Some(other) = applied.state.acme().account_by_key(&key) {
+    if let Some(other) = applied.state.access().acme().account_by_key(&key) {
         let conflict = ProblemType::Malformed.with("an account already has the new key; generate another key");
         return Err(Problem { location: Some(account_url(request, other)), ..conflict.status(409) });
     }

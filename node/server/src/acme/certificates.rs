@@ -96,7 +96,7 @@ pub(super) async fn revoke(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
         request.redeem_nonce(&jws, state).await?;
     }
     let reason = reason_name(fields.reason.unwrap_or(0))?;
-    let bans_key = reason == KEY_COMPROMISE && !state.acme().is_compromised(facts.public_key.digest());
+    let bans_key = reason == KEY_COMPROMISE && !state.access().acme().is_compromised(facts.public_key.digest());
     if !bans_key && state.revocation().revoked_leaves().find_by_serial(&facts.serial).is_some() {
         return Err(ProblemType::AlreadyRevoked.with("the certificate is already revoked"));
     }

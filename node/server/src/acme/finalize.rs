@@ -61,7 +61,7 @@ pub(super) async fn finalize(request: &AcmeRequest<'_>, id: &str) -> Result<Acme
         }
     };
     let applied = request.state_after(index).await?;
-    Ok(respond(request, &signed, applied.state.acme().order(job.order).ok_or_else(missing_order)?))
+    Ok(respond(request, &signed, applied.state.access().acme().order(job.order).ok_or_else(missing_order)?))
 }
 
 async fn issue_on_any_server(context: &ServerContext, state: &State, job: &FinalizeJob) -> Result<u64, Problem> {
@@ -90,12 +90,13 @@ pub async fn finalize_for_peer(context: &ServerContext, body: &[u8]) -> Result<u
 
 /// Issues the order's certificate unless it exists. Returns a Raft index at which the order has it.
 async fn issue(context: &ServerContext, state: &State, job: &FinalizeJob) -> Result<u64, Problem> {
-    let order = state.acme().order(job.order).ok_or_else(missing_order)?;
+    let order = state.access().acme().order(job.order).ok_or_else(missing_order)?;
     if order.leaf.is_some() {
         return Ok(state.index());
     }
-    let credential = state.acme().account(order.account).and_then(|it| state.acme().credential(it.credential));
-    let token = credential.and_then(|credential| state.acl().token(credential.id, state.now()));
+    let credential =
+        state.access().acme().account(order.account).and_then(|it| state.access().acme().credential(it.credential));
+    let token = credential.and_then(|credential| state.access().acl().token(credential.id, state.now()));
     let (credential, token) = credential.zip(token).ok_or_else(missing_order)?;
     let der =
         BASE64_URL.decode(&job.csr).map_err(|_| ProblemType::BadCsr.with("`csr` must be DER in base64url, not PEM"))?;
@@ -133,10 +134,10 @@ fn check_csr(state: &State, service: &Name, order: &AcmeOrder, csr: &VerifiedCsr
             ordered()
         ));
     }
-    if state.acme().account_by_key(&account_key(csr.public_key())).is_some() {
+    if state.access().acme().account_by_key(&account_key(csr.public_key())).is_some() {
         return Err("the CSR's key is an account key; generate a separate key for the certificate".into());
     }
-    if state.acme().is_compromised(csr.public_key().digest()) {
+    if state.access().acme().is_compromised(csr.public_key().digest()) {
         return Err(
             "the CSR's key was revoked as compromised; delete the client's stored certificate and its key, so \
                     that the client generates a new key"

@@ -17,6 +17,7 @@ const NAMED_MAX: usize = 10;
 /// Returns the ACME leaves in use that are past 80 % of their lifetime.
 fn overdue_leaves(state: &State, now: Timestamp) -> impl Iterator<Item = (&AcmeCredential, &IssuanceRecord)> {
     let all = state
+        .access()
         .acme()
         .credentials()
         .flat_map(|it| state.issuance().acme_leaves_in_use(it).map(move |leaf| (&**it, leaf)));
@@ -48,14 +49,15 @@ pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     }));
     let more = Some(overdue.count()).filter(|count| *count > 0);
     messages.extend(more.map(|count| format!("{count} more ACME certificates are overdue: see `carrack leaf list`")));
-    let exposed = state.acme().credentials().filter(|credential| credential.is_exposed).take(NAMED_MAX).map(|it| {
-        format!(
-            "a compromised server had the MAC key of the ACME credential {0} of service {1}: after that server is \
+    let exposed =
+        state.access().acme().credentials().filter(|credential| credential.is_exposed).take(NAMED_MAX).map(|it| {
+            format!(
+                "a compromised server had the MAC key of the ACME credential {0} of service {1}: after that server is \
              removed, create a new credential, and run `carrack acme credential delete {0}` and `carrack leaf revoke \
              --accessor {0}`",
-            it.id, it.service
-        )
-    });
+                it.id, it.service
+            )
+        });
     let exposed = exposed.chain(exposed_leaves(state));
     ProblemCode::AcmeCertificateOverdue.each(messages).chain(ProblemCode::AcmeCredentialExposed.each(exposed)).collect()
 }
@@ -67,15 +69,16 @@ fn exposed_leaves(state: &State) -> impl Iterator<Item = String> {
         let mut records = state.issuance().log().for_grant(&Grant::Token(credential.id));
         records.any(|record| state.revocation().revoked_leaves().find_by_serial(&record.issuance.serial).is_none())
     };
-    let of_credentials = state.acme().deleted_credentials().filter(has_valid_leaf).take(NAMED_MAX).map(|it| {
+    let of_credentials = state.access().acme().deleted_credentials().filter(has_valid_leaf).take(NAMED_MAX).map(|it| {
         format!(
             "a compromised server had the MAC key of the deleted ACME credential {0} of service {1}, whose certificates \
              are still valid: run `carrack leaf revoke --accessor {0}`",
             it.id, it.service
         )
     });
-    let leaves = state.acme().services_with_compromised_keys().into_iter().flat_map(|it| state.valid_acme_leaves(it));
-    let with_keys = leaves.filter(|leaf| state.acme().is_compromised(leaf.public_key)).take(NAMED_MAX).map(|leaf| {
+    let leaves =
+        state.access().acme().services_with_compromised_keys().into_iter().flat_map(|it| state.valid_acme_leaves(it));
+    let with_keys = leaves.filter(|leaf| state.access().acme().is_compromised(leaf.public_key)).take(NAMED_MAX).map(|leaf| {
         format!(
             "the ACME certificate {0} of {1} is still valid, but its key was revoked as compromised: run `carrack leaf \
              revoke {0}`",
@@ -87,7 +90,7 @@ fn exposed_leaves(state: &State) -> impl Iterator<Item = String> {
 
 pub fn rotation_warning(state: &State) -> Option<Warning> {
     // A datacenter without the key has never had a credential, so its issuance log need not be scanned.
-    let roots = state.acme().key().map(|_| state.roots().mesh().bundle())?;
+    let roots = state.access().acme().key().map(|_| state.roots().mesh().bundle())?;
     let leaves = roots.iter().flat_map(|root| state.issuance().in_use_under(root.made.id));
     let count = leaves.filter(|leaf| leaf.issuance.acme_owner().is_some()).count();
     let message = format!(

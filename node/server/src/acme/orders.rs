@@ -55,7 +55,7 @@ pub(super) fn spiffe_id(context: &ServerContext, credential: &AcmeCredential) ->
 impl AccountRequest {
     /// Returns one of the account's unexpired orders.
     pub(super) fn order(&self, id: &str) -> Result<&Arc<AcmeOrder>, Problem> {
-        let order = parse_uuid(id).and_then(|id| self.applied.state.acme().order(id));
+        let order = parse_uuid(id).and_then(|id| self.applied.state.access().acme().order(id));
         let order = order.filter(|it| it.account == self.account.id && it.expires_at > self.applied.state.now());
         order.ok_or_else(missing_order)
     }
@@ -152,7 +152,7 @@ pub(super) async fn create(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
         leaf: None,
     };
     let applied = request.commit(AcmeCommand::CreateOrder(Box::new(order))).await?;
-    Ok(respond(request, &signed, applied.state.acme().order(id).ok_or_else(missing_order)?).created())
+    Ok(respond(request, &signed, applied.state.access().acme().order(id).ok_or_else(missing_order)?).created())
 }
 
 pub(super) async fn read(request: &AcmeRequest<'_>, id: &str) -> Result<AcmeResponse, Problem> {
@@ -162,7 +162,8 @@ pub(super) async fn read(request: &AcmeRequest<'_>, id: &str) -> Result<AcmeResp
 
 pub(super) async fn list(request: &AcmeRequest<'_>, account: &str) -> Result<AcmeResponse, Problem> {
     let AccountRequest { applied, account, .. } = authenticate_owner(request, account).await?;
-    let orders = applied.state.acme().orders_of(account.id).filter(|order| order.expires_at > applied.state.now());
+    let orders =
+        applied.state.access().acme().orders_of(account.id).filter(|order| order.expires_at > applied.state.now());
     let urls = Vec::from_iter(orders.map(|order| request.url(&format!("order/{}", order.id))));
     Ok(AcmeResponse::json(json!({ "orders": urls })))
 }

@@ -90,8 +90,9 @@ impl AcmeRequest<'_> {
         // The host is ignored, so an account works through every name of the datacenter.
         let id = jws.header("kid").as_str().ok_or_else(no_kid)?.rsplit_once("/acme/account/");
         let applied = self.read().await?;
-        let account = id.and_then(|(_, id)| applied.state.acme().account(parse_uuid(id)?)).cloned();
-        let credential = account.as_ref().and_then(|it| applied.state.acme().credential(it.credential)).cloned();
+        let account = id.and_then(|(_, id)| applied.state.access().acme().account(parse_uuid(id)?)).cloned();
+        let credential =
+            account.as_ref().and_then(|it| applied.state.access().acme().credential(it.credential)).cloned();
         let (account, credential) = account.zip(credential).ok_or_else(|| {
             ProblemType::AccountDoesNotExist.with(
                 "this datacenter has no such account: its credential was deleted, or it was evicted or lost in a \
@@ -105,7 +106,7 @@ impl AcmeRequest<'_> {
 
     /// Completes the checks of a request whose signature belongs to `account`.
     pub(super) async fn admit(&self, jws: &FlattenedJws, state: &State, account: &AcmeAccount) -> Result<(), Problem> {
-        self.trail.set_token(state.acl().token(account.credential, state.now()).map(|token| token.secret));
+        self.trail.set_token(state.access().acl().token(account.credential, state.now()).map(|token| token.secret));
         if account.is_deactivated {
             return Err(ProblemType::Unauthorized.with("the account is deactivated; register a new key").status(401));
         }

@@ -124,7 +124,11 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
         revoked_issuers: state.revocation().revoked_issuers().clone(),
         issuers: state.shared_issuer_certificates(),
         leaving: early_renewal_windows(state, context.renewals_per_second),
-        deleted_namespaces: state.deleted_namespaces().filter_map(|name| Name::parse_namespace(name).ok()).collect(),
+        deleted_namespaces: state
+            .access()
+            .deleted_namespaces()
+            .filter_map(|name| Name::parse_namespace(name).ok())
+            .collect(),
         renamed: state
             .issuance()
             .named_services()

@@ -192,11 +192,11 @@ impl Topics {
             Topic::Agent(_) => Told::NoToken(Nothing {}),
             Topic::Token(secret) => self.evaluate_token(state, secret),
             Topic::Destination(name) => {
-                let intentions = state.intentions().matching_destination(name);
+                let intentions = state.access().intentions().matching_destination(name);
                 Told::Intentions(intentions_to_wire(intentions.map(|intention| &**intention)))
             }
             Topic::DestinationAt(name, level) => {
-                let intentions = state.intentions().matching_destination(name).map(|intention| &**intention);
+                let intentions = state.access().intentions().matching_destination(name).map(|intention| &**intention);
                 Told::Intentions(intentions_to_wire(intentions.filter(|intention| is_readable(*intention, *level))))
             }
             Topic::Revoked => {
@@ -208,7 +208,7 @@ impl Topics {
     /// Computes the message with a token's permissions from the given state.
     fn evaluate_token(&self, state: &State, secret: &Digest) -> Told {
         let now = self.replica.cluster_time();
-        let Some(token) = state.acl().token_by_secret(secret, now) else { return Told::NoToken(Nothing {}) };
+        let Some(token) = state.access().acl().token_by_secret(secret, now) else { return Told::NoToken(Nothing {}) };
         if state.is_stale(token, now, self.token_staleness_max) {
             return Told::Refused(format!("{PERMISSION_DENIED}{}", crate::issuance::service::TOKEN_IS_STALE));
         }
@@ -217,7 +217,7 @@ impl Topics {
             expires_at: token.expires_at,
             modified: token.modified,
             authorizer: state.authorizer(token),
-            namespace: state.namespace_of(token),
+            namespace: state.access().namespace_of(token),
         }))
     }
 

@@ -72,7 +72,8 @@ fn has_unlisted_effect(command: &Command, Transition { before, after, .. }: &Tra
         Command::SetTimeBack { .. } => true,
         Command::ControlRotation { .. } => before.roots().partner_polling() != after.roots().partner_polling(),
         Command::PutAnnotated { object, .. } => {
-            before.acl().annotations(&object.object.id()) != after.acl().annotations(&object.object.id())
+            before.access().acl().annotations(&object.object.id())
+                != after.access().acl().annotations(&object.object.id())
         }
         _ => false,
     }
@@ -84,7 +85,7 @@ fn may_be_delegated((old, new): &RecordChange, states: &Transition) -> bool {
     let state = if new.is_some() { &states.after } else { &states.before };
     match new.as_ref().or(old.as_ref()) {
         Some(StateRecord::Intention(_)) => true,
-        Some(StateRecord::Token(it)) => it.auth_method.is_some() || !state.namespace_of(it).is_default(),
+        Some(StateRecord::Token(it)) => it.auth_method.is_some() || !state.access().namespace_of(it).is_default(),
         Some(StateRecord::Policy(it)) => it.namespace() != DEFAULT_NAMESPACE,
         Some(StateRecord::Role(it)) => it.of_namespace.is_none() && it.namespace() != DEFAULT_NAMESPACE,
         _ => false,

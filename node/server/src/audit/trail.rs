@@ -150,7 +150,9 @@ impl RequestTrail {
     fn origin(&self, context: &ServerContext) -> Origin {
         let (applied, mut details) = (context.replica.state(), lock(&self.details));
         let state = &applied.state;
-        if let Some(token) = details.secret.and_then(|secret| state.acl().token_by_secret(&secret, Timestamp::EPOCH)) {
+        if let Some(token) =
+            details.secret.and_then(|secret| state.access().acl().token_by_secret(&secret, Timestamp::EPOCH))
+        {
             (details.secret, details.actor) = (None, Some(token_actor(token, state)));
         }
         Origin {
@@ -268,13 +270,13 @@ pub enum Refusal {
 }
 
 fn token_actor(token: &Token, state: &State) -> Actor {
-    let subject = state.acl().login_subject(token.accessor).unwrap_or_default().to_owned();
+    let subject = state.access().acl().login_subject(token.accessor).unwrap_or_default().to_owned();
     let login = token.auth_method.clone().map(|method| LoginIdentity { method, subject });
     Actor::ResolvedToken(TokenActor {
         accessor: token.accessor,
         description: token.description.clone(),
         login,
-        namespace: state.namespace_of(token),
+        namespace: state.access().namespace_of(token),
         created: token.created,
         is_operator: state.is_operator(token),
     })
@@ -286,11 +288,11 @@ fn format_target(pattern: &str, name: Option<&str>, state: &State) -> String {
         return pattern.into();
     };
     let id = Uuid::try_parse(name).ok().filter(|id| {
-        state.acl().token(AccessorId(*id), Timestamp::EPOCH).is_some()
-            || state.acl().policy(PolicyId(*id)).is_some()
-            || state.acl().role(RoleId(*id)).is_some()
-            || state.logins().rule(id).is_some()
-            || state.intentions().find_by_legacy_id(*id).is_some()
+        state.access().acl().token(AccessorId(*id), Timestamp::EPOCH).is_some()
+            || state.access().acl().policy(PolicyId(*id)).is_some()
+            || state.access().acl().role(RoleId(*id)).is_some()
+            || state.access().logins().rule(id).is_some()
+            || state.access().intentions().find_by_legacy_id(*id).is_some()
     });
     let name = id.map_or_else(|| Redacted::new(name).to_string(), |id| id.to_string());
     format!("{}{name}{}", &pattern[..start], &pattern[end + 1..])

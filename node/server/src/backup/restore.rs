@@ -47,7 +47,7 @@ fn with_usable_reviewer_token(
 ) -> Result<AuthMethod, String> {
     let Some(settings) = settings_with_token(saved) else { return Ok(saved.clone()) };
     let unseal = |settings: &Settings| kubernetes.unseal_reviewer_token(&saved.name, settings).ok().flatten();
-    let found = current.logins().method(&saved.name).and_then(|found| settings_with_token(found));
+    let found = current.access().logins().method(&saved.name).and_then(|found| settings_with_token(found));
     let token = match (unseal(&settings), found) {
         // Encryption is randomized, so an unchanged token keeps its ciphertext and does not count as a difference.
         (Some(token), Some(found)) if unseal(&found).as_ref() == Some(&token) => found.token,

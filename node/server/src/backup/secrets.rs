@@ -37,7 +37,7 @@ pub(super) fn unseal_on_server(
         let secret = record.key().map(|sealed| builtin.unseal_bytes(sealed)).transpose();
         secrets.extend(secret.map_err(|error| BackupError::Save(error.into()))?);
     }
-    for method in state.logins().methods() {
+    for method in state.access().logins().methods() {
         let Some(settings) = settings_with_token(method) else { continue };
         // One unusable reviewer token must not prevent backups of the CA. The Kubernetes client logs the error, and
         // `snapshot inspect --recovery-key` reports the token as unrecoverable.
@@ -87,7 +87,7 @@ pub fn recover(
     }
     let succession_key = state.roots().succession_key().and_then(|key| key.sealed_key.as_ref());
     recovered.succession_key = succession_key.map(|sealed| unseal(sealed, "the succession key".into())).transpose()?;
-    for method in state.logins().methods() {
+    for method in state.access().logins().methods() {
         let Some(sealed) = settings_with_token(method).and_then(|settings| settings.token) else { continue };
         let token = identities.iter().find_map(|identity| sealed.unseal(sealer, identity).ok());
         let token = token.filter(|token| backup.is_authenticated_by(token.as_bytes()));

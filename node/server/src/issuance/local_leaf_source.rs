@@ -53,7 +53,7 @@ impl LocalLeafSource {
 impl LeafSource for LocalLeafSource {
     fn issue<'a>(&'a self, token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<CachedLeaf, IssueError>> {
         async move {
-            let found = self.0.replica.state().state.acl().token(token, self.now()).cloned();
+            let found = self.0.replica.state().state.access().acl().token(token, self.now()).cloned();
             let token = found.ok_or_else(IssueError::token_not_found)?;
             let issued = self.0.issuance_service.issue(self.request(token, service)).await?;
             let RecordedLeaf { issuance, certificate, key, chain, index, named_at, .. } = issued;
@@ -79,15 +79,15 @@ impl LeafSource for LocalLeafSource {
 
     fn is_authorized(&self, token: AccessorId, service: &Name) -> bool {
         let applied = self.0.replica.state();
-        let Some(token) = applied.state.acl().token(token, self.now()) else { return false };
+        let Some(token) = applied.state.access().acl().token(token, self.now()) else { return false };
         !applied.state.is_stale(token, self.now(), self.0.token_staleness_max)
             && applied.state.authorizer(token).service_write(service)
-            && !applied.state.is_namespace_deleted(service.namespace())
+            && !applied.state.access().is_namespace_deleted(service.namespace())
     }
 
     fn trust_status(&self, leaf: &CachedLeaf) -> LeafTrust {
         let applied = self.0.replica.state();
-        if leaf.service().is_some_and(|service| applied.state.is_namespace_deleted(service.namespace())) {
+        if leaf.service().is_some_and(|service| applied.state.access().is_namespace_deleted(service.namespace())) {
             return LeafTrust::Untrusted;
         }
         let is_revoked = applied.state.revocation().revoked_issuers().find(&leaf.issuer).is_some();

@@ -440,7 +440,8 @@ pub fn missing_issuer_reason(state: &State, node: NodeId) -> String {
 /// Returns the namespace of `identity` if that namespace does not exist. A deleted namespace exists until it is purged.
 fn missing_namespace<'a>(state: &State, identity: &'a Identity) -> Option<&'a str> {
     let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = identity else { return None };
-    Some(service.namespace()).filter(|name| !state.has_namespace(name) && state.namespace(name).is_none())
+    Some(service.namespace())
+        .filter(|name| !state.access().has_namespace(name) && state.access().namespace(name).is_none())
 }
 
 fn map_rejection(rejection: Rejection, state: &State, identity: &Identity) -> IssueError {

@@ -61,7 +61,7 @@ async fn supervise(context: &Arc<ServerContext>) {
     let mut running = BTreeMap::<(Name, Revision), JoinSet<()>>::new();
     loop {
         let applied = context.replica.state();
-        let methods = applied.state.logins().methods().filter(|method| method.kind == KUBERNETES);
+        let methods = applied.state.access().logins().methods().filter(|method| method.kind == KUBERNETES);
         running = methods
             .map(|method| {
                 let key = (method.name.clone(), method.modified);

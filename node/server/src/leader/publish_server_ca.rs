@@ -101,7 +101,7 @@ impl Task for PublishServerCaTask {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .retain(|_, sent| sent.at.elapsed() < REPUBLISH_INTERVAL);
-            let methods = state.logins().methods().filter(|method| method.kind == KUBERNETES);
+            let methods = state.access().logins().methods().filter(|method| method.kind == KUBERNETES);
             let requests: Vec<_> = methods.map(|method| self.publish_all(method, &roots)).collect();
             let mut failures = ItemFailures::default();
             for (item, error) in join_all(requests).await.into_iter().flatten() {

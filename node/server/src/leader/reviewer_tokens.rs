@@ -35,7 +35,7 @@ impl Task for ReviewerTokensTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let recipients = observed.state.cluster().reviewer_token_recipients();
-            let methods = observed.state.logins().methods().filter(|method| method.kind == KUBERNETES);
+            let methods = observed.state.access().logins().methods().filter(|method| method.kind == KUBERNETES);
             let mut failures = ItemFailures::default();
             for method in methods {
                 let result = self.maintain(method, &recipients).await;

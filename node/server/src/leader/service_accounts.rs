@@ -141,7 +141,7 @@ impl ServiceAccountsTask {
     }
 
     async fn check(&self, state: &State, seen: &AccountLogins) -> Result<(), StepError> {
-        let Some(method) = state.logins().method(&seen.method) else { return Ok(()) };
+        let Some(method) = state.access().logins().method(&seen.method) else { return Ok(()) };
         let settings = Settings::from_stored(&method.config)?;
         let orphans = self.orphaned_tokens(seen, &settings).await;
         self.round().record_response(
@@ -235,9 +235,9 @@ impl Task for ServiceAccountsTask {
 /// Returns the service accounts and nodes that have tokens from logins.
 fn accounts_with_logins(state: &State) -> Vec<AccountLogins> {
     let mut found: BTreeMap<(Name, LoginSource), Vec<_>> = BTreeMap::new();
-    for method in state.logins().methods().filter(|method| method.kind == KUBERNETES) {
-        for accessor in state.acl().login_tokens(&method.name) {
-            let token = state.acl().token(accessor, state.now()).filter(|token| method.owns_token(token));
+    for method in state.access().logins().methods().filter(|method| method.kind == KUBERNETES) {
+        for accessor in state.access().acl().login_tokens(&method.name) {
+            let token = state.access().acl().token(accessor, state.now()).filter(|token| method.owns_token(token));
             let Some(token) = token else { continue };
             let account = Account::from_description(&token.description).map(|it| (LoginSource::Account(it), None));
             let pod = attested_pod(state, accessor).map(|(node, pod)| (LoginSource::Node(node), Some(pod)));

@@ -30,7 +30,8 @@ pub(super) struct StoredCertificates(Mutex<(Vec<Revision>, Vec<WatchedCertificat
 /// Returns the supplied certificates in the replicated state, which are the same on every server.
 pub fn stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificate> {
     let tables = [WatchKey::Roots(Ca::Mesh), WatchKey::FederatedBundles].map(|key| state.modified(&key));
-    let revisions = Vec::from_iter(tables.into_iter().chain(state.logins().methods().map(|method| method.modified)));
+    let revisions =
+        Vec::from_iter(tables.into_iter().chain(state.access().logins().methods().map(|method| method.modified)));
     let mut cached = lock(&context.reports().stored_certificates.0);
     if cached.0 != revisions {
         *cached = (revisions, parse_stored(context, state));
@@ -53,7 +54,7 @@ fn parse_stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificat
         let last = document::read(&bundle.document).ok().and_then(|bundle| sorted(&bundle.roots).pop());
         watched.extend(last.map(|it| WatchedCertificate::new(CertificateKind::Partner, &bundle.trust_domain, it)));
     }
-    for method in state.logins().methods() {
+    for method in state.access().logins().methods() {
         let settings: Map<String, Value> = serde_json::from_str(&method.config).unwrap_or_default();
         let anchors = settings.values().filter_map(|value| validities(value.as_str()?).pop());
         let first = anchors.min_by_key(|it| it.not_after);

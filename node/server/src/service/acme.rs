@@ -27,13 +27,13 @@ use crate::{acme, context::ServerContext};
 const DAILY_RENEWAL_TTL_MIN: Duration = Duration::from_secs(72 * 3600);
 
 pub fn entry(credential: &AcmeCredential, state: &State) -> AcmeCredentialEntry {
-    let token = state.acl().token(credential.id, state.now());
+    let token = state.access().acl().token(credential.id, state.now());
     AcmeCredentialEntry {
         key_id: credential.id.to_string(),
         service: credential.service.to_string(),
         description: token.map(|token| token.description.clone()).unwrap_or_default(),
         create_time: token.map(|token| token.created_at.floor_to_second().to_string()).unwrap_or_default(),
-        accounts: state.acme().accounts_of(credential.id).count(),
+        accounts: state.access().acme().accounts_of(credential.id).count(),
         certificates_in_use: state.issuance().acme_leaves_in_use(credential).count(),
     }
 }
@@ -59,7 +59,7 @@ pub async fn create(
     let token = draft.into_new(state, &namespace, random_uuid(server), &random_uuid(server), session.now())?;
     let mut credential = AcmeCredential { id: token.accessor, service, salt: [0; 32], is_exposed: false };
     server.entropy.fill(&mut credential.salt);
-    let key = state.acme().key().is_none().then(|| generate_key(server, state)).transpose()?;
+    let key = state.access().acme().key().is_none().then(|| generate_key(server, state)).transpose()?;
     let new = NewCredential { token, credential: credential.clone(), key };
     let proposed = session.propose(Command::Acme(AcmeCommand::CreateCredential(Box::new(new)))).await?;
     let state = &session.latest_state_after(proposed.index).await.state;

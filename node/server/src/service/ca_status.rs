@@ -310,9 +310,9 @@ fn remaining_leaves(state: &State, root: &Root, pods: u64) -> RemainingLeaves {
 /// tokens in memory, so after a restart it never renews their certificates. A token's description identifies the node
 /// and the program.
 fn replaced_socket_logins(state: &State) -> BTreeSet<AccessorId> {
-    let is_unix = |name: &Name| state.logins().method(name).is_some_and(|method| method.kind == UNIX);
+    let is_unix = |name: &Name| state.access().logins().method(name).is_some_and(|method| method.kind == UNIX);
     let mut logins: Vec<_> =
-        state.acl().tokens().filter(|token| token.auth_method.as_ref().is_some_and(is_unix)).collect();
+        state.access().acl().tokens().filter(|token| token.auth_method.as_ref().is_some_and(is_unix)).collect();
     logins.sort_by_key(|token| (&token.description, token.created));
     logins.windows(2).filter(|pair| pair[0].description == pair[1].description).map(|pair| pair[0].accessor).collect()
 }

@@ -95,7 +95,7 @@ fn parse_method_name(name: Option<&str>) -> Result<Name, ServiceError> {
 }
 
 fn find_method<'a>(state: &'a State, name: &Name) -> Result<&'a AuthMethod, ServiceError> {
-    let method = state.logins().method(name).map(|method| &**method).or_else(|| unix::built_in(name));
+    let method = state.access().logins().method(name).map(|method| &**method).or_else(|| unix::built_in(name));
     method.ok_or_else(|| ServiceError::NoAuthMethod(name.to_string()))
 }
 
@@ -256,7 +256,7 @@ fn add<T: PartialEq>(list: &mut Vec<T>, new: T) {
 /// Deletes the caller's token. Fails if the token was not created by a login.
 pub async fn log_out(session: &dyn Session) -> Result<(), ServiceError> {
     let view = session.committed_view().await?;
-    let token = view.accessor.and_then(|accessor| view.state().acl().token(accessor, Timestamp::EPOCH));
+    let token = view.accessor.and_then(|accessor| view.state().access().acl().token(accessor, Timestamp::EPOCH));
     let Some(token) = token.filter(|token| token.auth_method.is_some()) else {
         let text = "cannot log out: this token was not created by a login; delete it with `carrack acl token delete`";
         return Err(ServiceError::PermissionDenied(text.into()));

@@ -143,7 +143,7 @@ async fn wait_for_token_replication(datacenter: &Datacenter, token: &str) -> Res
         datacenter.servers.iter().all(|server| {
             let replica = &server.context().replica;
             digest.is_some_and(|digest| {
-                replica.state().state.acl().token_by_secret(&digest, replica.cluster_time()).is_some()
+                replica.state().state.access().acl().token_by_secret(&digest, replica.cluster_time()).is_some()
             })
         })
     };

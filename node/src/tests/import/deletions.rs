@@ -35,7 +35,7 @@ fn objects() -> Value {
 
 fn imported(datacenter: &Datacenter) -> BTreeSet<String> {
     let applied = datacenter.server.context().replica.state();
-    applied.state.imported_keys().map(|key| format!("{key:?}")).collect()
+    applied.state.access().imported_keys().map(|key| format!("{key:?}")).collect()
 }
 
 /// Returns the JSON pointers of all fields below `value`.

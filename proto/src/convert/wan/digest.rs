@@ -28,9 +28,9 @@ pub fn replicated_table_digest(state: &State, table: Table, reads: FeatureLevel)
     let mut sum = UnorderedDigest::default();
     match table {
         Table::Policies => {
-            let policies = state.acl().policies().filter(|policy| is_readable(&***policy, reads));
+            let policies = state.access().acl().policies().filter(|policy| is_readable(&***policy, reads));
             policies.for_each(|policy| sum.add(&policy_to_wire(policy).encode_to_vec()));
-            let roles = state.acl().roles().filter(|_| reads >= ROLES);
+            let roles = state.access().acl().roles().filter(|_| reads >= ROLES);
             roles.for_each(|role| sum.add(&role_to_wire(role).encode_to_vec()));
             let names = state.issuance().named_services().all().filter(|_| reads >= SERVICE_NAMES);
             names.for_each(|record| {
@@ -43,7 +43,7 @@ pub fn replicated_table_digest(state: &State, table: Table, reads: FeatureLevel)
         }
         Table::Tokens => add_tokens(&mut sum, state, reads, &|end| end.is_none()),
         Table::Intentions => {
-            let intentions = state.intentions().all().filter(|intention| is_readable(&***intention, reads));
+            let intentions = state.access().intentions().all().filter(|intention| is_readable(&***intention, reads));
             intentions.for_each(|intention| sum.add(&intention_to_wire(intention).encode_to_vec()));
         }
         Table::Ca | Table::Datacenters | Table::Revocations | Table::RevokedIssuers => return None,
@@ -73,7 +73,12 @@ pub fn expiring_records_digest(state: &State, table: Table, reads: FeatureLevel,
 }
 
 fn add_tokens(sum: &mut UnorderedDigest, state: &State, reads: FeatureLevel, ends: &dyn Fn(Option<Timestamp>) -> bool) {
-    let tokens = state.acl().tokens().filter(|token| !token.is_local).chain(state.shadowed_tokens());
+    let tokens = state
+        .access()
+        .acl()
+        .tokens()
+        .filter(|token| !token.is_local)
+        .chain(state.access().shadowed_tokens(state.cluster()));
     let tokens = tokens.filter(|token| ends(token.expires_at) && is_token_readable(token, reads));
     tokens.for_each(|token| sum.add(&token_to_wire(token).encode_to_vec()));
 }

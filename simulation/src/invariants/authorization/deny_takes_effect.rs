@@ -215,7 +215,7 @@ impl AuthorizationState {
             decisions: IntentionModel::from_state(state),
             revoked: state.revocation().revoked_leaves().all().map(|revoked| (revoked.serial, revoked.until)).collect(),
             has_revoked_issuers: state.revocation().revoked_issuers().count() > 0,
-            tokens: state.acl().tokens().map(|token| token.accessor).collect(),
+            tokens: state.access().acl().tokens().map(|token| token.accessor).collect(),
         }
     }
 

@@ -20,7 +20,7 @@ impl Invariant for NamespaceIsContained {
                 continue;
             };
             let Some(author) = token.description.strip_prefix(WRITTEN_BY) else { continue };
-            let namespace = applied.after.namespace_of(token);
+            let namespace = applied.after.access().namespace_of(token);
             if namespace.as_str() != author {
                 let text = format!(
                     "the administrator of namespace `{author}` wrote token {}, which is in namespace `{namespace}`",

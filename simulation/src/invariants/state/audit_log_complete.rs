@@ -46,12 +46,12 @@ impl Invariant for AuditLogComplete {
             // Count only commands that certainly change an object, because a no-op has no audit record.
             let is_change = match &proposal.command {
                 command if let Some(token) = command.token() => {
-                    applied.before.acl().token(token.accessor, applied.before.now()).is_none()
+                    applied.before.access().acl().token(token.accessor, applied.before.now()).is_none()
                 }
-                Command::PutPolicy { policy, .. } => applied.before.acl().policy(policy.id).is_none(),
-                Command::PutRole { role, .. } => applied.before.acl().role(role.id).is_none(),
+                Command::PutPolicy { policy, .. } => applied.before.access().acl().policy(policy.id).is_none(),
+                Command::PutRole { role, .. } => applied.before.access().acl().role(role.id).is_none(),
                 Command::PutIntention { intention, .. } => {
-                    applied.before.intentions().find_by_key(intention.key()).is_none()
+                    applied.before.access().intentions().find_by_key(intention.key()).is_none()
                 }
                 _ => false,
             };

@@ -48,7 +48,7 @@ impl Invariant for NoPrematureExpiry {
 
 /// Returns the number of unexpired leaves and the number of tokens.
 fn count_records(state: &State) -> (usize, usize) {
-    (state.issuance().log().unexpired(), state.acl().tokens().count())
+    (state.issuance().log().unexpired(), state.access().acl().tokens().count())
 }
 
 #[cfg(test)]

@@ -34,8 +34,8 @@ impl Invariant for NoSpuriousWakeup {
             let proposals = applied.commands.proposals[..count].to_vec();
             after.apply(applied.index, &Entry { stamp: applied.commands.stamp, proposals });
             for name in changed_destinations(&before, &after) {
-                *is_one_empty |=
-                    !Party::parse("destination", &name).is_ok_and(|it| after.intentions().has_destination(&it));
+                *is_one_empty |= !Party::parse("destination", &name)
+                    .is_ok_and(|it| after.access().intentions().has_destination(&it));
                 written.insert(name);
             }
             before = after;
@@ -63,8 +63,9 @@ impl Invariant for NoSpuriousWakeup {
 
 /// Returns the destinations whose intentions differ between the two states.
 fn changed_destinations(before: &State, after: &State) -> BTreeSet<String> {
-    let rows =
-        |state: &State| -> BTreeMap<_, _> { state.intentions().all().map(|row| (row.key(), row.clone())).collect() };
+    let rows = |state: &State| -> BTreeMap<_, _> {
+        state.access().intentions().all().map(|row| (row.key(), row.clone())).collect()
+    };
     let (before, after) = (rows(before), rows(after));
     let keys = before.keys().chain(after.keys());
     let changed = keys.filter(|key| before.get(*key) != after.get(*key));

@@ -33,7 +33,7 @@ pub(super) struct PermissionCheck<'a> {
 
 impl PermissionCheck<'_> {
     fn may_read(&self, secret: &Digest, destination: &Party) -> bool {
-        let token = self.state.acl().token_by_secret(secret, self.now);
+        let token = self.state.access().acl().token_by_secret(secret, self.now);
         token.is_some_and(|token| {
             token.accessor != AccessorId::ANONYMOUS && self.state.authorizer(token).intention_read(destination)
         })

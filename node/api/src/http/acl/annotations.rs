@@ -22,8 +22,8 @@ pub(crate) async fn propose(
     object.annotations.form.names_namespace |= request.parameters.text("ns") == Some(DEFAULT_NAMESPACE);
     object.annotations.form.names_partition |= request.parameters.text("partition") == Some(DEFAULT_PARTITION);
     let applied = request.api_state.context.replica.state();
-    let is_annotated =
-        object.annotations != Annotations::default() || applied.state.acl().annotations(&object.object.id()).is_some();
+    let is_annotated = object.annotations != Annotations::default()
+        || applied.state.access().acl().annotations(&object.object.id()).is_some();
     if !is_annotated || !applied.state.cluster().supports(ANNOTATIONS) {
         return request.propose(object.object.into_command(expected)).await;
     }

@@ -34,7 +34,7 @@ pub(crate) async fn bootstrap(request: RequestContext, body: BootstrapRequest) -
     applied.state.cluster().require_primary("the first management token")?;
     require_operator(&request)?;
     // If the local state shows that ACLs are already bootstrapped, reject without proposing a command.
-    let reset = match applied.state.acl().bootstrapped() {
+    let reset = match applied.state.access().acl().bootstrapped() {
         bootstrapped if bootstrapped == Revision::default() => None,
         bootstrapped => Some(read_reset_index(&request, bootstrapped)?),
     };

@@ -10,13 +10,16 @@ use carrack_server::service::acl::{entries::policy_entry, roles::role_entry};
 
 pub(super) fn expand(token: &Token, state: &State, server: &Name) -> TokenExpansion {
     // A token's namespace is stored as one of its roles, but must not be listed as a role.
-    let (namespaces, own): (Vec<_>, Vec<_>) =
-        token.roles.iter().filter_map(|id| state.acl().role(*id)).partition(|role| role.of_namespace.is_some());
+    let (namespaces, own): (Vec<_>, Vec<_>) = token
+        .roles
+        .iter()
+        .filter_map(|id| state.access().acl().role(*id))
+        .partition(|role| role.of_namespace.is_some());
     let default_policies: Vec<PolicyId> = namespaces.iter().flat_map(|it| &it.policies).copied().collect();
     let default_roles = namespaces.iter().filter_map(|it| it.of_namespace.as_ref()).flat_map(|it| &it.roles);
     let default_roles: Vec<RoleId> = default_roles.copied().collect();
     let mut roles = own;
-    roles.extend(default_roles.iter().filter_map(|id| state.acl().role(*id)));
+    roles.extend(default_roles.iter().filter_map(|id| state.access().acl().role(*id)));
     let mut ids: Vec<PolicyId> = token.policies.iter().chain(&default_policies).copied().collect();
     ids.extend(roles.iter().flat_map(|role| &role.policies));
     ids.sort_unstable();
@@ -24,7 +27,7 @@ pub(super) fn expand(token: &Token, state: &State, server: &Name) -> TokenExpans
     TokenExpansion {
         expanded_policies: ids
             .iter()
-            .filter_map(|id| state.policy(*id))
+            .filter_map(|id| state.access().policy(state.cluster(), *id))
             .map(|policy| policy_entry(policy, state))
             .collect(),
         expanded_roles: roles.into_iter().map(|role| role_entry(role, state)).collect(),

@@ -34,7 +34,7 @@ use crate::http::{
 /// `GET /v1/acl/policies`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<PolicyEntry>> {
     let (view, index) = request.watched(WatchKey::Policies).await?;
-    let (acl, namespaces) = (view.state().acl(), request.listed_namespaces(&view));
+    let (acl, namespaces) = (view.state().access().acl(), request.listed_namespaces(&view));
     let entries: Vec<_> = match namespaces.single() {
         Some(namespace) => {
             let (mut ids, _) = acl.namespace_contents(namespace.as_str());
@@ -122,7 +122,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
         return Err(HttpError::BadRequest(text.into()));
     }
     let view = request.committed_view().await?;
-    if view.state().acl().policy(policy).is_some() {
+    if view.state().access().acl().policy(policy).is_some() {
         find_policy(&view, policy, true)?;
     }
     request.propose(Command::DeletePolicy { policy }).await?;
@@ -165,6 +165,10 @@ fn id(request: &RequestContext) -> Result<PolicyId, HttpError> {
 
 /// Returns the policy if the caller may read ACLs in its namespace, or write them if `is_written` is set.
 fn find_policy(view: &StateView, id: PolicyId, is_written: bool) -> Result<&Policy, HttpError> {
-    let policy = view.state().policy(id).filter(|policy| view.is_acl_object_visible(policy.namespace(), is_written));
+    let policy = view
+        .state()
+        .access()
+        .policy(view.state().cluster(), id)
+        .filter(|policy| view.is_acl_object_visible(policy.namespace(), is_written));
     policy.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this ID")))
 }

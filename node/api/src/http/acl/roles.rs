@@ -36,7 +36,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<RoleEntry>> {
     let policy = request.parameters.text("policy");
     let policy = policy.map(|id| parse_id("policy", id).map(PolicyId)).transpose()?;
     let (view, index) = request.watched(WatchKey::Policies).await?;
-    let (acl, namespaces) = (view.state().acl(), request.listed_namespaces(&view));
+    let (acl, namespaces) = (view.state().access().acl(), request.listed_namespaces(&view));
     let roles: Vec<_> = match namespaces.single() {
         Some(namespace) => {
             let (_, mut ids) = acl.namespace_contents(namespace.as_str());
@@ -113,7 +113,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     let role = id(&request)?;
     let view = request.committed_view().await?;
     view.state().cluster().require_primary("a role")?;
-    if view.state().acl().role(role).is_some() {
+    if view.state().access().acl().role(role).is_some() {
         find_role(&view, role, true)?;
     }
     // Roles cannot exist below this feature level, so there is nothing to delete.
@@ -145,7 +145,7 @@ fn id(request: &RequestContext) -> Result<RoleId, HttpError> {
 
 /// Returns the role if the caller may read ACLs in its namespace, or write them if `is_written` is set.
 fn find_role(view: &StateView, id: RoleId, is_written: bool) -> Result<&Role, HttpError> {
-    let role = view.state().acl().role(id).filter(|role| role.of_namespace.is_none()).map(|role| &**role);
+    let role = view.state().access().acl().role(id).filter(|role| role.of_namespace.is_none()).map(|role| &**role);
     let role = role.filter(|role| view.is_acl_object_visible(role.namespace(), is_written));
     role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this ID")))
 }

@@ -21,7 +21,7 @@ use crate::http::{
 
 /// `GET /v1/carrack/acl/token-secrets`
 pub(crate) async fn read_setting(request: RequestContext) -> Reply<TokenSecretsSetting> {
-    let is_readable = request.view().await?.state().acl().secret_key().is_some();
+    let is_readable = request.view().await?.state().access().acl().secret_key().is_some();
     request.json(&TokenSecretsSetting { readable: Some(is_readable) })
 }
 
@@ -30,7 +30,7 @@ pub(crate) async fn write_setting(request: RequestContext, body: TokenSecretsSet
     let is_readable =
         body.readable.ok_or_else(|| HttpError::BadRequest("Readable is required: set it to true or false".into()))?;
     let view = request.committed_view().await?;
-    let current = view.state().acl().secret_key();
+    let current = view.state().access().acl().secret_key();
     if is_readable != current.is_some() {
         view.state().cluster().require(ANNOTATIONS)?;
         let key = is_readable.then(|| generate_key(&request, view.state())).transpose()?;
@@ -57,9 +57,12 @@ pub(crate) async fn disclose(
     token: &Token,
 ) -> Result<Option<Uuid>, HttpError> {
     let (context, state) = (&request.api_state.context, view.state());
-    let stored =
-        state.acl().annotations(&AclObjectId::Token(token.accessor)).and_then(|annotations| annotations.secret);
-    let Some(stored) = stored.filter(|_| view.has_acl_access(state.namespace_of(token).as_str(), true)) else {
+    let stored = state
+        .access()
+        .acl()
+        .annotations(&AclObjectId::Token(token.accessor))
+        .and_then(|annotations| annotations.secret);
+    let Some(stored) = stored.filter(|_| view.has_acl_access(state.access().namespace_of(token).as_str(), true)) else {
         return Ok(None);
     };
     let secret = cipher(context, state)?.ok_or(TokenCipherError).and_then(|it| it.decrypt(token.accessor, &stored));

@@ -71,13 +71,13 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<TokenEntry>> {
     let has_anonymous = is_whole && namespaces.includes(DEFAULT_NAMESPACE);
     let anonymous = has_anonymous.then(|| anonymous_token_entry(view.state())).into_iter();
     let is_shown = |token: &Token| !(is_whole && token.is_anonymous()) && is_unexpired(token, request.now());
-    let is_there = |token: &Token| namespaces.includes(state.namespace_of(token).as_str());
-    let record = namespaces.single().map(|name| state.namespace(name.as_str()).map(|record| record.id));
+    let is_there = |token: &Token| namespaces.includes(state.access().namespace_of(token).as_str());
+    let record = namespaces.single().map(|name| state.access().namespace(name.as_str()).map(|record| record.id));
     // Tokens are indexed by role, and a namespace is stored as a role, so use that index instead of a full scan.
     let tokens: Box<dyn Iterator<Item = &Arc<Token>> + Send> = match role.map(RoleId).map(Some).or(record) {
-        Some(Some(role)) => Box::new(state.acl().tokens_with_role(role)),
+        Some(Some(role)) => Box::new(state.access().acl().tokens_with_role(role)),
         Some(None) => Box::new(std::iter::empty()),
-        None => Box::new(state.acl().tokens()),
+        None => Box::new(state.access().acl().tokens()),
     };
     let tokens = tokens.filter(|token| is_shown(token) && is_wanted(token) && is_there(token));
     let entries = || anonymous.chain(tokens.map(|token| token_entry(token, view.state()))).collect();
@@ -172,7 +172,7 @@ pub(crate) async fn clone(request: RequestContext, body: CloneTokenRequest) -> R
         secret: secret_digest(&secret),
         description: body.description.unwrap_or_else(|| former.description.clone()),
         policies: former.policies.iter().copied().filter(|id| policy_exists(*id, view.state())).collect(),
-        roles: former.roles.iter().copied().filter(|id| view.state().acl().role(*id).is_some()).collect(),
+        roles: former.roles.iter().copied().filter(|id| view.state().access().acl().role(*id).is_some()).collect(),
         created: Revision::default(),
         modified: Revision::default(),
         ..Token::clone(former)
@@ -210,7 +210,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     if view.caller.accessor() == Some(accessor) {
         return Err(HttpError::BadRequest("Deletion of the request's authorization token is not permitted".into()));
     }
-    if view.state().acl().token(accessor, request.now()).is_some() {
+    if view.state().access().acl().token(accessor, request.now()).is_some() {
         find_token(&view, accessor, request.now(), true)?;
     }
     request.propose(Command::DeleteToken { accessor }).await?;
@@ -256,7 +256,7 @@ pub(crate) async fn new_token_response(
     index: u64,
 ) -> Reply<TokenEntry> {
     let applied = request.state_after(index).await;
-    let stored = applied.as_ref().and_then(|applied| applied.state.acl().token(token.accessor, request.now()));
+    let stored = applied.as_ref().and_then(|applied| applied.state.access().acl().token(token.accessor, request.now()));
     let entry = match (&applied, stored) {
         (Some(applied), Some(stored)) => token_entry(stored, &applied.state),
         _ => {
@@ -289,8 +289,9 @@ fn find_token(view: &StateView, accessor: AccessorId, now: Timestamp, is_written
     // token.
     static ANONYMOUS: LazyLock<Token> = LazyLock::new(Token::anonymous);
     let built_in = || (accessor == AccessorId::ANONYMOUS).then(|| &*ANONYMOUS);
-    let token = view.state().acl().token(accessor, now).map(|token| &**token).or_else(built_in);
-    let token = token.filter(|token| view.is_acl_object_visible(view.state().namespace_of(token).as_str(), is_written));
+    let token = view.state().access().acl().token(accessor, now).map(|token| &**token).or_else(built_in);
+    let token = token
+        .filter(|token| view.is_acl_object_visible(view.state().access().namespace_of(token).as_str(), is_written));
     token.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: {NOT_FOUND}")))
 }
 

@@ -14,7 +14,8 @@ use crate::http::{
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<AcmeCredentialEntry>> {
     let view = request.view().await?;
     let namespaces = request.listed_namespaces(&view);
-    let credentials = view.state().acme().credentials().filter(|it| namespaces.includes(it.service.namespace()));
+    let credentials =
+        view.state().access().acme().credentials().filter(|it| namespaces.includes(it.service.namespace()));
     let mut entries = Vec::from_iter(credentials.map(|credential| acme::entry(credential, view.state())));
     entries.sort_by(|one, other| (&one.service, &one.create_time).cmp(&(&other.service, &other.create_time)));
     Ok(request.json(&entries)?.with_freshness(view.freshness).with_filtered(namespaces.is_filtered()))
@@ -32,7 +33,7 @@ pub(crate) async fn create(request: RequestContext, body: AcmeCredentialRequest)
 /// `DELETE /v1/carrack/acme/credential/<id>`
 pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     let (accessor, view) = (AccessorId(parse_id("key ID", request.text())?), request.committed_view().await?);
-    let credential = view.state().acme().credential(accessor);
+    let credential = view.state().access().acme().credential(accessor);
     if !credential.is_some_and(|credential| view.is_acl_object_visible(credential.service.namespace(), true)) {
         let text = "no ACME credential has this key ID; `carrack acme credential list` shows those of this datacenter";
         return Err(HttpError::NotFound(text.into()));

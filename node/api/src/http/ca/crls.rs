@@ -98,7 +98,7 @@ pub(crate) async fn subscribe(request: RequestContext, body: CrlSubscriptionRequ
             HttpError::BadRequest("ExpiresAt must be an RFC 3339 time, such as 2027-01-31T12:00:00Z".into())
         })?;
     let service = request.service()?;
-    request.committed_view().await?.state().check_namespace(service.namespace())?;
+    request.committed_view().await?.state().access().check_namespace(service.namespace())?;
     let subscriber =
         Subscriber::new(SubscriberId::for_service(service, &body.name), Revision(body.acknowledged), expires_at);
     let session: &dyn Session = &request;

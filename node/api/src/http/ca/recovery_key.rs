@@ -48,7 +48,7 @@ fn describe(state: &State) -> RecoveryKeyResponse {
     let wanted = state.cluster().identity().and_then(|cluster| cluster.recovery.as_ref());
     let keys = sealed_records(state).filter(|record| record.key().is_some_and(|key| key.recovery.as_ref() != wanted));
     let recipients = state.cluster().reviewer_token_recipients();
-    let tokens = state.logins().methods().filter(|method| method.kind == KUBERNETES).filter(|method| {
+    let tokens = state.access().logins().methods().filter(|method| method.kind == KUBERNETES).filter(|method| {
         Settings::from_stored(&method.config).is_ok_and(|it| it.token.is_some_and(|token| !token.is_for(&recipients)))
     });
     let tokens = tokens.map(|method| format!("the reviewer token of the auth method `{}`", method.name));

@@ -57,7 +57,11 @@ fn has_global_secret(route: &Route, body: &[u8], state: &State) -> bool {
     let Ok(Ok(draft)) = json_body::decode(body).map(TokenDraft::new) else { return true };
     draft.secret.is_some_and(|secret| match route.path {
         "/v1/acl/token" => draft.is_local != Some(true),
-        _ => state.acl().token_by_secret(&secret_digest(&secret), state.now()).is_some_and(|token| !token.is_local),
+        _ => state
+            .access()
+            .acl()
+            .token_by_secret(&secret_digest(&secret), state.now())
+            .is_some_and(|token| !token.is_local),
     })
 }
 
@@ -88,7 +92,8 @@ async fn read_as_server(
     if state.is_stale(token, moment.now, moment.token_staleness_max) {
         return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
     }
-    RequiredPermission::OperatorRead.check(token.accessor, &state.authorizer_in(token, datacenter))?;
+    RequiredPermission::OperatorRead
+        .check(token.accessor, &state.access().authorizer_in(state.cluster(), token, datacenter))?;
     let is_for_primary = |name: &&str| *name == datacenter || route.server_read == ServerRead::ByPrimary;
     let response = match state.cluster().primary().map(|primary| primary.as_str()).filter(is_for_primary) {
         // The primary trusts no secondary, so it checks the token itself.

@@ -198,13 +198,13 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
             .and_then(|serial| state.revocation().revoked_leaves().find_by_serial(&serial))
             .map(|found| &**found),
         revoked_issuers,
-        deleted_namespace: question.deleted_namespace(|name| state.is_namespace_deleted(name)),
+        deleted_namespace: question.deleted_namespace(|name| state.access().is_namespace_deleted(name)),
         roots: &roots,
         issuers: &if is_any_revoked { question.issuers(|| state.issuer_certificates()) } else { Vec::new() },
         now: request.now(),
     };
     let rows: Vec<_> = match question.client.source() {
-        Some(source) => state.intentions().matching(&source, &question.target).collect(),
+        Some(source) => state.access().intentions().matching(&source, &question.target).collect(),
         None => Vec::new(),
     };
     question.check_client_path(|partner| !rows.is_empty() || state.federation().federated_bundle(partner).is_some())?;

@@ -25,7 +25,7 @@ use crate::http::{
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<EntryDraft>> {
     let (view, index) = request.watched(WatchKey::Intentions).await?;
     let readable = view.state().authorizer(view.token()?);
-    let destinations: Vec<&Party> = view.state().intentions().destinations().collect();
+    let destinations: Vec<&Party> = view.state().access().intentions().destinations().collect();
     let namespace = request.listed_namespace();
     let is_requested = |destination: &&&Party| {
         request.parameters.is_of_every_namespace || ["*", namespace.as_str()].contains(&destination.namespace())

@@ -38,7 +38,7 @@ const HEADERS_MAX: usize = 32;
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<IntentionEntry>> {
     let (view, index) = request.watched(WatchKey::Intentions).await?;
     let readable = view.state().authorizer(view.token()?);
-    let all = view.state().intentions();
+    let all = view.state().access().intentions();
     let is_readable =
         |row: &&Intention| readable.intention_read(&row.source) || readable.intention_read(&row.destination);
     let namespace = request.listed_namespace();
@@ -92,7 +92,7 @@ pub(crate) async fn matching(request: RequestContext) -> Reply<BTreeMap<String, 
 }
 
 fn matching_one(view: &StateView, is_by_source: bool, party: &Party) -> Vec<IntentionEntry> {
-    let intentions = view.state().intentions();
+    let intentions = view.state().access().intentions();
     match party {
         party if is_by_source => {
             let mut rows = match Source::from_party(party) {
@@ -118,7 +118,7 @@ pub(crate) async fn check(request: RequestContext) -> Reply<CheckResponse> {
     let source = Source::from_party(&party).ok_or_else(|| bad("source must name a single service, not a wildcard"))?;
     let view = request.view().await?;
     view.caller.require(RequiredPermission::ServiceRead(&destination), view.state())?;
-    let rows: Vec<_> = view.state().intentions().matching(&source, &destination).collect();
+    let rows: Vec<_> = view.state().access().intentions().matching(&source, &destination).collect();
     let default = request.api_state.context.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, None, default);
     let allowed = decision.is_allowed && untrusted_source(&request, view.state(), &party).is_none();
@@ -167,7 +167,7 @@ pub(crate) async fn explain(request: RequestContext) -> Reply<ExplainResponse> {
     let keys: Vec<WatchKey> = WatchKey::intentions_matching(&destination).into_iter().chain(bundles).collect();
     let (view, index) = request.watched_any(&keys).await?;
     view.caller.require(RequiredPermission::IntentionRead(&Party::Service(destination.clone())), view.state())?;
-    let rows: Vec<_> = view.state().intentions().matching(&source, &destination).collect();
+    let rows: Vec<_> = view.state().access().intentions().matching(&source, &destination).collect();
     let default = request.api_state.context.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, evaluated.as_ref(), default);
     let similar_source = similar_source(view.state(), &party, &destination);
@@ -182,7 +182,7 @@ pub(crate) async fn explain(request: RequestContext) -> Reply<ExplainResponse> {
 /// Returns a source that has an intention for this destination and whose name differs from `source` only in letter
 /// case. Source names are case-sensitive.
 fn similar_source(state: &State, source: &Party, destination: &Name) -> Option<String> {
-    let sources = state.intentions().matching_destination(destination).filter_map(|row| match &row.source {
+    let sources = state.access().intentions().matching_destination(destination).filter_map(|row| match &row.source {
         Party::Service(name) => Some(name.as_str()),
         Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) => None,
     });
@@ -221,7 +221,7 @@ fn http_request(request: &RequestContext) -> Result<Option<Request>, HttpError> 
 pub(crate) async fn read_exact(request: RequestContext) -> Reply<IntentionEntry> {
     let (source, destination) = source_and_destination(&request)?;
     let read = |view: &StateView| {
-        let found = view.state().intentions().between(&destination, &source);
+        let found = view.state().access().intentions().between(&destination, &source);
         // Do not reveal whether the intention exists to a caller that can read neither its source nor its destination.
         require_read_on_either(view, &source, &destination)?;
         found.map(|row| intention_entry(row)).ok_or(HttpError::IntentionNotFound)
@@ -233,7 +233,7 @@ pub(crate) async fn read_exact(request: RequestContext) -> Reply<IntentionEntry>
 pub(crate) async fn read(request: RequestContext) -> Reply<IntentionEntry> {
     let id = id(&request)?;
     let found = |view: &StateView| {
-        let row = view.state().intentions().find_by_legacy_id(id).cloned();
+        let row = view.state().access().intentions().find_by_legacy_id(id).cloned();
         // Do not reveal whether the intention exists to a caller that can read neither its source nor its destination.
         let row = row.filter(|row| view.is_visible(require_read_on_either(view, &row.source, &row.destination)));
         let is_covered = |end: &Party| request.parameters.covers_namespace(end.namespace());

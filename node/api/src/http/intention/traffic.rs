@@ -24,7 +24,7 @@ fn traffic_edge(flow: &Flow, state: &State, ours: &TrustDomain, default: Default
         matches!(client, ClientId::Local(_)) || !partner_roots(state, &seen.source.trust_domain).is_empty();
     let source = client.source().filter(|_| is_trusted);
     let decided = source.as_ref().map(|source| {
-        let rows: Vec<_> = state.intentions().matching(source, &seen.destination).collect();
+        let rows: Vec<_> = state.access().intentions().matching(source, &seen.destination).collect();
         let decision = decide(rows.iter().map(|row| &***row), source, &seen.destination, None, default);
         (decision.is_allowed, matches!(decision.decider, Decider::Default(_)))
     });
@@ -64,8 +64,8 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<TrafficEdge>> {
     let (default, ours) = (request.api_state.context.default_policy, &request.api_state.context.identity.trust_domain);
     let read = |view: &StateView| {
         // Omit the traffic of deleted namespaces, so that it does not produce suggested intentions.
-        let all = view.state().flows().all().filter(|flow| {
-            flow.seen.namespaces(ours).all(|name| view.state().has_namespace(name))
+        let all = view.state().access().flows().all().filter(|flow| {
+            flow.seen.namespaces(ours).all(|name| view.state().access().has_namespace(name))
                 && flow.seen.namespaces(ours).any(|name| request.parameters.covers_namespace(name))
         });
         Ok(all.map(|flow: &Arc<Flow>| traffic_edge(flow, view.state(), ours, default)).collect::<Vec<_>>())

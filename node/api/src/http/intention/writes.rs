@@ -37,7 +37,7 @@ pub(crate) async fn put_exact(request: RequestContext, body: IntentionRequest) -
     draft.row.set_source(&source);
     let verified = draft.verify(destination.as_str(), &draft.meta)?;
     let (view, destination) = check_writable(&request, &destination).await?;
-    let former = view.state().intentions().exact(&destination, &source);
+    let former = view.state().access().intentions().exact(&destination, &source);
     // If Consul's deprecated API created the existing intention, it becomes a regular one and takes the config entry's
     // `Meta`.
     let meta = former.filter(|former| former.legacy_id.is_none()).map(|former| former.meta.clone());
@@ -113,7 +113,7 @@ pub(crate) async fn check_writable(
     let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::IntentionWrite(destination), view.state())?;
     view.state().cluster().require_primary(AN_INTENTION)?;
-    let known = view.state().intentions().stored_spelling(destination);
+    let known = view.state().access().intentions().stored_spelling(destination);
     Ok((view, known))
 }
 
@@ -148,7 +148,7 @@ fn find_writable_by_id<'a>(
     view: &'a StateView,
     id: uuid::Uuid,
 ) -> Result<&'a Intention, HttpError> {
-    let found = view.state().intentions().find_by_legacy_id(id);
+    let found = view.state().access().intentions().find_by_legacy_id(id);
     let found = found.filter(|found| request.parameters.covers_namespace(found.destination.namespace()));
     // Do not reveal whether the intention exists to a caller that cannot write it.
     let found = found.filter(|found| {
@@ -160,7 +160,7 @@ fn find_writable_by_id<'a>(
 }
 
 fn refuse_duplicate(state: &State, intention: &Intention) -> Result<(), HttpError> {
-    match state.intentions().exact(&intention.destination, &intention.source) {
+    match state.access().intentions().exact(&intention.destination, &intention.source) {
         Some(found) => Err(duplicate(&found.source, &found.destination)),
         None => Ok(()),
     }

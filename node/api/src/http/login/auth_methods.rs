@@ -21,7 +21,7 @@ use crate::http::{
 /// `GET /v1/acl/auth-methods`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<MethodEntry>> {
     let list = |view: &StateView| {
-        Ok(view.state().logins().methods().map(|it| method_list_entry(it, view.state())).collect::<Vec<_>>())
+        Ok(view.state().access().logins().methods().map(|it| method_list_entry(it, view.state())).collect::<Vec<_>>())
     };
     request.read(WatchKey::Policies, list).await
 }
@@ -30,7 +30,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<MethodEntry>> {
 pub(crate) async fn read(request: RequestContext) -> Reply<MethodEntry> {
     let name = request.name("auth method")?;
     let (view, index) = request.watched(WatchKey::Policies).await?;
-    let method = view.state().logins().method(&name);
+    let method = view.state().access().logins().method(&name);
     let method = method.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")))?;
     let entry = entry_for_caller(&request, &view, method, view.state()).await?;
     Ok(request.json(&entry)?.with_index(index).with_freshness(view.freshness).with_no_store())
@@ -47,7 +47,7 @@ pub(crate) async fn update(request: RequestContext, body: AuthMethodRequest) -> 
     let name = request.name("auth method")?;
     let draft = MethodDraft::new(body, Some(&name))?;
     let view = request.committed_view().await?;
-    if view.state().logins().method(&name).is_none() {
+    if view.state().access().logins().method(&name).is_none() {
         return Err(HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")));
     }
     write(&request, draft).await
@@ -57,7 +57,7 @@ pub(crate) async fn update(request: RequestContext, body: AuthMethodRequest) -> 
 pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     let name = request.name("auth method")?;
     // An unknown name may be a pasted secret, which must not reach the Raft log.
-    if request.committed_view().await?.state().logins().method(&name).is_some() {
+    if request.committed_view().await?.state().access().logins().method(&name).is_some() {
         request.propose(Command::DeleteAuthMethod { name }).await?;
     }
     request.respond_true()
@@ -68,12 +68,13 @@ async fn write(request: &RequestContext, draft: MethodDraft) -> Reply<MethodEntr
     view.state().cluster().require(LOGINS)?;
     let form = draft.form.clone();
     let (method, warning) = draft.into_method(&request.api_state.context, view.state()).await?;
-    let expected = view.state().logins().method(&method.name).map(|former| former.modified).unwrap_or_default();
+    let expected =
+        view.state().access().logins().method(&method.name).map(|former| former.modified).unwrap_or_default();
     let name = method.name.clone();
     let proposed = annotations::propose(request, expected, AclObject::AuthMethod(method).annotated(form)).await?;
     let applied =
         request.state_after(proposed.index).await.unwrap_or_else(|| request.api_state.context.replica.state());
-    let written = applied.state.logins().method(&name);
+    let written = applied.state.access().logins().method(&name);
     let written = written.ok_or_else(|| {
         HttpError::OutcomeUnknown(
             "the auth method was deleted concurrently, or this server has not applied the write yet".into(),

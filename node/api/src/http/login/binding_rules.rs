@@ -25,7 +25,7 @@ use crate::http::{
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<RuleEntry>> {
     let method = request.parameters.text("authmethod");
     let list = |view: &StateView| {
-        let rules = view.state().logins().rules();
+        let rules = view.state().access().logins().rules();
         let rules = rules.filter(|rule| method.is_none_or(|method| rule.method.as_str() == method));
         Ok(rules.map(|rule| rule_entry(rule, view.state())).collect::<Vec<_>>())
     };
@@ -69,7 +69,7 @@ pub(crate) async fn update(request: RequestContext, body: BindingRuleRequest) ->
 pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     let id = id(&request)?;
     // An unknown ID may be a pasted secret, which must not reach the Raft log.
-    if request.committed_view().await?.state().logins().rule(&id).is_some() {
+    if request.committed_view().await?.state().access().logins().rule(&id).is_some() {
         request.propose(Command::DeleteBindingRule { id }).await?;
     }
     request.respond_true()
@@ -88,7 +88,7 @@ async fn write(request: &RequestContext, expected: Revision, id: Uuid, draft: Ru
     let proposed = annotations::propose(request, expected, AclObject::BindingRule(rule).annotated(form)).await?;
     let applied =
         request.state_after(proposed.index).await.unwrap_or_else(|| request.api_state.context.replica.state());
-    let written = applied.state.logins().rule(&id);
+    let written = applied.state.access().logins().rule(&id);
     let written = written.ok_or_else(|| {
         HttpError::OutcomeUnknown(
             "the binding rule was deleted concurrently, or this server has not applied the write yet".into(),
@@ -102,6 +102,6 @@ fn id(request: &RequestContext) -> Result<Uuid, HttpError> {
 }
 
 fn find_rule(state: &State, id: Uuid) -> Result<&BindingRule, HttpError> {
-    let rule = state.logins().rule(&id).map(|rule| &**rule);
+    let rule = state.access().logins().rule(&id).map(|rule| &**rule);
     rule.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no binding rule has this ID")))
 }

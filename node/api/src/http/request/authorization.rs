@@ -280,14 +280,14 @@ impl Caller {
     /// Authenticates the caller. An unknown secret is an error; it does not fall back to the anonymous token.
     pub fn identify(secret: Option<&PresentedSecret>, state: &State, now: Timestamp) -> Result<Self, HttpError> {
         let Some(secret) = secret else {
-            let anonymous = state.acl().token(AccessorId::ANONYMOUS, now);
+            let anonymous = state.access().acl().token(AccessorId::ANONYMOUS, now);
             // Once written, the anonymous token stays in the state even if it has no policy, so check that it grants
             // something.
             let anonymous = anonymous.filter(|token| state.authorizer(token).allows_something());
             return Ok(anonymous.map_or(Self::Anonymous, |token| Self::Token(token.clone())));
         };
         let digest = secret.digest().ok_or(HttpError::AclNotFound)?;
-        let token = state.acl().token_by_secret(&digest, now).ok_or(HttpError::AclNotFound)?;
+        let token = state.access().acl().token_by_secret(&digest, now).ok_or(HttpError::AclNotFound)?;
         // The lookup time depends only on the digest, which an attacker cannot choose. The final comparison is
         // constant-time.
         let is_equal = bool::from(token.secret.0.ct_eq(&digest.0));
@@ -322,8 +322,8 @@ impl Caller {
 /// Returns the request's namespace: the one that the request names, or else that of the caller's token.
 pub(crate) fn request_namespace(parameters: &Parameters, state: &State, now: Timestamp) -> Name {
     let of_token = || {
-        let token = state.acl().token_by_secret(&parameters.secret.as_ref()?.digest()?, now)?;
-        Some(state.namespace_of(token))
+        let token = state.access().acl().token_by_secret(&parameters.secret.as_ref()?.digest()?, now)?;
+        Some(state.access().namespace_of(token))
     };
     parameters.namespace.clone().or_else(of_token).unwrap_or_else(Name::default_namespace)
 }

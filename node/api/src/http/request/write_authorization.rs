@@ -38,9 +38,9 @@ pub(crate) fn authorize(
 ) -> Result<Verdict, HttpError> {
     let require = |need: RequiredPermission<'_>| caller.require(need, state);
     let require_acl_write = |namespace: &str| require(RequiredPermission::AclWrite(&parse_namespace(namespace)?));
-    let require_for_token = |token: &Token| require(RequiredPermission::AclWrite(&state.namespace_of(token)));
+    let require_for_token = |token: &Token| require(RequiredPermission::AclWrite(&state.access().namespace_of(token)));
     // Include expired tokens, because they become valid again if the cluster time is set back.
-    let stored_token = |accessor| state.acl().token(accessor, Timestamp::EPOCH);
+    let stored_token = |accessor| state.access().acl().token(accessor, Timestamp::EPOCH);
     match command {
         // These routes take no token. Their handlers verify another credential: the bootstrap secret, or a platform's
         // JWT.
@@ -74,16 +74,16 @@ pub(crate) fn authorize(
         },
         Command::PutPolicy { policy, .. } => {
             require_acl_write(policy.namespace())?;
-            if let Some(stored) = state.acl().policy(policy.id) {
+            if let Some(stored) = state.access().acl().policy(policy.id) {
                 require_acl_write(stored.namespace())?;
             }
         }
-        Command::DeletePolicy { policy } => match state.acl().policy(*policy) {
+        Command::DeletePolicy { policy } => match state.access().acl().policy(*policy) {
             Some(stored) => require_acl_write(stored.namespace())?,
             None => return nothing_to_delete(state, "a policy"),
         },
         Command::PutRole { role, .. } => {
-            let stored = state.acl().role(role.id).map(|stored| &**stored);
+            let stored = state.access().acl().role(role.id).map(|stored| &**stored);
             for version in std::iter::once(&**role).chain(stored) {
                 require_for_role(version, caller, state)?;
             }
@@ -92,7 +92,7 @@ pub(crate) fn authorize(
                 require(RequiredPermission::AclWrite(&Name::default_namespace()))?;
             }
         }
-        Command::DeleteRole { role } => match state.acl().role(*role) {
+        Command::DeleteRole { role } => match state.access().acl().role(*role) {
             Some(stored) => require_for_role(stored, caller, state)?,
             None => return nothing_to_delete(state, "a role"),
         },
@@ -142,9 +142,12 @@ fn require_for_role(role: &Role, caller: &Caller, state: &State) -> Result<(), H
 /// Ignores deleted policies and roles, because every write drops the links to them.
 fn has_same_defaults(namespace: &Role, stored: Option<&Role>, state: &State) -> bool {
     let defaults = |role: &Role| {
-        let roles =
-            role.of_namespace.iter().flat_map(|record| &record.roles).filter(|id| state.acl().role(**id).is_some());
-        let policies = role.policies.iter().filter(|id| state.policy(**id).is_some());
+        let roles = role
+            .of_namespace
+            .iter()
+            .flat_map(|record| &record.roles)
+            .filter(|id| state.access().acl().role(**id).is_some());
+        let policies = role.policies.iter().filter(|id| state.access().policy(state.cluster(), **id).is_some());
         (Vec::from_iter(policies.copied()), Vec::from_iter(roles.copied()))
     };
     defaults(namespace) == stored.map(defaults).unwrap_or_default()

@@ -75,7 +75,7 @@ impl Mesh {
             let oldest = kubernetes_methods(state).min_by_key(|method| method.created);
             return oldest.ok_or_else(|| format!("there is no auth method of the type kubernetes; {}", create("k8s")));
         };
-        match state.logins().method(name) {
+        match state.access().logins().method(name) {
             Some(method) if method.kind == KUBERNETES => Ok(method),
             Some(method) => Err(format!(
                 "{setting} names the auth method `{name}`, which has the type {}; set it to a method of the type \
@@ -177,5 +177,5 @@ impl Mesh {
 }
 
 fn kubernetes_methods(state: &State) -> impl Iterator<Item = &Arc<AuthMethod>> {
-    state.logins().methods().filter(|method| method.kind == KUBERNETES)
+    state.access().logins().methods().filter(|method| method.kind == KUBERNETES)
 }

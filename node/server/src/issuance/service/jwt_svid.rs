@@ -85,6 +85,7 @@ impl IssuanceService {
             .identity()
             .ok_or_else(|| IssueError::Unavailable("this datacenter is not initialized yet".into()))?;
         let token: &Arc<Token> = state
+            .access()
             .acl()
             .token(request.accessor, now)
             .ok_or_else(|| IssueError::denied(format!("token {} has expired or was deleted", request.accessor)))?;
@@ -99,8 +100,8 @@ impl IssuanceService {
             .map_err(|lacks| IssueError::denied(lacks.message_for(token.accessor)))?;
         // The state machine applies the same namespace check to leaves.
         let within = request.service.namespace();
-        if !state.has_namespace(within) {
-            return Err(match state.namespace(within) {
+        if !state.access().has_namespace(within) {
+            return Err(match state.access().namespace(within) {
                 Some(_) => IssueError::denied(format!("namespace `{within}` has been deleted")),
                 None => IssueError::namespace_not_found(within),
             });

@@ -36,7 +36,7 @@ impl PodSigner {
     async fn publish_bundle(&self) -> Result<(), StepError> {
         // A deposed leader must not overwrite its successor's bundle with stale roots.
         let applied = self.context.replica.read_linearizable(Instant::now() + READ_TIMEOUT).await?;
-        if applied.state.pod_bundle(&self.method.name).is_none() {
+        if applied.state.access().pod_bundle(&self.method.name).is_none() {
             // From now on, rotations wait for this bundle.
             record(&self.context, &self.method, Some(BTreeSet::new())).await?;
         }
@@ -59,7 +59,7 @@ pub(super) async fn unregister(context: &ServerContext, method: &AuthMethod) {
 }
 
 async fn record(context: &ServerContext, method: &AuthMethod, roots: Option<BTreeSet<KeyId>>) -> Result<(), StepError> {
-    if context.replica.state().state.pod_bundle(&method.name) != roots.as_ref() {
+    if context.replica.state().state.access().pod_bundle(&method.name) != roots.as_ref() {
         let bundle = PodBundle { method: method.name.clone(), expected: method.modified, roots };
         propose(&context.replica, Command::RecordPodBundle(bundle)).await?;
     }

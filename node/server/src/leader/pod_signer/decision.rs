@@ -67,7 +67,7 @@ impl PodSigner {
             pod => pod?,
         };
         let state = &self.context.replica.read_linearizable(Instant::now() + READ_TIMEOUT).await?.state;
-        if state.logins().method(&self.method.name) != Some(&self.method) {
+        if state.access().logins().method(&self.method.name) != Some(&self.method) {
             return Err("the auth method has changed".into());
         }
         let id = match bound_service(&self.context, state, (&self.method, &self.client.settings), pod) {

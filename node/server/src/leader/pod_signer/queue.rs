@@ -86,6 +86,6 @@ impl PodSigner {
 
     fn can_issue(&self) -> bool {
         let state = &self.context.replica.state().state;
-        !state.cluster().is_halted() && state.pod_bundle_has_active_root(&self.method.name)
+        !state.cluster().is_halted() && state.access().pod_bundle_has_active_root(state.roots(), &self.method.name)
     }
 }

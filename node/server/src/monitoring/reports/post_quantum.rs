@@ -46,7 +46,8 @@ pub fn readiness(context: &ServerContext, state: &State, records_max: usize) -> 
 }
 
 fn consumer_kind(state: &State, issuance: &Issuance) -> &'static str {
-    let is_login = |accessor| state.acl().token(accessor, state.now()).is_some_and(|token| token.auth_method.is_some());
+    let is_login =
+        |accessor| state.access().acl().token(accessor, state.now()).is_some_and(|token| token.auth_method.is_some());
     match (&issuance.holder.keeper, &*issuance.grant) {
         (Keeper::Pod(_), _) => "pods that read certificate files from the kubelet",
         (Keeper::Login(_), _) => "file consumers without an agent, such as nginx or users of cert-manager",

@@ -31,7 +31,7 @@ pub fn token_entry(token: &Token, state: &State) -> TokenEntry {
         auth_method: token.auth_method.as_ref().map(Name::to_string),
         expiration_time: token.expires_at.map(|end| end.to_string()),
         create_time: token.created_at.to_string(),
-        tenancy: tenancy_fields(state.namespace_of(token).as_str(), &form),
+        tenancy: tenancy_fields(state.access().namespace_of(token).as_str(), &form),
         hash: String::new(),
         create_index: token.created.0,
         modify_index: token.modified.0,
@@ -52,7 +52,7 @@ pub fn with_secret(entry: TokenEntry, secret: &Uuid) -> TokenEntry {
 pub fn anonymous_token_entry(state: &State) -> TokenEntry {
     let first = Revision(1);
     let built_in = || Arc::new(Token { created: first, modified: first, ..Token::anonymous() });
-    let written = state.acl().token(AccessorId::ANONYMOUS, Timestamp::EPOCH).cloned();
+    let written = state.access().acl().token(AccessorId::ANONYMOUS, Timestamp::EPOCH).cloned();
     token_entry(&written.unwrap_or_else(built_in), state)
 }
 
@@ -87,7 +87,7 @@ pub fn policy_links(policies: &[PolicyId], state: &State) -> Vec<Link> {
 
 /// Returns the links to existing roles, by the same rules as [`policy_links`].
 pub fn role_links(roles: &[RoleId], state: &State) -> Vec<Link> {
-    let shown = roles.iter().map(|id| (id, state.acl().role(*id)));
+    let shown = roles.iter().map(|id| (id, state.access().acl().role(*id)));
     let shown = shown.filter(|(_, role)| role.is_none_or(|role| role.of_namespace.is_none()));
     let shown = shown.filter(|(_, role)| state.cluster().primary().is_some() || role.is_some());
     shown
@@ -108,11 +108,12 @@ pub fn granted_names(token: &Token, state: &State) -> Vec<String> {
 
 /// Returns whether the policy exists.
 pub fn policy_exists(id: PolicyId, state: &State) -> bool {
-    state.policy(id).is_some()
+    state.access().policy(state.cluster(), id).is_some()
 }
 
 fn link(id: PolicyId, state: &State) -> Link {
-    let name = state.policy(id).map(|policy| split(&policy.name).1.into()).unwrap_or_default();
+    let name =
+        state.access().policy(state.cluster(), id).map(|policy| split(&policy.name).1.into()).unwrap_or_default();
     Link { id: id.to_string(), name }
 }
 

@@ -121,7 +121,7 @@ pub fn roles(
     former: &[RoleId],
 ) -> Result<Vec<RoleId>, ServiceError> {
     let find = |name: &str| role_named(name, state, namespace).map(|role| role.id);
-    let is_there = |id| state.acl().role(id).is_some_and(|role| role.of_namespace.is_none());
+    let is_there = |id| state.access().acl().role(id).is_some_and(|role| role.of_namespace.is_none());
     resolve_links(links, "role", former, RoleId, find, is_there)
 }
 
@@ -129,9 +129,9 @@ pub fn roles(
 pub fn policy_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Option<&'a Policy> {
     // Consul's Go client escapes the slash twice.
     if namespace.is_default() && name.replace("%2F", "/") == GLOBAL_READ_ONLY {
-        return state.policy(PolicyId::GLOBAL_READ_ONLY);
+        return state.access().policy(state.cluster(), PolicyId::GLOBAL_READ_ONLY);
     }
-    let (acl, name) = (state.acl(), stored_name(namespace, name)?);
+    let (acl, name) = (state.access().acl(), stored_name(namespace, name)?);
     let built_in = (name == GLOBAL_MANAGEMENT).then(global_management);
     let exact = built_in.or_else(|| acl.policy_by_name(&name).map(|policy| &**policy));
     let all = std::iter::once(global_management()).chain(acl.policies().map(|policy| &**policy));
@@ -140,7 +140,7 @@ pub fn policy_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Optio
 
 /// Returns the role with this name in `namespace`.
 pub fn role_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Option<&'a Role> {
-    let (acl, name) = (state.acl(), stored_name(namespace, name)?);
+    let (acl, name) = (state.access().acl(), stored_name(namespace, name)?);
     let role = acl
         .role_by_name(&name)
         .or_else(|| single_match(acl.roles().filter(|role| role.name.eq_ignore_ascii_case(&name))));
@@ -155,13 +155,13 @@ fn single_match<T>(mut similar: impl Iterator<Item = T>) -> Option<T> {
 
 /// Rejects a new policy name that differs from another policy's name only in case.
 pub fn check_policy_name(name: &str, former: Option<&Policy>, state: &State) -> Result<(), ServiceError> {
-    let names = std::iter::once(GLOBAL_MANAGEMENT).chain(state.acl().policies().map(|policy| &*policy.name));
+    let names = std::iter::once(GLOBAL_MANAGEMENT).chain(state.access().acl().policies().map(|policy| &*policy.name));
     check_similar("Policy", name, former.map(|former| &*former.name), names)
 }
 
 /// Rejects a new role name that differs from another role's name only in case.
 pub fn check_role_name(name: &str, former: Option<&Role>, state: &State) -> Result<(), ServiceError> {
-    let names = state.acl().roles().map(|role| &*role.name);
+    let names = state.access().acl().roles().map(|role| &*role.name);
     check_similar("Role", name, former.map(|former| &*former.name), names)
 }
 

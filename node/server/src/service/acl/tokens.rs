@@ -131,7 +131,7 @@ impl TokenDraft {
         if self.auth_method.is_some() && self.auth_method.as_deref() != auth_method {
             return Err(bad(format!("Cannot change AuthMethod of {}", former.accessor)));
         }
-        let namespace = state.namespace_of(former);
+        let namespace = state.access().namespace_of(former);
         if self.namespace.is_some_and(|named| named != namespace) {
             return Err(bad(format!("Cannot change the Namespace of {}, which is `{namespace}`", former.accessor)));
         }
@@ -161,7 +161,7 @@ pub fn with_namespace(mut roles: Vec<RoleId>, state: &State, namespace: &Name) -
             "Namespace `{namespace}` does not exist: create it with `carrack namespace create`"
         ))
     };
-    roles.push(state.namespace(namespace.as_str()).ok_or_else(unknown)?.id);
+    roles.push(state.access().namespace(namespace.as_str()).ok_or_else(unknown)?.id);
     Ok(roles)
 }
 

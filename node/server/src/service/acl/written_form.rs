@@ -40,7 +40,7 @@ pub fn names_default(field: &str, value: Value) -> Result<bool, ServiceError> {
 }
 
 pub fn stored(state: &State, id: &AclObjectId) -> WrittenForm {
-    state.acl().annotations(id).map(|annotations| annotations.form.clone()).unwrap_or_default()
+    state.access().acl().annotations(id).map(|annotations| annotations.form.clone()).unwrap_or_default()
 }
 
 pub fn tenancy_fields(namespace: &str, form: &WrittenForm) -> TenancyFields {

@@ -153,7 +153,8 @@ impl Planner<'_> {
         self.state.require_namespaces().map_err(|rejection| Refusal::Conflict(rejection.to_string()))?;
         let draft = NamespaceDraft::new(request(&object)?)?;
         let (name, form) = (text(&object, "Name").to_ascii_lowercase(), draft.form.clone());
-        let id = self.state.namespace(&name).map_or_else(|| RoleId(random_uuid(self.context)), |stored| stored.id);
+        let id =
+            self.state.access().namespace(&name).map_or_else(|| RoleId(random_uuid(self.context)), |stored| stored.id);
         let record = draft.into_role(&self.state, new_record(id, &name))?;
         self.put_acl(AclObject::Role(record).annotated(form))
     }
@@ -162,7 +163,7 @@ impl Planner<'_> {
     pub(super) fn is_available(&self, object: &Value) -> bool {
         let Ok(id) = id(object, "ID") else { return false };
         let is_kept = |id: AclObjectId| match self.current.cluster().primary() {
-            Some(_) => self.state.acl_object_revision(&id).is_some(),
+            Some(_) => self.state.access().acl_object_revision(&id).is_some(),
             None => self.kept.contains(&ImportKey::Acl(id)),
         };
         is_built_in(object) || is_kept(AclObjectId::Policy(PolicyId(id))) || is_kept(AclObjectId::Role(RoleId(id)))

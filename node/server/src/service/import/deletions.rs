@@ -36,7 +36,9 @@ impl Planner<'_> {
         }
         // For each kind, the number of imported objects, and the number of those that would be deleted.
         let mut totals = BTreeMap::<&str, (u64, u64)>::new();
-        for (key, (kind, _)) in self.current.imported_keys().filter_map(|key| Some((key, self.live_import(key)?))) {
+        for (key, (kind, _)) in
+            self.current.access().imported_keys().filter_map(|key| Some((key, self.live_import(key)?)))
+        {
             let (imported, deleted) = totals.entry(kind).or_default();
             (*imported, *deleted) = (*imported + 1, *deleted + u64::from(!kept.contains(key)));
         }
@@ -59,8 +61,8 @@ impl Planner<'_> {
 
     /// Reports a deletion that would lift a deny rule from a token or role that was created in carrack.
     fn check_links_from_own_objects(&mut self, kept: &BTreeSet<ImportKey>) {
-        let (current, acl) = (self.current, self.current.acl());
-        let is_imported = |id: AclObjectId| current.import_status(&ImportKey::Acl(id)).is_some();
+        let (current, acl) = (self.current, self.current.access().acl());
+        let is_imported = |id: AclObjectId| current.access().import_status(&ImportKey::Acl(id)).is_some();
         let is_deleted = |id: AclObjectId| is_imported(id.clone()) && !kept.contains(&ImportKey::Acl(id));
         let denies =
             |id: &PolicyId| acl.policy(*id).filter(|it| it.rules.iter().any(|rule| rule.access == Access::Deny));
@@ -95,9 +97,9 @@ impl Planner<'_> {
 
     /// Returns the kind and name of an object from an earlier import, unless it was deleted or has expired.
     fn live_import(&self, key: &ImportKey) -> Option<(&'static str, String)> {
-        self.current.import_status(key)?;
+        self.current.access().import_status(key)?;
         if let ImportKey::Acl(AclObjectId::Token(accessor)) = key {
-            self.current.acl().token(*accessor, self.context.replica.cluster_time())?;
+            self.current.access().acl().token(*accessor, self.context.replica.cluster_time())?;
         }
         describe(self.current, key)
     }
@@ -126,7 +128,7 @@ impl Planner<'_> {
         }
         for namespace in export.namespaces.iter().filter(is_ours).filter(|it| text(it, "DeletedAt").is_empty()) {
             let name = text(namespace, "Name").to_ascii_lowercase();
-            match self.current.namespace(&name) {
+            match self.current.access().namespace(&name) {
                 None if !name.is_empty() => {}
                 stored => objects.push((NAMESPACE, stored.map(|record| AclObjectId::Role(record.id)))),
             }
@@ -138,8 +140,11 @@ impl Planner<'_> {
     /// Deletes imported objects. Each goes before the objects that restrict it, so an interruption widens no access.
     pub(super) fn delete_where(&mut self, is_obsolete: impl Fn(&ImportKey) -> bool) -> Result<(), ServiceError> {
         // The record of a token's deletion in carrack stays, in case a later source has the token again.
-        let tracked =
-            self.state.imported_keys().filter(|key| self.state.import_status(key) == Some(ImportStatus::Tracked));
+        let tracked = self
+            .state
+            .access()
+            .imported_keys()
+            .filter(|key| self.state.access().import_status(key) == Some(ImportStatus::Tracked));
         let mut obsolete = Vec::from_iter(tracked.filter(|key| is_obsolete(key)).cloned());
         obsolete.sort_by_cached_key(|key| match key {
             ImportKey::Acl(AclObjectId::Token(_)) => (0, 0),
@@ -147,7 +152,9 @@ impl Planner<'_> {
             ImportKey::Acl(AclObjectId::BindingRule(_)) => (2, 0),
             ImportKey::Acl(AclObjectId::Role(_)) => (3, 0),
             ImportKey::Acl(AclObjectId::Policy(_)) => (4, 0),
-            ImportKey::Intention(key) => (5, self.state.intentions().find_by_key(*key).map_or(0, |it| it.precedence())),
+            ImportKey::Intention(key) => {
+                (5, self.state.access().intentions().find_by_key(*key).map_or(0, |it| it.precedence()))
+            }
         });
         for key in obsolete {
             if let Some((kind, name)) = describe(self.current, &key) {

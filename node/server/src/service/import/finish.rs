@@ -26,7 +26,7 @@ const SECONDARY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the longest `LeafCertTTL` that this datacenter has seen in Consul.
 pub fn status(state: &State) -> MigrationStatus {
-    MigrationStatus { leaf_ttl_seconds: state.migration().map_or(0, |migration| migration.leaf_ttl.as_secs()) }
+    MigrationStatus { leaf_ttl_seconds: state.access().migration().map_or(0, |migration| migration.leaf_ttl.as_secs()) }
 }
 
 /// Finishes the migration. It can be repeated, to include a secondary that was unreachable.
@@ -40,7 +40,7 @@ pub async fn finish(session: &dyn Session, _: EmptyRequest) -> Result<FinishedIm
     let missing = || {
         ServiceError::Conflict("there is no migration to finish: this datacenter has not imported from Consul".into())
     };
-    let mut migration = view.state().migration().ok_or_else(missing)?.clone();
+    let mut migration = view.state().access().migration().ok_or_else(missing)?.clone();
     let secondaries = Vec::from_iter(view.state().federation().datacenters().map(|other| &other.name));
     let ttls = join_all(secondaries.iter().map(|name| leaf_ttl_in(session, name))).await;
     if let Some(&leaf_ttl) = ttls.iter().flatten().max().filter(|longest| **longest > migration.leaf_ttl) {

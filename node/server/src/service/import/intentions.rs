@@ -29,21 +29,23 @@ impl Planner<'_> {
             let mut intentions = self.parse_sources(entry);
             let Some(first) = intentions.first().map(|intention| &intention.destination) else { continue };
             // Destinations are case-insensitive, and each is stored with one spelling.
-            let destination =
-                spellings.entry(first.to_lowercase()).or_insert_with(|| self.state.intentions().stored_spelling(first));
+            let destination = spellings
+                .entry(first.to_lowercase())
+                .or_insert_with(|| self.state.access().intentions().stored_spelling(first));
             intentions.iter_mut().for_each(|intention| intention.destination.clone_from(destination));
             let sources: Arc<[Party]> = intentions.iter().map(|intention| intention.source.clone()).collect();
             // The sources that were created in carrack have no place in Consul's order.
-            let stored = self.state.source_order(destination).iter().filter(|source| sources.contains(source));
+            let stored = self.state.access().source_order(destination).iter().filter(|source| sources.contains(source));
             if sources.len() > 1 && !stored.eq(sources.iter()) {
                 orders.push(ImportChange::SourceOrder(destination.clone(), sources));
             }
             wanted.extend(intentions.into_iter().map(|intention| (intention.key(), intention)));
         }
         let is_own = |it: &&Arc<Intention>| {
-            !wanted.contains_key(&it.key()) && self.current.import_status(&ImportKey::Intention(it.key())).is_none()
+            !wanted.contains_key(&it.key())
+                && self.current.access().import_status(&ImportKey::Intention(it.key())).is_none()
         };
-        let own = self.current.intentions().all().filter(is_own).count();
+        let own = self.current.access().intentions().all().filter(is_own).count();
         if own > 0 {
             self.warn(format!(
                 "the intentions that were created in carrack ({own}) stay, so some decisions can differ from Consul's"
@@ -117,8 +119,9 @@ impl Planner<'_> {
     /// Returns the key of each of Consul's intentions between local services, or `None` if it cannot be read.
     pub(super) fn intention_keys(&self) -> Vec<Option<IntentionKey>> {
         let legacy = Vec::from_iter(self.export.legacy_intentions.iter().map(to_config_entry));
-        let stored_key =
-            |it: Intention| IntentionKey::new(&self.current.intentions().stored_spelling(&it.destination), &it.source);
+        let stored_key = |it: Intention| {
+            IntentionKey::new(&self.current.access().intentions().stored_spelling(&it.destination), &it.source)
+        };
         let mut keys = Vec::new();
         for whole in legacy.iter().chain(&self.export.service_intentions) {
             let sources = list(whole, "Sources");

@@ -50,8 +50,9 @@ impl Planner<'_> {
             return Err(Refusal::Skip("carrack has auth methods only in the `default` namespace".into()));
         }
         let stored = Name::parse("auth method", text(&object, "Name")).ok();
-        let stored =
-            stored.and_then(|name| self.current.logins().method(&name)).filter(|it| object["Type"] == *it.kind);
+        let stored = stored
+            .and_then(|name| self.current.access().logins().method(&name))
+            .filter(|it| object["Type"] == *it.kind);
         if object["Type"] == KUBERNETES {
             object["Config"] = self.kubernetes_config(&object, stored.map(|method| read_config(method)).transpose()?);
         }
@@ -112,7 +113,8 @@ impl Planner<'_> {
         missing.retain(|name| export.auth_methods.iter().all(|method| text(method, "Name") != *name));
         for name in missing.into_iter().filter_map(|name| Name::parse("auth method", name).ok()) {
             let key = ImportKey::Acl(AclObjectId::AuthMethod(name.clone()));
-            let is_kept = self.current.import_status(&key).is_some() && self.current.logins().method(&name).is_some();
+            let is_kept = self.current.access().import_status(&key).is_some()
+                && self.current.access().logins().method(&name).is_some();
             self.warn(format!(
                 "auth method {name}: a binding rule or token names it, but the source lacks it, so {}. Snapshots of \
                  Consul 1.7 can omit auth methods; import with --from",

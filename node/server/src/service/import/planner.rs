@@ -136,13 +136,13 @@ impl<'a> Planner<'a> {
 
     fn check_settings(&mut self) {
         let export = self.export;
-        let imported = self.current.migration().map_or(0, |migration| migration.consul_index);
+        let imported = self.current.access().migration().map_or(0, |migration| migration.consul_index);
         if export.from_snapshot && export.index < imported {
             let reason =
                 format!("index {imported} is already imported, so this could undo deletions; save a new snapshot");
             self.report.conflicts.push(Finding::new("snapshot", &format!("at index {}", export.index), reason));
         }
-        if export.trust_domain.is_none() && self.current.migration().is_some_and(|it| !it.roots.is_empty()) {
+        if export.trust_domain.is_none() && self.current.access().migration().is_some_and(|it| !it.roots.is_empty()) {
             let reason = "the last import had one, so this is a different Consul cluster; check --snapshot and --from";
             self.report.conflicts.push(Finding::new("source", "without a service mesh", reason));
         }
@@ -165,7 +165,7 @@ impl<'a> Planner<'a> {
             )),
             _ => {}
         }
-        if self.current.migration().is_some_and(|migration| migration.finished_at.is_some()) {
+        if self.current.access().migration().is_some_and(|migration| migration.finished_at.is_some()) {
             self.warn("this import restarts the finished migration, so run `carrack import finish` again afterwards");
         }
         if export.from_client_agent {
@@ -242,7 +242,8 @@ impl<'a> Planner<'a> {
 
     /// Plans a write. An existing object that was not imported is adopted if it is equal, and is a conflict otherwise.
     pub(super) fn put(&mut self, key: ImportKey, change: ImportChange) -> Result<(), Refusal> {
-        let (exists, is_tracked) = (describe(&self.state, &key).is_some(), self.current.import_status(&key).is_some());
+        let (exists, is_tracked) =
+            (describe(&self.state, &key).is_some(), self.current.access().import_status(&key).is_some());
         let next = self.state.preview_import(&change).map_err(|rejection| match rejection {
             Rejection::AlreadyExists { .. } => {
                 Refusal::Conflict(format!("{rejection}; rename or delete it in carrack"))
@@ -257,7 +258,7 @@ impl<'a> Planner<'a> {
             ));
         }
         let differs = differs
-            || matches!(&key, ImportKey::Acl(id) if self.state.acl().annotations(id) != next.acl().annotations(id));
+            || matches!(&key, ImportKey::Acl(id) if self.state.access().acl().annotations(id) != next.access().acl().annotations(id));
         let (kind, name) = describe(&next, &key).ok_or_else(|| Refusal::Skip("it has expired".into()))?;
         match (exists, differs) {
             (false, _) => {
@@ -312,20 +313,21 @@ pub(super) fn describe(state: &State, key: &ImportKey) -> Option<(&'static str, 
         ImportKey::Acl(id) => id,
         ImportKey::Intention(key) => {
             return state
+                .access()
                 .intentions()
                 .find_by_key(*key)
                 .map(|it| (INTENTION, format!("{} => {}", it.source, it.destination)));
         }
     };
     Some(match id {
-        AclObjectId::Token(id) => (TOKEN, state.acl().token(*id, Timestamp::EPOCH)?.accessor.to_string()),
-        AclObjectId::Policy(id) => (POLICY, state.acl().policy(*id)?.name.clone()),
-        AclObjectId::Role(id) => match state.acl().role(*id)? {
+        AclObjectId::Token(id) => (TOKEN, state.access().acl().token(*id, Timestamp::EPOCH)?.accessor.to_string()),
+        AclObjectId::Policy(id) => (POLICY, state.access().acl().policy(*id)?.name.clone()),
+        AclObjectId::Role(id) => match state.access().acl().role(*id)? {
             role if role.of_namespace.is_some() => (NAMESPACE, role.namespace().into()),
             role => (ROLE, role.name.clone()),
         },
-        AclObjectId::AuthMethod(name) => (AUTH_METHOD, state.logins().method(name)?.name.to_string()),
-        AclObjectId::BindingRule(id) => (BINDING_RULE, state.logins().rule(id)?.id.to_string()),
+        AclObjectId::AuthMethod(name) => (AUTH_METHOD, state.access().logins().method(name)?.name.to_string()),
+        AclObjectId::BindingRule(id) => (BINDING_RULE, state.access().logins().rule(id)?.id.to_string()),
     })
 }
 

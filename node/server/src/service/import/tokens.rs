@@ -50,7 +50,7 @@ impl Planner<'_> {
     fn token(&mut self, mut object: Value, cipher: Option<&TokenCipher>) -> Result<(), Refusal> {
         let accessor = AccessorId(id(&object, "AccessorID")?);
         let key = ImportKey::Acl(AclObjectId::Token(accessor));
-        if self.state.import_status(&key) == Some(ImportStatus::Revoked) {
+        if self.state.access().import_status(&key) == Some(ImportStatus::Revoked) {
             self.kept.insert(key);
             return Err(Refusal::Skip("it was deleted in carrack after an earlier import".into()));
         }
@@ -98,11 +98,12 @@ impl Planner<'_> {
     fn login_expiry(&self, accessor: AccessorId, method: &Name) -> Timestamp {
         let (state, now) = (&self.state, self.context.replica.cluster_time());
         let ttl = state
+            .access()
             .logins()
             .method(method)
             .and_then(|method| method.max_token_ttl)
             .unwrap_or(state.roots().ca_config().config.leaf_ttl);
-        let stored = state.acl().token(accessor, now).and_then(|token| token.expires_at);
+        let stored = state.access().acl().token(accessor, now).and_then(|token| token.expires_at);
         stored.filter(|expiry| expiry.since(now) > ttl / 2).unwrap_or(now.plus(ttl))
     }
 }

@@ -34,9 +34,9 @@ pub fn intention_entry(intention: &Intention) -> IntentionEntry {
 /// Builds the config entry with a destination's intentions, using the stored spelling of its name. Returns `None` if
 /// the destination has no intentions.
 pub fn config_entry(state: &State, destination: &Party) -> Option<EntryDraft> {
-    let mut rows = state.intentions().for_config_entry(destination);
-    let destination = &state.intentions().stored_spelling(destination);
-    let order: BTreeMap<&Party, usize> = state.source_order(destination).iter().zip(0..).collect();
+    let mut rows = state.access().intentions().for_config_entry(destination);
+    let destination = &state.access().intentions().stored_spelling(destination);
+    let order: BTreeMap<&Party, usize> = state.access().source_order(destination).iter().zip(0..).collect();
     if !order.is_empty() {
         // Intentions that were added individually sort last among those of equal precedence.
         rows.sort_by_key(|row| (Reverse(row.precedence()), order.get(&row.source).copied().unwrap_or(order.len())));
@@ -58,6 +58,6 @@ pub fn config_entry(state: &State, destination: &Party) -> Option<EntryDraft> {
 /// Returns the `Meta` of a destination's config entry. It is stored in every intention that has no legacy `Meta` of its
 /// own.
 pub fn entry_meta(state: &State, destination: &Party) -> BTreeMap<String, String> {
-    let mut rows = state.intentions().for_destination(destination).filter(|row| row.legacy_id.is_none());
+    let mut rows = state.access().intentions().for_destination(destination).filter(|row| row.legacy_id.is_none());
     rows.next().map(|row| row.meta.clone()).unwrap_or_default()
 }

@@ -25,10 +25,10 @@ use crate::service::{
 
 /// Returns a warning about effects of a rule that its author may not intend.
 pub fn rule_warning(rule: &BindingRule, state: &State) -> Option<String> {
-    let is_kubernetes = state.logins().method(&rule.method).is_some_and(|method| method.kind == KUBERNETES);
+    let is_kubernetes = state.access().logins().method(&rule.method).is_some_and(|method| method.kind == KUBERNETES);
     let uses_namespace = [&rule.selector, &rule.name].iter().any(|text| text.contains(NAMESPACE));
     let any_namespace = (is_kubernetes && !uses_namespace).then(|| ANY_NAMESPACE_WARNING.to_owned());
-    let deleted = rule.namespace().filter(|name| state.is_namespace_deleted(name)).map(|name| {
+    let deleted = rule.namespace().filter(|name| state.access().is_namespace_deleted(name)).map(|name| {
         format!(
             "the namespace `{name}` is deleted: the binding rule currently grants nothing, but will apply to any \
              new namespace with the same name"
@@ -78,7 +78,7 @@ pub fn rule_entry(rule: &BindingRule, state: &State) -> RuleEntry {
 /// matches both rules fails.
 fn namespace_conflict_warning(rule: &BindingRule, state: &State) -> Option<String> {
     let own = split(&rule.name).0;
-    let mut others = state.logins().rules().filter(|other| other.method == rule.method && other.id != rule.id);
+    let mut others = state.access().logins().rules().filter(|other| other.method == rule.method && other.id != rule.id);
     let other = others.find(|other| split(&other.name).0 != own)?;
     let (theirs, name) = (split(&other.name).0, quoted(&other.name));
     Some(format!(
@@ -143,7 +143,7 @@ impl RuleDraft {
     /// Builds the rule, after checking that its auth method provides every variable that the rule uses.
     pub fn into_rule(self, state: &State, id: Uuid) -> Result<BindingRule, ServiceError> {
         let name = self.method.ok_or_else(|| bad("no AuthMethod is set"))?;
-        let method = state.logins().method(&name);
+        let method = state.access().logins().method(&name);
         let method =
             method.ok_or_else(|| bad(format!("cannot find auth method with name {}", quoted(name.as_str()))))?;
         let platform = Platform::for_method(method)?;

@@ -74,7 +74,7 @@ pub(super) fn evaluate_rules_in(
         let selector = Some(&rule.selector).filter(|it| !it.is_empty()).and_then(|it| selectors.get(it, state).ok());
         selector.is_some_and(|it| !it.matches_known(fields, &|names, test| platform.provides(names, test)))
     };
-    let rules = state.logins().rules_for_method(&method.name);
+    let rules = state.access().logins().rules_for_method(&method.name);
     let evaluated = rules.map(|rule| match grant(rule, fields, state, selectors, [datacenter, &namespace]) {
         Ok(Some(_)) if has_lost_variable(rule) => {
             let why = "its selector uses a variable that the auth method no longer provides".into();

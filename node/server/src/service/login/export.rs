@@ -15,7 +15,7 @@ pub struct ExportedMethod {
 
 /// Omits auth methods of type `unix`, because their rules refer to the users of the other datacenter's hosts.
 pub fn export_auth_methods(backup: &UnlockedBackup) -> Result<Vec<ExportedMethod>, ServiceError> {
-    let methods = backup.state.logins().methods().filter(|method| method.kind != UNIX);
+    let methods = backup.state.access().logins().methods().filter(|method| method.kind != UNIX);
     methods.map(|method| export(backup, method)).collect()
 }
 
@@ -26,7 +26,7 @@ fn export(backup: &UnlockedBackup, method: &AuthMethod) -> Result<ExportedMethod
         let token = token.as_ref().map(|token| token.as_str());
         body["Config"] = kubernetes::config(&kubernetes::stored_settings(method)?, token)?;
     }
-    let rules = state.logins().rules().filter(|rule| rule.method == name).map(|rule| {
+    let rules = state.access().logins().rules().filter(|rule| rule.method == name).map(|rule| {
         let mut body = json!(rule_entry(rule, state));
         body.as_object_mut().and_then(|fields| fields.remove("ID"));
         body

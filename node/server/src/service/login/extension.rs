@@ -48,7 +48,7 @@ impl Task for ExtendLoginsTask {
                 let granted = grants(&evaluate_rules_in(state, &self.datacenter, &self.selectors, method, &fields));
                 Some(granted.intersection(&login.grants).cloned().collect())
             };
-            let due = state.due_logins().take(EXTENDED_AT_ONCE_MAX);
+            let due = state.access().due_logins(state.cluster()).take(EXTENDED_AT_ONCE_MAX);
             let admitted =
                 Vec::from_iter(due.map(|(token, method, login)| (token, evaluate(method, login).unwrap_or_default())));
             if admitted.is_empty() {

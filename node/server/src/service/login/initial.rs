@@ -42,7 +42,9 @@ impl InitialAuth {
     /// Returns the command that creates the first record that `state` lacks.
     pub async fn next_command(self, context: &ServerContext, state: &State) -> Result<Option<Command>, ServiceError> {
         let expected = Revision::default();
-        if let Some(draft) = self.methods.into_iter().find(|draft| state.logins().method(draft.name()).is_none()) {
+        if let Some(draft) =
+            self.methods.into_iter().find(|draft| state.access().logins().method(draft.name()).is_none())
+        {
             let (method, _) = draft.into_method(context, state).await?;
             return Ok(Some(Command::PutAuthMethod { expected, method: Box::new(method) }));
         }
@@ -50,7 +52,7 @@ impl InitialAuth {
             // Every leader derives the same ID, so a rule is created only once.
             let id =
                 Builder::from_random_bytes((context.identity.cluster.as_u128() ^ position).to_be_bytes()).into_uuid();
-            if state.logins().rule(&id).is_none() {
+            if state.access().logins().rule(&id).is_none() {
                 return Ok(Some(Command::PutBindingRule { expected, rule: Box::new(draft.into_rule(state, id)?) }));
             }
         }

@@ -14,7 +14,12 @@ pub fn on_write(method: &AuthMethod) -> Option<String> {
 
 /// Returns one `status` problem for each auth method that accepts tokens for any audience.
 pub fn problems(state: &State) -> Vec<String> {
-    state.logins().methods().filter_map(|method| any_audience_warning(method, &*jwt_settings(method)?)).collect()
+    state
+        .access()
+        .logins()
+        .methods()
+        .filter_map(|method| any_audience_warning(method, &*jwt_settings(method)?))
+        .collect()
 }
 
 /// Returns the settings of a `jwt` auth method. Unreadable settings produce no warning here, because every login with

@@ -200,7 +200,7 @@ impl SettingsDraft {
         if !settings.node_agent_accounts.is_empty() {
             state.cluster().require(SOCKET_WORKLOADS)?;
         }
-        let former = state.logins().method(&method.name).filter(|former| former.kind == KUBERNETES);
+        let former = state.access().logins().method(&method.name).filter(|former| former.kind == KUBERNETES);
         let former = former.and_then(|former| Settings::from_stored(&former.config).ok());
         let recipients = state.cluster().reviewer_token_recipients();
         settings.token = match token {
@@ -252,7 +252,7 @@ fn check_signer(state: &State, name: &Name, settings: &Settings) -> Result<(), S
     let Some(signer) = &settings.signer else { return Ok(()) };
     state.cluster().require(POD_CERTIFICATES)?;
     let api_server = |settings: &Settings| settings.host.as_deref().map(base_url);
-    for other in state.logins().methods().filter(|other| other.kind == KUBERNETES && other.name != *name) {
+    for other in state.access().logins().methods().filter(|other| other.kind == KUBERNETES && other.name != *name) {
         let theirs = stored_settings(other)?;
         if theirs.signer == settings.signer && api_server(&theirs) == api_server(settings) {
             return Err(bad(format!(

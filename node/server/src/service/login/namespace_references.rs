@@ -15,10 +15,10 @@ const LISTED_MAX: usize = 5;
 
 /// Describes each binding rule and auth method of this datacenter that names `namespace` literally.
 pub fn find(namespace: &str, state: &State) -> Result<Vec<String>, ServiceError> {
-    let rules = state.logins().rules().filter(|rule| rule.namespace() == Some(namespace));
+    let rules = state.access().logins().rules().filter(|rule| rule.namespace() == Some(namespace));
     let mut found: Vec<String> =
         rules.map(|rule| format!("binding rule {} (BindName `{}`)", rule.id, Redacted::new(&rule.name))).collect();
-    for method in state.logins().methods() {
+    for method in state.access().logins().methods() {
         if let Some(setting) = setting_that_names(namespace, method)? {
             found.push(format!("auth method `{}` ({setting})", method.name));
         }
@@ -62,7 +62,7 @@ pub fn problems(state: &State) -> Vec<String> {
              {error}"
         )),
     };
-    state.deleted_namespaces().filter_map(problem).collect()
+    state.access().deleted_namespaces().filter_map(problem).collect()
 }
 
 fn summary(references: &[String]) -> Option<String> {

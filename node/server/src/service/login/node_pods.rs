@@ -88,7 +88,7 @@ fn authorize_agent<'a>(
 
 /// Returns the node and the pod of a token that [`log_in_pod`] created.
 pub fn attested_pod(state: &State, token: AccessorId) -> Option<(String, PodKey)> {
-    let fields: Value = serde_json::from_str(state.acl().login_attributes(token)?).ok()?;
+    let fields: Value = serde_json::from_str(state.access().acl().login_attributes(token)?).ok()?;
     let text = |group: &str, name: &str| fields[group][name].as_str().map(str::to_owned);
     let namespace = text("serviceaccount", "namespace").filter(|_| fields[ATTESTED] == true)?;
     Some((text("pod", "node")?, PodKey { namespace, name: text("pod", "name")?, uid: text("pod", "uid")? }))

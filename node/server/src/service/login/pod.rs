@@ -26,7 +26,7 @@ pub fn bound_service(
         ServiceError::NoBindingRule(message) => Denial::new("NoBindingRule", message),
         error => Denial::new("PermissionDenied", error),
     })?;
-    let roles = token.roles.iter().filter_map(|role| state.acl().role(*role));
+    let roles = token.roles.iter().filter_map(|role| state.access().acl().role(*role));
     let identities = token.service_identities.iter().chain(roles.flat_map(|role| &role.service_identities));
     let local =
         identities.filter(|identity| identity.datacenters.is_empty() || identity.datacenters.contains(datacenter));

@@ -38,11 +38,11 @@ pub fn built_in(name: &Name) -> Option<&'static AuthMethod> {
 
 /// Stores the built-in auth method before its first binding rule is written. Concurrent calls both succeed.
 pub async fn ensure_built_in(session: &dyn Session, state: &State, name: &Name) -> Result<(), ServiceError> {
-    let Some(method) = built_in(name).filter(|_| state.logins().method(name).is_none()) else { return Ok(()) };
+    let Some(method) = built_in(name).filter(|_| state.access().logins().method(name).is_none()) else { return Ok(()) };
     let command = Command::PutAuthMethod { expected: Revision::default(), method: Box::new(method.clone()) };
     match session.propose(command).await {
         Ok(_) => Ok(()),
-        Err(_) if session.committed_view().await?.state().logins().method(name).is_some() => Ok(()),
+        Err(_) if session.committed_view().await?.state().access().logins().method(name).is_some() => Ok(()),
         Err(error) => Err(error),
     }
 }

@@ -111,8 +111,8 @@ fn format_limit(most: Option<Duration>) -> String {
 }
 
 fn hidden_tokens(state: &State) -> Vec<HiddenTokenEntry> {
-    let hidden = state.shadowed_tokens().filter_map(|token| {
-        let local = state.shadowing_local_token(token)?.accessor.to_string();
+    let hidden = state.access().shadowed_tokens(state.cluster()).filter_map(|token| {
+        let local = state.access().shadowing_local_token(token)?.accessor.to_string();
         Some(HiddenTokenEntry { accessor: token.accessor.to_string(), local })
     });
     hidden.take(HIDDEN_TOKENS_LISTED_MAX).collect()
@@ -186,8 +186,10 @@ pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
         let message = format!("cannot report this datacenter's current addresses to the primary: {reason}");
         problems.push(Code::PrimaryUnreachable.with(message));
     }
-    problems
-        .extend(Code::TokenShadowed.each(hidden_tokens_problem(&entry.hidden_tokens, state.shadowed_tokens().count())));
+    problems.extend(
+        Code::TokenShadowed
+            .each(hidden_tokens_problem(&entry.hidden_tokens, state.access().shadowed_tokens(state.cluster()).count())),
+    );
     problems
 }
 

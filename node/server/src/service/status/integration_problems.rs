@@ -13,7 +13,7 @@ pub(super) fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     let meshes = kubernetes.meshes().enabled().filter_map(|mesh| mesh.problem(state));
     let mut problems: Vec<Problem> = Code::MeshLoginFailing.each(meshes).collect();
     problems.extend(Code::MeshRequestsFailing.each(kubernetes.meshes().enabled().filter_map(|mesh| mesh.failures())));
-    for method in state.logins().methods().filter(|method| method.kind == KUBERNETES) {
+    for method in state.access().logins().methods().filter(|method| method.kind == KUBERNETES) {
         let expiry = Settings::from_stored(&method.config).and_then(|settings| {
             kubernetes.expiry_problem(&method.name, &settings, context.now()).map_err(|error| error.to_string())
         });

@@ -134,7 +134,7 @@ fn unlisted_members(members: &[Name]) -> Option<String> {
 /// Returns a problem if the anonymous token's permissions let any client take over the CA or a namespace.
 fn privileged_anonymous_token(state: &State) -> Option<String> {
     let accessor = AccessorId::ANONYMOUS;
-    let authorizer = state.authorizer(state.acl().token(accessor, Timestamp::EPOCH)?);
+    let authorizer = state.authorizer(state.access().acl().token(accessor, Timestamp::EPOCH)?);
     let permissions =
         [("acl:write", authorizer.acl_write_somewhere()), ("operator:write", authorizer.operator_write())];
     let granted: Vec<&str> =

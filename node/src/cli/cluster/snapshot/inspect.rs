@@ -99,7 +99,7 @@ pub(super) fn succession_warning(state: &State) -> Option<String> {
 }
 
 fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSecrets>) -> Summary {
-    let (head, acl) = (&backup.head, state.acl());
+    let (head, acl) = (&backup.head, state.access().acl());
     let roots = state.roots().mesh().bundle().into_iter().map(|root| RootSummary {
         id: root.made.id.to_string(),
         phase: root.phase.as_str(),
@@ -115,10 +115,10 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
         ("Tokens", acl.token_count()),
         ("Policies", acl.policy_count()),
         ("Roles", acl.roles().filter(|role| role.of_namespace.is_none()).count()),
-        ("Namespaces", state.namespaces().filter(|role| role.is_live_namespace()).count() + 1),
-        ("Intentions", state.intentions().count()),
-        ("AuthMethods", state.logins().methods().count()),
-        ("BindingRules", state.logins().rules().count()),
+        ("Namespaces", state.access().namespaces().filter(|role| role.is_live_namespace()).count() + 1),
+        ("Intentions", state.access().intentions().count()),
+        ("AuthMethods", state.access().logins().methods().count()),
+        ("BindingRules", state.access().logins().rules().count()),
         (
             "DNSNames",
             state
