@@ -105,7 +105,7 @@ impl State {
         self.revocation.publish_issuer_changes(change, &self.cluster);
         self.maintain_crls(change);
         self.access.mark_exposed_acme_credentials(&self.cluster, &self.revocation);
-        self.release_hold_if_synced(change);
+        self.recovery.release_hold_if_synced(change, &self.cluster, &self.federation);
         self.roots.update_bundle_sequence(change, &self.cluster, &self.issuance);
 
         self.store_pending(change);
@@ -149,6 +149,10 @@ impl State {
 
     pub const fn revocation(&self) -> &RevocationState {
         &self.revocation
+    }
+
+    pub const fn recovery(&self) -> &RecoveryState {
+        &self.recovery
     }
 
     pub const fn revisions(&self) -> &Revisions {

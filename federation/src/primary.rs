@@ -146,7 +146,7 @@ async fn confirmed_primary_state(log: &dyn Log) -> Result<State, PrimaryError> {
 /// Rejects replication to a datacenter that must first hand back its records. A resync would overwrite them.
 pub fn check_may_replicate(state: &State, datacenter: &Name) -> Result<(), PrimaryError> {
     require_primary(state)?;
-    if state.awaits_handback(datacenter) {
+    if state.recovery().awaits_handback(datacenter) {
         return Err(refused(format!(
             "the primary has taken over from lost servers, and is waiting for `{datacenter}` to hand back its \
              revocations and roots; this normally takes a few seconds"

@@ -478,7 +478,10 @@ pub fn prune(state: &State, now: Timestamp) -> (Vec<PrunableRoot>, Option<Timest
 pub fn untainted_cross_signers(state: &State) -> Vec<(KeyId, KeyId)> {
     let mut retired = state.roots().mesh().bundle();
     retired.retain(|root| root.phase == RootPhase::Retired && state.roots().tainted(&root.made.id).is_none());
-    retired.retain(|root| state.cluster().primary().is_none() && state.check_not_needed_by_handback(root).is_ok());
+    retired.retain(|root| {
+        state.cluster().primary().is_none()
+            && state.recovery().check_not_needed_by_handback(state.roots(), root).is_ok()
+    });
     retired
         .iter()
         .filter_map(|root| Some((root.made.id, state.roots().revoked_root_behind(state.cluster(), &root.made.id)?)))

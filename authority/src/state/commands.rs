@@ -130,7 +130,9 @@ impl State {
             Command::DeleteToken { accessor } => self.access.delete_token(change, &self.cluster, *accessor),
             Command::PutPolicy { expected, policy } => self.access.put_policy(change, &self.cluster, *expected, policy),
             Command::DeletePolicy { policy } => self.access.delete_policy(change, &self.cluster, *policy),
-            Command::CreateFederationToken(token) => self.create_federation_token(change, token),
+            Command::CreateFederationToken(token) => {
+                self.federation.create_federation_token(change, &self.cluster, &self.recovery, token)
+            }
             Command::AdmitDatacenter(admit) => self.admit_datacenter(change, admit),
             Command::AnnounceDatacenter(facts) => self.federation.announce_datacenter(change, &self.cluster, facts),
             Command::RemoveDatacenter { name } => self.remove_and_record_datacenter(change, name),
@@ -255,7 +257,7 @@ impl State {
             Command::AnnounceRefreshHint { host, refresh_hint } => {
                 self.roots.announce_refresh_hint(change, &self.cluster, &self.federation, proposer, host, *refresh_hint)
             }
-            Command::StageRestore(chunk) => self.stage_restore(change, chunk),
+            Command::StageRestore(chunk) => self.recovery.stage_restore(change, chunk),
             Command::CommitRestore { restore, chunks, expected } => {
                 self.commit_restore(change, *restore, *chunks, *expected)
             }
@@ -270,14 +272,14 @@ impl State {
             Command::Supersede { datacenter, cluster } => {
                 self.cluster.supersede(change, &self.federation, datacenter, cluster)
             }
-            Command::DismissLostServers => Ok(self.dismiss_lost_servers(change)),
+            Command::DismissLostServers => Ok(self.recovery.dismiss_lost_servers(change)),
             Command::AnnounceProxies(announcement) => {
                 self.roots.announce_proxies(change, &self.cluster, &self.federation, announcement)
             }
             Command::ConfirmMesh(confirmation) => self.roots.confirm_mesh(change, &self.cluster, confirmation),
             Command::Acme(command) => self.apply_acme_command(change, proposer, command),
             Command::Crl(command) => self.apply_crl_command(change, command),
-            Command::EndHandbackHold => Ok(self.end_handback_hold(change)),
+            Command::EndHandbackHold => Ok(self.recovery.end_handback_hold(change)),
             Command::RestoreRootKey { root, key } => self.restore_root_key(change, root, key),
             Command::ActivateJoinSecret { fingerprint } => self.cluster.activate_join_secret(change, fingerprint),
             Command::DisableJoinSecret => Ok(self.cluster.retire_join_secret(change, Retirement::Disabled)),

@@ -38,7 +38,7 @@ pub struct FencingRound {
 /// Sends a notice to every lost server that may still return.
 pub async fn fence_lost_servers(port: &dyn FencePort, state: &State) -> FencingRound {
     let mut attempts = Vec::new();
-    for takeover in state.takeovers().filter(|it| must_fence(state, it)) {
+    for takeover in state.recovery().takeovers().filter(|it| must_fence(state, it)) {
         attempts.push(async move {
             let is_free =
                 |address: &&String| state.cluster().members().all(|member| member.addresses.grpc != **address);
@@ -53,7 +53,7 @@ pub async fn fence_lost_servers(port: &dyn FencePort, state: &State) -> FencingR
             [recorded, moved].concat()
         });
     }
-    let is_urgent = state.takeover().is_some_and(|it| must_fence(state, it));
+    let is_urgent = state.recovery().takeover().is_some_and(|it| must_fence(state, it));
     let next = (!attempts.is_empty()).then_some(if is_urgent { DIAL_INTERVAL } else { REMEMBERED_DIAL_INTERVAL });
     FencingRound { fenced: join_all(attempts).await.concat(), next }
 }

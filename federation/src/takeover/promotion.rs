@@ -60,7 +60,8 @@ pub async fn review(port: &dyn RolePort, state: &State, is_plan: bool) -> Result
 /// Returns the secondaries in `state` that respond and act as a primary.
 pub async fn promoted_secondaries(port: &dyn RolePort, state: &State) -> Vec<Name> {
     // A primary's secondary that has handed back its records replicates from that primary.
-    let may_be_promoted = |it: &Datacenter| state.cluster().primary().is_some() || state.awaits_handback(&it.name);
+    let may_be_promoted =
+        |it: &Datacenter| state.cluster().primary().is_some() || state.recovery().awaits_handback(&it.name);
     let mut queries = Vec::new();
     for other in state.federation().datacenters().filter(|it| !it.is_primary && may_be_promoted(it)) {
         queries.push(async move {

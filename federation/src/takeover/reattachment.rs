@@ -128,7 +128,7 @@ impl Reattachment<'_> {
         let own = state.own_datacenter();
         let own = own.ok_or_else(|| ReattachError::Failed("the datacenter is not initialized yet".into()))?;
         // Replication shows that the primary admitted this datacenter, and that only the response was lost.
-        if state.is_reattaching() {
+        if state.recovery().is_reattaching() {
             self.port.rejoin(own.into(), state.cluster().feature_level()).await?;
         }
         tracing::info!(

@@ -155,7 +155,7 @@ impl TakeoverInvariants {
         }
         self.verifiers.observe(after);
         if after.cluster().primary().is_none() {
-            self.inherited_roots.extend(after.roots_of_lost_servers().map(|root| root.made.id));
+            self.inherited_roots.extend(after.recovery().roots_of_lost_servers(after.roots()).map(|root| root.made.id));
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {

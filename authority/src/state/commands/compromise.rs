@@ -60,7 +60,7 @@ impl State {
             }
             // A lost server that joined after the backup could decrypt the keys of the inherited roots.
             let is_unknown = self.cluster.is_own_datacenter(&datacenter) && self.cluster.member(server.node).is_none();
-            if let Some(takeover) = self.takeover().filter(|_| is_unknown) {
+            if let Some(takeover) = self.recovery.takeover().filter(|_| is_unknown) {
                 self.cluster.record_lost_server(server.node, takeover.revision);
             }
             self.report_compromise(change, &datacenter, server.node, "revoked before this datacenter took over")?;

@@ -24,8 +24,8 @@ impl State {
         self.revocation.expire_revoked_issuers(change);
         self.issuance.expire_jwt_keys(change, &self.cluster);
         self.access.expire_flows(change);
-        self.expire_staged_restore(change);
-        self.expire_takeover(change);
+        self.recovery.expire_staged_restore(change);
+        self.recovery.expire_takeover(change, &self.cluster, &self.federation, &self.roots);
         self.revocation.expire_tombstones(change);
         self.access.expire_acme(change);
     }

@@ -22,14 +22,14 @@ impl State {
         else {
             return self.admit_datacenter(change, admit);
         };
-        let known = self.federation.datacenter(name).filter(|_| self.awaits_handback(name));
+        let known = self.federation.datacenter(name).filter(|_| self.recovery.awaits_handback(name));
         let is_replaced = known.is_some_and(|it| it.cluster == admit.facts.cluster && it.created < token.created);
         let mut admitted = self.clone();
         if is_replaced {
             admitted.federation.forget_datacenter(name);
         }
         admitted.admit_datacenter(change, admit)?;
-        admitted.await_handback(name);
+        admitted.recovery.await_handback(name);
         *self = admitted;
         Ok(Outcome::Done)
     }

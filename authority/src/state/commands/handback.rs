@@ -26,7 +26,7 @@ impl State {
         part: &HandbackPart,
     ) -> Result<Outcome, Rejection> {
         self.federation.announcing_datacenter(&self.cluster, name, cluster)?;
-        if !self.awaits_handback(name) {
+        if !self.recovery.awaits_handback(name) {
             return Err(check::invalid(format!("the handback of `{name}`"), "the primary has not requested it"));
         }
         match part {
@@ -47,8 +47,8 @@ impl State {
             }
             HandbackPart::Revocations(all) => self.merge_revocations(change, all)?,
             HandbackPart::Tokens { position, page, tokens } => {
-                if let Some(taken_over) = self.takeover_behind_tokens(*position) {
-                    let lineage = self.lineage_of_copy(*position);
+                if let Some(taken_over) = self.recovery.takeover_behind_tokens(*position) {
+                    let lineage = self.recovery.lineage_of_copy(&self.cluster, &self.revocation, *position);
                     self.access.merge_tokens(change, &self.cluster, taken_over, &lineage, page, tokens)?;
                 }
             }
@@ -57,7 +57,7 @@ impl State {
                 check_facts(&facts)?;
                 self.announce_servers_of(change, name, cluster, servers)?;
                 self.federation.announce_datacenter(change, &self.cluster, &facts)?;
-                self.complete_handback(change, name);
+                self.recovery.complete_handback(change, name);
             }
         }
         Ok(Outcome::Done)
@@ -82,17 +82,22 @@ impl State {
         table: &CaTable,
         controls: &EmergencyControls,
     ) -> Result<Outcome, Rejection> {
-        let Some(takeover) = self.takeover().cloned().filter(|it| position > it.position.ca) else {
+        let Some(takeover) = self.recovery.takeover().cloned().filter(|it| position > it.position.ca) else {
             return Ok(Outcome::Done);
         };
         self.roots.check_handed_back_ca(table, controls)?;
         // The changes are applied to copies, so that a rejected change discards the earlier ones.
         let (mut merged, mut merging) = (self.clone(), change.clone());
-        merged.advance_ca_position(position);
+        merged.recovery.advance_ca_position(position);
         if merged.roots.rotation().is_some_and(|rotation| rotation.id < takeover.revision) {
             merged.roots.cancel_rotation(&mut merging, &merged.cluster, &merged.issuance);
         }
-        merged.merge_roots(&mut merging, &takeover.roots, table, &self.lineage_of_copy(position))?;
+        merged.merge_roots(
+            &mut merging,
+            &takeover.roots,
+            table,
+            &self.recovery.lineage_of_copy(&self.cluster, &self.revocation, position),
+        )?;
         for tainted in &controls.tainted {
             if merged.roots.mesh().find(&tainted.root).is_some_and(|root| root.phase == RootPhase::Retired) {
                 merged.roots.put_tainted(&mut merging, &merged.cluster, tainted.clone());

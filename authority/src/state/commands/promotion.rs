@@ -46,8 +46,10 @@ impl State {
             self.apply_pending_activation(change, pending.activation)?;
         }
         // During a full sync, the table already contains tokens from the revision at which the sync started.
-        let (mut position, tokens) =
-            (self.replica_position(), self.federation.replication_progress(Table::Tokens).cursor);
+        let (mut position, tokens) = (
+            self.recovery.replica_position(&self.federation),
+            self.federation.replication_progress(Table::Tokens).cursor,
+        );
         position.tokens = position.tokens.max(tokens.reading.unwrap_or_default());
         (self.cluster.primary, self.recovery.former_position) = (None, None);
         // The former primary has bootstrapped the ACLs. Another bootstrap would give any local user a management token.

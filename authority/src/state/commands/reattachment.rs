@@ -16,7 +16,7 @@ use crate::{
 impl State {
     /// Rejects a reattachment of a primary, unless it was promoted or superseded.
     pub fn check_may_reattach(&self) -> Result<(), Rejection> {
-        let was_promoted = self.takeovers().any(|it| matches!(it.lost, LostServers::Primary(..)));
+        let was_promoted = self.recovery.takeovers().any(|it| matches!(it.lost, LostServers::Primary(..)));
         if self.cluster.primary().is_some() || was_promoted || self.cluster.superseded_by().is_some() {
             return Ok(());
         }
@@ -34,21 +34,27 @@ impl State {
         self.check_may_reattach()?;
         self.cluster.identity.iter().try_for_each(|own| check_primary(primary, &own.datacenter, &own.id))?;
         let is_successor = is_successor && self.cluster.primary.is_some();
-        self.recovery.former_position =
-            Some(if is_successor { self.replica_position() } else { ReplicaPosition::default() });
+        self.recovery.former_position = Some(if is_successor {
+            self.recovery.replica_position(&self.federation)
+        } else {
+            ReplicaPosition::default()
+        });
         match self.cluster.primary.as_ref().and_then(|name| self.federation.datacenters.get(name)) {
             None if self.cluster.primary.is_none() => self.discard_primary_records(change)?,
             // This datacenter must fence its former primary if it is promoted later.
             Some(former) if is_successor && former.cluster != primary.cluster => {
-                self.remember_lost_servers(Arc::new(Takeover {
-                    lost: LostServers::Primary(former.name.clone(), former.cluster),
-                    addresses: former.wan_addresses.clone(),
-                    at: change.now,
-                    revision: change.revision(),
-                    roots: Default::default(),
-                    position: ReplicaPosition::default(),
-                    is_dismissed: false,
-                }));
+                self.recovery.remember_lost_servers(
+                    &self.cluster,
+                    Arc::new(Takeover {
+                        lost: LostServers::Primary(former.name.clone(), former.cluster),
+                        addresses: former.wan_addresses.clone(),
+                        at: change.now,
+                        revision: change.revision(),
+                        roots: Default::default(),
+                        position: ReplicaPosition::default(),
+                        is_dismissed: false,
+                    }),
+                );
             }
             _ => {}
         }
@@ -83,7 +89,7 @@ impl State {
             self.remove_datacenter(change, name)?;
         }
         self.roots.cancel_rotation(change, &self.cluster, &self.issuance);
-        self.retire_takeover();
+        self.recovery.retire_takeover(&self.cluster);
         (self.roots.last_rotation, self.roots.taken_back) = (None, None);
         (self.roots.requested_root, self.roots.rotation_period, self.roots.written_config) = (None, None, None);
         self.roots.outside_providers = Default::default();

@@ -63,7 +63,7 @@ impl State {
             change.add_tombstone(Tombstone { subject, until: NEVER });
         }
         self.recovery.has_handback_hold = self.cluster.supports(TAKEOVER_REPAIRS);
-        self.release_hold_if_synced(change);
+        self.recovery.release_hold_if_synced(change, &self.cluster, &self.federation);
         self.store_pending(change);
         self.advance_all_revisions(change);
         Ok(self)

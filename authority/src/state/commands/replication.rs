@@ -74,7 +74,7 @@ impl State {
 
         self.federation.advance_cursor(change, followed);
         if *table == Table::Tokens {
-            self.complete_reattachment();
+            self.recovery.complete_reattachment();
         }
         Ok(Outcome::Done)
     }
@@ -150,7 +150,7 @@ impl State {
 
         // The lost servers of a recovered secondary may have had issuers under roots that its backup lacks.
         let last_sync = self.federation.replication_progress(Table::Ca).heard_at;
-        if self.takeover().is_some_and(|takeover| last_sync < takeover.at) {
+        if self.recovery.takeover().is_some_and(|takeover| last_sync < takeover.at) {
             self.inherit_all_roots();
         }
     }

@@ -32,13 +32,13 @@ impl State {
         chunks: u64,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
-        self.check_fully_staged(restore, chunks)?;
+        self.recovery.check_fully_staged(restore, chunks)?;
         let is_written = self.restorable_tables().iter().any(|table| change.has_touched(table));
         let found = if is_written { change.revision() } else { self.restorable_revision() };
         check::unchanged("the data to restore", expected, found)?;
         // The changes are applied to copies, so that a rejected change discards the earlier ones.
         let (mut restored, mut restoring) = (self.clone(), change.clone());
-        let staged = restored.take_staged_restore();
+        let staged = restored.recovery.take_staged_restore();
         let changes = || staged.values().flat_map(|staged| &staged.chunk.changes);
         changes().for_each(|next| restored.access.release_name(next));
         changes().try_for_each(|next| restored.apply_restore_change(&mut restoring, next))?;

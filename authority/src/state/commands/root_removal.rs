@@ -88,7 +88,7 @@ impl State {
                     .into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
-        self.check_not_needed_by_handback(&root)?;
+        self.recovery.check_not_needed_by_handback(&self.roots, &root)?;
         let tainted_at = change.now;
         self.roots.put_tainted(
             change,
@@ -147,7 +147,7 @@ impl State {
             let (root, phase) = (root.made.id, root.phase.as_str().into());
             return Err(Rejection::WrongPhase { root, phase, reason: reason.into() });
         }
-        self.check_not_needed_by_handback(root)?;
+        self.recovery.check_not_needed_by_handback(&self.roots, root)?;
         if is_forced { Ok(()) } else { self.check_drained(root) }
     }
 }

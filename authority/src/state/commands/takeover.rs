@@ -26,7 +26,7 @@ impl State {
         addresses: Vec<String>,
         position: ReplicaPosition,
     ) {
-        self.record_takeover(change, lost, addresses, position);
+        self.recovery.record_takeover(change, &self.cluster, lost, addresses, position);
         self.inherit_all_roots();
 
         if self.cluster.primary().is_none() {
@@ -42,7 +42,7 @@ impl State {
 
     /// Records that the lost servers can sign under a root, and may have issued certificates under it.
     fn inherit_root(&mut self, id: &KeyId) {
-        self.add_root_of_lost_servers(id);
+        self.recovery.add_root_of_lost_servers(&self.roots, id);
         self.roots.mark_unlogged(&self.cluster, &self.issuance, id);
     }
 

@@ -48,7 +48,10 @@ impl State {
             }
             Withdrawn::JwtKey(id) => self.issuance.remove_jwt_keys(change, |key| key.public_key.id == *id),
             Withdrawn::Partner { trust_domain, came_at } => {
-                if self.federation.federated_bundle(trust_domain).is_some_and(|it| !self.was_added_again(it, *came_at))
+                if self
+                    .federation
+                    .federated_bundle(trust_domain)
+                    .is_some_and(|it| !self.recovery.was_added_again(it, *came_at))
                 {
                     self.federation.delete_federated_bundle(change, &self.cluster, trust_domain)?;
                 }

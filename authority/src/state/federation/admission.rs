@@ -14,7 +14,7 @@ use crate::{
     levels::PERMISSIONS,
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, ClusterState, State, check, one_time_tokens::shift_expiries},
+    state::{ApplyContext, ClusterState, RecoveryState, check, one_time_tokens::shift_expiries},
     time::Timestamp,
 };
 
@@ -22,6 +22,40 @@ impl FederationState {
     /// Returns the federation token whose secret has this digest.
     pub fn federation_token(&self, secret: &Digest) -> Option<&FederationToken> {
         self.federation_tokens.get(secret)
+    }
+
+    pub(in crate::state) fn create_federation_token(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        recovery: &RecoveryState,
+        token: &FederationToken,
+    ) -> Result<Outcome, Rejection> {
+        cluster.require_primary("a federation token")?;
+        if let Some(found) = self.federation_tokens.get(&token.secret) {
+            let is_duplicate = found.datacenter == token.datacenter && found.expires_at == token.expires_at;
+            return if is_duplicate {
+                Ok(Outcome::Done)
+            } else {
+                Err(Rejection::AlreadyExists { what: "a federation token with this secret".into() })
+            };
+        }
+        let unused = self.federation_tokens.values().filter(|token| token.consumed.is_none()).count();
+        check::has_capacity("unused federation tokens", unused, FEDERATION_TOKENS_MAX)?;
+        if token.expires_at <= change.now || token.expires_at > change.now.plus(FEDERATION_TOKEN_TTL_MAX) {
+            let days = FEDERATION_TOKEN_TTL_MAX.as_secs() / 86_400;
+            let reason = format!("the token must expire in the future, at most {days} days after {}", change.now);
+            return Err(check::invalid(format!("the federation token's expiration time {}", token.expires_at), reason));
+        }
+        if !recovery.awaits_handback(&token.datacenter) {
+            self.check_free_name(cluster, &token.datacenter)?;
+        }
+        self.evict_used_federation_token();
+        let mut token = token.clone();
+        (token.consumed, token.created) = (None, change.revision());
+        self.federation_tokens.insert(token.secret, token);
+        change.touch(WatchKey::FederationTokens);
+        Ok(Outcome::Done)
     }
 
     /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
@@ -139,39 +173,5 @@ impl FederationState {
         if shift_expiries(&mut self.federation_tokens, |token| &mut token.expires_at, jumped_to, gap) {
             change.touch(WatchKey::FederationTokens);
         }
-    }
-}
-
-impl State {
-    pub(in crate::state) fn create_federation_token(
-        &mut self,
-        change: &mut ApplyContext,
-        token: &FederationToken,
-    ) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("a federation token")?;
-        if let Some(found) = self.federation.federation_tokens.get(&token.secret) {
-            let is_duplicate = found.datacenter == token.datacenter && found.expires_at == token.expires_at;
-            return if is_duplicate {
-                Ok(Outcome::Done)
-            } else {
-                Err(Rejection::AlreadyExists { what: "a federation token with this secret".into() })
-            };
-        }
-        let unused = self.federation.federation_tokens.values().filter(|token| token.consumed.is_none()).count();
-        check::has_capacity("unused federation tokens", unused, FEDERATION_TOKENS_MAX)?;
-        if token.expires_at <= change.now || token.expires_at > change.now.plus(FEDERATION_TOKEN_TTL_MAX) {
-            let days = FEDERATION_TOKEN_TTL_MAX.as_secs() / 86_400;
-            let reason = format!("the token must expire in the future, at most {days} days after {}", change.now);
-            return Err(check::invalid(format!("the federation token's expiration time {}", token.expires_at), reason));
-        }
-        if !self.awaits_handback(&token.datacenter) {
-            self.federation.check_free_name(&self.cluster, &token.datacenter)?;
-        }
-        self.federation.evict_used_federation_token();
-        let mut token = token.clone();
-        (token.consumed, token.created) = (None, change.revision());
-        self.federation.federation_tokens.insert(token.secret, token);
-        change.touch(WatchKey::FederationTokens);
-        Ok(Outcome::Done)
     }
 }

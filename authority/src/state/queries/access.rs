@@ -31,6 +31,6 @@ impl State {
         };
         let is_bootstrapped =
             self.cluster.primary().is_none() && self.access.acl().bootstrapped() != Revision::default();
-        self.takeover().is_some() && is_bootstrapped && !self.access.acl().tokens().any(manages)
+        self.recovery.takeover().is_some() && is_bootstrapped && !self.access.acl().tokens().any(manages)
     }
 }

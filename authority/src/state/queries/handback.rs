@@ -20,7 +20,7 @@ impl State {
     /// Returns the parts that this secondary hands back, in the order in which the primary must merge them.
     pub fn handback(&self) -> Vec<HandbackPart> {
         let (Some(own), Some(cluster)) = (self.own_datacenter(), self.cluster.identity()) else { return Vec::new() };
-        let position = self.replica_position();
+        let position = self.recovery.replica_position(&self.federation);
         let controls = EmergencyControls {
             is_halted: self.cluster.is_primary_halted(),
             tainted: self.roots.tainted_roots().cloned().collect(),
@@ -85,9 +85,10 @@ impl State {
 
     /// Returns why this recovered datacenter serves no trust bundle and issues nothing yet, or `None` if it does.
     pub fn handback_hold(&self) -> Option<String> {
-        self.has_handback_hold().then(|| {
-            let names =
-                Vec::from_iter(self.cluster.primary().into_iter().chain(self.awaited_handbacks()).map(Name::as_str));
+        self.recovery.has_handback_hold().then(|| {
+            let names = Vec::from_iter(
+                self.cluster.primary().into_iter().chain(self.recovery.awaited_handbacks()).map(Name::as_str),
+            );
             format!(
                 "this datacenter was recovered from a backup, and waits for the revocations that {} may have. It \
                  serves no trust bundle and issues no certificates until then, for at most {} s",

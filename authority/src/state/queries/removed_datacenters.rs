@@ -44,7 +44,8 @@ impl State {
     pub(in crate::state) fn describe_removal(&self, name: &Name, cluster: Option<Uuid>) -> RemovedDatacenter {
         let issuers = Vec::from_iter(self.trusted_issuers().into_iter().filter(|issuer| issuer.datacenter == *name));
         // Before its handback, a datacenter may have issuers under inherited roots that this primary has no record of.
-        let inherited = self.roots_of_lost_servers().filter(|_| self.awaits_handback(name));
+        let inherited =
+            self.recovery.roots_of_lost_servers(&self.roots).filter(|_| self.recovery.awaits_handback(name));
         let inherited = inherited.map(|root| (root.made.id, root.made.not_after));
         let (roots, expiries): (_, Vec<Timestamp>) =
             issuers.iter().map(|issuer| (issuer.root, issuer.not_after)).chain(inherited).unzip();

@@ -2,36 +2,37 @@
 
 use std::sync::Arc;
 
+use super::RecoveryState;
 use crate::{
     federation::Table,
     id::Revision,
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, Root, RootPhase},
     spiffe::Name,
-    state::{ApplyContext, State},
+    state::{ApplyContext, ClusterState, FederationState, RevocationState, RootsState},
     takeover::{LostServers, ReplicaPosition, Takeover},
     tombstone::Lineage,
 };
 
-impl State {
+impl RecoveryState {
     /// Returns the secondaries that must hand back their records before they may replicate from this primary.
     pub fn awaited_handbacks(&self) -> impl Iterator<Item = &Name> {
-        self.recovery.awaited_handbacks.iter()
+        self.awaited_handbacks.iter()
     }
 
     pub fn awaits_handback(&self, datacenter: &Name) -> bool {
-        self.recovery.awaited_handbacks.contains(datacenter)
+        self.awaited_handbacks.contains(datacenter)
     }
 
     /// Returns whether this datacenter has switched to another primary and has not replicated its tokens yet.
     pub const fn is_reattaching(&self) -> bool {
-        self.recovery.former_position.is_some()
+        self.former_position.is_some()
     }
 
     /// Rejects revoking or tainting a retired root that a handback may need. The lost primary may have activated that
     /// root and revoked the active one, and no root would then be left to switch to.
-    pub(crate) fn check_not_needed_by_handback(&self, root: &Root) -> Result<(), Rejection> {
-        let is_inherited = self.roots_of_lost_servers().any(|root| root.phase == RootPhase::Active);
+    pub(crate) fn check_not_needed_by_handback(&self, roots: &RootsState, root: &Root) -> Result<(), Rejection> {
+        let is_inherited = self.roots_of_lost_servers(roots).any(|root| root.phase == RootPhase::Active);
         let Some(name) = self.awaited_handbacks().next().filter(|_| is_inherited) else { return Ok(()) };
         let reason = format!(
             "datacenter `{name}` has not connected since this datacenter took over, and may use this root; connect or \
@@ -41,34 +42,42 @@ impl State {
     }
 
     /// Returns this secondary's position in the primary's log, or in the previous primary's log during a reattachment.
-    pub(in crate::state) fn replica_position(&self) -> ReplicaPosition {
-        let revision = |table| self.federation.replication_progress(table).cursor.revision;
-        self.recovery
-            .former_position
-            .unwrap_or(ReplicaPosition { ca: revision(Table::Ca), tokens: revision(Table::Tokens) })
+    pub(in crate::state) fn replica_position(&self, federation: &FederationState) -> ReplicaPosition {
+        let revision = |table| federation.replication_progress(table).cursor.revision;
+        self.former_position.unwrap_or(ReplicaPosition { ca: revision(Table::Ca), tokens: revision(Table::Tokens) })
     }
 
     /// Returns the history of the secondary's copy at `position`. It is meaningful only for a recovered primary, whose
     /// records have revisions of the same log. Without a known recovery, the copy descends from every earlier revision.
-    pub(in crate::state) fn lineage_of_copy(&self, position: Revision) -> Lineage {
-        let is_recovered = self.recovery.takeover.as_ref().is_some_and(|it| matches!(it.lost, LostServers::Own(_)));
-        let cluster = self.cluster.identity().filter(|_| is_recovered).map(|own| own.id);
-        self.revocation.tombstones().lineage(cluster.unwrap_or_default(), position)
+    pub(in crate::state) fn lineage_of_copy(
+        &self,
+        cluster: &ClusterState,
+        revocation: &RevocationState,
+        position: Revision,
+    ) -> Lineage {
+        let is_recovered = self.takeover.as_ref().is_some_and(|it| matches!(it.lost, LostServers::Own(_)));
+        let identity = cluster.identity().filter(|_| is_recovered).map(|own| own.id);
+        revocation.tombstones().lineage(identity.unwrap_or_default(), position)
     }
 
     /// Ends the hold once every secondary has handed back its records, or this secondary has the primary's roots.
-    pub(in crate::state) fn release_hold_if_synced(&mut self, change: &mut ApplyContext) {
-        let is_waiting = |takeover: &Arc<Takeover>| match self.cluster.primary() {
-            Some(_) => self.federation.replication_progress(Table::Ca).heard_at < takeover.at,
-            None => !self.recovery.awaited_handbacks.is_empty() && matches!(takeover.lost, LostServers::Own(_)),
+    pub(in crate::state) fn release_hold_if_synced(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
+    ) {
+        let is_waiting = |takeover: &Arc<Takeover>| match cluster.primary() {
+            Some(_) => federation.replication_progress(Table::Ca).heard_at < takeover.at,
+            None => !self.awaited_handbacks.is_empty() && matches!(takeover.lost, LostServers::Own(_)),
         };
-        if self.recovery.has_handback_hold && !self.recovery.takeover.as_ref().is_some_and(is_waiting) {
+        if self.has_handback_hold && !self.takeover.as_ref().is_some_and(is_waiting) {
             self.end_handback_hold(change);
         }
     }
 
     pub(in crate::state) fn end_handback_hold(&mut self, change: &mut ApplyContext) -> Outcome {
-        if std::mem::take(&mut self.recovery.has_handback_hold) {
+        if std::mem::take(&mut self.has_handback_hold) {
             change.touch(WatchKey::Cluster);
             change.touch(WatchKey::Roots(Ca::Mesh));
         }
@@ -76,34 +85,34 @@ impl State {
     }
 
     pub(in crate::state) fn await_handback(&mut self, datacenter: &Name) {
-        self.recovery.awaited_handbacks.insert(datacenter.clone());
+        self.awaited_handbacks.insert(datacenter.clone());
     }
 
     pub(in crate::state) fn complete_handback(&mut self, change: &mut ApplyContext, datacenter: &Name) {
-        self.recovery.awaited_handbacks.remove(datacenter);
+        self.awaited_handbacks.remove(datacenter);
         change.touch(WatchKey::Datacenters);
     }
 
     /// Returns the revision of the takeover, if a secondary's tokens at `position` are no older than the inherited
     /// ones.
     pub(in crate::state) fn takeover_behind_tokens(&self, position: Revision) -> Option<Revision> {
-        let takeover = self.recovery.takeover.as_ref()?;
+        let takeover = self.takeover.as_ref()?;
         (position > Revision(0) && position >= takeover.position.tokens).then_some(takeover.revision)
     }
 
     /// Records that the primary has adopted the lost primary's CA table at `position`, so that it ignores older copies.
     pub(in crate::state) fn advance_ca_position(&mut self, position: Revision) {
-        if let Some(takeover) = &mut self.recovery.takeover {
+        if let Some(takeover) = &mut self.takeover {
             Arc::make_mut(takeover).position.ca = position;
         }
     }
 
     /// Forgets the position in the former primary's log, once the new primary's tokens arrive.
     pub(in crate::state) const fn complete_reattachment(&mut self) {
-        self.recovery.former_position = None;
+        self.former_position = None;
     }
 
     pub(in crate::state) const fn has_handback_hold(&self) -> bool {
-        self.recovery.has_handback_hold
+        self.has_handback_hold
     }
 }

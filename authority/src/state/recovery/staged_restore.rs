@@ -5,13 +5,14 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use uuid::Uuid;
 
+use super::RecoveryState;
 use crate::{
     outcome::{Outcome, Rejection},
     restore::{RESTORE_CHUNKS_MAX, RestoreChunk, STAGED_RESTORE_TTL, StagedChunk},
-    state::{ApplyContext, State, check},
+    state::{ApplyContext, check},
 };
 
-impl State {
+impl RecoveryState {
     /// Stages a chunk. The first chunk of a restore discards any other staged restore.
     pub(in crate::state) fn stage_restore(
         &mut self,
@@ -26,26 +27,21 @@ impl State {
             return Err(interrupted());
         }
         if staged == 0 {
-            self.recovery.staged_restore.clear();
+            self.staged_restore.clear();
         }
-        check::has_capacity("chunks in a restore", self.recovery.staged_restore.len(), RESTORE_CHUNKS_MAX)?;
-        self.recovery.staged_restore.insert(chunk.number, StagedChunk { chunk: chunk.clone(), staged_at: change.now });
+        check::has_capacity("chunks in a restore", self.staged_restore.len(), RESTORE_CHUNKS_MAX)?;
+        self.staged_restore.insert(chunk.number, StagedChunk { chunk: chunk.clone(), staged_at: change.now });
         Ok(Outcome::Done)
     }
 
     fn staged_chunks_of(&self, restore: Uuid) -> u64 {
-        let last = self.recovery.staged_restore.get_max().filter(|(_, staged)| staged.chunk.restore == restore);
+        let last = self.staged_restore.get_max().filter(|(_, staged)| staged.chunk.restore == restore);
         last.map_or(0, |(number, _)| number.saturating_add(1))
     }
 
     pub(in crate::state) fn expire_staged_restore(&mut self, change: &ApplyContext) {
-        if self
-            .recovery
-            .staged_restore
-            .get_max()
-            .is_some_and(|(_, last)| last.staged_at.plus(STAGED_RESTORE_TTL) < change.now)
-        {
-            self.recovery.staged_restore.clear();
+        if self.staged_restore.get_max().is_some_and(|(_, last)| last.staged_at.plus(STAGED_RESTORE_TTL) < change.now) {
+            self.staged_restore.clear();
         }
     }
 
@@ -54,7 +50,7 @@ impl State {
     }
 
     pub(in crate::state) fn take_staged_restore(&mut self) -> OrdMap<u64, StagedChunk> {
-        std::mem::take(&mut self.recovery.staged_restore)
+        std::mem::take(&mut self.staged_restore)
     }
 }
 

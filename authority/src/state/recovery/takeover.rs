@@ -2,42 +2,43 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use super::RecoveryState;
 use crate::{
     id::KeyId,
     levels::TAKEOVER_REPAIRS,
     outcome::{Outcome, WatchKey},
     root::Root,
-    state::{ApplyContext, State},
+    state::{ApplyContext, ClusterState, FederationState, RootsState},
     takeover::{FORMER_TAKEOVERS_MAX, LostServers, ReplicaPosition, Takeover},
     time::Timestamp,
     trust::FederatedBundle,
 };
 
-impl State {
+impl RecoveryState {
     pub const fn takeover(&self) -> Option<&Arc<Takeover>> {
-        self.recovery.takeover.as_ref()
+        self.takeover.as_ref()
     }
 
     /// Returns the current takeover and the remembered earlier ones.
     pub fn takeovers(&self) -> impl Iterator<Item = &Arc<Takeover>> {
-        self.recovery.takeover.iter().chain(self.recovery.former_takeovers.iter())
+        self.takeover.iter().chain(self.former_takeovers.iter())
     }
 
     /// Returns the roots in the trust bundle under which the lost servers of a takeover can sign.
-    pub fn roots_of_lost_servers(&self) -> impl Iterator<Item = &Arc<Root>> {
-        self.recovery.takeover.iter().flat_map(|takeover| &takeover.roots).filter_map(|id| self.roots.mesh().find(id))
+    pub fn roots_of_lost_servers<'a>(&'a self, roots: &'a RootsState) -> impl Iterator<Item = &'a Arc<Root>> {
+        self.takeover.iter().flat_map(|takeover| &takeover.roots).filter_map(|id| roots.mesh().find(id))
     }
 
     /// Ends the current takeover, and remembers its lost servers.
-    pub(in crate::state) fn retire_takeover(&mut self) {
-        if let Some(takeover) = self.recovery.takeover.take() {
-            self.remember_lost_servers(takeover);
+    pub(in crate::state) fn retire_takeover(&mut self, cluster: &ClusterState) {
+        if let Some(takeover) = self.takeover.take() {
+            self.remember_lost_servers(cluster, takeover);
         }
     }
 
-    pub(in crate::state) fn remember_lost_servers(&mut self, takeover: Arc<Takeover>) {
-        if self.cluster.supports(TAKEOVER_REPAIRS) {
-            let all = Arc::make_mut(&mut self.recovery.former_takeovers);
+    pub(in crate::state) fn remember_lost_servers(&mut self, cluster: &ClusterState, takeover: Arc<Takeover>) {
+        if cluster.supports(TAKEOVER_REPAIRS) {
+            let all = Arc::make_mut(&mut self.former_takeovers);
             all.retain(|earlier| earlier.lost != takeover.lost);
             all.insert(0, takeover);
             all.truncate(FORMER_TAKEOVERS_MAX);
@@ -45,7 +46,7 @@ impl State {
     }
 
     pub(in crate::state) fn dismiss_lost_servers(&mut self, change: &mut ApplyContext) -> Outcome {
-        for takeover in self.recovery.takeover.iter_mut().chain(Arc::make_mut(&mut self.recovery.former_takeovers)) {
+        for takeover in self.takeover.iter_mut().chain(Arc::make_mut(&mut self.former_takeovers)) {
             Arc::make_mut(takeover).is_dismissed = true;
             change.touch(WatchKey::Cluster);
         }
@@ -54,18 +55,19 @@ impl State {
 
     /// Ends the takeover once the lost servers cannot sign under a trusted root, and every secondary has handed back
     /// its records.
-    pub(in crate::state) fn expire_takeover(&mut self, change: &mut ApplyContext) {
-        if let Some(position) =
-            self.recovery.former_takeovers.iter().position(|it| self.federation.has_rejoined(&it.lost))
-        {
-            Arc::make_mut(&mut self.recovery.former_takeovers).remove(position);
+    pub(in crate::state) fn expire_takeover(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        roots: &RootsState,
+    ) {
+        if let Some(position) = self.former_takeovers.iter().position(|it| federation.has_rejoined(&it.lost)) {
+            Arc::make_mut(&mut self.former_takeovers).remove(position);
         }
-        let Some(takeover) = self.recovery.takeover.as_ref().filter(|_| self.recovery.awaited_handbacks.is_empty())
-        else {
-            return;
-        };
-        if takeover.is_dismissed || self.roots_of_lost_servers().next().is_none() {
-            self.retire_takeover();
+        let Some(takeover) = self.takeover.as_ref().filter(|_| self.awaited_handbacks.is_empty()) else { return };
+        if takeover.is_dismissed || self.roots_of_lost_servers(roots).next().is_none() {
+            self.retire_takeover(cluster);
             change.touch(WatchKey::Cluster);
         }
     }
@@ -73,7 +75,7 @@ impl State {
     /// Returns whether an operator has added `bundle` after the deletion of the version from `deleted`. A version from
     /// after the takeover is no evidence of that, because the leader refreshes bundles automatically.
     pub(in crate::state) fn was_added_again(&self, bundle: &FederatedBundle, deleted: Timestamp) -> bool {
-        self.recovery.takeover.as_ref().is_some_and(|takeover| {
+        self.takeover.as_ref().is_some_and(|takeover| {
             bundle.created > takeover.revision || (deleted < bundle.came_at && bundle.came_at < takeover.at)
         })
     }
@@ -82,13 +84,14 @@ impl State {
     pub(in crate::state) fn record_takeover(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
         lost: LostServers,
         addresses: Vec<String>,
         position: ReplicaPosition,
     ) {
-        self.retire_takeover();
+        self.retire_takeover(cluster);
 
-        self.recovery.takeover = Some(Arc::new(Takeover {
+        self.takeover = Some(Arc::new(Takeover {
             lost,
             addresses,
             at: change.now,
@@ -101,10 +104,10 @@ impl State {
     }
 
     /// Adds a root to the current takeover, and removes the roots that have left the trust bundle.
-    pub(in crate::state) fn add_root_of_lost_servers(&mut self, id: &KeyId) {
-        let inherited = self.roots_of_lost_servers().map(|root| root.made.id).chain([*id]).collect();
+    pub(in crate::state) fn add_root_of_lost_servers(&mut self, roots: &RootsState, id: &KeyId) {
+        let inherited = self.roots_of_lost_servers(roots).map(|root| root.made.id).chain([*id]).collect();
 
-        if let Some(takeover) = &mut self.recovery.takeover {
+        if let Some(takeover) = &mut self.takeover {
             Arc::make_mut(takeover).roots = inherited;
         }
     }

@@ -78,8 +78,8 @@ impl Recorder {
         let applied = site.perform(&step.operation);
         let after = &site.state;
 
-        let is_takeover =
-            before.cluster().primary() != after.cluster().primary() || before.takeover() != after.takeover();
+        let is_takeover = before.cluster().primary() != after.cluster().primary()
+            || before.recovery().takeover() != after.recovery().takeover();
         let is_long_jump = after.now().since(before.now()) > HOUR;
         if (is_takeover && !allows_takeover) || is_long_jump || encode(&step).bytes.len() > STEP_BYTES_MAX {
             return;

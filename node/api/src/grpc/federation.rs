@@ -93,11 +93,11 @@ impl FederationService {
         }
         let own =
             state.own_datacenter().ok_or_else(|| Status::unavailable("this datacenter is not initialized yet"))?;
-        let former_primary_cluster_id = match state.takeover().map(|takeover| &takeover.lost) {
+        let former_primary_cluster_id = match state.recovery().takeover().map(|takeover| &takeover.lost) {
             Some(LostServers::Primary(_, cluster)) => uuid_to_wire(*cluster),
             _ => Default::default(),
         };
-        let superseded = state.takeovers().filter_map(|takeover| match takeover.lost {
+        let superseded = state.recovery().takeovers().filter_map(|takeover| match takeover.lost {
             LostServers::Primary(_, cluster) => Some(uuid_to_wire(cluster)),
             LostServers::Own(_) => None,
         });

@@ -70,13 +70,13 @@ impl Reports {
             request.into_inner(),
             context.replica.cluster_time(),
         );
-        let awaits_handback = applied.state.awaits_handback(&peer.datacenter);
+        let awaits_handback = applied.state.recovery().awaits_handback(&peer.datacenter);
         Ok(Response::new(DatacenterReport { awaits_handback, ..datacenter_report(context, &applied.state) }))
     }
 
     async fn hand_back(&self, request: Request<HandbackRequest>) -> Result<Response<HandbackResponse>, Status> {
         let peer = peer(&request)?;
-        if !self.context.replica.state().state.awaits_handback(&peer.datacenter) {
+        if !self.context.replica.state().state.recovery().awaits_handback(&peer.datacenter) {
             return Err(Status::failed_precondition("the primary has not requested a handback from this datacenter"));
         }
         let part = stored::decode(Kind::Handback, &request.into_inner().part);

@@ -129,7 +129,7 @@ impl Writer {
                 *lock(&self.health.deleted) = self.stored(DELETED);
                 self.has_archive = state.cluster().supports(AUDIT_ACTORS);
                 let (complete, time): (u64, _) = (self.stored(CHECKPOINT), state.now());
-                let recovery = state.takeover().filter(|it| matches!(it.lost, LostServers::Own(_)));
+                let recovery = state.recovery().takeover().filter(|it| matches!(it.lost, LostServers::Own(_)));
                 if let Some(recovery) = recovery.filter(|it| complete < it.revision.0) {
                     let cause = "an operator recovered this datacenter from a backup, and all later changes are lost";
                     self.handle(Job::Recovered(cause, recovery.at));

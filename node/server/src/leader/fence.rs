@@ -94,7 +94,7 @@ impl Task for SecondPrimaryTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            if observed.state.awaited_handbacks().next().is_none() {
+            if observed.state.recovery().awaited_handbacks().next().is_none() {
                 lock(&self.0.reports().other_primaries).clear();
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }

@@ -256,7 +256,8 @@ pub fn agent_files_problems(context: &ServerContext, state: &State) -> Vec<Strin
 
 fn second_primary_problem(context: &ServerContext) -> Option<String> {
     let state = &context.replica.state().state;
-    let name = lock(&context.reports().other_primaries).iter().find(|name| state.awaits_handback(name)).cloned()?;
+    let name =
+        lock(&context.reports().other_primaries).iter().find(|name| state.recovery().awaits_handback(name)).cloned()?;
     context.replica.status().leadership.is_ready_leader().then(|| {
         format!(
             "a query found that datacenter `{name}` was promoted too, so neither datacenter receives the other's \

@@ -68,7 +68,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
 
 /// Describes the promotion of this datacenter, or returns `None` if it was not promoted.
 fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse> {
-    let latest = state.takeovers().next().filter(|_| state.cluster().primary().is_none())?;
+    let latest = state.recovery().takeovers().next().filter(|_| state.cluster().primary().is_none())?;
     let LostServers::Primary(former_primary, cluster) = &latest.lost else { return None };
     let root = &state.roots().mesh().active()?.made;
     Some(PromotionResponse {
@@ -82,14 +82,14 @@ fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse
         root_id: root.id.to_string(),
         has_root_key: !root.is_key_lost(),
         rotation: state.roots().rotation().map(|rotation| rotation.id.0),
-        reattach: state.awaited_handbacks().map(Name::to_string).collect(),
+        reattach: state.recovery().awaited_handbacks().map(Name::to_string).collect(),
     })
 }
 
 /// `DELETE /v1/carrack/lost-servers`
 pub(crate) async fn dismiss(request: RequestContext) -> Reply<bool> {
     let view = request.committed_view().await?;
-    if view.state().takeovers().next().is_some() {
+    if view.state().recovery().takeovers().next().is_some() {
         request.propose(Command::DismissLostServers).await?;
         let accessor = view.caller.accessor().map(log::display);
         log::warn!(accessor, "an operator confirmed that the lost servers cannot return");

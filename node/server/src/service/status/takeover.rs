@@ -10,10 +10,10 @@ use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 
 /// Returns the problems that remain after a recovery or a promotion.
 pub(super) fn problems(state: &State) -> Vec<Problem> {
-    let takeover = state.takeover();
+    let takeover = state.recovery().takeover();
     let lost_servers = takeover.filter(|it| !it.is_dismissed).and_then(|it| lost_servers_problem(state, it));
     let was_promoted = takeover.is_some_and(|it| matches!(it.lost, LostServers::Primary(..)));
-    let awaited = state.awaited_handbacks().map(|name| {
+    let awaited = state.recovery().awaited_handbacks().map(|name| {
         let next = if was_promoted {
             format!(
                 "Run `carrack federation token --datacenter {name}` here, and restart one server of `{name}` with \
@@ -62,7 +62,8 @@ pub(super) fn missing_agents_problem(state: &State) -> Option<String> {
 }
 
 fn lost_servers_problem(state: &State, takeover: &Takeover) -> Option<String> {
-    let roots = Vec::from_iter(state.roots_of_lost_servers().map(|root| root.made.id.to_string()));
+    let roots =
+        Vec::from_iter(state.recovery().roots_of_lost_servers(state.roots()).map(|root| root.made.id.to_string()));
     let servers = match &takeover.lost {
         LostServers::Own(_) => "a server from before this datacenter's recovery".to_owned(),
         LostServers::Primary(name, _) => format!("a server of the former primary `{name}`"),

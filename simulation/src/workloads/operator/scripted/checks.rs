@@ -44,7 +44,7 @@ impl ScriptedOperator {
         let members = self.shared.members(datacenter);
         let running = |_: &_| members[0].context().ok_or("the recovered server is not running".into());
         let state = self.wait(COMPLETES, running).await?.replica.state().state.clone();
-        let revision = state.takeover().map_or(state.index(), |takeover| takeover.revision.0);
+        let revision = state.recovery().takeover().map_or(state.index(), |takeover| takeover.revision.0);
         if revision <= lost.index()
             || state.cluster().members().any(|member| member.node < lost.cluster().own_servers().next)
         {
@@ -99,7 +99,7 @@ impl ScriptedOperator {
     pub(super) async fn check_peers_have_left(&self, fenced: &[Arc<Server>]) -> Outcome {
         let have_left = |shared: &RunContext| {
             for server in fenced {
-                if let Some(name) = state_of(shared, server.datacenter)?.awaited_handbacks().next() {
+                if let Some(name) = state_of(shared, server.datacenter)?.recovery().awaited_handbacks().next() {
                     return Err(format!("{name} has not moved to the recovered server"));
                 }
                 let mut connections = shared.agents.values().filter_map(|agent| agent.connection());

@@ -211,8 +211,8 @@ impl ScriptedOperator {
         sleep(Duration::from_secs(1)).await;
         let is_attached = |shared: &_| {
             let state = state_of(shared, datacenter)?;
-            let is_attached =
-                state.cluster().primary().is_some_and(|it| it.as_str() == primary) && !state.is_reattaching();
+            let is_attached = state.cluster().primary().is_some_and(|it| it.as_str() == primary)
+                && !state.recovery().is_reattaching();
             let has_root = state.roots().mesh().active().is_some();
             (is_attached && has_root).then_some(()).ok_or(format!("{name} has not reattached to {primary}"))
         };
