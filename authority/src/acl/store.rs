@@ -1,5 +1,7 @@
 //! Indexed storage for the ACL tokens, policies and roles of a datacenter.
 
+mod lifecycle;
+
 use std::{ops::Bound, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};

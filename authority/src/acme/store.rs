@@ -1,5 +1,7 @@
 //! Indexed storage for the ACME records, with the usage of each credential.
 
+mod lifecycle;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};

@@ -14,6 +14,7 @@ mod acme;
 mod annotations;
 mod authorization;
 mod intentions;
+mod lifecycle;
 mod login_extensions;
 mod logins;
 mod migration;

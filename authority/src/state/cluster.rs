@@ -15,6 +15,7 @@ pub(super) mod identity;
 mod join_secrets;
 mod join_tokens;
 mod levels;
+mod lifecycle;
 pub(super) mod members;
 mod one_time_tokens;
 mod readers;

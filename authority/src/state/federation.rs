@@ -11,6 +11,7 @@
 mod admission;
 pub(super) mod bundles;
 pub(super) mod datacenters;
+mod lifecycle;
 mod progress;
 mod replication;
 

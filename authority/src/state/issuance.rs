@@ -14,6 +14,7 @@
 mod issuers;
 pub(super) mod jwt_keys;
 pub(super) mod leaves;
+mod lifecycle;
 mod remote_issuers;
 mod service_names;
 mod usage;

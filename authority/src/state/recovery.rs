@@ -9,6 +9,7 @@
 //! - At most one restore is staged, and its chunks have no gap.
 
 mod handback;
+mod lifecycle;
 mod staged_restore;
 mod takeover;
 

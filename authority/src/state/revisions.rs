@@ -163,4 +163,13 @@ impl Revisions {
             }
         }
     }
+
+    /// Marks every table as changed after a recovery, because clients may have seen later revisions than the backup
+    /// has.
+    pub(super) fn advance_all(&mut self, change: &mut ApplyContext) {
+        let tables = self.modified.keys().filter(|key| !matches!(key, WatchKey::FeatureLevel(_)));
+        change.touched.extend(tables);
+
+        self.modified.extend(change.touched.iter().map(|key| (*key, change.revision())));
+    }
 }

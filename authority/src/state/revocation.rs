@@ -14,6 +14,7 @@ pub(super) mod crl_subscribers;
 mod crls;
 mod issuers;
 mod leaves;
+mod lifecycle;
 pub(super) mod removed_datacenters;
 mod tombstones;
 

@@ -18,6 +18,7 @@ mod configuration;
 mod cross_signatures;
 mod fences;
 mod inherited;
+mod lifecycle;
 mod meshes;
 mod partners;
 mod progress;

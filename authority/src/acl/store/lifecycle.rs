@@ -1,0 +1,33 @@
+//! What a recovery, a promotion, a reattachment, the removal of a datacenter and the deletion of a namespace do to each
+//! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
+
+use super::Acl;
+
+impl Acl {
+    pub(crate) fn on_recover(&mut self) {
+        let Self {
+            acme,
+            // Everything continues from the backup. The tombstones in handbacks then delete the withdrawn tokens.
+            tokens: _,
+            policies: _,
+            roles: _,
+            bootstrapped: _,
+            login_subjects: _,
+            recorded_logins: _,
+            due_logins: _,
+            annotations: _,
+            // The recovering server reseals this key.
+            secret_key: _,
+            // Indexes.
+            by_secret: _,
+            by_end: _,
+            logins: _,
+            by_role: _,
+            by_name: _,
+            roles_by_name: _,
+            namespaces: _,
+        } = self;
+
+        acme.on_recover();
+    }
+}

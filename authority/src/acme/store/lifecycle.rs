@@ -1,0 +1,27 @@
+//! What a recovery, a promotion, a reattachment, the removal of a datacenter and the deletion of a namespace do to each
+//! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
+
+use super::Acme;
+
+impl Acme {
+    pub(crate) fn on_recover(&mut self) {
+        let Self {
+            // The recovering server reseals this key.
+            key: _,
+            // Clients keep their accounts, and a revocation is never undone.
+            credentials: _,
+            deleted_credentials: _,
+            accounts: _,
+            orders: _,
+            revocations: _,
+            // Indexes.
+            accounts_by_key: _,
+            accounts_by_credential: _,
+            orders_by_account: _,
+            orders_by_expiry: _,
+            compromised_keys: _,
+            usage: _,
+            total: _,
+        } = self;
+    }
+}

@@ -1,0 +1,24 @@
+//! What a recovery, a promotion, a reattachment, the removal of a datacenter and the deletion of a namespace do to each
+//! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
+
+use super::AccessState;
+use crate::login::Logins;
+
+impl AccessState {
+    pub(in crate::state) fn on_recover(&mut self) {
+        let Self {
+            acl,
+            // Permissions continue from the backup.
+            logins: Logins { methods: _, rules: _, pod_bundles: _ },
+            hidden_tokens: _,
+            intentions: _,
+            source_orders: _,
+            // These describe workloads and Consul, not the lost servers.
+            flows: _,
+            migration: _,
+            imported: _,
+        } = self;
+
+        acl.on_recover();
+    }
+}

@@ -1,0 +1,51 @@
+//! What a recovery, a promotion, a reattachment, the removal of a datacenter and the deletion of a namespace do to each
+//! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
+
+use std::sync::Arc;
+
+use super::ClusterState;
+use crate::{member::Member, state::ApplyContext};
+
+impl ClusterState {
+    /// Adds the recovered server, after the lost servers have been removed.
+    pub(in crate::state) fn on_recover(&mut self, change: &ApplyContext, member: &Member) {
+        let Self {
+            next_node,
+            members,
+            join_tokens,
+            join_token_makers,
+            agent_tokens,
+            agent_keys,
+            proven_nodes,
+            // The datacenter keeps its identity and role, and cluster time continues from the backup.
+            identity: _,
+            primary: _,
+            superseded_by: _,
+            is_primary_halted: _,
+            now: _,
+            clock: _,
+            // Removing the lost servers has updated these.
+            removed: _,
+            removed_by: _,
+            admitted_by: _,
+            // New servers can join with the same secret.
+            join_secrets: _,
+            // The agents and the other datacenters still exist.
+            agents: _,
+            readers: _,
+            // The next scan detects that the tokens have changed.
+            scanned_agent_tokens: _,
+        } = self;
+
+        let revision = change.revision();
+        let member = Member { created: revision, modified: revision, admitted_at: change.now, ..member.clone() };
+        *next_node = member.node.0 + 1;
+        members.insert(member.node, Arc::new(member));
+
+        // One-time tokens may have been used since the backup.
+        join_tokens.clear();
+        join_token_makers.clear();
+        agent_tokens.clear();
+        *proven_nodes = proven_nodes.clone().into_iter().filter(|(key, _)| agent_keys.contains_key(key)).collect();
+    }
+}

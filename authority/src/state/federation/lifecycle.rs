@@ -1,0 +1,21 @@
+//! What a recovery, a promotion, a reattachment, the removal of a datacenter and the deletion of a namespace do to each
+//! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
+
+use super::FederationState;
+
+impl FederationState {
+    pub(in crate::state) fn on_recover(&mut self) {
+        let Self {
+            federation_tokens,
+            // The other datacenters and trust domains still exist.
+            datacenters: _,
+            servers_of: _,
+            federated_bundles: _,
+            // Replication resumes from the backup.
+            followed: _,
+        } = self;
+
+        // These may have been used since the backup.
+        federation_tokens.clear();
+    }
+}

@@ -1,0 +1,19 @@
+//! What a recovery, a promotion, a reattachment, the removal of a datacenter and the deletion of a namespace do to each
+//! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
+
+use super::IssuanceState;
+
+impl IssuanceState {
+    pub(in crate::state) fn on_recover(&mut self) {
+        let Self {
+            // Removing the lost servers has retired their keys.
+            issuers: _,
+            issuer_requests: _,
+            jwt_keys: _,
+            // These certificates and names are still valid.
+            remote_issuers: _,
+            issuances: _,
+            named_services: _,
+        } = self;
+    }
+}

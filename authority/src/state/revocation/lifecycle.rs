@@ -1,0 +1,23 @@
+//! What a recovery, a promotion, a reattachment, the removal of a datacenter and the deletion of a namespace do to each
+//! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
+
+use super::RevocationState;
+use crate::crl::Crls;
+
+impl RevocationState {
+    pub(in crate::state) fn on_recover(&mut self) {
+        let Self {
+            // A recovery undoes no withdrawal. Handbacks or the primary supply the later ones.
+            revocations: _,
+            unforwarded_revocations: _,
+            revoked_issuers: _,
+            replicated_issuers: _,
+            revoked_servers: _,
+            removed_datacenters: _,
+            compromised: _,
+            tombstones: _,
+            // The subscribers still enforce the CRLs.
+            crls: Crls { by_signer: _, reports: _, subscribers: _, delivery: _ },
+        } = self;
+    }
+}
