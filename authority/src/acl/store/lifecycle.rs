@@ -2,6 +2,7 @@
 //! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
 
 use super::Acl;
+use crate::id::Revision;
 
 impl Acl {
     pub(crate) fn on_recover(&mut self) {
@@ -29,5 +30,35 @@ impl Acl {
         } = self;
 
         acme.on_recover();
+    }
+
+    pub(crate) fn on_promote(&mut self, revision: Revision) {
+        let Self {
+            bootstrapped,
+            acme,
+            // The replicas become the originals.
+            tokens: _,
+            policies: _,
+            roles: _,
+            // Each datacenter has its own.
+            login_subjects: _,
+            recorded_logins: _,
+            due_logins: _,
+            annotations: _,
+            secret_key: _,
+            // Indexes.
+            by_secret: _,
+            by_end: _,
+            logins: _,
+            by_role: _,
+            by_name: _,
+            roles_by_name: _,
+            namespaces: _,
+        } = self;
+
+        // The former primary has bootstrapped the ACLs. Another bootstrap would give any local user a management token.
+        *bootstrapped = revision;
+
+        acme.on_federation_change();
     }
 }

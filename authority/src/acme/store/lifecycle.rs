@@ -24,4 +24,25 @@ impl Acme {
             total: _,
         } = self;
     }
+
+    /// Handles a promotion, a reattachment or the removal of another datacenter.
+    pub(crate) fn on_federation_change(&mut self) {
+        let Self {
+            // ACME credentials are local tokens, so no record involves another datacenter.
+            key: _,
+            credentials: _,
+            deleted_credentials: _,
+            accounts: _,
+            orders: _,
+            revocations: _,
+            // Indexes.
+            accounts_by_key: _,
+            accounts_by_credential: _,
+            orders_by_account: _,
+            orders_by_expiry: _,
+            compromised_keys: _,
+            usage: _,
+            total: _,
+        } = self;
+    }
 }

@@ -2,7 +2,7 @@
 //! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
 
 use super::AccessState;
-use crate::login::Logins;
+use crate::{login::Logins, state::ApplyContext};
 
 impl AccessState {
     pub(in crate::state) fn on_recover(&mut self) {
@@ -20,5 +20,25 @@ impl AccessState {
         } = self;
 
         acl.on_recover();
+    }
+
+    pub(in crate::state) fn on_promote(&mut self, change: &ApplyContext) {
+        let Self {
+            acl,
+            hidden_tokens,
+            // The replicas become the originals.
+            intentions: _,
+            // Each datacenter has its own.
+            logins: Logins { methods: _, rules: _, pod_bundles: _ },
+            source_orders: _,
+            flows: _,
+            migration: _,
+            imported: _,
+        } = self;
+
+        acl.on_promote(change.revision());
+
+        // The local tokens that shadow these keep their IDs and secrets.
+        hidden_tokens.clear();
     }
 }

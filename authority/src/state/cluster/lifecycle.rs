@@ -48,4 +48,38 @@ impl ClusterState {
         agent_tokens.clear();
         *proven_nodes = proven_nodes.clone().into_iter().filter(|(key, _)| agent_keys.contains_key(key)).collect();
     }
+
+    pub(in crate::state) fn on_promote(&mut self, change: &mut ApplyContext) {
+        let Self {
+            primary,
+            is_primary_halted,
+            // Only a primary can be superseded.
+            superseded_by: _,
+            // The datacenter keeps its identity, time, servers and agents.
+            identity: _,
+            now: _,
+            clock: _,
+            next_node: _,
+            members: _,
+            removed: _,
+            removed_by: _,
+            join_tokens: _,
+            join_token_makers: _,
+            admitted_by: _,
+            join_secrets: _,
+            agents: _,
+            agent_keys: _,
+            proven_nodes: _,
+            agent_tokens: _,
+            scanned_agent_tokens: _,
+            readers: _,
+        } = self;
+
+        *primary = None;
+
+        // A halt of all datacenters continues under the new primary.
+        if std::mem::take(is_primary_halted) {
+            self.set_halt(change, true);
+        }
+    }
 }

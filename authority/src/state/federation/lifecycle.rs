@@ -18,4 +18,18 @@ impl FederationState {
         // These may have been used since the backup.
         federation_tokens.clear();
     }
+
+    pub(in crate::state) fn on_promote(&mut self) {
+        let Self {
+            followed,
+            // The replicas become the originals. The promotion then removes the former primary.
+            datacenters: _,
+            servers_of: _,
+            federated_bundles: _,
+            // A secondary has none.
+            federation_tokens: _,
+        } = self;
+
+        followed.clear();
+    }
 }

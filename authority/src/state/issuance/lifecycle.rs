@@ -16,4 +16,18 @@ impl IssuanceState {
             named_services: _,
         } = self;
     }
+
+    pub(in crate::state) fn on_promote(&mut self) {
+        let Self {
+            // The datacenter continues to issue with its own keys.
+            issuers: _,
+            issuer_requests: _,
+            issuances: _,
+            // The secondaries hand back their issuers.
+            remote_issuers: _,
+            // The replicas become the originals.
+            named_services: _,
+            jwt_keys: _,
+        } = self;
+    }
 }

@@ -33,4 +33,21 @@ impl RecoveryState {
             }
         }
     }
+
+    pub(in crate::state) fn on_promote(&mut self, federation: &FederationState) {
+        let Self {
+            awaited_handbacks,
+            former_position,
+            // The new takeover replaces the current one, and remembers its lost servers.
+            takeover: _,
+            former_takeovers: _,
+            // The hold of an earlier recovery is released at the end of this log entry.
+            has_handback_hold: _,
+            // A restore is validated when it is committed.
+            staged_restore: _,
+        } = self;
+
+        *former_position = None;
+        *awaited_handbacks = federation.datacenter_names().cloned().collect();
+    }
 }

@@ -1,6 +1,8 @@
 //! What a recovery, a promotion, a reattachment, the removal of a datacenter and the deletion of a namespace do to each
 //! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
 
+use std::sync::Arc;
+
 use super::RevocationState;
 use crate::crl::Crls;
 
@@ -19,5 +21,27 @@ impl RevocationState {
             // The subscribers still enforce the CRLs.
             crls: Crls { by_signer: _, reports: _, subscribers: _, delivery: _ },
         } = self;
+    }
+
+    pub(in crate::state) fn on_promote(&mut self) {
+        let Self {
+            unforwarded_revocations,
+            replicated_issuers,
+            // The exchange of CRLs continues with this datacenter as its relay.
+            crls: Crls { by_signer: _, reports: _, subscribers: _, delivery: _ },
+            // A promotion undoes no withdrawal.
+            revocations: _,
+            revoked_issuers: _,
+            revoked_servers: _,
+            removed_datacenters: _,
+            compromised: _,
+            tombstones: _,
+        } = self;
+
+        // The other secondaries receive this datacenter's revocations in the full sync that follows.
+        *unforwarded_revocations = Arc::default();
+
+        // A primary shares only the issuers that it has recorded.
+        *replicated_issuers = Arc::default();
     }
 }

@@ -3,8 +3,9 @@
 
 use super::RootsState;
 use crate::{
-    id::Digest,
-    root::{Ca, NewRoot, Root, RootPhase},
+    exposure::RootWarning,
+    id::{Digest, KeyId},
+    root::{BUILTIN, Ca, NewRoot, Root, RootPhase, SealedKey},
     state::{ApplyContext, ClusterState},
 };
 
@@ -61,5 +62,66 @@ impl RootsState {
         server.activation += 1;
         let root = Root { activation: server.activation, ..change.new_root(server_root, RootPhase::Active) };
         self.put_root(change, cluster, Ca::Server, root);
+    }
+
+    /// Retires the prepared roots, and marks every root's key as lost, except for `root_key`.
+    pub(in crate::state) fn on_promote(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        root_key: Option<&(KeyId, SealedKey)>,
+    ) {
+        let Self {
+            mesh,
+            // The promotion has already applied this activation.
+            pending_activation: _,
+            // The replicas become the originals.
+            config: _,
+            tainted: _,
+            banned_root_keys: _,
+            cross_signatures: _,
+            root_warnings: _,
+            // The takeover updates these for each root that it inherits.
+            fences: _,
+            unlogged_roots: _,
+            // Only the former primary had these.
+            written_config: _,
+            outside_providers: _,
+            requested_root: _,
+            rotation: _,
+            last_rotation: _,
+            taken_back: _,
+            rotation_period: _,
+            standings: _,
+            proxy_reports: _,
+            // These describe this datacenter.
+            server: _,
+            former_server_roots: _,
+            succession_key: _,
+            acknowledgements: _,
+            mesh_trust: _,
+            partner_polling: _,
+            bundle_version: _,
+        } = self;
+
+        let bundle = mesh.bundle();
+
+        // Only the former primary knew the issuers under the roots that have been pruned.
+        for id in self.trusted_roots(cluster) {
+            if self.mesh.find(&id).is_none() {
+                self.warn_signers_of(cluster, &id, RootWarning::IncompleteHistory);
+            }
+        }
+
+        for root in bundle {
+            let material = match root_key.filter(|(id, _)| *id == root.made.id) {
+                Some((_, sealed)) => {
+                    NewRoot { provider: BUILTIN.into(), sealed_key: Some(sealed.clone()), ..root.made.clone() }
+                }
+                None => root.made.without_key(),
+            };
+            let phase = if root.phase == RootPhase::Active { RootPhase::Active } else { RootPhase::Retired };
+            self.put_root(change, cluster, Ca::Mesh, Root { made: material, phase, ..Root::clone(&root) });
+        }
     }
 }
