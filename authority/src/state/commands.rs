@@ -15,7 +15,7 @@ mod issuance;
 mod members;
 mod namespace_deletion;
 mod promotion;
-mod reattachment;
+pub(super) mod reattachment;
 mod recovery;
 mod replication;
 mod restore;

@@ -61,4 +61,32 @@ impl Acl {
 
         acme.on_federation_change();
     }
+
+    pub(crate) fn on_reattach(&mut self) {
+        let Self {
+            acme,
+            // The full resync replaces these, except for the local tokens.
+            tokens: _,
+            policies: _,
+            roles: _,
+            // These are deleted with their objects.
+            login_subjects: _,
+            recorded_logins: _,
+            due_logins: _,
+            annotations: _,
+            // Each datacenter has its own.
+            bootstrapped: _,
+            secret_key: _,
+            // Indexes.
+            by_secret: _,
+            by_end: _,
+            logins: _,
+            by_role: _,
+            by_name: _,
+            roles_by_name: _,
+            namespaces: _,
+        } = self;
+
+        acme.on_federation_change();
+    }
 }

@@ -41,4 +41,22 @@ impl AccessState {
         // The local tokens that shadow these keep their IDs and secrets.
         hidden_tokens.clear();
     }
+
+    pub(in crate::state) fn on_reattach(&mut self) {
+        let Self {
+            acl,
+            // The full resync replaces these.
+            hidden_tokens: _,
+            intentions: _,
+            // An order is deleted with the last intention of its destination.
+            source_orders: _,
+            // Each datacenter has its own.
+            logins: Logins { methods: _, rules: _, pod_bundles: _ },
+            flows: _,
+            migration: _,
+            imported: _,
+        } = self;
+
+        acl.on_reattach();
+    }
 }

@@ -4,7 +4,12 @@
 use std::sync::Arc;
 
 use super::ClusterState;
-use crate::{member::Member, state::ApplyContext};
+use crate::{
+    member::Member,
+    outcome::WatchKey,
+    root::Ca,
+    state::{ApplyContext, commands::reattachment::Reattachment},
+};
 
 impl ClusterState {
     /// Adds the recovered server, after the lost servers have been removed.
@@ -81,5 +86,39 @@ impl ClusterState {
         if std::mem::take(is_primary_halted) {
             self.set_halt(change, true);
         }
+    }
+
+    pub(in crate::state) fn on_reattach(&mut self, change: &mut ApplyContext, reattachment: &Reattachment) {
+        let Self {
+            primary,
+            // A former primary has cleared its entries by removing the other datacenters.
+            superseded_by: _,
+            readers: _,
+            // A halt lasts until the new primary's flag is replicated.
+            is_primary_halted: _,
+            // The datacenter keeps its identity, time, servers and agents.
+            identity: _,
+            now: _,
+            clock: _,
+            next_node: _,
+            members: _,
+            removed: _,
+            removed_by: _,
+            join_tokens: _,
+            join_token_makers: _,
+            admitted_by: _,
+            join_secrets: _,
+            agents: _,
+            agent_keys: _,
+            proven_nodes: _,
+            agent_tokens: _,
+            scanned_agent_tokens: _,
+        } = self;
+
+        *primary = Some(reattachment.primary.name.clone());
+
+        // Agents receive the primary's name with the roots.
+        change.touch(WatchKey::Cluster);
+        change.touch(WatchKey::Roots(Ca::Mesh));
     }
 }

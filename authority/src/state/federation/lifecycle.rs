@@ -2,6 +2,12 @@
 //! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
 
 use super::FederationState;
+use crate::{
+    federation::{Cursor, ReplicationProgress, Table},
+    outcome::WatchKey,
+    state::{ApplyContext, commands::reattachment::Reattachment},
+    time::Timestamp,
+};
 
 impl FederationState {
     pub(in crate::state) fn on_recover(&mut self) {
@@ -31,5 +37,31 @@ impl FederationState {
         } = self;
 
         followed.clear();
+    }
+
+    pub(in crate::state) fn on_reattach(&mut self, change: &mut ApplyContext, reattachment: &Reattachment) {
+        let Self {
+            datacenters,
+            servers_of,
+            federation_tokens,
+            followed,
+            // The full resync replaces these.
+            federated_bundles: _,
+        } = self;
+
+        if reattachment.was_primary {
+            federation_tokens.clear();
+        }
+
+        for (table, progress) in followed.clone() {
+            // The staleness limits keep counting from the last contact with the former primary.
+            let last_sync = if table == Table::Datacenters { Timestamp::EPOCH } else { progress.heard_at };
+            followed.insert(table, ReplicationProgress { cursor: Cursor::default(), heard_at: last_sync });
+        }
+        change.touch(WatchKey::Replication);
+
+        datacenters.clear();
+        servers_of.clear();
+        self.add_primary(change, reattachment.primary);
     }
 }

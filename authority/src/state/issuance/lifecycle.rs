@@ -2,6 +2,7 @@
 //! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
 
 use super::IssuanceState;
+use crate::state::commands::reattachment::Reattachment;
 
 impl IssuanceState {
     pub(in crate::state) fn on_recover(&mut self) {
@@ -29,5 +30,22 @@ impl IssuanceState {
             named_services: _,
             jwt_keys: _,
         } = self;
+    }
+
+    pub(in crate::state) fn on_reattach(&mut self, reattachment: &Reattachment) {
+        let Self {
+            remote_issuers,
+            // The datacenter issues with its own keys for as long as their root stays active.
+            issuers: _,
+            issuer_requests: _,
+            issuances: _,
+            // The full resync replaces these.
+            named_services: _,
+            jwt_keys: _,
+        } = self;
+
+        if reattachment.was_primary {
+            remote_issuers.clear();
+        }
     }
 }

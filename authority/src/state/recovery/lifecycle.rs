@@ -1,10 +1,13 @@
 //! What a recovery, a promotion, a reattachment, the removal of a datacenter and the deletion of a namespace do to each
 //! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use super::RecoveryState;
 use crate::{
     levels::{TAKEOVER, TAKEOVER_REPAIRS, readers::Reader},
-    state::{ClusterState, FederationState},
+    state::{ApplyContext, ClusterState, FederationState, commands::reattachment::Reattachment},
+    takeover::{LostServers, ReplicaPosition, Takeover},
 };
 
 impl RecoveryState {
@@ -49,5 +52,53 @@ impl RecoveryState {
 
         *former_position = None;
         *awaited_handbacks = federation.datacenter_names().cloned().collect();
+    }
+
+    /// `cluster` and `federation` must still describe the former primary.
+    pub(in crate::state) fn on_reattach(
+        &mut self,
+        change: &ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        reattachment: &Reattachment,
+    ) {
+        let position =
+            if reattachment.is_successor { self.replica_position(federation) } else { ReplicaPosition::default() };
+
+        let Self {
+            former_position,
+            // The calls below update these.
+            takeover: _,
+            former_takeovers: _,
+            // A former primary has already removed its secondaries.
+            awaited_handbacks: _,
+            // The hold ends with the takeover, or when the new primary's roots arrive.
+            has_handback_hold: _,
+            // A restore is validated when it is committed.
+            staged_restore: _,
+        } = self;
+
+        *former_position = Some(position);
+
+        if reattachment.was_primary {
+            self.retire_takeover(cluster);
+        }
+
+        // This datacenter must fence its former primary if it is promoted later.
+        if let Some(former) = cluster.primary().and_then(|name| federation.datacenter(name))
+            && reattachment.is_successor
+            && former.cluster != reattachment.primary.cluster
+        {
+            let takeover = Takeover {
+                lost: LostServers::Primary(former.name.clone(), former.cluster),
+                addresses: former.wan_addresses.clone(),
+                at: change.now,
+                revision: change.revision(),
+                roots: BTreeSet::new(),
+                position: ReplicaPosition::default(),
+                is_dismissed: false,
+            };
+            self.remember_lost_servers(cluster, Arc::new(takeover));
+        }
     }
 }

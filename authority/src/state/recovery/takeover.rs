@@ -30,13 +30,13 @@ impl RecoveryState {
     }
 
     /// Ends the current takeover, and remembers its lost servers.
-    pub(in crate::state) fn retire_takeover(&mut self, cluster: &ClusterState) {
+    pub(super) fn retire_takeover(&mut self, cluster: &ClusterState) {
         if let Some(takeover) = self.takeover.take() {
             self.remember_lost_servers(cluster, takeover);
         }
     }
 
-    pub(in crate::state) fn remember_lost_servers(&mut self, cluster: &ClusterState, takeover: Arc<Takeover>) {
+    pub(super) fn remember_lost_servers(&mut self, cluster: &ClusterState, takeover: Arc<Takeover>) {
         if cluster.supports(TAKEOVER_REPAIRS) {
             let all = Arc::make_mut(&mut self.former_takeovers);
             all.retain(|earlier| earlier.lost != takeover.lost);

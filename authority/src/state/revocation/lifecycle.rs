@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::RevocationState;
-use crate::crl::Crls;
+use crate::{crl::Crls, state::commands::reattachment::Reattachment};
 
 impl RevocationState {
     pub(in crate::state) fn on_recover(&mut self) {
@@ -43,5 +43,27 @@ impl RevocationState {
 
         // A primary shares only the issuers that it has recorded.
         *replicated_issuers = Arc::default();
+    }
+
+    pub(in crate::state) fn on_reattach(&mut self, reattachment: &Reattachment) {
+        let Self {
+            compromised,
+            // The new primary's table replaces these.
+            replicated_issuers: _,
+            // The exchange of CRLs continues with the new primary.
+            crls: Crls { by_signer: _, reports: _, subscribers: _, delivery: _ },
+            // The datacenter sends these to the new primary.
+            revocations: _,
+            unforwarded_revocations: _,
+            revoked_issuers: _,
+            revoked_servers: _,
+            removed_datacenters: _,
+            tombstones: _,
+        } = self;
+
+        // The new primary restarts each response when it receives the revoked servers.
+        if reattachment.was_primary {
+            compromised.clear();
+        }
     }
 }

@@ -1,12 +1,16 @@
 //! What a recovery, a promotion, a reattachment, the removal of a datacenter and the deletion of a namespace do to each
 //! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
 
+use std::sync::Arc;
+
 use super::RootsState;
 use crate::{
     exposure::RootWarning,
     id::{Digest, KeyId},
+    mesh::MeshTrust,
+    outcome::WatchKey,
     root::{BUILTIN, Ca, NewRoot, Root, RootPhase, SealedKey},
-    state::{ApplyContext, ClusterState},
+    state::{ApplyContext, ClusterState, commands::reattachment::Reattachment},
 };
 
 impl RootsState {
@@ -122,6 +126,68 @@ impl RootsState {
             };
             let phase = if root.phase == RootPhase::Active { RootPhase::Active } else { RootPhase::Retired };
             self.put_root(change, cluster, Ca::Mesh, Root { made: material, phase, ..Root::clone(&root) });
+        }
+    }
+
+    pub(in crate::state) fn on_reattach(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        reattachment: &Reattachment,
+    ) {
+        let Self {
+            mesh,
+            pending_activation,
+            written_config,
+            outside_providers,
+            requested_root,
+            last_rotation,
+            taken_back,
+            rotation_period,
+            mesh_trust,
+            // A former primary has already canceled its rotation and removed its secondaries.
+            rotation: _,
+            standings: _,
+            proxy_reports: _,
+            partner_polling: _,
+            // The new primary's CA table replaces these.
+            config: _,
+            tainted: _,
+            // These facts hold under any primary.
+            banned_root_keys: _,
+            cross_signatures: _,
+            root_warnings: _,
+            // These describe this datacenter.
+            server: _,
+            former_server_roots: _,
+            succession_key: _,
+            acknowledgements: _,
+            bundle_version: _,
+            fences: _,
+            unlogged_roots: _,
+        } = self;
+
+        if reattachment.was_primary {
+            *written_config = None;
+            *outside_providers = Arc::default();
+            *requested_root = None;
+            *last_rotation = None;
+            *taken_back = None;
+            *rotation_period = None;
+            *mesh_trust = Arc::new(MeshTrust { root_revoked_at: mesh_trust.root_revoked_at, ..MeshTrust::default() });
+            change.touch(WatchKey::Rotation);
+        }
+
+        if !reattachment.is_successor {
+            // Activation zero makes this datacenter adopt the new primary's roots immediately, like a new secondary.
+            mesh.activation = 0;
+            *pending_activation = None;
+
+            for root in mesh.bundle() {
+                let mut root = Root { activation: 0, ..Root::clone(&root) };
+                root.made.sealed_key = None;
+                self.put_root(change, cluster, Ca::Mesh, root);
+            }
         }
     }
 }

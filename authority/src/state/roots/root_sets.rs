@@ -203,13 +203,7 @@ impl RootsState {
         self.for_ca(ca).find(id).cloned().ok_or_else(|| check::not_found(format!("root {id}")))
     }
 
-    pub(in crate::state) fn put_root(
-        &mut self,
-        change: &mut ApplyContext,
-        cluster: &ClusterState,
-        ca: Ca,
-        mut root: Root,
-    ) {
+    pub(super) fn put_root(&mut self, change: &mut ApplyContext, cluster: &ClusterState, ca: Ca, mut root: Root) {
         root.modified = change.revision();
         if ca == Ca::Mesh {
             self.record_cross_signature(cluster, &root);
