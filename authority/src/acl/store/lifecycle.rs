@@ -89,4 +89,32 @@ impl Acl {
 
         acme.on_federation_change();
     }
+
+    pub(crate) fn on_remove_datacenter(&mut self) {
+        let Self {
+            acme,
+            // A scope may name a datacenter that does not exist. The next write of a deleted namespace's record stops
+            // waiting for the datacenter's confirmation.
+            tokens: _,
+            policies: _,
+            roles: _,
+            // Each datacenter has its own.
+            login_subjects: _,
+            recorded_logins: _,
+            due_logins: _,
+            bootstrapped: _,
+            annotations: _,
+            secret_key: _,
+            // Indexes.
+            by_secret: _,
+            by_end: _,
+            logins: _,
+            by_role: _,
+            by_name: _,
+            roles_by_name: _,
+            namespaces: _,
+        } = self;
+
+        acme.on_federation_change();
+    }
 }

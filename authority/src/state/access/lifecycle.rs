@@ -59,4 +59,20 @@ impl AccessState {
 
         acl.on_reattach();
     }
+
+    pub(in crate::state) fn on_remove_datacenter(&mut self) {
+        let Self {
+            acl,
+            // These do not depend on the members of the federation.
+            logins: Logins { methods: _, rules: _, pod_bundles: _ },
+            hidden_tokens: _,
+            intentions: _,
+            source_orders: _,
+            flows: _,
+            migration: _,
+            imported: _,
+        } = self;
+
+        acl.on_remove_datacenter();
+    }
 }

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use super::ClusterState;
 use crate::{
+    federation::Datacenter,
+    levels::readers::Reader,
     member::Member,
     outcome::WatchKey,
     root::Ca,
@@ -120,5 +122,38 @@ impl ClusterState {
         // Agents receive the primary's name with the roots.
         change.touch(WatchKey::Cluster);
         change.touch(WatchKey::Roots(Ca::Mesh));
+    }
+
+    pub(in crate::state) fn on_remove_datacenter(&mut self, change: &mut ApplyContext, removed: &Datacenter) {
+        let Self {
+            superseded_by,
+            readers,
+            // Only a secondary has these.
+            primary: _,
+            is_primary_halted: _,
+            // These describe this datacenter.
+            identity: _,
+            now: _,
+            clock: _,
+            next_node: _,
+            members: _,
+            removed: _,
+            removed_by: _,
+            join_tokens: _,
+            join_token_makers: _,
+            admitted_by: _,
+            join_secrets: _,
+            agents: _,
+            agent_keys: _,
+            proven_nodes: _,
+            agent_tokens: _,
+            scanned_agent_tokens: _,
+        } = self;
+
+        readers.remove(&Reader::Datacenter(removed.name.clone(), removed.cluster));
+
+        if superseded_by.take_if(|promoted| *promoted == removed.name).is_some() {
+            change.touch(WatchKey::Cluster);
+        }
     }
 }

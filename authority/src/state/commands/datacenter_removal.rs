@@ -4,9 +4,8 @@ use uuid::Uuid;
 
 use crate::{
     exposure::{RemovalDecision, RemovedDatacenter},
-    levels::{EXPOSURE, readers::Reader},
-    outcome::{Outcome, Rejection, WatchKey},
-    partners::BundleHost,
+    levels::EXPOSURE,
+    outcome::{Outcome, Rejection},
     redacted::Redacted,
     revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX},
     spiffe::Name,
@@ -16,25 +15,20 @@ use crate::{
 
 impl State {
     pub(super) fn remove_datacenter(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
-        self.cluster.require_primary("the list of datacenters")?;
-        self.federation.servers_of.remove(name);
-        self.recovery.awaited_handbacks.remove(name);
-        if self.cluster.superseded_by.take_if(|promoted| promoted == name).is_some() {
-            change.touch(WatchKey::Cluster);
-        }
-        self.roots.proxy_reports.remove(name);
-        if self.roots.standings.remove(name).is_some() {
-            change.touch(WatchKey::Rotation);
-        }
-        match self.federation.datacenters.remove(name) {
-            Some(gone) => {
-                self.cluster.readers.remove(&Reader::Datacenter(name.clone(), gone.cluster));
-                self.roots.remove_refresh_hint(&BundleHost::Datacenter(name.clone(), gone.cluster));
-                self.issuance.remove_jwt_publisher(change, name);
-                change.touch(WatchKey::Datacenters);
-            }
-            None => return Err(check::not_found(format!("the datacenter `{}`", Redacted::new(name.as_str())))),
-        }
+        let Self { cluster, federation, roots, issuance, access, revocation, recovery, revisions: _, index: _ } = self;
+
+        cluster.require_primary("the list of datacenters")?;
+        let Some(removed) = federation.datacenter(name).cloned() else {
+            return Err(check::not_found(format!("the datacenter `{}`", Redacted::new(name.as_str()))));
+        };
+
+        cluster.on_remove_datacenter(change, &removed);
+        federation.on_remove_datacenter(change, &removed);
+        roots.on_remove_datacenter(change, &removed);
+        issuance.on_remove_datacenter(change, &removed);
+        access.on_remove_datacenter();
+        revocation.on_remove_datacenter();
+        recovery.on_remove_datacenter(&removed);
         Ok(Outcome::Done)
     }
 

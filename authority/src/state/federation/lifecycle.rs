@@ -3,7 +3,7 @@
 
 use super::FederationState;
 use crate::{
-    federation::{Cursor, ReplicationProgress, Table},
+    federation::{Cursor, Datacenter, ReplicationProgress, Table},
     outcome::WatchKey,
     state::{ApplyContext, commands::reattachment::Reattachment},
     time::Timestamp,
@@ -63,5 +63,21 @@ impl FederationState {
         datacenters.clear();
         servers_of.clear();
         self.add_primary(change, reattachment.primary);
+    }
+
+    pub(in crate::state) fn on_remove_datacenter(&mut self, change: &mut ApplyContext, removed: &Datacenter) {
+        let Self {
+            datacenters,
+            servers_of,
+            // A used token cannot admit the datacenter again. An unused one may be meant for its replacement.
+            federation_tokens: _,
+            // These do not refer to a secondary.
+            followed: _,
+            federated_bundles: _,
+        } = self;
+
+        datacenters.remove(&removed.name);
+        servers_of.remove(&removed.name);
+        change.touch(WatchKey::Datacenters);
     }
 }

@@ -191,7 +191,7 @@ impl IssuanceState {
 
     /// Retires a removed datacenter's JWT-SVID signing keys, and stops waiting for that datacenter to confirm that it
     /// publishes other keys.
-    pub(in crate::state) fn remove_jwt_publisher(&mut self, change: &mut ApplyContext, datacenter: &Name) {
+    pub(super) fn remove_jwt_publisher(&mut self, change: &mut ApplyContext, datacenter: &Name) {
         self.retire_jwt_keys(change, |key| key.datacenter == *datacenter);
         let waiting = self.jwt_keys().filter(|key| key.unconfirmed.contains(datacenter));
         let waiting: Vec<KeyId> = waiting.map(|key| key.public_key.id).collect();

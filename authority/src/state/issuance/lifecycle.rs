@@ -2,7 +2,10 @@
 //! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
 
 use super::IssuanceState;
-use crate::state::commands::reattachment::Reattachment;
+use crate::{
+    federation::Datacenter,
+    state::{ApplyContext, commands::reattachment::Reattachment},
+};
 
 impl IssuanceState {
     pub(in crate::state) fn on_recover(&mut self) {
@@ -47,5 +50,21 @@ impl IssuanceState {
         if reattachment.was_primary {
             remote_issuers.clear();
         }
+    }
+
+    pub(in crate::state) fn on_remove_datacenter(&mut self, change: &mut ApplyContext, removed: &Datacenter) {
+        let Self {
+            // The call below retires the datacenter's keys.
+            jwt_keys: _,
+            // The datacenter's issuers stay trusted until they expire or are revoked.
+            remote_issuers: _,
+            // These do not refer to another datacenter.
+            issuers: _,
+            issuer_requests: _,
+            issuances: _,
+            named_services: _,
+        } = self;
+
+        self.remove_jwt_publisher(change, &removed.name);
     }
 }

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::RecoveryState;
 use crate::{
+    federation::Datacenter,
     levels::{TAKEOVER, TAKEOVER_REPAIRS, readers::Reader},
     state::{ApplyContext, ClusterState, FederationState, commands::reattachment::Reattachment},
     takeover::{LostServers, ReplicaPosition, Takeover},
@@ -100,5 +101,21 @@ impl RecoveryState {
             };
             self.remember_lost_servers(cluster, Arc::new(takeover));
         }
+    }
+
+    pub(in crate::state) fn on_remove_datacenter(&mut self, removed: &Datacenter) {
+        let Self {
+            awaited_handbacks,
+            // A lost primary is fenced even after its removal.
+            takeover: _,
+            former_takeovers: _,
+            // The hold is released at the end of this log entry if no handback remains.
+            has_handback_hold: _,
+            // These do not refer to a secondary.
+            staged_restore: _,
+            former_position: _,
+        } = self;
+
+        awaited_handbacks.remove(&removed.name);
     }
 }

@@ -66,4 +66,21 @@ impl RevocationState {
             compromised.clear();
         }
     }
+
+    pub(in crate::state) fn on_remove_datacenter(&mut self) {
+        let Self {
+            // Only an operator's removal adds a record, in `remove_and_record_datacenter`.
+            removed_datacenters: _,
+            // The datacenter's CRLs are needed while its issuers are trusted. `maintain_crls` deletes its report.
+            crls: Crls { by_signer: _, reports: _, subscribers: _, delivery: _ },
+            // A removal undoes no withdrawal, and does not stop the response to a compromise.
+            revocations: _,
+            unforwarded_revocations: _,
+            revoked_issuers: _,
+            replicated_issuers: _,
+            revoked_servers: _,
+            compromised: _,
+            tombstones: _,
+        } = self;
+    }
 }

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use super::RootsState;
 use crate::{
     exposure::RootWarning,
+    federation::Datacenter,
     id::{Digest, KeyId},
     mesh::MeshTrust,
     outcome::WatchKey,
+    partners::BundleHost,
     root::{BUILTIN, Ca, NewRoot, Root, RootPhase, SealedKey},
     state::{ApplyContext, ClusterState, commands::reattachment::Reattachment},
 };
@@ -189,5 +191,45 @@ impl RootsState {
                 self.put_root(change, cluster, Ca::Mesh, root);
             }
         }
+    }
+
+    pub(in crate::state) fn on_remove_datacenter(&mut self, change: &mut ApplyContext, removed: &Datacenter) {
+        let Self {
+            standings,
+            proxy_reports,
+            // The call below deletes the datacenter's refresh hint.
+            partner_polling: _,
+            // The datacenter's issuers stay trusted, so their summaries are still needed.
+            cross_signatures: _,
+            // These do not refer to another datacenter.
+            mesh: _,
+            server: _,
+            former_server_roots: _,
+            succession_key: _,
+            config: _,
+            written_config: _,
+            outside_providers: _,
+            requested_root: _,
+            rotation: _,
+            last_rotation: _,
+            taken_back: _,
+            rotation_period: _,
+            pending_activation: _,
+            acknowledgements: _,
+            mesh_trust: _,
+            bundle_version: _,
+            fences: _,
+            unlogged_roots: _,
+            tainted: _,
+            banned_root_keys: _,
+            root_warnings: _,
+        } = self;
+
+        proxy_reports.remove(&removed.name);
+        if standings.remove(&removed.name).is_some() {
+            change.touch(WatchKey::Rotation);
+        }
+
+        self.remove_refresh_hint(&BundleHost::Datacenter(removed.name.clone(), removed.cluster));
     }
 }
