@@ -117,4 +117,32 @@ impl Acl {
 
         acme.on_federation_change();
     }
+
+    pub(crate) fn on_delete_namespace(&mut self) {
+        let Self {
+            acme,
+            // The caller deletes these one by one, so that each deletion is replicated.
+            tokens: _,
+            policies: _,
+            roles: _,
+            // These are deleted with their objects.
+            login_subjects: _,
+            recorded_logins: _,
+            due_logins: _,
+            annotations: _,
+            // These belong to the whole datacenter.
+            bootstrapped: _,
+            secret_key: _,
+            // Indexes.
+            by_secret: _,
+            by_end: _,
+            logins: _,
+            by_role: _,
+            by_name: _,
+            roles_by_name: _,
+            namespaces: _,
+        } = self;
+
+        acme.on_delete_namespace();
+    }
 }

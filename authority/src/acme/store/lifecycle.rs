@@ -45,4 +45,26 @@ impl Acme {
             total: _,
         } = self;
     }
+
+    pub(crate) fn on_delete_namespace(&mut self) {
+        let Self {
+            // These are deleted with the credential's token.
+            credentials: _,
+            accounts: _,
+            orders: _,
+            // These are needed until the leaves have expired.
+            deleted_credentials: _,
+            revocations: _,
+            // This belongs to the whole datacenter.
+            key: _,
+            // Indexes.
+            accounts_by_key: _,
+            accounts_by_credential: _,
+            orders_by_account: _,
+            orders_by_expiry: _,
+            compromised_keys: _,
+            usage: _,
+            total: _,
+        } = self;
+    }
 }

@@ -2,7 +2,12 @@
 //! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
 
 use super::AccessState;
-use crate::{login::Logins, state::ApplyContext};
+use crate::{
+    acl::Role,
+    login::Logins,
+    outcome::Rejection,
+    state::{ApplyContext, ClusterState},
+};
 
 impl AccessState {
     pub(in crate::state) fn on_recover(&mut self) {
@@ -74,5 +79,35 @@ impl AccessState {
         } = self;
 
         acl.on_remove_datacenter();
+    }
+
+    pub(in crate::state) fn on_delete_namespace(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        record: &Role,
+    ) -> Result<(), Rejection> {
+        let Self {
+            acl,
+            // The primary deletes these below, and the secondaries replicate that.
+            hidden_tokens: _,
+            intentions: _,
+            source_orders: _,
+            // Writing the namespace's record has deleted its binding rules and traffic. Auth methods belong to the
+            // whole datacenter.
+            logins: Logins { methods: _, rules: _, pod_bundles: _ },
+            flows: _,
+            // A later import needs these, and does not recreate the deleted tokens.
+            migration: _,
+            imported: _,
+        } = self;
+
+        acl.on_delete_namespace();
+
+        if cluster.primary().is_some() {
+            self.remove_local_tokens_in(change, record);
+            return Ok(());
+        }
+        self.delete_namespace_contents(change, cluster, record)
     }
 }

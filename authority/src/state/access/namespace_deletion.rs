@@ -87,7 +87,7 @@ impl AccessState {
     }
 
     /// Deletes a namespace's tokens, policies, roles and intentions.
-    pub(in crate::state) fn delete_namespace_contents(
+    pub(super) fn delete_namespace_contents(
         &mut self,
         change: &mut ApplyContext,
         cluster: &ClusterState,
@@ -117,7 +117,7 @@ impl AccessState {
 
     /// Deletes a secondary's local tokens in a namespace as soon as the deletion is replicated. All other objects are
     /// deleted through replication from the primary.
-    pub(in crate::state) fn remove_local_tokens_in(&mut self, change: &mut ApplyContext, record: &Role) {
+    pub(super) fn remove_local_tokens_in(&mut self, change: &mut ApplyContext, record: &Role) {
         change.touch(WatchKey::RevokedIssuers);
         for accessor in self.tokens_in(record.id) {
             let is_local = self.acl().token(accessor, Timestamp::EPOCH).is_some_and(|token| token.is_local);

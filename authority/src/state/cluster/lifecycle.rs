@@ -156,4 +156,30 @@ impl ClusterState {
             change.touch(WatchKey::Cluster);
         }
     }
+
+    pub(in crate::state) fn on_delete_namespace(&mut self) {
+        let Self {
+            // Servers and agents belong to the whole datacenter.
+            identity: _,
+            primary: _,
+            superseded_by: _,
+            is_primary_halted: _,
+            now: _,
+            clock: _,
+            next_node: _,
+            members: _,
+            removed: _,
+            removed_by: _,
+            join_tokens: _,
+            join_token_makers: _,
+            admitted_by: _,
+            join_secrets: _,
+            agents: _,
+            agent_keys: _,
+            proven_nodes: _,
+            agent_tokens: _,
+            scanned_agent_tokens: _,
+            readers: _,
+        } = self;
+    }
 }

@@ -7,16 +7,18 @@ use crate::{
 };
 
 impl State {
-    /// Deletes the contents of a namespace whose record has just been marked as deleted.
+    /// Deletes the contents of a namespace whose record has just been marked as deleted. A secondary calls this again
+    /// for each new version of that record, so the parts must be idempotent.
     pub(super) fn delete_namespace(&mut self, change: &mut ApplyContext, record: &Role) -> Result<(), Rejection> {
-        if self.cluster.primary().is_some() {
-            self.access.remove_local_tokens_in(change, record);
-            return Ok(());
-        }
+        let Self { cluster, federation, roots, issuance, access, revocation, recovery, revisions: _, index: _ } = self;
 
-        self.access.delete_namespace_contents(change, &self.cluster, record)?;
-        let remote_expiry = self.federation.remote_leaf_expiry(&self.cluster, &self.roots);
-        self.issuance.release_names_in(change, &self.cluster, &self.revocation, record.namespace(), remote_expiry);
+        access.on_delete_namespace(change, cluster, record)?;
+        issuance.on_delete_namespace(change, cluster, federation, roots, revocation, record);
+        cluster.on_delete_namespace();
+        federation.on_delete_namespace();
+        roots.on_delete_namespace();
+        revocation.on_delete_namespace();
+        recovery.on_delete_namespace();
         Ok(())
     }
 }

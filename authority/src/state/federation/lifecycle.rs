@@ -80,4 +80,15 @@ impl FederationState {
         servers_of.remove(&removed.name);
         change.touch(WatchKey::Datacenters);
     }
+
+    pub(in crate::state) fn on_delete_namespace(&mut self) {
+        let Self {
+            // Datacenters and trust domains belong to no namespace.
+            datacenters: _,
+            servers_of: _,
+            federation_tokens: _,
+            followed: _,
+            federated_bundles: _,
+        } = self;
+    }
 }

@@ -3,8 +3,11 @@
 
 use super::IssuanceState;
 use crate::{
+    acl::Role,
     federation::Datacenter,
-    state::{ApplyContext, commands::reattachment::Reattachment},
+    state::{
+        ApplyContext, ClusterState, FederationState, RevocationState, RootsState, commands::reattachment::Reattachment,
+    },
 };
 
 impl IssuanceState {
@@ -66,5 +69,32 @@ impl IssuanceState {
         } = self;
 
         self.remove_jwt_publisher(change, &removed.name);
+    }
+
+    pub(in crate::state) fn on_delete_namespace(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        roots: &RootsState,
+        revocation: &RevocationState,
+        record: &Role,
+    ) {
+        let Self {
+            // The primary releases the names below, and the secondaries replicate that.
+            named_services: _,
+            // A leaf stays in the log until it expires.
+            issuances: _,
+            // All namespaces share the signing keys.
+            issuers: _,
+            issuer_requests: _,
+            remote_issuers: _,
+            jwt_keys: _,
+        } = self;
+
+        if cluster.primary().is_none() {
+            let remote_expiry = federation.remote_leaf_expiry(cluster, roots);
+            self.release_names_in(change, cluster, revocation, record.namespace(), remote_expiry);
+        }
     }
 }

@@ -175,7 +175,7 @@ impl IssuanceState {
     }
 
     /// Releases the DNS names of all services in a deleted namespace.
-    pub(in crate::state) fn release_names_in(
+    pub(super) fn release_names_in(
         &mut self,
         change: &mut ApplyContext,
         cluster: &ClusterState,

@@ -118,4 +118,17 @@ impl RecoveryState {
 
         awaited_handbacks.remove(&removed.name);
     }
+
+    pub(in crate::state) fn on_delete_namespace(&mut self) {
+        let Self {
+            // A restore cannot write into a deleted namespace.
+            staged_restore: _,
+            // A takeover concerns the whole datacenter.
+            takeover: _,
+            former_takeovers: _,
+            awaited_handbacks: _,
+            has_handback_hold: _,
+            former_position: _,
+        } = self;
+    }
 }

@@ -83,4 +83,20 @@ impl RevocationState {
             tombstones: _,
         } = self;
     }
+
+    pub(in crate::state) fn on_delete_namespace(&mut self) {
+        let Self {
+            // A subscriber in the namespace expires with its certificate.
+            crls: Crls { by_signer: _, reports: _, subscribers: _, delivery: _ },
+            // A deletion undoes no withdrawal.
+            revocations: _,
+            unforwarded_revocations: _,
+            revoked_issuers: _,
+            replicated_issuers: _,
+            revoked_servers: _,
+            removed_datacenters: _,
+            compromised: _,
+            tombstones: _,
+        } = self;
+    }
 }

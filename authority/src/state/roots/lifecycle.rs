@@ -232,4 +232,35 @@ impl RootsState {
 
         self.remove_refresh_hint(&BundleHost::Datacenter(removed.name.clone(), removed.cluster));
     }
+
+    pub(in crate::state) fn on_delete_namespace(&mut self) {
+        let Self {
+            // All namespaces share the roots.
+            mesh: _,
+            server: _,
+            former_server_roots: _,
+            succession_key: _,
+            config: _,
+            written_config: _,
+            outside_providers: _,
+            requested_root: _,
+            rotation: _,
+            last_rotation: _,
+            taken_back: _,
+            rotation_period: _,
+            pending_activation: _,
+            acknowledgements: _,
+            standings: _,
+            proxy_reports: _,
+            mesh_trust: _,
+            partner_polling: _,
+            bundle_version: _,
+            fences: _,
+            unlogged_roots: _,
+            tainted: _,
+            banned_root_keys: _,
+            cross_signatures: _,
+            root_warnings: _,
+        } = self;
+    }
 }
