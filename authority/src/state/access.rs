@@ -22,6 +22,7 @@ mod namespace_deletion;
 mod namespaces;
 mod pod_bundles;
 mod policies;
+mod records;
 mod replication;
 mod restore;
 mod roles;

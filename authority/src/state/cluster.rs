@@ -20,6 +20,7 @@ pub(super) mod members;
 mod one_time_tokens;
 mod readers;
 pub(super) mod recipients;
+mod records;
 mod role;
 mod server_certificates;
 

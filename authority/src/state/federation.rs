@@ -13,6 +13,7 @@ pub(super) mod bundles;
 pub(super) mod datacenters;
 mod lifecycle;
 mod progress;
+mod records;
 mod replication;
 
 use std::sync::Arc;

@@ -15,6 +15,7 @@ mod issuers;
 pub(super) mod jwt_keys;
 pub(super) mod leaves;
 mod lifecycle;
+mod records;
 mod remote_issuers;
 mod service_names;
 mod usage;

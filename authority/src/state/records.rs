@@ -2,8 +2,7 @@
 //! rebuilt on restore.
 
 pub(super) mod builder;
-mod grants;
-mod restore;
+pub(super) mod sections;
 pub mod survival;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -11,7 +10,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use self::builder::StateBuilder;
+use self::{
+    builder::StateBuilder,
+    sections::{Section, Sections},
+};
 use super::{Cluster, State};
 use crate::{
     acl::{
@@ -251,7 +253,7 @@ pub enum StateRecord {
 }
 
 impl StateRecord {
-    fn for_leaf_names((sequence, names): (u64, &BTreeSet<LeafName>)) -> Self {
+    pub(super) fn for_leaf_names((sequence, names): (u64, &BTreeSet<LeafName>)) -> Self {
         let released_form = only_dns_names(names).map(|names| Self::NamesOfIssuance(sequence, names));
         released_form.unwrap_or_else(|| Self::LeafNames(sequence, names.clone()))
     }
@@ -303,181 +305,47 @@ impl State {
 
     /// Like [`Self::to_records`], but omits the issuance records up to `sequence` without reading them.
     pub fn to_records_with_issuances_after(&self, sequence: u64) -> impl Iterator<Item = StateRecord> + '_ {
-        let roots = |ca: Ca| self.roots.for_ca(ca).roots.values().map(move |root| StateRecord::Root(ca, root.clone()));
-        let polling = Some(&self.roots.partner_polling).filter(|polling| ***polling != PartnerPolling::default());
-        let join_secrets = Some(&self.cluster.join_secrets).filter(|secrets| ***secrets != JoinSecrets::default());
-        let mesh_trust = Some(&self.roots.mesh_trust).filter(|trust| ***trust != MeshTrust::default());
-        // The iterators are boxed because chaining fifty of them produces an 18 KB type that is slow to compile, and
-        // every record would pass through the whole chain.
-        let tables: Vec<Box<dyn Iterator<Item = StateRecord> + Send + '_>> = vec![
-            Box::new(std::iter::once(self.head_record())),
-            Box::new(self.cluster.identity.iter().cloned().map(StateRecord::Cluster)),
-            Box::new(self.cluster.members.values().cloned().map(StateRecord::Member)),
-            Box::new(self.cluster.removed.values().cloned().map(StateRecord::RemovedMember)),
-            Box::new(self.cluster.join_tokens.values().cloned().map(StateRecord::JoinToken)),
-            Box::new(roots(Ca::Mesh)),
-            Box::new(roots(Ca::Server)),
-            Box::new(self.issuance.issuers.values().cloned().map(StateRecord::Issuer)),
-            Box::new(self.issuance.issuer_requests.values().cloned().map(StateRecord::IssuerRequest)),
-            Box::new(self.issuance.issuances.named().map(StateRecord::for_leaf_names)),
-            Box::new(self.issuance.issuances.after(sequence).cloned().map(StateRecord::Issuance)),
-            Box::new(self.access.acl.policies().cloned().map(StateRecord::Policy)),
-            Box::new(self.access.acl.roles().cloned().map(StateRecord::Role)),
-            Box::new(self.access.acl.tokens().cloned().map(StateRecord::Token)),
-            Box::new(self.access.hidden_tokens.values().cloned().map(StateRecord::HiddenToken)),
-            Box::new(self.revisions.modified.iter().map(|(key, revision)| StateRecord::Modified(*key, *revision))),
-            Box::new(self.cluster.primary.iter().cloned().map(StateRecord::Primary)),
-            Box::new(self.federation.datacenters.values().cloned().map(StateRecord::Datacenter)),
-            Box::new(
-                self.federation
-                    .servers_of
-                    .iter()
-                    .map(|(name, servers)| StateRecord::ServersOf(name.clone(), servers.clone())),
-            ),
-            Box::new(self.federation.federation_tokens.values().cloned().map(StateRecord::FederationToken)),
-            Box::new(self.issuance.remote_issuers.values().cloned().map(StateRecord::RemoteIssuer)),
-            Box::new(
-                self.federation
-                    .followed
-                    .iter()
-                    .map(|(table, progress)| StateRecord::ReplicationProgress(*table, *progress)),
-            ),
-            Box::new(self.revisions.histories.all().into_iter().flat_map(|(table, history)| {
-                let forgotten = StateRecord::Forgotten(table, history.forgotten());
-                let changed = history.entries().map(move |(revision, key)| StateRecord::Changed(table, revision, key));
-                std::iter::once(forgotten).filter(|_| history.forgotten() > Revision(0)).chain(changed)
-            })),
-            Box::new(self.cluster.agents.values().cloned().map(StateRecord::Agent)),
-            Box::new(self.cluster.agent_tokens.values().cloned().map(StateRecord::AgentToken)),
-            Box::new(self.revocation.revocations.all().cloned().map(StateRecord::Revocation)),
-            Box::new(self.access.intentions.all().cloned().map(StateRecord::Intention)),
-            Box::new(self.roots.acknowledgements.values().cloned().map(StateRecord::Acknowledgement)),
-            Box::new(self.revocation.revoked_issuers.all().cloned().map(StateRecord::RevokedIssuer)),
-            Box::new(self.roots.rotation.iter().cloned().map(StateRecord::Rotation)),
-            Box::new(self.roots.last_rotation.iter().cloned().map(StateRecord::LastRotation)),
-            Box::new(self.roots.fences.values().copied().map(StateRecord::Fence)),
-            Box::new(self.roots.tainted.values().cloned().map(StateRecord::TaintedRoot)),
-            Box::new(
-                self.roots.standings.iter().map(|(name, heard)| StateRecord::Standing(name.clone(), heard.clone())),
-            ),
-            Box::new(self.roots.pending_activation.map(StateRecord::PendingActivation).into_iter()),
-            Box::new(self.cluster.is_primary_halted.then_some(StateRecord::PrimaryHalted(true)).into_iter()),
-            Box::new(self.roots.rotation_period.map(StateRecord::RotationPeriod).into_iter()),
-            Box::new(self.cluster.readers.iter().map(|(reader, reads)| StateRecord::Reader(reader.clone(), *reads))),
-            Box::new(
-                (*self.cluster.clock != ClusterClock::default())
-                    .then(|| StateRecord::Clock(self.cluster.clock.clone()))
-                    .into_iter(),
-            ),
-            Box::new(
-                self.access
-                    .source_orders
-                    .iter()
-                    .map(|(of, sources)| StateRecord::SourceOrder(of.clone(), sources.clone())),
-            ),
-            Box::new(self.access.logins.methods().cloned().map(StateRecord::AuthMethod)),
-            Box::new(self.access.logins.rules().cloned().map(StateRecord::BindingRule)),
-            Box::new(self.roots.written_config.iter().cloned().map(StateRecord::WrittenCaConfig)),
-            Box::new(self.roots.taken_back.iter().cloned().map(StateRecord::RolledBack)),
-            Box::new(self.revocation.compromised.values().cloned().map(StateRecord::CompromisedServer)),
-            Box::new(
-                self.cluster.join_token_makers.iter().map(|(secret, maker)| StateRecord::JoinTokenBy(*secret, *maker)),
-            ),
-            Box::new(self.cluster.admitted_by.iter().map(|(node, maker)| StateRecord::AdmittedBy(*node, *maker))),
-            Box::new(self.issuance.named_services.all().cloned().map(StateRecord::for_assigned_names)),
-            Box::new(self.roots.outside_providers.values().cloned().map(StateRecord::ExternalProvider)),
-            Box::new(self.roots.requested_root.iter().cloned().map(StateRecord::RequestedRoot)),
-            Box::new(self.issuance.jwt_keys.values().cloned().map(StateRecord::JwtKey)),
-            Box::new(self.federation.federated_bundles.values().cloned().map(StateRecord::FederatedBundle)),
-            Box::new(self.roots.bundle_version.map(StateRecord::BundleVersion).into_iter()),
-            Box::new(self.access.flows.all().cloned().map(StateRecord::Flow)),
-            Box::new(self.cluster.removed_by.iter().map(|(node, entry)| StateRecord::RemovedBy(*node, *entry))),
-            Box::new(polling.cloned().map(StateRecord::PartnerPolling).into_iter()),
-            Box::new(self.roots.banned_root_keys.iter().copied().map(StateRecord::BannedRootKey)),
-            Box::new(self.roots.former_server_roots.iter().copied().map(StateRecord::FormerServerRoot)),
-            Box::new(self.recovery.staged_restore.values().cloned().map(StateRecord::StagedChunk)),
-            Box::new(self.roots.succession_key.iter().cloned().map(StateRecord::SuccessionKey)),
-            Box::new(self.recovery.takeover.iter().cloned().map(StateRecord::Takeover)),
-            Box::new(self.recovery.awaited_handbacks.iter().cloned().map(StateRecord::AwaitedHandback)),
-            Box::new(self.recovery.former_position.map(StateRecord::FormerPosition).into_iter()),
-            Box::new(self.cluster.superseded_by.iter().cloned().map(StateRecord::SupersededBy)),
-            Box::new(self.roots.unlogged_roots.iter().copied().map(StateRecord::UnloggedRoot)),
-            Box::new(join_secrets.cloned().map(StateRecord::JoinSecrets).into_iter()),
-            Box::new(
-                self.access
-                    .acl
-                    .login_subjects
-                    .iter()
-                    .map(|(of, subject)| StateRecord::LoginSubject(*of, subject.clone())),
-            ),
-            Box::new(
-                self.access.acl.annotations.iter().map(|(id, it)| StateRecord::Annotations(id.clone(), it.clone())),
-            ),
-            Box::new(self.access.acl.secret_key.iter().cloned().map(StateRecord::TokenSecretKey)),
-            Box::new(self.access.migration.iter().cloned().map(StateRecord::Migration)),
-            Box::new(self.access.imported.iter().map(|(key, status)| StateRecord::Imported(key.clone(), *status))),
-            Box::new(
-                self.access
-                    .logins
-                    .pod_bundles
-                    .iter()
-                    .map(|(method, roots)| StateRecord::PodBundle(method.clone(), roots.clone())),
-            ),
-            Box::new(self.roots.cross_signatures().cloned().map(StateRecord::CrossSignature)),
-            Box::new(self.roots.root_warnings.iter().map(|(root, warning)| StateRecord::RootWarning(*root, *warning))),
-            Box::new(
-                self.revocation.removed_datacenters.iter().map(|it| StateRecord::RemovedDatacenter(it.clone().into())),
-            ),
-            Box::new(self.revocation.revoked_servers.iter().copied().map(StateRecord::RevokedServer)),
-            Box::new(
-                self.revocation
-                    .replicated_issuers
-                    .iter()
-                    .map(|(id, der)| StateRecord::ReplicatedIssuer(*id, der.clone())),
-            ),
-            Box::new(self.revocation.unforwarded_revocations.iter().copied().map(StateRecord::UnforwardedRevocation)),
-            Box::new(self.access.acl.recorded_logins.iter().map(|(of, login)| StateRecord::Login(*of, login.clone()))),
-            Box::new(self.access.acl.due_logins.iter().copied().map(StateRecord::DueLogin)),
-            Box::new(self.revocation.tombstones.by_key.values().cloned().map(StateRecord::Tombstone)),
-            Box::new(self.recovery.former_takeovers.iter().cloned().map(StateRecord::FormerTakeover)),
-            Box::new(self.recovery.has_handback_hold.then_some(StateRecord::HandbackHold).into_iter()),
-            Box::new(mesh_trust.cloned().map(StateRecord::MeshTrust).into_iter()),
-            Box::new(
-                self.roots.proxy_reports.iter().map(|(name, it)| StateRecord::ProxyReport(name.clone(), it.clone())),
-            ),
-            Box::new(self.revocation.crls.to_records().map(StateRecord::Crl)),
-            Box::new(self.cluster.proven_nodes.iter().map(|(key, node)| StateRecord::ProvenNode(*key, node.clone()))),
-            Box::new(self.access.acl.acme.to_records().map(StateRecord::Acme)),
-        ];
-        tables.into_iter().flatten()
+        let Self { cluster, federation, roots, issuance, access, revocation, recovery, revisions, index: _ } = self;
+
+        let mut sections = Sections::default();
+        sections.add(Section::Head, [self.head_record()]);
+        cluster.list_records(&mut sections);
+        federation.list_records(&mut sections);
+        roots.list_records(&mut sections);
+        issuance.list_records(&mut sections, sequence);
+        access.list_records(&mut sections);
+        revocation.list_records(&mut sections);
+        recovery.list_records(&mut sections);
+        revisions.list_records(&mut sections);
+
+        sections.into_records()
     }
 
     pub(super) fn head_record(&self) -> StateRecord {
         StateRecord::Head(StateHead {
             index: self.index,
-            now: self.cluster.now,
-            next_node: NodeId(self.cluster.next_node),
-            mesh_activation: self.roots.mesh.activation,
-            server_activation: self.roots.server.activation,
-            issuance_head: self.issuance.issuances.head(),
-            issuance_length: self.issuance.issuances.length(),
-            acl_bootstrapped: self.access.acl.bootstrapped,
-            config: self.roots.config,
+            now: self.now(),
+            next_node: self.cluster.own_servers().next,
+            mesh_activation: self.roots.mesh().activation,
+            server_activation: self.roots.server().activation,
+            issuance_head: self.issuance.log().head(),
+            issuance_length: self.issuance.log().length(),
+            acl_bootstrapped: self.access.acl().bootstrapped,
+            config: *self.roots.ca_config(),
         })
     }
 }
 
-fn ensure_unique<T>(what: &str, former: Option<T>) -> Result<(), InvalidSnapshot> {
+pub(super) fn ensure_unique<T>(what: &str, former: Option<T>) -> Result<(), InvalidSnapshot> {
     former.map_or(Ok(()), |_| Err(InvalidSnapshot::Duplicate { what: what.into() }))
 }
 
-fn no_history(table: Table) -> InvalidSnapshot {
-    contradiction(
-        format!("a history record for table {table}"),
-        "that table is always replicated in full and has no history",
-    )
+pub(super) fn contradiction(what: impl Into<String>, reason: impl Into<String>) -> InvalidSnapshot {
+    InvalidSnapshot::Contradiction { what: what.into(), reason: reason.into() }
 }
 
-fn contradiction(what: impl Into<String>, reason: impl Into<String>) -> InvalidSnapshot {
-    InvalidSnapshot::Contradiction { what: what.into(), reason: reason.into() }
+/// Appends a record to a table that keeps the order of its records.
+pub(super) fn push<T: Clone>(table: &mut Arc<Vec<T>>, record: T) -> Result<(), InvalidSnapshot> {
+    Arc::make_mut(table).push(record);
+    Ok(())
 }

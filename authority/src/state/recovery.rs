@@ -10,6 +10,7 @@
 
 mod handback;
 mod lifecycle;
+mod records;
 mod staged_restore;
 mod takeover;
 

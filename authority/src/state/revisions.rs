@@ -1,6 +1,8 @@
 //! Records when each table and each replicated record last changed. Blocking queries and secondaries read these
 //! revisions. Rules never write them directly: they report their changes to the `ApplyContext`.
 
+mod records;
+
 use imbl::OrdMap;
 
 use super::{AccessState, ApplyContext, ClusterState, apply_context::ChangedDestination};
@@ -31,7 +33,7 @@ pub(crate) struct Histories {
 }
 
 impl Histories {
-    pub(super) fn for_table_mut(&mut self, table: Table) -> Option<&mut ChangeHistory> {
+    fn for_table_mut(&mut self, table: Table) -> Option<&mut ChangeHistory> {
         match table {
             Table::Policies => Some(&mut self.policies),
             Table::Tokens => Some(&mut self.tokens),
@@ -41,7 +43,7 @@ impl Histories {
         }
     }
 
-    pub(super) fn all(&self) -> [(Table, &ChangeHistory); 4] {
+    fn all(&self) -> [(Table, &ChangeHistory); 4] {
         [
             (Table::Policies, &self.policies),
             (Table::Tokens, &self.tokens),

@@ -15,6 +15,7 @@ mod crls;
 mod issuers;
 mod leaves;
 mod lifecycle;
+mod records;
 pub(super) mod removed_datacenters;
 mod tombstones;
 

@@ -23,6 +23,7 @@ mod meshes;
 mod partners;
 mod progress;
 mod providers;
+mod records;
 pub(super) mod refusal;
 mod replication;
 mod rollback;

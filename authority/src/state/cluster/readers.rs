@@ -85,7 +85,7 @@ impl ClusterState {
 
     /// Returns whether `reader`, which is another datacenter or an agent, is registered. A reader's reported feature
     /// level is deleted when the reader is removed.
-    pub(in crate::state) fn is_known_reader(&self, federation: &FederationState, reader: &Reader) -> bool {
+    pub(super) fn is_known_reader(&self, federation: &FederationState, reader: &Reader) -> bool {
         match reader {
             Reader::Datacenter(name, cluster) => {
                 federation.datacenter(name).is_some_and(|other| other.cluster == *cluster)

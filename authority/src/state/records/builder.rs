@@ -3,10 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{InvalidSnapshot, StateHead, StateRecord, contradiction};
-use crate::{
-    issuance::{Holder, IssuanceLog},
-    state::State,
-};
+use crate::{issuance::Holder, state::State};
 
 /// The highest counter value accepted from a snapshot. No real counter reaches it, and incrementing it cannot overflow.
 const COUNTER_MAX: u64 = u64::MAX / 2;
@@ -38,13 +35,13 @@ impl StateBuilder {
     pub fn finish(self) -> Result<State, InvalidSnapshot> {
         let mut state = self.state.ok_or(InvalidSnapshot::NoHead)?;
         state.revisions.rebuild_uppercase_revisions(&state.access);
-        if let Some(sequence) = state.issuance.issuances.names_without_record() {
+        if let Some(sequence) = state.issuance.log().names_without_record() {
             return Err(contradiction(
                 format!("the DNS name list of issuance record {sequence}"),
                 "the issuance record does not exist",
             ));
         }
-        if state.cluster.identity.is_none() && state.to_records().nth(1).is_some() {
+        if state.cluster.identity().is_none() && state.to_records().nth(1).is_some() {
             return Err(contradiction(
                 "a missing datacenter record",
                 "the snapshot contains other records, which require a datacenter record",
@@ -57,13 +54,118 @@ impl StateBuilder {
 impl State {
     fn from_head(head: &StateHead) -> Self {
         let mut state = Self { index: head.index, ..Self::default() };
-        state.cluster.now = head.now;
-        state.cluster.next_node = head.next_node.0;
-        state.roots.config = head.config;
-        state.issuance.issuances = IssuanceLog::with_head(head.issuance_head, head.issuance_length);
-        state.roots.mesh.activation = head.mesh_activation;
-        state.roots.server.activation = head.server_activation;
-        state.access.acl.bootstrapped = head.acl_bootstrapped;
+
+        state.cluster.load_head(head);
+        state.roots.load_head(head);
+        state.issuance.load_head(head);
+        state.access.load_head(head);
         state
+    }
+
+    /// Passes a record to the part that owns it.
+    fn put_record(&mut self, record: StateRecord, holders: &mut BTreeSet<Arc<Holder>>) -> Result<(), InvalidSnapshot> {
+        match &record {
+            StateRecord::Head(_) => Err(InvalidSnapshot::SecondHead),
+
+            StateRecord::Cluster(_)
+            | StateRecord::Member(_)
+            | StateRecord::RemovedMember(_)
+            | StateRecord::JoinToken(_)
+            | StateRecord::ProvenNode(..)
+            | StateRecord::Primary(_)
+            | StateRecord::Agent(_)
+            | StateRecord::AgentToken(_)
+            | StateRecord::JoinTokenBy(..)
+            | StateRecord::AdmittedBy(..)
+            | StateRecord::RemovedBy(..)
+            | StateRecord::Reader(..)
+            | StateRecord::Clock(_)
+            | StateRecord::SupersededBy(_)
+            | StateRecord::JoinSecrets(_)
+            | StateRecord::PrimaryHalted(_) => self.cluster.load_record(&self.federation, record),
+
+            StateRecord::Datacenter(_)
+            | StateRecord::FederationToken(_)
+            | StateRecord::ReplicationProgress(..)
+            | StateRecord::ServersOf(..)
+            | StateRecord::FederatedBundle(_) => self.federation.load_record(record),
+
+            StateRecord::Root(..)
+            | StateRecord::Acknowledgement(_)
+            | StateRecord::Rotation(_)
+            | StateRecord::LastRotation(_)
+            | StateRecord::RolledBack(_)
+            | StateRecord::Fence(_)
+            | StateRecord::TaintedRoot(_)
+            | StateRecord::Standing(..)
+            | StateRecord::PendingActivation(_)
+            | StateRecord::RotationPeriod(_)
+            | StateRecord::WrittenCaConfig(_)
+            | StateRecord::ExternalProvider(_)
+            | StateRecord::RequestedRoot(_)
+            | StateRecord::BundleVersion(_)
+            | StateRecord::BannedRootKey(_)
+            | StateRecord::FormerServerRoot(_)
+            | StateRecord::SuccessionKey(_)
+            | StateRecord::UnloggedRoot(_)
+            | StateRecord::PartnerPolling(_)
+            | StateRecord::CrossSignature(_)
+            | StateRecord::RootWarning(..)
+            | StateRecord::MeshTrust(_)
+            | StateRecord::ProxyReport(..) => self.roots.load_record(&self.cluster, &self.federation, record),
+
+            StateRecord::Issuer(_)
+            | StateRecord::IssuerRequest(_)
+            | StateRecord::Issuance(_)
+            | StateRecord::RemoteIssuer(_)
+            | StateRecord::NamesOfIssuance(..)
+            | StateRecord::LeafNames(..)
+            | StateRecord::ServiceNames(_)
+            | StateRecord::AssignedNames(_)
+            | StateRecord::JwtKey(_) => self.issuance.load_record(record, holders),
+
+            StateRecord::Token(_)
+            | StateRecord::LoginSubject(..)
+            | StateRecord::Annotations(..)
+            | StateRecord::TokenSecretKey(_)
+            | StateRecord::Migration(_)
+            | StateRecord::PodBundle(..)
+            | StateRecord::Imported(..)
+            | StateRecord::Policy(_)
+            | StateRecord::HiddenToken(_)
+            | StateRecord::Intention(_)
+            | StateRecord::Role(_)
+            | StateRecord::AuthMethod(_)
+            | StateRecord::BindingRule(_)
+            | StateRecord::SourceOrder(..)
+            | StateRecord::Flow(_)
+            | StateRecord::Login(..)
+            | StateRecord::DueLogin(_)
+            | StateRecord::Acme(_) => self.access.load_record(record),
+
+            StateRecord::Revocation(revocation) => {
+                self.issuance.note_revoked(&revocation.serial);
+                self.revocation.load_record(record)
+            }
+            StateRecord::RevokedIssuer(_)
+            | StateRecord::CompromisedServer(_)
+            | StateRecord::RemovedDatacenter(_)
+            | StateRecord::RevokedServer(_)
+            | StateRecord::ReplicatedIssuer(..)
+            | StateRecord::UnforwardedRevocation(_)
+            | StateRecord::Tombstone(_)
+            | StateRecord::Crl(_) => self.revocation.load_record(record),
+
+            StateRecord::StagedChunk(_)
+            | StateRecord::Takeover(_)
+            | StateRecord::AwaitedHandback(_)
+            | StateRecord::FormerPosition(_)
+            | StateRecord::FormerTakeover(_)
+            | StateRecord::HandbackHold => self.recovery.load_record(record),
+
+            StateRecord::Modified(..) | StateRecord::Changed(..) | StateRecord::Forgotten(..) => {
+                self.revisions.load_record(record, self.index)
+            }
+        }
     }
 }

@@ -40,7 +40,7 @@ impl RootsState {
         &self.server
     }
 
-    pub(in crate::state) const fn for_ca_mut(&mut self, ca: Ca) -> &mut RootSet {
+    pub(super) const fn for_ca_mut(&mut self, ca: Ca) -> &mut RootSet {
         match ca {
             Ca::Mesh => &mut self.mesh,
             Ca::Server => &mut self.server,

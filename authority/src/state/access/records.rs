@@ -1,0 +1,171 @@
+//! Converts this part's tables to and from snapshot records.
+
+use std::sync::Arc;
+
+use super::AccessState;
+use crate::{
+    acl::{AccessorId, Policy, Role, Token},
+    acme::AcmeRecord,
+    intention::Intention,
+    state::{
+        InvalidSnapshot, StateHead, StateRecord,
+        records::{
+            contradiction, ensure_unique,
+            sections::{Section, Sections},
+        },
+    },
+    time::Timestamp,
+};
+
+impl AccessState {
+    pub(in crate::state) fn list_records<'a>(&'a self, sections: &mut Sections<'a>) {
+        let Self { acl, logins, hidden_tokens, intentions, source_orders, flows, migration, imported } = self;
+
+        sections.add(Section::Policies, acl.policies().cloned().map(StateRecord::Policy));
+        sections.add(Section::Roles, acl.roles().cloned().map(StateRecord::Role));
+        sections.add(Section::Tokens, acl.tokens().cloned().map(StateRecord::Token));
+        sections.add(Section::HiddenTokens, hidden_tokens.values().cloned().map(StateRecord::HiddenToken));
+        sections.add(Section::Intentions, intentions.all().cloned().map(StateRecord::Intention));
+        sections.add(
+            Section::SourceOrders,
+            source_orders.iter().map(|(key, sources)| StateRecord::SourceOrder(key.clone(), sources.clone())),
+        );
+        sections.add(Section::AuthMethods, logins.methods().cloned().map(StateRecord::AuthMethod));
+        sections.add(Section::BindingRules, logins.rules().cloned().map(StateRecord::BindingRule));
+        sections.add(Section::Flows, flows.all().cloned().map(StateRecord::Flow));
+        sections.add(
+            Section::LoginSubjects,
+            acl.login_subjects.iter().map(|(key, subject)| StateRecord::LoginSubject(*key, subject.clone())),
+        );
+        sections.add(
+            Section::Annotations,
+            acl.annotations.iter().map(|(id, record)| StateRecord::Annotations(id.clone(), record.clone())),
+        );
+        sections.add(Section::TokenSecretKey, acl.secret_key.iter().cloned().map(StateRecord::TokenSecretKey));
+        sections.add(Section::Migration, migration.iter().cloned().map(StateRecord::Migration));
+        sections.add(
+            Section::ImportedObjects,
+            imported.iter().map(|(key, status)| StateRecord::Imported(key.clone(), *status)),
+        );
+        sections.add(
+            Section::PodBundles,
+            logins.pod_bundles.iter().map(|(method, roots)| StateRecord::PodBundle(method.clone(), roots.clone())),
+        );
+        sections.add(
+            Section::RecordedLogins,
+            acl.recorded_logins.iter().map(|(key, login)| StateRecord::Login(*key, login.clone())),
+        );
+        sections.add(Section::DueLogins, acl.due_logins.iter().copied().map(StateRecord::DueLogin));
+        sections.add(Section::Acme, acl.acme.to_records().map(StateRecord::Acme));
+    }
+
+    pub(in crate::state) fn load_head(&mut self, head: &StateHead) {
+        self.acl.bootstrapped = head.acl_bootstrapped;
+    }
+
+    pub(in crate::state) fn load_record(&mut self, record: StateRecord) -> Result<(), InvalidSnapshot> {
+        match record {
+            StateRecord::Token(token) => self.put_token_record(token),
+            StateRecord::LoginSubject(accessor, subject) => self.put_login_subject_record(accessor, subject),
+            StateRecord::Annotations(id, _) if self.acl_object_revision(&id).is_none() => {
+                Err(contradiction("an annotation", "its ACL object does not exist"))
+            }
+            StateRecord::Annotations(id, annotations) => {
+                ensure_unique("an annotation", self.acl.annotations.insert(id, annotations))
+            }
+            StateRecord::TokenSecretKey(key) => {
+                ensure_unique("the key for token secrets", self.acl.secret_key.replace(key))
+            }
+            StateRecord::Migration(migration) => ensure_unique("the migration", self.migration.replace(migration)),
+            StateRecord::PodBundle(method, roots) => {
+                ensure_unique("a ClusterTrustBundle", self.logins.pod_bundles.insert(method, roots))
+            }
+            StateRecord::Imported(key, status) => {
+                ensure_unique("an imported object", self.imported.insert(key, status))
+            }
+            StateRecord::Policy(policy) => self.put_policy_record(policy),
+            StateRecord::HiddenToken(token) => self.put_shadowed_token_record(token),
+            StateRecord::Intention(intention) => self.put_intention_record(intention),
+            StateRecord::Role(role) => self.put_role_record(role),
+            StateRecord::AuthMethod(method) => {
+                ensure_unique("an auth method", self.logins.methods.insert(method.name.clone(), method))
+            }
+            StateRecord::BindingRule(rule) => ensure_unique("a binding rule", self.logins.rules.insert(rule.id, rule)),
+            StateRecord::SourceOrder(destination, sources) => ensure_unique(
+                "the order of the intention sources for a destination",
+                self.source_orders.insert(destination, sources),
+            ),
+            StateRecord::Flow(flow) => ensure_unique("a traffic record", self.flows.put(Arc::unwrap_or_clone(flow))),
+            StateRecord::Login(accessor, _) | StateRecord::DueLogin(accessor)
+                if !self.acl.tokens.contains_key(&accessor) =>
+            {
+                Err(contradiction("a login", "its token does not exist"))
+            }
+            StateRecord::Login(accessor, login) => {
+                ensure_unique("a login", self.acl.recorded_logins.insert(accessor, login))
+            }
+            StateRecord::DueLogin(accessor) => ensure_unique("a due login", self.acl.due_logins.insert(accessor)),
+            StateRecord::Acme(AcmeRecord::Credential(it)) if !self.acl.tokens.contains_key(&it.id) => {
+                Err(contradiction("an ACME credential", "its token does not exist"))
+            }
+            StateRecord::Acme(record) => (self.acl.acme.restore(record).then_some(()))
+                .ok_or_else(|| contradiction("an ACME record", "it appears twice, or its owner does not exist")),
+            _ => unreachable!("`State::put_record` passes each record to its owner"),
+        }
+    }
+
+    fn put_token_record(&mut self, token: Arc<Token>) -> Result<(), InvalidSnapshot> {
+        let accessor = token.accessor;
+        if self.acl.token(accessor, Timestamp::EPOCH).is_some() || self.acl.accessor_by_secret(&token.secret).is_some()
+        {
+            return Err(InvalidSnapshot::Duplicate { what: format!("the token {accessor} or its secret") });
+        }
+        self.acl.put_token(token);
+        Ok(())
+    }
+
+    fn put_login_subject_record(&mut self, accessor: AccessorId, subject: Arc<str>) -> Result<(), InvalidSnapshot> {
+        if !self.acl.tokens.contains_key(&accessor) {
+            return Err(contradiction(format!("the login identity of token {accessor}"), "the token does not exist"));
+        }
+        ensure_unique("a token's login identity", self.acl.login_subjects.insert(accessor, subject))
+    }
+
+    fn put_shadowed_token_record(&mut self, token: Arc<Token>) -> Result<(), InvalidSnapshot> {
+        if token.is_local {
+            return Err(contradiction(
+                format!("the global token {} (shadowed by a local token)", token.accessor),
+                "the token is marked as local",
+            ));
+        }
+        ensure_unique("a global token shadowed by a local token", self.hidden_tokens.insert(token.accessor, token))
+    }
+
+    fn put_intention_record(&mut self, intention: Arc<Intention>) -> Result<(), InvalidSnapshot> {
+        let is_taken = intention.legacy_id.is_some_and(|id| self.intentions.find_by_legacy_id(id).is_some());
+        if self.intentions.find_by_key(intention.key()).is_some() || is_taken {
+            let (source, destination) = (&intention.source, &intention.destination);
+            return Err(InvalidSnapshot::Duplicate {
+                what: format!("the intention `{source}` => `{destination}` or its ID"),
+            });
+        }
+        self.intentions.put(intention);
+        Ok(())
+    }
+
+    fn put_policy_record(&mut self, policy: Arc<Policy>) -> Result<(), InvalidSnapshot> {
+        if self.acl.policy(policy.id).is_some() || self.acl.policy_by_name(&policy.name).is_some() {
+            return Err(InvalidSnapshot::Duplicate { what: format!("the policy {} or its name", policy.id) });
+        }
+        self.acl.put_policy(policy);
+        Ok(())
+    }
+
+    fn put_role_record(&mut self, role: Arc<Role>) -> Result<(), InvalidSnapshot> {
+        if self.acl.role(role.id).is_some() || self.acl.role_by_name(&role.name).is_some() {
+            return Err(InvalidSnapshot::Duplicate { what: format!("the role {} or its name", role.id) });
+        }
+        self.acl.put_role(role);
+        Ok(())
+    }
+}

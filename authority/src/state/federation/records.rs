@@ -1,0 +1,70 @@
+//! Converts this part's tables to and from snapshot records.
+
+use std::sync::Arc;
+
+use super::FederationState;
+use crate::{
+    federation::{Datacenter, KnownServers},
+    spiffe::Name,
+    state::{
+        InvalidSnapshot, StateRecord,
+        records::{
+            contradiction, ensure_unique,
+            sections::{Section, Sections},
+        },
+    },
+    trust::FederatedBundle,
+};
+
+impl FederationState {
+    pub(in crate::state) fn list_records<'a>(&'a self, sections: &mut Sections<'a>) {
+        let Self { datacenters, servers_of, federation_tokens, followed, federated_bundles } = self;
+
+        sections.add(Section::Datacenters, datacenters.values().cloned().map(StateRecord::Datacenter));
+        sections.add(
+            Section::ServersOf,
+            servers_of.iter().map(|(name, servers)| StateRecord::ServersOf(name.clone(), servers.clone())),
+        );
+        sections.add(Section::FederationTokens, federation_tokens.values().cloned().map(StateRecord::FederationToken));
+        sections.add(
+            Section::ReplicationProgress,
+            followed.iter().map(|(table, progress)| StateRecord::ReplicationProgress(*table, *progress)),
+        );
+        sections.add(Section::FederatedBundles, federated_bundles.values().cloned().map(StateRecord::FederatedBundle));
+    }
+
+    pub(in crate::state) fn load_record(&mut self, record: StateRecord) -> Result<(), InvalidSnapshot> {
+        match record {
+            StateRecord::Datacenter(other) => self.put_datacenter_record(other),
+            StateRecord::FederationToken(token) => {
+                ensure_unique("a federation token", self.federation_tokens.insert(token.secret, token))
+            }
+            StateRecord::ReplicationProgress(table, progress) => {
+                ensure_unique("a table's replication progress", self.followed.insert(table, progress))
+            }
+            StateRecord::ServersOf(name, servers) => self.put_servers_record(name, servers),
+            StateRecord::FederatedBundle(bundle) => {
+                let key = FederatedBundle::key_of(&bundle.trust_domain);
+                ensure_unique("the bundle of another trust domain", self.federated_bundles.insert(key, bundle))
+            }
+            _ => unreachable!("`State::put_record` passes each record to its owner"),
+        }
+    }
+
+    fn put_datacenter_record(&mut self, other: Arc<Datacenter>) -> Result<(), InvalidSnapshot> {
+        if self.datacenters.values().any(|known| known.cluster == other.cluster) {
+            return Err(InvalidSnapshot::Duplicate { what: format!("the cluster ID of datacenter {}", other.name) });
+        }
+        ensure_unique("a datacenter", self.datacenters.insert(other.name.clone(), other))
+    }
+
+    fn put_servers_record(&mut self, name: Name, servers: KnownServers) -> Result<(), InvalidSnapshot> {
+        if !self.datacenters.contains_key(&name) {
+            return Err(contradiction(
+                format!("the server list of datacenter {name}"),
+                "the datacenter does not exist",
+            ));
+        }
+        ensure_unique("the server list of a datacenter", self.servers_of.insert(name, servers))
+    }
+}

@@ -1,0 +1,72 @@
+//! Converts this part's tables to and from snapshot records.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::IssuanceState;
+use crate::{
+    issuance::{Holder, IssuanceLog},
+    state::{
+        InvalidSnapshot, StateHead, StateRecord,
+        records::{
+            ensure_unique,
+            sections::{Section, Sections},
+        },
+    },
+    trust::JwtKey,
+    x509::leaf_name::leaf_names,
+};
+
+impl IssuanceState {
+    /// Omits the issuance records up to `sequence`.
+    pub(in crate::state) fn list_records<'a>(&'a self, sections: &mut Sections<'a>, sequence: u64) {
+        let Self { issuers, issuer_requests, remote_issuers, issuances, named_services, jwt_keys } = self;
+
+        sections.add(Section::Issuers, issuers.values().cloned().map(StateRecord::Issuer));
+        sections.add(Section::IssuerRequests, issuer_requests.values().cloned().map(StateRecord::IssuerRequest));
+        sections.add(Section::LeafNames, issuances.named().map(StateRecord::for_leaf_names));
+        sections.add(Section::Issuances, issuances.after(sequence).cloned().map(StateRecord::Issuance));
+        sections.add(Section::RemoteIssuers, remote_issuers.values().cloned().map(StateRecord::RemoteIssuer));
+        sections.add(Section::NamedServices, named_services.all().cloned().map(StateRecord::for_assigned_names));
+        sections.add(Section::JwtKeys, jwt_keys.values().cloned().map(StateRecord::JwtKey));
+    }
+
+    pub(in crate::state) fn load_head(&mut self, head: &StateHead) {
+        self.issuances = IssuanceLog::with_head(head.issuance_head, head.issuance_length);
+    }
+
+    pub(in crate::state) fn load_record(
+        &mut self,
+        record: StateRecord,
+        holders: &mut BTreeSet<Arc<Holder>>,
+    ) -> Result<(), InvalidSnapshot> {
+        match record {
+            StateRecord::Issuer(issuer) => ensure_unique("an issuer", self.issuers.insert(issuer.id, issuer)),
+            StateRecord::IssuerRequest(request) => {
+                ensure_unique("an issuer request", self.issuer_requests.insert(request.node, request))
+            }
+            StateRecord::Issuance(record) => Ok(self.issuances.restore(record, holders)?),
+            StateRecord::RemoteIssuer(issuer) => {
+                ensure_unique("an issuer of another datacenter", self.remote_issuers.insert(issuer.id, issuer))
+            }
+            StateRecord::NamesOfIssuance(sequence, names) => {
+                self.load_record(StateRecord::LeafNames(sequence, leaf_names(&names)), holders)
+            }
+            StateRecord::LeafNames(sequence, names) => {
+                let former = self.issuances.restore_names(sequence, names);
+                ensure_unique("the DNS name list of an issuance record", former.then_some(()))
+            }
+            StateRecord::ServiceNames(record) => {
+                self.load_record(StateRecord::AssignedNames(Arc::new((&*record).into())), holders)
+            }
+            StateRecord::AssignedNames(record) => {
+                let former = self.named_services.find_by_key(record.key()).cloned();
+                self.named_services.put(record);
+                ensure_unique("the DNS name list of a service", former)
+            }
+            StateRecord::JwtKey(key) => {
+                ensure_unique("a JWT-SVID signing key", self.jwt_keys.insert(JwtKey::key_of(&key.public_key.id), key))
+            }
+            _ => unreachable!("`State::put_record` passes each record to its owner"),
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Converts this part's tables to and from snapshot records.
+
+use std::sync::Arc;
+
+use super::RevocationState;
+use crate::{
+    revocation::Revocation,
+    state::{
+        InvalidSnapshot, StateRecord,
+        records::{
+            ensure_unique, push,
+            sections::{Section, Sections},
+        },
+    },
+};
+
+impl RevocationState {
+    pub(in crate::state) fn list_records<'a>(&'a self, sections: &mut Sections<'a>) {
+        let Self {
+            revocations,
+            unforwarded_revocations,
+            revoked_issuers,
+            replicated_issuers,
+            crls,
+            revoked_servers,
+            removed_datacenters,
+            compromised,
+            tombstones,
+        } = self;
+
+        sections.add(Section::Revocations, revocations.all().cloned().map(StateRecord::Revocation));
+        sections.add(Section::RevokedIssuers, revoked_issuers.all().cloned().map(StateRecord::RevokedIssuer));
+        sections.add(Section::CompromisedServers, compromised.values().cloned().map(StateRecord::CompromisedServer));
+        sections.add(
+            Section::RemovedDatacenters,
+            removed_datacenters.iter().map(|record| StateRecord::RemovedDatacenter(record.clone().into())),
+        );
+        sections.add(Section::RevokedServers, revoked_servers.iter().copied().map(StateRecord::RevokedServer));
+        sections.add(
+            Section::ReplicatedIssuers,
+            replicated_issuers.iter().map(|(id, der)| StateRecord::ReplicatedIssuer(*id, der.clone())),
+        );
+        sections.add(
+            Section::UnforwardedRevocations,
+            unforwarded_revocations.iter().copied().map(StateRecord::UnforwardedRevocation),
+        );
+        sections.add(Section::Tombstones, tombstones.by_key.values().cloned().map(StateRecord::Tombstone));
+        sections.add(Section::Crls, crls.to_records().map(StateRecord::Crl));
+    }
+
+    pub(in crate::state) fn load_record(&mut self, record: StateRecord) -> Result<(), InvalidSnapshot> {
+        match record {
+            StateRecord::Revocation(revocation) => self.put_revocation_record(revocation),
+            StateRecord::RevokedIssuer(revoked) => ensure_unique("a revoked issuer", self.revoked_issuers.put(revoked)),
+            StateRecord::CompromisedServer(server) => {
+                let key = (server.datacenter.clone(), server.node);
+                ensure_unique("a compromised server", self.compromised.insert(key, server))
+            }
+            StateRecord::RemovedDatacenter(removed) => push(&mut self.removed_datacenters, *removed),
+            StateRecord::RevokedServer(server) => push(&mut self.revoked_servers, server),
+            StateRecord::ReplicatedIssuer(id, certificate) => push(&mut self.replicated_issuers, (id, certificate)),
+            StateRecord::UnforwardedRevocation(serial) => ensure_unique(
+                "an unforwarded revocation",
+                Arc::make_mut(&mut self.unforwarded_revocations).replace(serial),
+            ),
+            StateRecord::Tombstone(it) => ensure_unique("a tombstone", (!self.tombstones.insert(it)).then_some(())),
+            StateRecord::Crl(record) => ensure_unique("a CRL record", self.crls.restore(record).then_some(())),
+            _ => unreachable!("`State::put_record` passes each record to its owner"),
+        }
+    }
+
+    fn put_revocation_record(&mut self, revocation: Arc<Revocation>) -> Result<(), InvalidSnapshot> {
+        if self.revocations.find_by_key(revocation.key()).is_some() {
+            return Err(InvalidSnapshot::Duplicate { what: format!("the revocation of {}", revocation.serial) });
+        }
+        self.revocations.put(revocation);
+        Ok(())
+    }
+}

@@ -1,0 +1,230 @@
+//! Converts this part's tables to and from snapshot records.
+
+use std::sync::Arc;
+
+use super::RootsState;
+use crate::{
+    agent::Acknowledgement,
+    partners::PartnerPolling,
+    root::{Ca, Root, RootPhase},
+    rotation::{PendingActivation, ReportedStanding},
+    spiffe::Name,
+    state::{
+        ClusterState, FederationState, InvalidSnapshot, StateHead, StateRecord,
+        records::{
+            contradiction, ensure_unique,
+            sections::{Section, Sections, unless_default},
+        },
+    },
+};
+
+impl RootsState {
+    pub(in crate::state) fn list_records<'a>(&'a self, sections: &mut Sections<'a>) {
+        let Self {
+            mesh,
+            server,
+            former_server_roots,
+            succession_key,
+            written_config,
+            outside_providers,
+            requested_root,
+            rotation,
+            last_rotation,
+            taken_back,
+            rotation_period,
+            pending_activation,
+            acknowledgements,
+            standings,
+            proxy_reports,
+            mesh_trust,
+            partner_polling,
+            bundle_version,
+            fences,
+            unlogged_roots,
+            tainted,
+            banned_root_keys,
+            cross_signatures,
+            root_warnings,
+            // The header has this.
+            config: _,
+        } = self;
+
+        sections.add(Section::MeshRoots, mesh.roots.values().map(|root| StateRecord::Root(Ca::Mesh, root.clone())));
+        sections
+            .add(Section::ServerRoots, server.roots.values().map(|root| StateRecord::Root(Ca::Server, root.clone())));
+        sections.add(Section::Acknowledgements, acknowledgements.values().cloned().map(StateRecord::Acknowledgement));
+        sections.add(Section::Rotation, rotation.iter().cloned().map(StateRecord::Rotation));
+        sections.add(Section::LastRotation, last_rotation.iter().cloned().map(StateRecord::LastRotation));
+        sections.add(Section::Fences, fences.values().copied().map(StateRecord::Fence));
+        sections.add(Section::TaintedRoots, tainted.values().cloned().map(StateRecord::TaintedRoot));
+        sections.add(
+            Section::RotationProgress,
+            standings.iter().map(|(name, record)| StateRecord::Standing(name.clone(), record.clone())),
+        );
+        sections.add(Section::PendingActivation, pending_activation.map(StateRecord::PendingActivation));
+        sections.add(Section::RotationPeriod, rotation_period.map(StateRecord::RotationPeriod));
+        sections.add(Section::WrittenConfig, written_config.iter().cloned().map(StateRecord::WrittenCaConfig));
+        sections.add(Section::RolledBack, taken_back.iter().cloned().map(StateRecord::RolledBack));
+        sections
+            .add(Section::ExternalProviders, outside_providers.values().cloned().map(StateRecord::ExternalProvider));
+        sections.add(Section::RequestedRoot, requested_root.iter().cloned().map(StateRecord::RequestedRoot));
+        sections.add(Section::BundleVersion, bundle_version.map(StateRecord::BundleVersion));
+        sections.add(Section::PartnerPolling, unless_default(partner_polling).map(StateRecord::PartnerPolling));
+        sections.add(Section::BannedRootKeys, banned_root_keys.iter().copied().map(StateRecord::BannedRootKey));
+        sections
+            .add(Section::FormerServerRoots, former_server_roots.iter().copied().map(StateRecord::FormerServerRoot));
+        sections.add(Section::SuccessionKey, succession_key.iter().cloned().map(StateRecord::SuccessionKey));
+        sections.add(Section::UnloggedRoots, unlogged_roots.iter().copied().map(StateRecord::UnloggedRoot));
+        sections.add(Section::CrossSignatures, cross_signatures.values().cloned().map(StateRecord::CrossSignature));
+        sections.add(
+            Section::RootWarnings,
+            root_warnings.iter().map(|(root, warning)| StateRecord::RootWarning(*root, *warning)),
+        );
+        sections.add(Section::MeshTrust, unless_default(mesh_trust).map(StateRecord::MeshTrust));
+        sections.add(
+            Section::ProxyReports,
+            proxy_reports.iter().map(|(name, record)| StateRecord::ProxyReport(name.clone(), record.clone())),
+        );
+    }
+
+    pub(in crate::state) fn load_head(&mut self, head: &StateHead) {
+        self.config = head.config;
+        self.mesh.activation = head.mesh_activation;
+        self.server.activation = head.server_activation;
+    }
+
+    pub(in crate::state) fn load_record(
+        &mut self,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        record: StateRecord,
+    ) -> Result<(), InvalidSnapshot> {
+        match record {
+            StateRecord::Root(ca, root) => self.put_root_record(ca, root),
+            StateRecord::Acknowledgement(told) => self.put_acknowledgement_record(cluster, told),
+            StateRecord::Rotation(rotation) => {
+                ensure_unique("the rotation in progress", self.rotation.replace(rotation))
+            }
+            StateRecord::LastRotation(last) => ensure_unique("the previous rotation", self.last_rotation.replace(last)),
+            StateRecord::RolledBack(taken) => ensure_unique("the rolled back rotation", self.taken_back.replace(taken)),
+            StateRecord::Fence(fence) => ensure_unique(
+                "the record of when issuance stopped under a retired root",
+                self.fences.insert(fence.root, fence),
+            ),
+            StateRecord::TaintedRoot(tainted) => {
+                ensure_unique("a tainted root", self.tainted.insert(tainted.root, tainted))
+            }
+            StateRecord::Standing(name, heard) => self.put_standing_record(federation, name, heard),
+            StateRecord::PendingActivation(heard) => self.put_pending_activation_record(heard),
+            StateRecord::RotationPeriod(period) => {
+                ensure_unique("the RotationPeriod", self.rotation_period.replace(period))
+            }
+            StateRecord::WrittenCaConfig(written) => {
+                ensure_unique("the submitted text of the CA configuration", self.written_config.replace(written))
+            }
+            StateRecord::ExternalProvider(provider) => {
+                let former = Arc::make_mut(&mut self.outside_providers).insert(provider.id.clone(), provider);
+                ensure_unique("a CA provider", former)
+            }
+            StateRecord::RequestedRoot(requested) => {
+                ensure_unique("the pending root CSR", self.requested_root.replace(requested))
+            }
+            StateRecord::BundleVersion(version) => {
+                ensure_unique("the trust bundle's sequence number", self.bundle_version.replace(version))
+            }
+            StateRecord::BannedRootKey(key) => ensure_unique("a banned root key", self.banned_root_keys.insert(key)),
+            StateRecord::FormerServerRoot(key) => {
+                ensure_unique("a former server CA root", self.former_server_roots.insert(key))
+            }
+            StateRecord::SuccessionKey(key) => ensure_unique("the succession key", self.succession_key.replace(key)),
+            StateRecord::UnloggedRoot(root) => ensure_unique("an imported root", self.unlogged_roots.insert(root)),
+            StateRecord::PartnerPolling(polling) => {
+                let former = std::mem::replace(&mut self.partner_polling, polling);
+                ensure_unique(
+                    "the record of how long a rotation waits for federated trust domains",
+                    Some(former).filter(|former| **former != PartnerPolling::default()),
+                )
+            }
+            StateRecord::CrossSignature(it) => {
+                let all = Arc::make_mut(&mut self.cross_signatures);
+                ensure_unique("a cross-signature", all.insert((it.root, it.signed_by), it))
+            }
+            StateRecord::RootWarning(root, warning) => {
+                ensure_unique("a warning", Arc::make_mut(&mut self.root_warnings).replace((root, warning)))
+            }
+            StateRecord::MeshTrust(trust) => {
+                let former = std::mem::replace(&mut self.mesh_trust, trust);
+                ensure_unique("the trust of the meshes", (former != Arc::default()).then_some(()))
+            }
+            StateRecord::ProxyReport(name, _) if federation.datacenter(&name).is_none() => {
+                Err(contradiction(format!("the proxy report of datacenter {name}"), "the datacenter does not exist"))
+            }
+            StateRecord::ProxyReport(name, report) => {
+                ensure_unique("the proxy report of a datacenter", self.proxy_reports.insert(name, report))
+            }
+            _ => unreachable!("`State::put_record` passes each record to its owner"),
+        }
+    }
+
+    fn put_root_record(&mut self, ca: Ca, root: Arc<Root>) -> Result<(), InvalidSnapshot> {
+        let set = self.for_ca_mut(ca);
+        let (id, phase) = (root.made.id, root.phase);
+        // Only the active phase must be unique. A secondary that missed a rotation can have two prepared roots once the
+        // next one starts.
+        if phase == RootPhase::Active && set.active().is_some() {
+            return Err(contradiction(
+                format!("root {id}"),
+                format!("another root is also in the {} phase", phase.as_str()),
+            ));
+        }
+        if root.activation > set.activation {
+            let reason = format!(
+                "the root's activation number {} is higher than the latest activation number {}",
+                root.activation, set.activation
+            );
+            return Err(contradiction(format!("root {id}"), reason));
+        }
+        ensure_unique("a root", set.roots.insert(id, root))
+    }
+
+    fn put_acknowledgement_record(
+        &mut self,
+        cluster: &ClusterState,
+        told: Acknowledgement,
+    ) -> Result<(), InvalidSnapshot> {
+        if cluster.member(told.node).is_none() {
+            return Err(contradiction(
+                format!("the trust bundle acknowledgement of server {}", told.node),
+                "the server is not a cluster member",
+            ));
+        }
+        ensure_unique("a server's trust bundle acknowledgement", self.acknowledgements.insert(told.node, told))
+    }
+
+    fn put_standing_record(
+        &mut self,
+        federation: &FederationState,
+        name: Name,
+        heard: Arc<ReportedStanding>,
+    ) -> Result<(), InvalidSnapshot> {
+        if federation.datacenter(&name).is_none() {
+            return Err(contradiction(
+                format!("the rotation status of datacenter {name}"),
+                "the datacenter does not exist",
+            ));
+        }
+        ensure_unique("the rotation status of a datacenter", self.standings.insert(name, heard))
+    }
+
+    fn put_pending_activation_record(&mut self, heard: PendingActivation) -> Result<(), InvalidSnapshot> {
+        if heard.activation <= self.mesh.activation || self.mesh.find(&heard.root).is_none() {
+            let reason = format!(
+                "the activation number is not higher than the last applied one ({}), or the root to activate is \
+                 missing",
+                self.mesh.activation
+            );
+            return Err(contradiction(format!("the pending root activation {}", heard.activation), reason));
+        }
+        ensure_unique("the pending root activation", self.pending_activation.replace(heard))
+    }
+}
