@@ -1,14 +1,15 @@
-//! Converts this part's tables to and from snapshot records.
+//! Converts this part's tables to and from snapshot records, and compares them for the audit log.
 
 use std::sync::Arc;
 
 use super::AccessState;
 use crate::{
     acl::{AccessorId, Policy, Role, Token},
-    acme::AcmeRecord,
+    acme::{Acme, AcmeRecord},
     intention::Intention,
     state::{
         InvalidSnapshot, StateHead, StateRecord,
+        differences::{Differences, Subject},
         records::{
             contradiction, ensure_unique,
             sections::{Section, Sections},
@@ -167,5 +168,37 @@ impl AccessState {
         }
         self.acl.put_role(role);
         Ok(())
+    }
+
+    pub(in crate::state) fn compare(&self, after: &Self, differences: &mut Differences) {
+        let both = [self, after];
+
+        differences.value(Subject::Migration, both.map(|part| part.migration.clone()), StateRecord::Migration);
+        differences.table(Subject::AuthMethods, both.map(|part| &part.logins.methods), StateRecord::AuthMethod);
+        differences.table(Subject::BindingRules, both.map(|part| &part.logins.rules), StateRecord::BindingRule);
+        differences.table(Subject::Roles, both.map(|part| &part.acl.roles), StateRecord::Role);
+        differences.table(Subject::Policies, both.map(|part| &part.acl.policies), StateRecord::Policy);
+        differences.table(Subject::Intentions, both.map(|part| &part.intentions.by_key), StateRecord::Intention);
+        differences.value(
+            Subject::TokenSecretKey,
+            both.map(|part| part.acl.secret_key.clone()),
+            StateRecord::TokenSecretKey,
+        );
+        differences.table(Subject::Tokens, both.map(|part| &part.acl.tokens), StateRecord::Token);
+        compare_acme(both.map(|part| &part.acl.acme), differences);
+    }
+}
+
+fn compare_acme(both: [&Acme; 2], differences: &mut Differences) {
+    let keys = both.map(|acme| acme.key.clone());
+    differences.value(Subject::Acme, keys, |key| StateRecord::Acme(AcmeRecord::Key(key)));
+
+    let credentials = both.map(|acme| &acme.credentials);
+    differences.table(Subject::Acme, credentials, |credential| StateRecord::Acme(AcmeRecord::Credential(credential)));
+
+    // The record of a deleted credential stands for its accounts, of which there can be thousands.
+    if credentials[0].len() <= credentials[1].len() {
+        let accounts = both.map(|acme| &acme.accounts);
+        differences.table(Subject::Acme, accounts, |account| StateRecord::Acme(AcmeRecord::Account(account)));
     }
 }

@@ -1,4 +1,4 @@
-//! Converts this part's tables to and from snapshot records.
+//! Converts this part's tables to and from snapshot records, and compares them for the audit log.
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use crate::{
     member::{Member, RemovedMember},
     state::{
         FederationState, InvalidSnapshot, StateHead, StateRecord,
+        differences::{Differences, Subject},
         records::{
             contradiction, ensure_unique,
             sections::{Section, Sections, unless_default},
@@ -179,5 +180,31 @@ impl ClusterState {
             ));
         }
         ensure_unique("the feature level of a datacenter or agent", self.readers.insert(reader, reads))
+    }
+
+    pub(in crate::state) fn compare(&self, after: &Self, differences: &mut Differences) {
+        let both = [self, after];
+
+        differences.value(Subject::Identity, both.map(|part| part.identity.clone()), StateRecord::Cluster);
+        differences.value(Subject::Primary, both.map(|part| part.primary.clone()), StateRecord::Primary);
+        differences.value(
+            Subject::SupersededBy,
+            both.map(|part| part.superseded_by.clone()),
+            StateRecord::SupersededBy,
+        );
+        differences.value(
+            Subject::PrimaryHalted,
+            both.map(|part| Some(part.is_primary_halted)),
+            StateRecord::PrimaryHalted,
+        );
+        differences.table(Subject::Members, both.map(|part| &part.members), StateRecord::Member);
+        differences.table(Subject::Agents, both.map(|part| &part.agents), StateRecord::Agent);
+        differences.value(
+            Subject::JoinSecrets,
+            both.map(|part| Some(part.join_secrets.clone())),
+            StateRecord::JoinSecrets,
+        );
+        differences.table(Subject::JoinTokens, both.map(|part| &part.join_tokens), StateRecord::JoinToken);
+        differences.table(Subject::AgentTokens, both.map(|part| &part.agent_tokens), StateRecord::AgentToken);
     }
 }

@@ -1,4 +1,4 @@
-//! Converts this part's tables to and from snapshot records.
+//! Converts this part's tables to and from snapshot records, and compares them for the audit log.
 
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use crate::{
     spiffe::Name,
     state::{
         InvalidSnapshot, StateRecord,
+        differences::{Differences, Subject},
         records::{
             contradiction, ensure_unique,
             sections::{Section, Sections},
@@ -66,5 +67,21 @@ impl FederationState {
             ));
         }
         ensure_unique("the server list of a datacenter", self.servers_of.insert(name, servers))
+    }
+
+    pub(in crate::state) fn compare(&self, after: &Self, differences: &mut Differences) {
+        let both = [self, after];
+
+        differences.table(Subject::Datacenters, both.map(|part| &part.datacenters), StateRecord::Datacenter);
+        differences.table(
+            Subject::FederationTokens,
+            both.map(|part| &part.federation_tokens),
+            StateRecord::FederationToken,
+        );
+        differences.table(
+            Subject::FederatedBundles,
+            both.map(|part| &part.federated_bundles),
+            StateRecord::FederatedBundle,
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Converts this part's tables to and from snapshot records.
+//! Converts this part's tables to and from snapshot records, and compares them for the audit log.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -7,6 +7,7 @@ use crate::{
     issuance::{Holder, IssuanceLog},
     state::{
         InvalidSnapshot, StateHead, StateRecord,
+        differences::{Differences, Subject},
         records::{
             ensure_unique,
             sections::{Section, Sections},
@@ -68,5 +69,18 @@ impl IssuanceState {
             }
             _ => unreachable!("`State::put_record` passes each record to its owner"),
         }
+    }
+
+    pub(in crate::state) fn compare(&self, after: &Self, differences: &mut Differences) {
+        let both = [self, after];
+
+        differences.table(Subject::Issuers, both.map(|part| &part.issuers), StateRecord::Issuer);
+        differences.table(Subject::RemoteIssuers, both.map(|part| &part.remote_issuers), StateRecord::RemoteIssuer);
+        differences.table(
+            Subject::NamedServices,
+            both.map(|part| &part.named_services.by_key),
+            StateRecord::for_assigned_names,
+        );
+        differences.table(Subject::JwtKeys, both.map(|part| &part.jwt_keys), StateRecord::JwtKey);
     }
 }

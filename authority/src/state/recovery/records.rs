@@ -1,8 +1,9 @@
-//! Converts this part's tables to and from snapshot records.
+//! Converts this part's tables to and from snapshot records, and compares them for the audit log.
 
 use super::RecoveryState;
 use crate::state::{
     InvalidSnapshot, StateRecord,
+    differences::{Differences, Subject},
     records::{
         ensure_unique, push,
         sections::{Section, Sections},
@@ -40,5 +41,11 @@ impl RecoveryState {
             }
             _ => unreachable!("`State::put_record` passes each record to its owner"),
         }
+    }
+
+    pub(in crate::state) fn compare(&self, after: &Self, differences: &mut Differences) {
+        let both = [self, after];
+
+        differences.value(Subject::Takeover, both.map(|part| part.takeover.clone()), StateRecord::Takeover);
     }
 }

@@ -1,12 +1,14 @@
-//! Converts this part's tables to and from snapshot records.
+//! Converts this part's tables to and from snapshot records, and compares them for the audit log.
 
 use std::sync::Arc;
 
 use super::RevocationState;
 use crate::{
+    crl::CrlStateRecord,
     revocation::Revocation,
     state::{
         InvalidSnapshot, StateRecord,
+        differences::{Differences, Subject},
         records::{
             ensure_unique, push,
             sections::{Section, Sections},
@@ -75,5 +77,46 @@ impl RevocationState {
         }
         self.revocations.put(revocation);
         Ok(())
+    }
+
+    pub(in crate::state) fn compare(&self, after: &Self, differences: &mut Differences) {
+        let both = [self, after];
+
+        differences.table(
+            Subject::CompromisedServers,
+            both.map(|part| &part.compromised),
+            StateRecord::CompromisedServer,
+        );
+        self.compare_removals(after, differences);
+        differences.table(Subject::CrlSubscribers, both.map(|part| &part.crls.subscribers.by_id), |subscriber| {
+            StateRecord::Crl(CrlStateRecord::Subscriber(subscriber))
+        });
+        differences.table(
+            Subject::RevokedIssuers,
+            both.map(|part| &part.revoked_issuers.0),
+            StateRecord::RevokedIssuer,
+        );
+        differences.table(Subject::Revocations, both.map(|part| &part.revocations.by_serial), StateRecord::Revocation);
+    }
+
+    /// The records have no unique key: two removals of one name have the same revision if a secondary replicates them
+    /// in one entry. Unchanged records are therefore set aside first, and each other record is paired at most once.
+    fn compare_removals(&self, after: &Self, differences: &mut Differences) {
+        let [old, new] = [self, after].map(|part| &part.removed_datacenters);
+        let mut unpaired: Vec<_> = old.iter().filter(|removal| !new.contains(removal)).collect();
+
+        for removal in new.iter().filter(|removal| !old.contains(removal)) {
+            let position =
+                unpaired.iter().position(|former| former.name == removal.name && former.created == removal.created);
+            let former = position.map(|position| Box::new(unpaired.remove(position).clone()));
+
+            let versions = [former, Some(Box::new(removal.clone()))];
+            differences.value(Subject::RemovedDatacenters, versions, StateRecord::RemovedDatacenter);
+        }
+
+        for removal in unpaired {
+            let versions = [Some(Box::new(removal.clone())), None];
+            differences.value(Subject::DeletedRemovals, versions, StateRecord::RemovedDatacenter);
+        }
     }
 }

@@ -1,16 +1,18 @@
-//! Converts this part's tables to and from snapshot records.
+//! Converts this part's tables to and from snapshot records, and compares them for the audit log.
 
 use std::sync::Arc;
 
 use super::RootsState;
 use crate::{
     agent::Acknowledgement,
+    exposure::CrossSignature,
     partners::PartnerPolling,
     root::{Ca, Root, RootPhase},
     rotation::{PendingActivation, ReportedStanding},
     spiffe::Name,
     state::{
         ClusterState, FederationState, InvalidSnapshot, StateHead, StateRecord,
+        differences::{Differences, Subject},
         records::{
             contradiction, ensure_unique,
             sections::{Section, Sections, unless_default},
@@ -226,5 +228,70 @@ impl RootsState {
             return Err(contradiction(format!("the pending root activation {}", heard.activation), reason));
         }
         ensure_unique("the pending root activation", self.pending_activation.replace(heard))
+    }
+
+    pub(in crate::state) fn compare(&self, after: &Self, differences: &mut Differences) {
+        let both = [self, after];
+
+        differences.value(Subject::RotationPeriod, both.map(|part| part.rotation_period), StateRecord::RotationPeriod);
+        differences.value(Subject::Rotation, both.map(|part| part.rotation.clone()), StateRecord::Rotation);
+
+        if self.mesh_trust.linkerd != after.mesh_trust.linkerd || self.mesh_trust.istio != after.mesh_trust.istio {
+            differences.value(
+                Subject::MeshTrust,
+                both.map(|part| Some(part.mesh_trust.clone())),
+                StateRecord::MeshTrust,
+            );
+        }
+
+        differences
+            .table(Subject::MeshRoots, both.map(|part| &part.mesh.roots), |root| StateRecord::Root(Ca::Mesh, root));
+        differences.table(Subject::ServerRoots, both.map(|part| &part.server.roots), |root| {
+            StateRecord::Root(Ca::Server, root)
+        });
+        differences.table(Subject::TaintedRoots, both.map(|part| &part.tainted), StateRecord::TaintedRoot);
+        differences.value(
+            Subject::RequestedRoot,
+            both.map(|part| part.requested_root.clone()),
+            StateRecord::RequestedRoot,
+        );
+        differences.value(
+            Subject::SuccessionKey,
+            both.map(|part| part.succession_key.clone()),
+            StateRecord::SuccessionKey,
+        );
+
+        for (id, provider) in after.outside_providers.iter() {
+            let versions = [self.outside_providers.get(id).cloned(), Some(provider.clone())];
+            differences.value(Subject::ExternalProviders, versions, StateRecord::ExternalProvider);
+        }
+
+        for warning in self.root_warnings.symmetric_difference(&after.root_warnings) {
+            let versions = both.map(|part| part.root_warnings.get(warning).copied());
+            differences
+                .value(Subject::RootWarnings, versions, |(root, warning)| StateRecord::RootWarning(root, warning));
+        }
+
+        let is_revoked = |signature: &&CrossSignature| signature.is_revoked;
+
+        for signature in after.cross_signatures().filter(is_revoked) {
+            if self.cross_signatures.get(&(signature.root, signature.signed_by)).filter(is_revoked).is_none() {
+                differences.value(
+                    Subject::CrossSignatures,
+                    [None, Some(signature.clone())],
+                    StateRecord::CrossSignature,
+                );
+            }
+        }
+
+        for provider in self.outside_providers.values() {
+            if !after.outside_providers.contains_key(&provider.id) {
+                differences.value(
+                    Subject::DeletedProviders,
+                    [Some(provider.clone()), None],
+                    StateRecord::ExternalProvider,
+                );
+            }
+        }
     }
 }
