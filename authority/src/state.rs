@@ -1,5 +1,9 @@
 //! The replicated state of a datacenter, and [`State::apply`], the only function that changes it. Every replica applies
 //! the same log entries and reaches the same state.
+//!
+//! Each table belongs to one of seven parts, whose module comment states its invariants. A part's fields are private.
+//! Its rules write only its own tables, and borrow the other parts that they read. `commands` and `queries` combine the
+//! parts.
 
 mod access;
 mod apply_context;

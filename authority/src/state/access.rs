@@ -44,14 +44,14 @@ use crate::{
 /// ACL objects, logins and intentions.
 #[derive(Clone, Debug, Default)]
 pub struct AccessState {
-    pub(super) acl: Acl,
-    pub(super) logins: Logins,
+    acl: Acl,
+    logins: Logins,
     /// In a secondary, the tokens replicated from the primary that are shadowed by a conflicting local token.
-    pub(super) hidden_tokens: OrdMap<AccessorId, Arc<Token>>,
-    pub(super) intentions: Intentions,
+    hidden_tokens: OrdMap<AccessorId, Arc<Token>>,
+    intentions: Intentions,
     /// The order in which each destination's sources were written, if it differs from their order by name.
-    pub(super) source_orders: OrdMap<Party, Arc<[Party]>>,
-    pub(super) flows: Flows,
-    pub(super) migration: Option<Arc<Migration>>,
-    pub(super) imported: OrdMap<ImportKey, ImportStatus>,
+    source_orders: OrdMap<Party, Arc<[Party]>>,
+    flows: Flows,
+    migration: Option<Arc<Migration>>,
+    imported: OrdMap<ImportKey, ImportStatus>,
 }

@@ -31,12 +31,12 @@ use crate::{
 /// The other datacenters and trust domains.
 #[derive(Clone, Debug, Default)]
 pub struct FederationState {
-    pub(super) datacenters: OrdMap<Name, Arc<Datacenter>>,
+    datacenters: OrdMap<Name, Arc<Datacenter>>,
     /// The servers of each other datacenter that has reported them.
-    pub(super) servers_of: OrdMap<Name, KnownServers>,
-    pub(super) federation_tokens: OrdMap<Digest, FederationToken>,
+    servers_of: OrdMap<Name, KnownServers>,
+    federation_tokens: OrdMap<Digest, FederationToken>,
     /// In a secondary, the replication progress of each of the primary's tables.
-    pub(super) followed: OrdMap<Table, ReplicationProgress>,
+    followed: OrdMap<Table, ReplicationProgress>,
     /// The bundles of federated trust domains, by record key.
-    pub(super) federated_bundles: OrdMap<Uuid, Arc<FederatedBundle>>,
+    federated_bundles: OrdMap<Uuid, Arc<FederatedBundle>>,
 }

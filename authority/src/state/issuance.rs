@@ -37,11 +37,11 @@ use crate::{
 /// Issuers, JWT-SVID signing keys, DNS names and the issuance log.
 #[derive(Clone, Debug, Default)]
 pub struct IssuanceState {
-    pub(super) issuers: OrdMap<KeyId, Arc<Issuer>>,
-    pub(super) issuer_requests: OrdMap<NodeId, Arc<IssuerRequest>>,
-    pub(super) remote_issuers: OrdMap<KeyId, Arc<RemoteIssuer>>,
-    pub(super) issuances: IssuanceLog,
-    pub(super) named_services: NamedServices,
+    issuers: OrdMap<KeyId, Arc<Issuer>>,
+    issuer_requests: OrdMap<NodeId, Arc<IssuerRequest>>,
+    remote_issuers: OrdMap<KeyId, Arc<RemoteIssuer>>,
+    issuances: IssuanceLog,
+    named_services: NamedServices,
     /// The published JWT-SVID signing keys, by record key.
-    pub(super) jwt_keys: OrdMap<Uuid, Arc<JwtKey>>,
+    jwt_keys: OrdMap<Uuid, Arc<JwtKey>>,
 }

@@ -28,14 +28,14 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub struct RecoveryState {
     /// The chunks of the restore in progress, by number.
-    pub(super) staged_restore: OrdMap<u64, StagedChunk>,
-    pub(super) takeover: Option<Arc<Takeover>>,
+    staged_restore: OrdMap<u64, StagedChunk>,
+    takeover: Option<Arc<Takeover>>,
     /// The most recent takeovers that are over, whose lost servers are still fenced if they return.
-    pub(super) former_takeovers: Arc<Vec<Arc<Takeover>>>,
+    former_takeovers: Arc<Vec<Arc<Takeover>>>,
     /// The secondaries that have not handed back their records yet. Set only in the primary.
-    pub(super) awaited_handbacks: OrdSet<Name>,
+    awaited_handbacks: OrdSet<Name>,
     /// Whether this recovered datacenter serves nothing yet, because other datacenters may know of later revocations.
-    pub(super) has_handback_hold: bool,
+    has_handback_hold: bool,
     /// In a reattached secondary, its position in the former primary's log.
-    pub(super) former_position: Option<ReplicaPosition>,
+    former_position: Option<ReplicaPosition>,
 }

@@ -16,11 +16,11 @@ use crate::{
 /// The revisions at which tables and replicated records last changed.
 #[derive(Clone, Debug, Default)]
 pub struct Revisions {
-    pub(super) histories: Histories,
-    pub(super) modified: OrdMap<WatchKey, Revision>,
+    histories: Histories,
+    modified: OrdMap<WatchKey, Revision>,
     /// The last revision of each destination whose name contains uppercase letters, indexed by its case-insensitive
     /// watch key. It never affects how an entry is applied, and it is not included in snapshots.
-    pub(super) modified_in_capitals: OrdMap<WatchKey, Revision>,
+    modified_in_capitals: OrdMap<WatchKey, Revision>,
 }
 
 /// The change histories of the tables that other datacenters replicate incrementally.

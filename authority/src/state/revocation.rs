@@ -37,18 +37,18 @@ use crate::{
 /// Revocations, tombstones and CRLs.
 #[derive(Clone, Debug, Default)]
 pub struct RevocationState {
-    pub(super) revocations: Revocations,
+    revocations: Revocations,
     /// In a secondary, the revocations of its own leaves that the primary does not have yet.
-    pub(super) unforwarded_revocations: Arc<BTreeSet<Serial>>,
-    pub(super) revoked_issuers: RevokedIssuers,
+    unforwarded_revocations: Arc<BTreeSet<Serial>>,
+    revoked_issuers: RevokedIssuers,
     /// In a secondary, the issuer certificates of all datacenters while an issuer is revoked.
-    pub(super) replicated_issuers: Arc<Vec<(KeyId, Der)>>,
-    pub(super) crls: Crls,
+    replicated_issuers: Arc<Vec<(KeyId, Der)>>,
+    crls: Crls,
     /// The most recently revoked servers, newest first.
-    pub(super) revoked_servers: Arc<Vec<RevokedServer>>,
+    revoked_servers: Arc<Vec<RevokedServer>>,
     /// A secondary keeps its copies only for a takeover.
-    pub(super) removed_datacenters: Arc<Vec<RemovedDatacenter>>,
+    removed_datacenters: Arc<Vec<RemovedDatacenter>>,
     /// Compromised servers, by datacenter and node ID. A secondary has only its own.
-    pub(super) compromised: OrdMap<(Name, NodeId), Arc<CompromisedServer>>,
-    pub(super) tombstones: Tombstones,
+    compromised: OrdMap<(Name, NodeId), Arc<CompromisedServer>>,
+    tombstones: Tombstones,
 }

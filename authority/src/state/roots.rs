@@ -57,40 +57,40 @@ use crate::{
 /// The roots of both CAs, and their rotation.
 #[derive(Clone, Debug, Default)]
 pub struct RootsState {
-    pub(super) mesh: RootSet,
-    pub(super) server: RootSet,
+    mesh: RootSet,
+    server: RootSet,
     /// The keys of the server CA roots that have been pruned.
-    pub(super) former_server_roots: OrdSet<KeyId>,
-    pub(super) succession_key: Option<Arc<NewRoot>>,
-    pub(super) config: StoredCaConfig,
-    pub(super) written_config: Option<Arc<WrittenCaConfig>>,
+    former_server_roots: OrdSet<KeyId>,
+    succession_key: Option<Arc<NewRoot>>,
+    config: StoredCaConfig,
+    written_config: Option<Arc<WrittenCaConfig>>,
     /// The external CA providers that hold root keys. Set only in the primary.
-    pub(super) outside_providers: Arc<BTreeMap<String, Arc<ExternalProvider>>>,
+    outside_providers: Arc<BTreeMap<String, Arc<ExternalProvider>>>,
     /// The root whose CSR is waiting to be signed by a company CA. Set only in the primary.
-    pub(super) requested_root: Option<Arc<RequestedRoot>>,
-    pub(super) rotation: Option<Arc<Rotation>>,
-    pub(super) last_rotation: Option<Arc<LastRotation>>,
+    requested_root: Option<Arc<RequestedRoot>>,
+    rotation: Option<Arc<Rotation>>,
+    last_rotation: Option<Arc<LastRotation>>,
     /// The rotation that was most recently rolled back.
-    pub(super) taken_back: Option<Arc<LastRotation>>,
+    taken_back: Option<Arc<LastRotation>>,
     /// The interval of scheduled root rotations.
-    pub(super) rotation_period: Option<Duration>,
+    rotation_period: Option<Duration>,
     /// In a secondary, the root that the primary has activated but that this datacenter does not issue under yet.
-    pub(super) pending_activation: Option<PendingActivation>,
-    pub(super) acknowledgements: OrdMap<NodeId, Acknowledgement>,
+    pending_activation: Option<PendingActivation>,
+    acknowledgements: OrdMap<NodeId, Acknowledgement>,
     /// The latest rotation progress report from each other datacenter. Set only in the primary.
-    pub(super) standings: OrdMap<Name, Arc<ReportedStanding>>,
+    standings: OrdMap<Name, Arc<ReportedStanding>>,
     /// The latest report of each other datacenter's proxy certificates. Set only in the primary.
-    pub(super) proxy_reports: OrdMap<Name, Arc<ProxyReport>>,
-    pub(super) mesh_trust: Arc<MeshTrust>,
-    pub(super) partner_polling: Arc<PartnerPolling>,
-    pub(super) bundle_version: Option<BundleVersion>,
+    proxy_reports: OrdMap<Name, Arc<ProxyReport>>,
+    mesh_trust: Arc<MeshTrust>,
+    partner_polling: Arc<PartnerPolling>,
+    bundle_version: Option<BundleVersion>,
     /// For each retired root, the point at which this datacenter stopped issuing under it.
-    pub(super) fences: OrdMap<KeyId, Fence>,
+    fences: OrdMap<KeyId, Fence>,
     /// The roots that may have certificates that are not in the issuance log.
-    pub(super) unlogged_roots: OrdSet<KeyId>,
-    pub(super) tainted: OrdMap<KeyId, TaintedRoot>,
-    pub(super) banned_root_keys: OrdSet<KeyId>,
+    unlogged_roots: OrdSet<KeyId>,
+    tainted: OrdMap<KeyId, TaintedRoot>,
+    banned_root_keys: OrdSet<KeyId>,
     /// The cross-signatures, by root and signer.
-    pub(super) cross_signatures: Arc<BTreeMap<(KeyId, KeyId), CrossSignature>>,
-    pub(super) root_warnings: Arc<BTreeSet<(KeyId, RootWarning)>>,
+    cross_signatures: Arc<BTreeMap<(KeyId, KeyId), CrossSignature>>,
+    root_warnings: Arc<BTreeSet<(KeyId, RootWarning)>>,
 }
