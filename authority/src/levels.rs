@@ -171,6 +171,8 @@ pub const ACME: FeatureLevel = FOURTH;
 
 /// Feature level 5: the changes to data formats and state machine behavior after commit 65ee528a.
 const FIFTH: FeatureLevel = FeatureLevel(5);
+/// A former primary no longer extends or deletes the global tokens that its auth methods created.
+pub const FORMER_PRIMARY_LOGINS: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.

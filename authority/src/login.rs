@@ -11,7 +11,9 @@ use uuid::Uuid;
 use crate::{
     acl::{PolicyId, RoleId, Token},
     id::{KeyId, Revision},
+    levels::FORMER_PRIMARY_LOGINS,
     spiffe::{Name, service_name},
+    state::ClusterState,
 };
 
 /// The type of auth methods that verify a login with the Kubernetes API.
@@ -69,7 +71,14 @@ pub struct NamespaceRule {
 impl AuthMethod {
     /// Returns whether a login with this auth method created `token`. In a secondary, a token may instead come from the
     /// primary's auth method of the same name.
-    pub fn owns_token(&self, token: &Token) -> bool {
+    ///
+    /// A former primary keeps its auth methods for global tokens, but those tokens now belong to the new primary. If
+    /// it extended its replica of one, the replica would outlive the original, and no datacenter could delete it.
+    pub fn owns_token(&self, cluster: &ClusterState, token: &Token) -> bool {
+        if self.is_global && cluster.primary().is_some() && cluster.supports(FORMER_PRIMARY_LOGINS) {
+            return false;
+        }
+
         token.auth_method.as_ref() == Some(&self.name) && token.is_local != self.is_global
     }
 }

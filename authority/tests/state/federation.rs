@@ -39,7 +39,7 @@ pub(crate) fn admit_dc2(primary: &mut State) {
     assert_eq!(propose(primary, START, Command::AdmitDatacenter(Box::new(admit))), Outcome::Done);
 }
 
-fn primary_as_seen() -> Datacenter {
+pub(crate) fn primary_as_seen() -> Datacenter {
     Datacenter {
         name: name("dc1"),
         cluster: PRIMARY,

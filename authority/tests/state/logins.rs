@@ -5,7 +5,8 @@ use std::time::Duration;
 use carrack_authority::{
     Command, Outcome, State,
     acl::{ServiceIdentity, Token},
-    id::Revision,
+    federation::Datacenter,
+    id::{FeatureLevel, Revision},
     issuance::{Grant, Issuance},
     login::{AuthMethod, BindKind, BindingRule},
     state::StateRecord,
@@ -13,7 +14,7 @@ use carrack_authority::{
 use uuid::Uuid;
 
 use crate::{
-    federation::{follow_all, secondary},
+    federation::{SECONDARY, admit_dc2, follow_all, primary_as_seen, secondary},
     world::*,
 };
 
@@ -169,4 +170,54 @@ fn a_token_without_recorded_attributes_is_listed_unless_an_agent_can_log_in_agai
             "{kind}"
         );
     }
+}
+
+/// Returns a former primary that has reattached to `dc2`, and a token that its global auth method created before that.
+fn reattached_with_global_login(level: FeatureLevel) -> (State, Token) {
+    let mut state = issuing();
+    raise_to(&mut state, level);
+    admit_dc2(&mut state);
+
+    let global = AuthMethod { is_global: true, ..method(None) };
+    let login = Token {
+        service_identities: vec![ServiceIdentity { service: name("service-1"), datacenters: Vec::new() }],
+        auth_method: Some(name("platform")),
+        expires_at: Some(START.plus(HOUR)),
+        ..token(5)
+    };
+    let promoted = Datacenter { name: name("dc2"), cluster: SECONDARY, ..primary_as_seen() };
+
+    for command in [
+        Command::PutAuthMethod { expected: Revision(0), method: Box::new(global) },
+        Command::PutToken { expected: Revision(0), token: login.clone() },
+        Command::Supersede { datacenter: name("dc2"), cluster: SECONDARY },
+        Command::Reattach { primary: Box::new(promoted), is_successor: true },
+    ] {
+        assert_eq!(propose(&mut state, START, command), Outcome::Done);
+    }
+    (state, login)
+}
+
+#[test]
+fn a_former_primary_stops_extending_global_login_tokens_at_level_5() {
+    for (level, is_extended) in [(FeatureLevel(4), true), (FeatureLevel(5), false)] {
+        let (mut state, login) = reattached_with_global_login(level);
+
+        let grant = Grant::Token(login.accessor).into();
+        let leaf = Command::RecordIssuance(Issuance { grant, ..issuance(1, "service-1", START) });
+        assert!(matches!(propose(&mut state, START, leaf), Outcome::Recorded { .. }));
+
+        let expires_at = state.access().acl().token(login.accessor, START).unwrap().expires_at;
+        assert_eq!(expires_at > login.expires_at, is_extended, "level {level}");
+    }
+}
+
+#[test]
+fn a_former_primary_deletes_its_global_auth_method_and_leaves_the_tokens_to_the_new_primary() {
+    let (mut state, login) = reattached_with_global_login(FeatureLevel(5));
+
+    assert_eq!(propose(&mut state, START, Command::DeleteAuthMethod { name: name("platform") }), Outcome::Done);
+
+    assert!(state.access().logins().method(&name("platform")).is_none());
+    assert!(state.access().acl().token(login.accessor, START).is_some());
 }

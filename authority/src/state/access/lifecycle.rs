@@ -55,8 +55,9 @@ impl AccessState {
             intentions: _,
             // An order is deleted with the last intention of its destination.
             source_orders: _,
-            // Each datacenter has its own.
+            // A former primary's methods for global tokens stay, but no longer own their tokens.
             logins: Logins { methods: _, rules: _, pod_bundles: _ },
+            // Each datacenter has its own.
             flows: _,
             migration: _,
             imported: _,

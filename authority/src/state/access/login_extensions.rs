@@ -76,7 +76,7 @@ impl AccessState {
             return;
         };
         for accessor in Vec::from_iter(self.unrecorded_logins(&method.name)) {
-            if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(token)) {
+            if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(cluster, token)) {
                 if let Some(deleted) = self.acl.delete_token(accessor).filter(|_| method.is_global) {
                     change.add_tombstone((&*deleted).into());
                 }
@@ -88,7 +88,7 @@ impl AccessState {
     /// Returns the token's auth method, unless it sets a maximum token TTL.
     fn extending_method(&self, cluster: &ClusterState, token: &Token) -> Option<&AuthMethod> {
         let method = self.logins.method(token.auth_method.as_ref().filter(|_| cluster.supports(LOGINS))?)?;
-        (method.max_token_ttl.is_none() && method.owns_token(token)).then_some(method)
+        (method.max_token_ttl.is_none() && method.owns_token(cluster, token)).then_some(method)
     }
 
     /// Extends a login token so that it expires one `LeafCertTTL` after its last certificate. Clients that log in only

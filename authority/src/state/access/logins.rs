@@ -93,7 +93,7 @@ impl AccessState {
         }
         for accessor in self.acl.login_tokens(name) {
             // Delete expired tokens too, because they would become valid again if cluster time were set back.
-            if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(token)) {
+            if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(cluster, token)) {
                 self.delete_token(change, cluster, accessor)?;
             }
         }

@@ -237,7 +237,11 @@ fn accounts_with_logins(state: &State) -> Vec<AccountLogins> {
     let mut found: BTreeMap<(Name, LoginSource), Vec<_>> = BTreeMap::new();
     for method in state.access().logins().methods().filter(|method| method.kind == KUBERNETES) {
         for accessor in state.access().acl().login_tokens(&method.name) {
-            let token = state.access().acl().token(accessor, state.now()).filter(|token| method.owns_token(token));
+            let token = state
+                .access()
+                .acl()
+                .token(accessor, state.now())
+                .filter(|token| method.owns_token(state.cluster(), token));
             let Some(token) = token else { continue };
             let account = Account::from_description(&token.description).map(|it| (LoginSource::Account(it), None));
             let pod = attested_pod(state, accessor).map(|(node, pod)| (LoginSource::Node(node), Some(pod)));
