@@ -8,9 +8,9 @@
 // - Levels 1 to 4 are released and frozen. Give each new feature a constant that equals `FIFTH`.
 // - The behavior of `State::apply` is part of a level too, because every server, including older releases, must reach
 //   the same result. Gate any new behavior of an existing command, and any new record written next to an existing one,
-//   on `self.supports(LEVEL)` permanently.
-// - Before a task proposes a new command, it must check `state.supports(LEVEL)`, and keep the old behavior until that
-//   is true.
+//   on `cluster.supports(LEVEL)` permanently.
+// - Before a task proposes a new command, it must check `state.cluster().supports(LEVEL)`, and keep the old behavior
+//   until that is true.
 
 mod nested;
 pub mod readers;

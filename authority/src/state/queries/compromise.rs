@@ -37,7 +37,7 @@ impl State {
 
     /// Returns whether an attacker who controls this server can sign directly under this mesh CA root, with either one
     /// of the server's issuers or the root key. The root is then tainted as compromised, and
-    /// [`Self::revoked_root_behind`] finds the roots that lead to it.
+    /// `RootsState::revoked_root_behind` finds the roots that lead to it.
     pub fn is_exposed(&self, root: &Root, datacenter: &Name, node: NodeId) -> bool {
         let id = root.made.id;
         if !self.cluster.is_own_datacenter(datacenter) {
