@@ -149,7 +149,12 @@ impl Drop for TemporaryFile {
         if !self.is_committed
             && let Err(error) = fs::remove_file(&self.unfinished)
         {
-            tracing::warn!(file = %self.unfinished.display(), %error, "cannot delete a temporary file; it will be deleted at the next startup");
+            tracing::warn!(
+                target: crate::LOG_TARGET,
+                file = %self.unfinished.display(),
+                %error,
+                "cannot delete a temporary file; it will be deleted at the next startup"
+            );
         }
     }
 }

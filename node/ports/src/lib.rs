@@ -12,6 +12,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use self::directory::Directory;
 
+/// The stable log filter `carrack_raft` covers the messages of this crate.
+const LOG_TARGET: &str = "carrack_raft::ports";
+
 /// The machine's wall clock, which may be wrong. It is used only for the leader clock and to validate external
 /// certificates.
 pub trait WallClock: Send + Sync {
@@ -81,7 +84,7 @@ impl Workers for NamedThreads {
         /// About a tenth of the CPU share of a normal thread, so the work also finishes under full load.
         const NICE_INCREMENT: i32 = 10;
         if let Err(error) = rustix::process::nice(NICE_INCREMENT) {
-            tracing::debug!(%error, "cannot lower the priority of a background thread");
+            tracing::debug!(target: LOG_TARGET, %error, "cannot lower the priority of a background thread");
         }
     }
 }
