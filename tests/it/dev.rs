@@ -181,6 +181,18 @@ fn a_first_start_that_failed_is_repeated() {
     expect_startup_summary(&Dev::start(directory.path(), free_offset(&PORTS)).output());
 }
 
+#[test]
+fn the_servers_read_their_raft_timing_from_the_environment() {
+    // Without the busy port, a `carrack dev` that ignores the variable would never exit.
+    let offset = free_offset(&PORTS);
+    let _busy = std::net::TcpListener::bind(("127.0.0.1", 9300 + offset)).expect("failed to bind a local port");
+
+    let dev = Carrack::new(["dev", "--servers", "1", "--port-offset", &offset.to_string()]);
+    let failed = dev.env("CARRACK_RAFT_HEARTBEAT_INTERVAL", "soon").run();
+
+    assert!(failed.errors.contains("`soon` is not a duration"), "{failed:?}");
+}
+
 /// Parses the numbers of successful and failed handshakes from an output line.
 fn handshake_counts(line: &str) -> Option<(u64, u64)> {
     let (_, counts) = line.split_once("handshakes: ")?;
