@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use carrack_authority::{
     federation::{AdmitDatacenter, DatacenterInfo, FederationToken, KnownServers},
     id::{KeyId, Serial},
-    root::Root,
+    root::{Ca, Root},
     rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
     x509::{CertificateFacts, authority::SignedCertificate},
 };
