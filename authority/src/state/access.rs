@@ -4,11 +4,12 @@
 //! # Invariants
 //!
 //! - Token secrets, policy names and role names are unique.
-//! - A token or role in a namespace links only to objects in that namespace.
-//! - Only the primary accepts commands that write policies, roles, intentions or global tokens. Each write is reported
-//!   for replication, and the deletion of a global token leaves a tombstone.
+//! - A token or role links only to objects in its own namespace. A namespace's defaults come from `default`.
+//! - Only the primary accepts commands that write policies, roles, intentions or global tokens. It reports each write
+//!   for replication. From feature level 4, its deletion of a global token leaves a tombstone.
 //! - Replication never replaces a local token. It keeps the conflicting global token hidden instead.
-//! - Binding rules and login tokens are deleted with their auth method, and an ACME credential with its token.
+//! - An auth method is deleted with its binding rules and the login tokens that it owns, and a token with its ACME
+//!   credential.
 
 mod acme;
 mod annotations;

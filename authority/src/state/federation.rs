@@ -6,7 +6,7 @@
 //! - A federation token admits one cluster. A report is accepted only with the cluster ID that was admitted.
 //! - A server list exists only for a known datacenter.
 //! - An update is applied only if it comes from the primary and continues at the cursor of its table.
-//! - The deletion of a federated bundle leaves a tombstone.
+//! - From feature level 4, the primary's deletion of a federated bundle leaves a tombstone.
 
 mod admission;
 pub(super) mod bundles;

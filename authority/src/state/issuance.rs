@@ -6,10 +6,11 @@
 //! - Each serial number has one record, and the records form a hash chain.
 //! - A leaf is recorded only under a live issuer of the active root, within the validity periods of both, and never
 //!   while issuance is halted.
-//! - An issuer is recorded only under a prepared or active root. A retired issuer never becomes live again.
+//! - An issuer of this datacenter is recorded only under a prepared or active root. A retired issuer never becomes live
+//!   again.
 //! - A DNS name belongs to one service. It stays reserved while a certificate may contain it, unless an operator moves
 //!   it.
-//! - The deletion of an unexpired JWT-SVID signing key leaves a tombstone.
+//! - From feature level 4, the primary's deletion of an unexpired JWT-SVID signing key leaves a tombstone.
 
 mod issuers;
 pub(super) mod jwt_keys;

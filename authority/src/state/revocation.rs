@@ -3,11 +3,12 @@
 //!
 //! # Invariants
 //!
-//! - No command undoes a revocation. It stays until its subject has expired or no longer verifies.
+//! - No command undoes a revocation. A leaf or issuer stays revoked until it has expired or no longer verifies. The
+//!   tables of revoked servers, removed datacenters and tombstones evict records when they are full.
 //! - A secondary tracks the revocations of its own leaves until the primary has replicated them back.
 //! - A CRL is replaced only by a newer version, and is withdrawn when its signer is no longer trusted.
 //! - A new issuer is pending while CRL subscribers may lack its CRL.
-//! - A compromised server stays recorded until the response is complete.
+//! - A compromised server stays recorded until the response is complete, or this primary becomes a secondary.
 
 mod compromised;
 pub(super) mod crl_subscribers;

@@ -3,13 +3,14 @@
 //!
 //! # Invariants
 //!
-//! - Each CA has at most one active root. Its activation number never decreases, unless the datacenter attaches to an
-//!   unrelated primary.
+//! - Each CA has at most one active root. Its activation number decreases only when a former primary reattaches, or a
+//!   secondary attaches to an unrelated primary.
 //! - At most one rotation is in progress. It activates its root only if it is not paused and has the cross-signature
 //!   that it requested.
 //! - A mesh CA root gets a fence when issuance leaves it, which bounds the expiry of its leaves.
 //! - From feature level 3, the key of a tainted or revoked root is banned, and cannot be published again.
-//! - From feature level 4, every cross-signature is recorded, and the record outlives the root.
+//! - From feature level 4, every cross-signature is recorded, and the record outlives the root. Evicting a record from
+//!   the full table adds a warning to its signers.
 
 mod acknowledgements;
 mod activation;

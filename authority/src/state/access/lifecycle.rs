@@ -55,7 +55,7 @@ impl AccessState {
             intentions: _,
             // An order is deleted with the last intention of its destination.
             source_orders: _,
-            // A former primary's methods for global tokens stay, but no longer own their tokens.
+            // A former primary's methods for global tokens stay. From feature level 5, they own no tokens.
             logins: Logins { methods: _, rules: _, pod_bundles: _ },
             // Each datacenter has its own.
             flows: _,

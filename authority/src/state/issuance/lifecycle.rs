@@ -13,7 +13,8 @@ use crate::{
 impl IssuanceState {
     pub(in crate::state) fn on_recover(&mut self) {
         let Self {
-            // Removing the lost servers has retired their keys.
+            // Removing the lost servers has retired their keys. The primary retires a secondary's JWT-SVID signing keys
+            // when that secondary reports its new server.
             issuers: _,
             issuer_requests: _,
             jwt_keys: _,

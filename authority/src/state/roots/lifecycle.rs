@@ -86,6 +86,7 @@ impl RootsState {
             tainted: _,
             banned_root_keys: _,
             cross_signatures: _,
+            // Each datacenter derives its own warnings, so those of the former primary are lost.
             root_warnings: _,
             // The takeover updates these for each root that it inherits.
             fences: _,
