@@ -173,6 +173,8 @@ pub const ACME: FeatureLevel = FOURTH;
 const FIFTH: FeatureLevel = FeatureLevel(5);
 /// A former primary no longer extends or deletes the global tokens that its auth methods created.
 pub const FORMER_PRIMARY_LOGINS: FeatureLevel = FIFTH;
+/// A promoted secondary resumes the lost primary's unfinished responses to compromised servers.
+pub const RESUMED_RESPONSES: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.

@@ -30,6 +30,7 @@ mod namespaces;
 mod own_issuers;
 mod partner_wait;
 mod pins;
+mod promoted_compromise;
 mod reissue;
 mod restore;
 mod restored_primary;

@@ -2,9 +2,9 @@
 
 use crate::{
     exposure::{REVOKED_SERVERS_MAX, RevokedServer},
-    id::NodeId,
+    id::{KeyId, NodeId},
     join_secret::Retirement,
-    levels::EXPOSURE,
+    levels::{EXPOSURE, RESUMED_RESPONSES},
     outcome::{Outcome, Rejection},
     plan::compromise::{CompromiseStep, respond},
     revocation::REASON_BYTES_MAX,
@@ -12,6 +12,8 @@ use crate::{
     state::{ApplyContext, State, check},
     time::Timestamp,
 };
+
+const REVOKED_BEFORE_TAKEOVER: &str = "revoked before this datacenter took over";
 
 impl State {
     pub(super) fn report_compromise(
@@ -63,7 +65,37 @@ impl State {
             if let Some(takeover) = self.recovery.takeover().filter(|_| is_unknown) {
                 self.cluster.record_lost_server(server.node, takeover.revision);
             }
-            self.report_compromise(change, &datacenter, server.node, "revoked before this datacenter took over")?;
+            self.report_compromise(change, &datacenter, server.node, REVOKED_BEFORE_TAKEOVER)?;
+        }
+        Ok(())
+    }
+
+    /// Resumes the responses that the lost primary had not finished, for the revoked servers of one datacenter.
+    ///
+    /// Responses are not replicated. However, a finished one has removed or tainted the root of each of the server's
+    /// issuers, and the new primary knows those issuers after the datacenter's handback.
+    pub(super) fn resume_compromise_responses(
+        &mut self,
+        change: &mut ApplyContext,
+        datacenter: &Name,
+    ) -> Result<(), Rejection> {
+        if !self.cluster.supports(RESUMED_RESPONSES) {
+            return Ok(());
+        }
+
+        let needs_response = |root: &KeyId| {
+            self.roots.mesh().find(root).is_some()
+                && !self.roots.tainted(root).is_some_and(|taint| taint.is_compromised)
+        };
+        let mut issuers = self.trusted_issuers();
+        issuers.retain(|issuer| issuer.datacenter == *datacenter && needs_response(&issuer.root));
+
+        for node in self.revoked_servers_of(datacenter) {
+            // A full table must not block the takeover.
+            if issuers.iter().any(|issuer| issuer.node == node) && self.revocation.check_compromised_capacity().is_ok()
+            {
+                self.report_compromise(change, datacenter, node, REVOKED_BEFORE_TAKEOVER)?;
+            }
         }
         Ok(())
     }

@@ -58,6 +58,7 @@ impl State {
                 self.announce_servers_of(change, name, cluster, servers)?;
                 self.federation.announce_datacenter(change, &self.cluster, &facts)?;
                 self.recovery.complete_handback(change, name);
+                self.resume_compromise_responses(change, name)?;
             }
         }
         Ok(Outcome::Done)

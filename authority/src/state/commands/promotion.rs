@@ -57,6 +57,10 @@ impl State {
         let lost = LostServers::Primary(former.name.clone(), former.cluster);
         self.begin_takeover(change, lost, former.wan_addresses.clone(), position);
         self.roots.share_banned_keys(change, &self.cluster);
+
+        if let Some(own) = self.cluster.identity().cloned() {
+            self.resume_compromise_responses(change, &own.datacenter)?;
+        }
         self.roots.rotate_if_key_is_lost(change, &self.cluster, &self.issuance, &root.made)
     }
 

@@ -61,7 +61,7 @@ impl RevocationState {
             tombstones: _,
         } = self;
 
-        // The new primary restarts each response when it receives the revoked servers.
+        // From feature level 5, the new primary resumes the unfinished responses after each handback.
         if reattachment.was_primary {
             compromised.clear();
         }
