@@ -5,7 +5,7 @@ use std::time::Duration;
 use carrack_authority::{
     Command, Outcome, State,
     acl::{ServiceIdentity, Token},
-    federation::Datacenter,
+    federation::{Change, Cursor, Datacenter, ReplicationUpdate, Table},
     id::{FeatureLevel, Revision},
     issuance::{Grant, Issuance},
     login::{AuthMethod, BindKind, BindingRule},
@@ -213,11 +213,27 @@ fn a_former_primary_stops_extending_global_login_tokens_at_level_5() {
 }
 
 #[test]
-fn a_former_primary_deletes_its_global_auth_method_and_leaves_the_tokens_to_the_new_primary() {
+fn a_former_primary_deletes_a_global_auth_method_only_once_its_tokens_are_gone() {
     let (mut state, login) = reattached_with_global_login(FeatureLevel(5));
+    let delete = Command::DeleteAuthMethod { name: name("platform") };
 
-    assert_eq!(propose(&mut state, START, Command::DeleteAuthMethod { name: name("platform") }), Outcome::Done);
+    let refusal = propose(&mut state, START, delete.clone()).into_result().unwrap_err().to_string();
+    assert!(refusal.contains(&login.accessor.to_string()) && refusal.contains("dc2"), "{refusal}");
+    assert!(state.access().logins().method(&name("platform")).is_some());
 
+    // The new primary deletes that token, and creates another with its own method of the same name.
+    let later_login = Token { auth_method: login.auth_method, expires_at: login.expires_at, ..token(6) };
+    let update = ReplicationUpdate {
+        primary: SECONDARY,
+        table: Table::Tokens,
+        from: Cursor::default(),
+        to: Cursor::default(),
+        change: Change::Tokens { page: None, put: vec![later_login.clone()], deleted: vec![login.accessor] },
+        is_all: true,
+    };
+    assert_eq!(propose(&mut state, START, Command::ReplicateFromPrimary(Box::new(update))), Outcome::Done);
+
+    assert_eq!(propose(&mut state, START, delete), Outcome::Done);
     assert!(state.access().logins().method(&name("platform")).is_none());
-    assert!(state.access().acl().token(login.accessor, START).is_some());
+    assert!(state.access().acl().token(later_login.accessor, START).is_some());
 }

@@ -9,14 +9,14 @@ use super::AccessState;
 use crate::{
     acl::{Token, annotations::AclObjectId, policy::DESCRIPTION_BYTES_MAX},
     id::Revision,
-    levels::LOGINS,
+    levels::{FORMER_PRIMARY_LOGINS, LOGINS},
     login::{
         AuthMethod, BIND_NAME_BYTES_MAX, BindingRule, CONFIG_BYTES_MAX, LOGINS_PER_METHOD_MAX, Logins, METHODS_MAX,
         NAMESPACE_RULES_MAX, RULES_MAX, SELECTOR_BYTES_MAX,
     },
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
-    state::{ApplyContext, ClusterState, check},
+    state::{ApplyContext, ClusterState, FederationState, check},
     time::Timestamp,
 };
 
@@ -72,6 +72,32 @@ impl AccessState {
         self.logins.methods.insert(method.name.clone(), Arc::new(method));
         change.touch(WatchKey::Policies);
         Ok(Outcome::Done)
+    }
+
+    /// Rejects the deletion of a former primary's auth method while global tokens from its logins are valid. An
+    /// operator expects the deletion to invalidate them, but only the new primary can do that.
+    pub(in crate::state) fn check_no_transferred_logins(
+        &self,
+        cluster: &ClusterState,
+        federation: &FederationState,
+        method: &AuthMethod,
+    ) -> Result<(), Rejection> {
+        let Some(primary) = cluster.primary().and_then(|name| federation.datacenter(name)) else { return Ok(()) };
+        if !method.is_global || !cluster.supports(FORMER_PRIMARY_LOGINS) {
+            return Ok(());
+        }
+
+        // The reattachment created the primary's record. Later tokens come from its own method of the same name.
+        let accessors = self.acl.login_tokens(&method.name);
+        let mut tokens = accessors.into_iter().filter_map(|accessor| self.acl.token(accessor, cluster.now()));
+        let Some(token) = tokens.find(|token| token.created <= primary.created) else { return Ok(()) };
+
+        let reason = format!(
+            "the global tokens from its logins, such as {}, are still valid and now belong to the primary datacenter; \
+             delete them with `carrack acl token delete` in {}, or wait until they expire",
+            token.accessor, primary.name
+        );
+        Err(check::invalid(format!("the deletion of auth method `{}`", method.name), reason))
     }
 
     /// Deletes an auth method together with its binding rules and login tokens.

@@ -35,7 +35,8 @@ impl State {
     }
 
     pub(super) fn delete_auth_method(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
-        if self.access.logins().method(name).is_some() {
+        if let Some(method) = self.access.logins().method(name) {
+            self.access.check_no_transferred_logins(&self.cluster, &self.federation, method)?;
             self.cluster.forget_nodes_proved_to(name);
         }
         self.access.remove_auth_method(change, &self.cluster, name)
