@@ -1,4 +1,4 @@
-//! Who may do what: ACL objects, namespaces, logins, ACME credentials and intentions, with the observed traffic and the
+//! Access control: ACL objects, namespaces, logins, ACME credentials and intentions, with the observed traffic and the
 //! record of an import from Consul.
 //!
 //! # Invariants

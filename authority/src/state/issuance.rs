@@ -1,5 +1,4 @@
-//! The keys that sign for workloads, and what they may sign and have signed: issuers, JWT-SVID signing keys, the DNS
-//! names of services and the issuance log.
+//! Issuers, JWT-SVID signing keys, the DNS names of services and the issuance log.
 //!
 //! # Invariants
 //!

@@ -1,5 +1,5 @@
-//! What a recovery, a promotion, a reattachment, the removal of a datacenter and the deletion of a namespace do to each
-//! table. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
+//! Updates the tables after a recovery, a promotion, a reattachment, the removal of a datacenter or the deletion of a
+//! namespace. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
 
 use std::sync::Arc;
 
