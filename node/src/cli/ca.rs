@@ -253,7 +253,12 @@ impl CaCommand {
                 if output.format() == Format::Json {
                     return output.json(&json!({ "Dismissed": true }));
                 }
-                output.line("Dismissed: `carrack status` does not report it. Nothing was revoked.")
+                output.line(if root.is_some() {
+                    "Dismissed the warnings about the root's history. Nothing was revoked, and `carrack status` \
+                     still reports any other problem with this root, such as a revoked issuer."
+                } else {
+                    "Dismissed: `carrack status` does not report it. Nothing was revoked."
+                })
             }
             Self::Revoke { root: Some(root), reason, force, .. } => {
                 revoke::revoke_root(root, reason, *force, client, output).await
